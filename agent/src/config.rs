@@ -50,7 +50,7 @@ pub struct Config {
     pub backups: Option<BackupsConfig>,
     /// Whether the config explicitly leaves scheduling to an external system, so that no schedule
     /// is expected.
-    pub asks_for_no_schedule: bool,
+    pub is_schedule_disabled: bool,
     /// Interval between backups for polling key change requests and checking the KEK. Zero disables
     /// polling.
     pub key_check: Duration,
@@ -234,7 +234,7 @@ impl Config {
             store_secret,
             upload: raw.upload,
             backups,
-            asks_for_no_schedule: raw.backups.is_disabled(),
+            is_schedule_disabled: raw.backups.is_disabled(),
             key_check: Duration::from_secs(raw.key_check_seconds),
             stale_after_hours: raw.backups.stale_after_hours,
             loss_detection: raw.loss_detection,

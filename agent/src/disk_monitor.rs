@@ -18,17 +18,17 @@ pub(crate) struct AgentDiskMonitor {
     directory: PathBuf,
     /// Free bytes after the last backup that failed for lack of space, or `None` if the disk is not
     /// full.
-    free_then: Mutex<Option<u64>>,
+    free_bytes_at_failure: Mutex<Option<u64>>,
 }
 
 impl AgentDiskMonitor {
     pub(crate) const fn under(directory: PathBuf) -> Self {
-        Self { directory, free_then: Mutex::new(None) }
+        Self { directory, free_bytes_at_failure: Mutex::new(None) }
     }
 
     /// Records the result of a backup.
     pub(crate) fn record_result(&self, ended: &Result<v1::Point, BackupError>) {
-        let free_then = match ended {
+        let free_bytes_at_failure = match ended {
             Ok(_) => None,
             Err(error) if error.is_local_disk_full() => {
                 Some(free_bytes(&self.directory).unwrap_or_default())
@@ -36,18 +36,20 @@ impl AgentDiskMonitor {
             // Other errors reveal nothing about the disk.
             Err(_) => return,
         };
-        *self.free_then.lock().unwrap_or_else(PoisonError::into_inner) = free_then;
+        *self.free_bytes_at_failure.lock().unwrap_or_else(PoisonError::into_inner) =
+            free_bytes_at_failure;
     }
 
     /// Returns the finding while the disk is full.
     pub(crate) fn finding(&self) -> Option<v1::Finding> {
-        let mut free_then = self.free_then.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free_bytes_at_failure =
+            self.free_bytes_at_failure.lock().unwrap_or_else(PoisonError::into_inner);
         let has_room =
             |then| free_bytes(&self.directory).is_ok_and(|now| has_freed_space(then, now));
-        if free_then.is_some_and(has_room) {
-            *free_then = None;
+        if free_bytes_at_failure.is_some_and(has_room) {
+            *free_bytes_at_failure = None;
         }
-        free_then.map(|_| {
+        free_bytes_at_failure.map(|_| {
             let message = "the last backup failed and was discarded because the disk on the agent's host is full";
             point::findings::raise(&AGENT_DISK_FULL, "", message)
         })
@@ -61,10 +63,10 @@ fn free_bytes(directory: &Path) -> std::io::Result<u64> {
 }
 
 /// Returns whether enough space has been freed since a failed backup for another one to fit.
-const fn has_freed_space(free_then: u64, free_now: u64) -> bool {
-    let part = free_then / 10;
+const fn has_freed_space(free_bytes_at_failure: u64, free_now: u64) -> bool {
+    let part = free_bytes_at_failure / 10;
     let more = if part > FREED_BYTES_MIN { part } else { FREED_BYTES_MIN };
-    free_now >= free_then.saturating_add(more)
+    free_now >= free_bytes_at_failure.saturating_add(more)
 }
 
 #[cfg(test)]

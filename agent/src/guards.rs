@@ -190,12 +190,15 @@ async fn poll_guards_during<T>(
 }
 
 /// Returns the findings to raise and to clear, relative to those already reported.
-fn changes(told: &ReportedFindings, findings: &Findings) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
+fn changes(
+    reported: &ReportedFindings,
+    findings: &Findings,
+) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
     let is_new = |(key, finding): &(&GuardFindingKey, &v1::Finding)| {
-        told.get(*key).is_none_or(|told| told.as_ref() != Some(*finding))
+        reported.get(*key).is_none_or(|reported| reported.as_ref() != Some(*finding))
     };
     let raise = findings.iter().filter(is_new).map(|(_, finding)| finding.clone()).collect();
-    let over = told.keys().filter(|key| !findings.contains_key(*key)).cloned();
+    let over = reported.keys().filter(|key| !findings.contains_key(*key)).cloned();
     let clear = over.map(|(kind, subject)| point::findings::clear(kind, subject));
     (raise, clear.collect())
 }
@@ -218,13 +221,13 @@ mod tests {
             (key("of-before"), finding("of-before", "1")),
             (key("new"), finding("new", "1")),
         ]);
-        let told = ReportedFindings::from([
+        let reported = ReportedFindings::from([
             (key("same"), Some(finding("same", "1"))),
             (key("other-words"), Some(finding("other-words", "1"))),
             (key("of-before"), None),
             (key("over"), None),
         ]);
-        let (raise, clear) = changes(&told, &now);
+        let (raise, clear) = changes(&reported, &now);
         let kinds = |found: &[v1::Finding]| {
             found.iter().map(|finding| finding.kind.clone()).collect::<Vec<_>>()
         };

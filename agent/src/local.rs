@@ -79,7 +79,7 @@ pub(crate) struct LocalAgentService {
     engine: Arc<tokio::sync::Mutex<Engine>>,
     /// The engine's client, which must be usable while the engine is locked.
     client: Arc<FleetClient>,
-    attendance: AgentHeartbeatSender,
+    heartbeat_sender: AgentHeartbeatSender,
     failures: RetryLog,
     disk: Arc<AgentDiskMonitor>,
     status: Arc<Mutex<LocalServiceState>>,
@@ -94,7 +94,7 @@ impl LocalAgentService {
         cluster: String,
         env: Env,
         engine: Engine,
-        attendance: AgentHeartbeatSender,
+        heartbeat_sender: AgentHeartbeatSender,
         stop: CancellationToken,
         fatal: mpsc::Sender<BackupError>,
     ) -> Self {
@@ -104,7 +104,7 @@ impl LocalAgentService {
             env,
             client: engine.client().clone(),
             disk: Arc::new(AgentDiskMonitor::under(engine.state_dir().to_owned())),
-            attendance,
+            heartbeat_sender,
             engine: Arc::new(tokio::sync::Mutex::new(engine)),
             status: Arc::default(),
             stop,
@@ -114,7 +114,7 @@ impl LocalAgentService {
 
     /// Opens the session with the coordinators. The caller retries transient errors.
     pub(crate) async fn ensure_session(&self) -> Result<(), BackupError> {
-        let result = match self.attendance.require_active().await {
+        let result = match self.heartbeat_sender.require_active().await {
             Ok(()) => {
                 let mut engine = self.engine.lock().await;
                 let result = engine.ensure_session().await;
@@ -256,7 +256,7 @@ impl LocalAgentService {
         self.update_status(|status| status.busy = true);
         let began = self.env.clock.elapsed_millis();
         let running = async {
-            self.attendance.require_active().await?;
+            self.heartbeat_sender.require_active().await?;
             engine.run(request, progress).await
         };
         let result = tokio::select! {
@@ -306,7 +306,7 @@ impl GuardHost for LocalAgentService {
 
     fn access(&self) -> BoxFuture<'_, Option<AgentBackupAccess>> {
         Box::pin(async {
-            if self.attendance.is_standby() {
+            if self.heartbeat_sender.is_standby() {
                 return None;
             }
             self.engine.lock().await.access()
@@ -447,8 +447,9 @@ impl BackupProgressStream {
         loop {
             let event = tokio::time::timeout(STALL_REPORT_DELAY, self.listener.recv()).await;
             let trouble = self.client.current_error();
-            let is_told = trouble.as_ref().map(ApiError::code) == self.told.as_ref().map(|t| t.0);
-            if !is_told {
+            let is_reported =
+                trouble.as_ref().map(ApiError::code) == self.told.as_ref().map(|t| t.0);
+            if !is_reported {
                 // Do not report momentary errors.
                 let is_news = event.is_err() || trouble.is_none();
                 self.told = trouble.filter(|_| is_news).map(|why| (why.code(), why.to_string()));
@@ -463,7 +464,7 @@ impl BackupProgressStream {
                     self.last = Some(event.clone());
                     return Some(event);
                 }
-                Err(_) if is_told => {}
+                Err(_) if is_reported => {}
                 Err(_) => {
                     return Some(v1::BackupProgress {
                         waits_for,

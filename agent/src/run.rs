@@ -127,7 +127,7 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
             .map_err(|source| AgentError::Metrics { address, source })?;
     }
     let (directory, place) = (home.instance(), home.location_id()?);
-    let attendance = AgentHeartbeatSender::new(client.clone(), env.clone(), directory, place);
+    let heartbeat_sender = AgentHeartbeatSender::new(client.clone(), env.clone(), directory, place);
     let engine = Engine::new(config.clone(), env.clone(), home, client, recovery)
         .map_err(AgentError::Fatal)?;
     let (followers, points) = (engine.followers().clone(), engine.points().clone());
@@ -139,7 +139,7 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
         cluster.clone(),
         env.clone(),
         engine,
-        attendance.clone(),
+        heartbeat_sender.clone(),
         stop.clone(),
         fatal,
     );
@@ -156,7 +156,7 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
     let watching = async {
         let ended = tokio::select! {
             error = establish_session(&service, &env, &taken_over) => Err(AgentError::Fatal(error)),
-            never = attendance.run() => match never {},
+            never = heartbeat_sender.run() => match never {},
             error = on_change::run_change_backups(&service, &followers) => Err(AgentError::Fatal(error)),
             error = key_polling::poll_key_changes(&service, config.key_check) => Err(AgentError::Fatal(error)),
             error = scheduled::run(&service, &config, &env) => Err(AgentError::Fatal(error)),
@@ -173,7 +173,7 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
     };
     let (served, watched) = futures::join!(serving, watching);
     service.close().await;
-    attendance.leave().await;
+    heartbeat_sender.leave().await;
     // Ignore errors: the next agent replaces a stale socket file.
     let _ = std::fs::remove_file(&socket);
     tracing::info!("agent_stopped");

@@ -91,7 +91,7 @@ async fn run_schedule(
     let mut owed = None;
     loop {
         let now = env.clock.now();
-        let is_first = !config.asks_for_no_schedule
+        let is_first = !config.is_schedule_disabled
             && env.clock.elapsed_millis() >= first_from
             && service.lacks_a_source();
         let by_schedule = schedule.and_then(|backups| due(&backups.schedule, delay, now, made));

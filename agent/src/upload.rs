@@ -110,8 +110,8 @@ impl Uploader {
                 fruitless_tries = 0;
                 delays = retry_delays(PAUSE_MIN, PAUSE_MAX);
             }
-            let fruitless = clock.elapsed_millis().saturating_sub(fruitful);
-            if !error.is_retryable() || fruitless > NO_PROGRESS_MILLIS_MAX {
+            let stalled_for = clock.elapsed_millis().saturating_sub(fruitful);
+            if !error.is_retryable() || stalled_for > NO_PROGRESS_MILLIS_MAX {
                 self.client.set_current_error(UPLOADING, None);
                 return Err(error.during(UPLOADING));
             }

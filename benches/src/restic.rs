@@ -31,8 +31,8 @@ impl Restic {
     /// Looks for restic on the `PATH`.
     pub(crate) fn find() -> Result<Option<Self>> {
         let Some(path) = process::find("restic") else { return Ok(None) };
-        let said = process::run(Command::new(&path).arg("version"))?;
-        let version = String::from_utf8_lossy(&said.stdout).trim().to_owned();
+        let output = process::run(Command::new(&path).arg("version"))?;
+        let version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         Ok(Some(Self { path, version }))
     }
 

@@ -65,9 +65,9 @@ impl Context {
         &self,
         option: &str,
         text: &str,
-        sense: TimeArgumentUsage<'_>,
+        time_usage: TimeArgumentUsage<'_>,
     ) -> Result<TimeArgument> {
-        let moment = datetime::parse_time(text, sense, &self.now);
+        let moment = datetime::parse_time(text, time_usage, &self.now);
         let moment = moment.map_err(|error| Error::usage(format!("{option}: {error}")))?;
         self.screen.note(&format!("{option} is {}", moment.said));
         Ok(moment)

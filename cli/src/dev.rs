@@ -72,25 +72,25 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
         _ => DemoMode::Tour,
     };
     let interrupted = signals::interrupted()?;
-    let mut story = Demo::open(&arguments.data, !arguments.once, context)?;
+    let mut demo = Demo::open(&arguments.data, !arguments.once, context)?;
     let told = tokio::select! {
         // Poll the demo first, so that an interrupt after it has finished counts as success.
         biased;
-        told = run_demo(&job, &mut story, &interrupted) => told,
+        told = run_demo(&job, &mut demo, &interrupted) => told,
         () = interrupted.cancelled() => Err(Error::new(
             proto_types::Code::Unavailable,
             "interrupted",
         )
         .with_remedy("run it again with the same --data directory to continue with a new example cluster")),
     };
-    let told = story.add_error_context(told);
-    let stopped = story.stop_all().await;
+    let told = demo.add_error_context(told);
+    let stopped = demo.stop_all().await;
     told?;
     stopped?;
     if arguments.clean {
-        story.remove()?;
+        demo.remove()?;
     }
-    story.finish(&job)
+    demo.finish(&job)
 }
 
 /// The demo mode to run.
@@ -101,11 +101,11 @@ enum DemoMode {
 
 async fn run_demo(
     job: &DemoMode,
-    story: &mut Demo<'_>,
+    demo: &mut Demo<'_>,
     interrupted: &tokio_util::sync::CancellationToken,
 ) -> Result<()> {
     match job {
-        DemoMode::Once(job) => once::run(job, story).await,
-        DemoMode::Tour => tour::run(story, interrupted).await,
+        DemoMode::Once(job) => once::run(job, demo).await,
+        DemoMode::Tour => tour::run(demo, interrupted).await,
     }
 }

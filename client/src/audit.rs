@@ -249,10 +249,10 @@ impl Client {
                 ..v1::ListActsRequest::default()
             };
             let page = self.audit_pages(request, 1).await?;
-            let goes_on = page
+            let has_next_page = page
                 .first()
                 .is_some_and(|entry| entry.number == before.number && entry.hash == before.hash);
-            if !goes_on {
+            if !has_next_page {
                 return Err(does_not_continue(before));
             }
         }

@@ -209,14 +209,14 @@ impl RestoreStages<'_> {
         let outcome = outcome?;
         let totals = PlanTotals::of(outcome.plan.parts().flat_map(|part| part.planned()));
         missing::note_if_unchanged(opened, totals.is_same(), context.session);
-        let looks_only = outcome.verdict == RestoreVerdict::Previewed;
-        let asked = RestoreOutputOptions { looks_only, on_conflict: context.request.on_conflict };
+        let is_dry_run = outcome.verdict == RestoreVerdict::Previewed;
+        let asked = RestoreOutputOptions { is_dry_run, on_conflict: context.request.on_conflict };
         let report = RestoreReport {
             point: backup_id(opened.info()),
             at: locate::asked_at(opened),
             committed: datetime::rfc3339(opened.info().committed_ms),
             taken: datetime::rfc3339(opened.info().taken_ms),
-            changed: !looks_only && !totals.changes_nothing(),
+            changed: !is_dry_run && !totals.changes_nothing(),
             trust: self.trust.clone(),
             not_proved: incomplete_sources(opened),
             newest_proved: self.complete.as_ref().and_then(EarlierCompleteBackup::backup),

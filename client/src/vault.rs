@@ -42,16 +42,16 @@ pub fn diff(
     folder: &str,
     show_values: bool,
 ) -> Result<VaultDiffView> {
-    let is_meant = |path: &&str| is_within(path.as_bytes(), folder);
+    let is_selected = |path: &&str| is_within(path.as_bytes(), folder);
     let catalogs = [&old.catalog, &new.catalog];
     let all: BTreeSet<&str> = catalogs
         .iter()
         .flat_map(|of| of.secrets.keys())
         .map(String::as_str)
-        .filter(is_meant)
+        .filter(is_selected)
         .collect();
     let mut mounts = catalogs.iter().flat_map(|of| &of.mounts);
-    if all.is_empty() && !mounts.any(|mount| is_meant(&mount.path.as_str())) {
+    if all.is_empty() && !mounts.any(|mount| is_selected(&mount.path.as_str())) {
         return Err(not_found_error(&new.catalog, folder));
     }
     let differs = |path: &&str| {
@@ -65,7 +65,7 @@ pub fn diff(
     let change = |path: &&str| diff_secret(path, before.get(*path), after.get(*path), show_values);
     Ok(VaultDiffView {
         rekeyed: old.outline().generation != new.outline().generation,
-        mounts: diff_mounts(catalogs).filter(|change| is_meant(&change.path.as_str())).collect(),
+        mounts: diff_mounts(catalogs).filter(|change| is_selected(&change.path.as_str())).collect(),
         secrets: paths.iter().map(change).collect(),
     })
 }

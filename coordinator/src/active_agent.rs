@@ -200,24 +200,28 @@ mod tests {
 
     #[test]
     fn attendance_keeps_latest_heartbeats_within_limit() {
-        let attendance = AgentHeartbeatRegistry::default();
+        let agent_heartbeats = AgentHeartbeatRegistry::default();
         let first = process(1, 10, true);
-        assert!(attendance.needs_peer_query(CLUSTER, &first, 0), "no agent is known yet");
-        attendance.record(CLUSTER, heard(first.clone(), 0), 1000, true);
-        assert!(!attendance.needs_peer_query(CLUSTER, &first, 1000 + PEER_QUERY_INTERVAL_MS - 1));
-        attendance.record(CLUSTER, heard(first.clone(), 0), 6000, false);
-        assert!(attendance.needs_peer_query(CLUSTER, &first, 1000 + PEER_QUERY_INTERVAL_MS));
+        assert!(agent_heartbeats.needs_peer_query(CLUSTER, &first, 0), "no agent is known yet");
+        agent_heartbeats.record(CLUSTER, heard(first.clone(), 0), 1000, true);
+        assert!(!agent_heartbeats.needs_peer_query(
+            CLUSTER,
+            &first,
+            1000 + PEER_QUERY_INTERVAL_MS - 1
+        ));
+        agent_heartbeats.record(CLUSTER, heard(first.clone(), 0), 6000, false);
+        assert!(agent_heartbeats.needs_peer_query(CLUSTER, &first, 1000 + PEER_QUERY_INTERVAL_MS));
         assert!(
-            attendance.needs_peer_query(CLUSTER, &process(1, 10, false), 6000),
+            agent_heartbeats.needs_peer_query(CLUSTER, &process(1, 10, false), 6000),
             "it does not act yet"
         );
-        let known = attendance.agents_of(CLUSTER, 6500);
+        let known = agent_heartbeats.agents_of(CLUSTER, 6500);
         assert_eq!(known.iter().map(|agent| agent.silent_ms).collect::<Vec<_>>(), [500]);
         for place in 2..100 {
-            attendance.record(CLUSTER, heard(process(place, 0, false), 0), 7000, true);
+            agent_heartbeats.record(CLUSTER, heard(process(place, 0, false), 0), 7000, true);
         }
-        assert_eq!(attendance.agents_of(CLUSTER, 7000).len(), PLACES_MAX);
-        attendance.record(CLUSTER, heard(first, 0), 7000 + HEARTBEAT_RETENTION_MS, true);
-        assert_eq!(attendance.agents_of(CLUSTER, 7000 + HEARTBEAT_RETENTION_MS).len(), 1);
+        assert_eq!(agent_heartbeats.agents_of(CLUSTER, 7000).len(), PLACES_MAX);
+        agent_heartbeats.record(CLUSTER, heard(first, 0), 7000 + HEARTBEAT_RETENTION_MS, true);
+        assert_eq!(agent_heartbeats.agents_of(CLUSTER, 7000 + HEARTBEAT_RETENTION_MS).len(), 1);
     }
 }

@@ -88,7 +88,7 @@ struct AuditStoreInner {
     /// SHA-256 of each verified file, so that identical bytes need no further chain verification.
     vouched: Mutex<BTreeMap<u64, [u8; 32]>>,
     damages: Mutex<Vec<QuarantinedSegment>>,
-    doubted: Notify,
+    suspected: Notify,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -103,7 +103,7 @@ impl AuditStore {
             ends: Mutex::default(),
             vouched: Mutex::default(),
             damages: Mutex::default(),
-            doubted: Notify::new(),
+            suspected: Notify::new(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -151,12 +151,12 @@ impl AuditStore {
 
     /// Requests that all files be verified again soon, because one was found damaged.
     pub(crate) fn request_recheck(&self) {
-        self.inner.doubted.notify_one();
+        self.inner.suspected.notify_one();
     }
 
     /// Waits until a recheck is requested.
     pub(crate) async fn recheck_requested(&self) {
-        self.inner.doubted.notified().await;
+        self.inner.suspected.notified().await;
     }
 
     /// Returns a segment file's bytes without verifying them.

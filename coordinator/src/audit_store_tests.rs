@@ -14,7 +14,7 @@ use super::*;
 
 const FLEET: FleetId = FleetId::from_bytes([7; 16]);
 
-fn book(disk: &SimDisk) -> AuditStore {
+fn audit_store(disk: &SimDisk) -> AuditStore {
     let identity = DataDirIdentity { fleet: FLEET, node: NodeId::new(1) };
     let home = DataDir::open_or_create(Arc::new(disk.clone()), Path::new("/home"), identity);
     AuditStore::new(home.unwrap())
@@ -22,7 +22,7 @@ fn book(disk: &SimDisk) -> AuditStore {
 
 /// Returns a state with the given number of audit entries, and writes its closed segments to the
 /// store.
-fn state_with_entries(book: &AuditStore, entries: u64) -> State {
+fn state_with_entries(audit_store: &AuditStore, entries: u64) -> State {
     let mut state = State::new();
     let voters = Voters::of([NodeId::new(1)].into());
     let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
@@ -38,7 +38,7 @@ fn state_with_entries(book: &AuditStore, entries: u64) -> State {
         let log = LogContext { index: LogIndex::new(index), voters: &voters };
         for event in apply(&mut state, &request, &log).events {
             if let Event::AuditSegmentClosed { segment } = event {
-                book.write_segment(&segment).unwrap();
+                audit_store.write_segment(&segment).unwrap();
             }
         }
     }
@@ -46,9 +46,9 @@ fn state_with_entries(book: &AuditStore, entries: u64) -> State {
     state
 }
 
-fn numbers(book: &AuditStore, state: &State, before: u64, most: usize) -> (Vec<u64>, u64) {
+fn numbers(audit_store: &AuditStore, state: &State, before: u64, most: usize) -> (Vec<u64>, u64) {
     let mut found = Vec::new();
-    let next = book
+    let next = audit_store
         .visit_backward(state.audit(), before, 2, |(entry, _)| {
             found.push(entry.number);
             found.len() < most
@@ -60,43 +60,43 @@ fn numbers(book: &AuditStore, state: &State, before: u64, most: usize) -> (Vec<u
 #[test]
 fn audit_store_reads_newest_first() {
     let disk = SimDisk::new();
-    let book = book(&disk);
-    let state = state_with_entries(&book, 4 * ENTRIES_PER_SEGMENT + 10);
+    let audit_store = audit_store(&disk);
+    let state = state_with_entries(&audit_store, 4 * ENTRIES_PER_SEGMENT + 10);
     let log = state.audit();
-    let verdict = book.check(log, log.head().number);
+    let verdict = audit_store.check(log, log.head().number);
     assert!(verdict.problem.is_none(), "{verdict:?}");
     assert_eq!((verdict.compared, verdict.segments), (Some(log.head()), 4));
     // The hash at any entry, in the state or in a file, equals the head of a log that ends at that
     // entry.
     for number in [0, 1, 1023, 1024, 1025, 4096, 4097, 4106] {
-        let other = state_with_entries(&super::tests::book(&SimDisk::new()), number);
+        let other = state_with_entries(&super::tests::audit_store(&SimDisk::new()), number);
         let expected = if number == 0 { AuditHead::first(FLEET) } else { other.audit().head() };
-        assert_eq!(book.check(log, number).compared, Some(expected), "{number}");
+        assert_eq!(audit_store.check(log, number).compared, Some(expected), "{number}");
     }
-    assert_eq!(book.check(log, 5000).compared, None);
+    assert_eq!(audit_store.check(log, 5000).compared, None);
 
-    assert_eq!(numbers(&book, &state, u64::MAX, 3), (vec![4106, 4105, 4104], 4104));
-    assert_eq!(numbers(&book, &state, 4104, 2), (vec![4103, 4102], 4102));
-    assert_eq!(numbers(&book, &state, 4098, 2), (vec![4097, 4096], 4096));
-    assert_eq!(numbers(&book, &state, 1026, 3), (vec![1025, 1024, 1023], 1023));
-    assert_eq!(numbers(&book, &state, 3, 9), (vec![2, 1], 0));
-    assert_eq!(numbers(&book, &state, 1, 9), (vec![], 0));
+    assert_eq!(numbers(&audit_store, &state, u64::MAX, 3), (vec![4106, 4105, 4104], 4104));
+    assert_eq!(numbers(&audit_store, &state, 4104, 2), (vec![4103, 4102], 4102));
+    assert_eq!(numbers(&audit_store, &state, 4098, 2), (vec![4097, 4096], 4096));
+    assert_eq!(numbers(&audit_store, &state, 1026, 3), (vec![1025, 1024, 1023], 1023));
+    assert_eq!(numbers(&audit_store, &state, 3, 9), (vec![2, 1], 0));
+    assert_eq!(numbers(&audit_store, &state, 1, 9), (vec![], 0));
     // One call reads a limited number of files, and the next call resumes from there.
-    let (found, next) = numbers(&book, &state, u64::MAX, 10_000);
+    let (found, next) = numbers(&audit_store, &state, u64::MAX, 10_000);
     assert_eq!((found.len(), next), (10 + 2048, 2049));
-    let (rest, next) = numbers(&book, &state, next, 10_000);
+    let (rest, next) = numbers(&audit_store, &state, next, 10_000);
     assert_eq!((rest.first(), rest.last(), next), (Some(&2048), Some(&1), 0));
-    let entries = book.entries_of(log.base(), 1).unwrap();
+    let entries = audit_store.entries_of(log.base(), 1).unwrap();
     assert_eq!((entries[0].0.number, entries.len()), (1025, 1024));
     let empty = State::new();
-    assert_eq!(numbers(&book, &empty, u64::MAX, 9), (vec![], 0));
-    assert!(book.check(empty.audit(), 0).problem.is_none());
+    assert_eq!(numbers(&audit_store, &empty, u64::MAX, 9), (vec![], 0));
+    assert!(audit_store.check(empty.audit(), 0).problem.is_none());
 }
 
 #[test]
 fn audit_tampering_is_detected_and_repair_is_verified() {
     let (disk, other_disk) = (SimDisk::new(), SimDisk::new());
-    let (first_book, other) = (book(&disk), book(&other_disk));
+    let (first_book, other) = (audit_store(&disk), audit_store(&other_disk));
     let state = state_with_entries(&first_book, 3 * ENTRIES_PER_SEGMENT + 1);
     let _ = state_with_entries(&other, 3 * ENTRIES_PER_SEGMENT + 1);
     let log = state.audit();
@@ -104,52 +104,52 @@ fn audit_tampering_is_detected_and_repair_is_verified() {
     drop(first_book);
     for (segment, at) in [(0, 30), (1, 5000), (2, 90)] {
         disk.flip_bit(&file(segment), at, 3).unwrap();
-        let book = book(&disk);
-        let verdict = book.check(log, log.head().number);
+        let audit_store = audit_store(&disk);
+        let verdict = audit_store.check(log, log.head().number);
         let problem = verdict.problem.expect("it is found");
         assert_eq!(problem.segment, segment);
         assert!(matches!(problem.lack, AuditSegmentFault::Damaged(_)), "{problem}");
         // No entry from the damaged segment or an earlier one is returned.
         let mut told = 0;
-        let listed = book.visit_backward(log, u64::MAX, 9, |(entry, _)| {
+        let listed = audit_store.visit_backward(log, u64::MAX, 9, |(entry, _)| {
             assert!(entry.number > last_entry_number(segment));
             told += 1;
             true
         });
         assert_eq!(listed.unwrap_err().segment, segment);
         assert_eq!(told, log.head().number - last_entry_number(segment));
-        assert_eq!(book.check(log, last_entry_number(segment) - 1).compared, None);
+        assert_eq!(audit_store.check(log, last_entry_number(segment) - 1).compared, None);
         // A modified copy from another node is also rejected.
-        book.quarantine(segment, "changed").unwrap();
-        assert_eq!(book.unreported_quarantines()[0].segment, segment);
+        audit_store.quarantine(segment, "changed").unwrap();
+        assert_eq!(audit_store.unreported_quarantines()[0].segment, segment);
         let good = other.raw(segment).unwrap().unwrap();
         let mut bad = good.clone();
         bad[200] ^= 1;
         assert!(matches!(
-            book.import_segment(&bad, problem.end),
+            audit_store.import_segment(&bad, problem.end),
             Err(AuditSegmentFault::Damaged(_))
         ));
         let wrong = other.raw((segment + 1) % 3).unwrap().unwrap();
-        assert!(book.import_segment(&wrong, problem.end).is_err());
-        let missing = book.check(log, 0).problem.expect("it is not there");
+        assert!(audit_store.import_segment(&wrong, problem.end).is_err());
+        let missing = audit_store.check(log, 0).problem.expect("it is not there");
         assert!(matches!(missing.lack, AuditSegmentFault::Missing));
-        book.import_segment(&good, problem.end).unwrap();
-        assert!(book.check(log, 0).problem.is_none());
+        audit_store.import_segment(&good, problem.end).unwrap();
+        assert!(audit_store.check(log, 0).problem.is_none());
     }
 }
 
 #[test]
 fn audit_segment_that_was_read_before_is_checked_again() {
     let disk = SimDisk::new();
-    let book = book(&disk);
-    let state = state_with_entries(&book, 2 * ENTRIES_PER_SEGMENT);
+    let audit_store = audit_store(&disk);
+    let state = state_with_entries(&audit_store, 2 * ENTRIES_PER_SEGMENT);
     let base = state.audit().base();
-    let first = book.bytes_of(base, 0).unwrap();
-    assert_eq!(first.0, book.raw(0).unwrap().unwrap());
+    let first = audit_store.bytes_of(base, 0).unwrap();
+    assert_eq!(first.0, audit_store.raw(0).unwrap().unwrap());
     assert_eq!(first.1, Sha256::digest(&first.0));
-    assert_eq!(book.bytes_of(base, 0).unwrap(), first);
+    assert_eq!(audit_store.bytes_of(base, 0).unwrap(), first);
     disk.flip_bit(Path::new("/home/audit/0000000000000000.audit"), 5000, 3).unwrap();
-    let problem = book.bytes_of(base, 0).unwrap_err();
+    let problem = audit_store.bytes_of(base, 0).unwrap_err();
     assert!(matches!(problem.lack, AuditSegmentFault::Damaged(_)), "{problem}");
 }
 
@@ -157,18 +157,18 @@ fn audit_segment_that_was_read_before_is_checked_again() {
 #[test]
 fn audit_replay_quarantines_and_rewrites_modified_file() {
     let disk = SimDisk::new();
-    let first_book = book(&disk);
+    let first_book = audit_store(&disk);
     let state = state_with_entries(&first_book, ENTRIES_PER_SEGMENT);
     let file = Path::new("/home/audit/0000000000000000.audit");
     drop(first_book);
     disk.flip_bit(file, 1000, 0).unwrap();
-    let book = book(&disk);
-    assert!(state_with_entries(&book, ENTRIES_PER_SEGMENT) == state);
-    assert_eq!(book.unreported_quarantines().len(), 1);
-    assert!(book.check(state.audit(), 0).problem.is_none());
+    let audit_store = audit_store(&disk);
+    assert!(state_with_entries(&audit_store, ENTRIES_PER_SEGMENT) == state);
+    assert_eq!(audit_store.unreported_quarantines().len(), 1);
+    assert!(audit_store.check(state.audit(), 0).problem.is_none());
     let aside = disk.files().into_iter().filter(|f| f.to_string_lossy().ends_with(".damaged"));
     assert_eq!(aside.count(), 1, "people can look at what was done");
-    book.mark_reported(&book.unreported_quarantines()[0]);
-    assert!(state_with_entries(&book, ENTRIES_PER_SEGMENT) == state);
-    assert_eq!(book.unreported_quarantines(), [], "the same again is no damage");
+    audit_store.mark_reported(&audit_store.unreported_quarantines()[0]);
+    assert!(state_with_entries(&audit_store, ENTRIES_PER_SEGMENT) == state);
+    assert_eq!(audit_store.unreported_quarantines(), [], "the same again is no damage");
 }

@@ -74,28 +74,31 @@ struct BucketCredentialsTracker {
 impl BucketCredentialsTracker {
     /// Returns a newly opened bucket if the credentials changed and were identical in two
     /// consecutive polls. A single read could see a partly written file.
-    fn observe(&mut self, said: BucketCredentialsSnapshot) -> Result<Option<Bucket>, ApiError> {
-        if self.used.as_ref() == Some(&said) {
+    fn observe(
+        &mut self,
+        credentials: BucketCredentialsSnapshot,
+    ) -> Result<Option<Bucket>, ApiError> {
+        if self.used.as_ref() == Some(&credentials) {
             self.last = None;
             self.problem.clear();
             return Ok(None);
         }
-        if self.last.as_ref() != Some(&said) {
-            self.last = Some(said);
+        if self.last.as_ref() != Some(&credentials) {
+            self.last = Some(credentials);
             return Ok(None);
         }
-        if said.settings.options.is_empty() {
+        if credentials.settings.options.is_empty() {
             return Err(ApiError::new(
                 Code::InvalidConfig,
                 "the bucket credentials file contains no credentials",
             ));
         }
-        let bucket = Bucket::open(&said.settings, tokio::runtime::Handle::current())
+        let bucket = Bucket::open(&credentials.settings, tokio::runtime::Handle::current())
             .map_err(|error| ApiError::new(Code::InvalidConfig, format!("bucket.{error}")))?;
         if self.used.is_some() {
             tracing::info!(event = "bucket_credentials_changed", %bucket, "reloaded the bucket credentials");
         }
-        (self.used, self.last) = (Some(said), None);
+        (self.used, self.last) = (Some(credentials), None);
         self.problem.clear();
         Ok(Some(bucket))
     }

@@ -114,7 +114,7 @@ struct BundleManagerInner {
     /// The probe that this node wrote to the bucket for the other coordinators to find.
     sign: tokio::sync::Mutex<bucket_probe::BucketProbeState>,
     /// The bucket's contents as of the last listing.
-    looks: inventory::BucketListingChannel,
+    bucket_listings: inventory::BucketListingChannel,
     /// Bundles that are being written. No other task writes or repairs them in the meantime.
     receiving: Mutex<BTreeSet<BundleId>>,
     /// Notified when such a write ends.
@@ -201,7 +201,7 @@ impl BundleManager {
                 peers,
                 gate: Arc::default(),
                 sign: tokio::sync::Mutex::default(),
-                looks: inventory::BucketListingChannel::default(),
+                bucket_listings: inventory::BucketListingChannel::default(),
                 receiving: Mutex::default(),
                 received: Notify::new(),
                 verified: Mutex::default(),

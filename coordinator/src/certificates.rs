@@ -57,7 +57,7 @@ pub(crate) async fn maintain_own_certificate(
             }
         }
     };
-    let telling = async {
+    let notifier = async {
         loop {
             let facts = tls.certificate_metadata();
             let look = Duration::from_millis(facts.ends.millis_since(facts.made) / 12);
@@ -73,7 +73,7 @@ pub(crate) async fn maintain_own_certificate(
             }
         }
     };
-    futures::join!(renewing, telling, reload::run(env, &config.tls, tls));
+    futures::join!(renewing, notifier, reload::run(env, &config.tls, tls));
 }
 
 async fn certify_own(

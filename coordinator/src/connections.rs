@@ -19,11 +19,16 @@ const RAISE_FROM: usize = 90;
 const CLEAR_BELOW: usize = 75;
 
 /// Monitors connection usage until the future is dropped.
-pub(crate) async fn watch(raft: &RaftNode, doors: ConnectionLimits, held: &ConnectionTracker) {
+pub(crate) async fn watch(
+    raft: &RaftNode,
+    connection_limits: ConnectionLimits,
+    held: &ConnectionTracker,
+) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let state = raft.local().state;
-        let Some(command) = finding_command(&state, raft.this(), doors.usage(held)) else {
+        let Some(command) = finding_command(&state, raft.this(), connection_limits.usage(held))
+        else {
             continue;
         };
         match raft.propose(core_request(None, command)).await {

@@ -62,7 +62,7 @@ async fn refresh_node(shared: &ServiceContext, tls: &TlsMaterial) {
         let authority =
             shared.authority.as_ref().map(|authority| authority.intermediate().expires_at());
         telemetry::certificates(tls.certificate_metadata().ends, authority);
-        shared.keeper.update_disk_metrics(shared.config.limits.disk_reserve_bytes).await;
+        shared.bundle_manager.update_disk_metrics(shared.config.limits.disk_reserve_bytes).await;
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }
@@ -83,8 +83,9 @@ async fn refresh_state(shared: &ServiceContext) {
         let parts = shared.clone();
         let look = move || {
             let (state, clock) = (parts.raft.local().state, &parts.env.clock);
-            let heard =
-                |id| last_heartbeat(&parts.attendance, id, clock.now(), clock.elapsed_millis());
+            let heard = |id| {
+                last_heartbeat(&parts.agent_heartbeats, id, clock.now(), clock.elapsed_millis())
+            };
             for (name, figures) in overview.clusters(&state, heard) {
                 telemetry::cluster(&name, figures.as_ref());
             }
@@ -110,12 +111,13 @@ async fn refresh_state(shared: &ServiceContext) {
 
 /// Returns the time of the last heartbeat that this node received from the cluster's agent.
 fn last_heartbeat(
-    attendance: &AgentHeartbeatRegistry,
+    agent_heartbeats: &AgentHeartbeatRegistry,
     id: ClusterId,
     now: LogTime,
     now_ms: u64,
 ) -> Option<LogTime> {
-    let silent_ms = attendance.agents_of(id, now_ms).iter().map(|agent| agent.silent_ms).min()?;
+    let silent_ms =
+        agent_heartbeats.agents_of(id, now_ms).iter().map(|agent| agent.silent_ms).min()?;
     Some(LogTime::from_millis(now.as_millis().saturating_sub(silent_ms)))
 }
 

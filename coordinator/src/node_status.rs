@@ -31,7 +31,7 @@ pub(crate) struct LeaderStats {
 
 impl LeaderStats {
     /// Returns whether a quorum has responded within the timeout, or `None` if it never has.
-    pub(crate) fn has_majority(&self, patience: Duration) -> Option<bool> {
-        self.quorum_ack_age.map(|age| age <= patience)
+    pub(crate) fn has_majority(&self, max_wait: Duration) -> Option<bool> {
+        self.quorum_ack_age.map(|age| age <= max_wait)
     }
 }

@@ -132,9 +132,9 @@ impl PeerHeartbeatLoop<'_> {
         let silent = self.poll_members(&members).await;
         self.log_reachability(&known, &silent);
         let view = self.raft.local();
-        let roll = self.raft.peer_heartbeat();
-        let verdict = roll.evaluate_clocks(&self.raft.membership().voters, &view);
-        roll.complete_round();
+        let peer_heartbeat = self.raft.peer_heartbeat();
+        let verdict = peer_heartbeat.evaluate_clocks(&self.raft.membership().voters, &view);
+        peer_heartbeat.complete_round();
         telemetry::leader_metrics(&self.raft.leader_stats(), &self.clock_offsets());
         // Each step may fail if leadership is lost. The next leader then performs it.
         for acted in [
@@ -153,13 +153,13 @@ impl PeerHeartbeatLoop<'_> {
 
     /// Polls all members. Returns those that did not respond, with the reason.
     async fn poll_members(&self, members: &BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
-        let roll = self.raft.peer_heartbeat();
-        let known = roll.estimated_log_time();
+        let peer_heartbeat = self.raft.peer_heartbeat();
+        let known = peer_heartbeat.estimated_log_time();
         let request = v1::GetNodeStatusRequest {
             log_time_ms: known.map_or(0, |known| known.time.as_millis()),
             log_time_as_of_index: known.map_or(0, |known| known.as_of.get()),
             brief: true,
-            acknowledged: roll.marks().to_messages(members.iter().copied()),
+            acknowledged: peer_heartbeat.marks().to_messages(members.iter().copied()),
         };
         let others = members.iter().filter(|node| **node != self.raft.this());
         let asked = others.filter_map(|node| Some((*node, self.peers.get(*node)?))).map(
@@ -180,9 +180,9 @@ impl PeerHeartbeatLoop<'_> {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ..Default::default()
         };
-        roll.fill_status(self.raft.local().state.level(), &mut own);
+        peer_heartbeat.fill_status(self.raft.local().state.level(), &mut own);
         let own = PeerHeartbeatResponse::of(&own, self.env.clock.elapsed_millis());
-        let mut heard = roll.responses();
+        let mut heard = peer_heartbeat.responses();
         heard.retain(|node, _| members.contains(node));
         heard.insert(self.raft.this(), own);
         let mut silent = BTreeMap::new();
@@ -228,11 +228,12 @@ impl PeerHeartbeatLoop<'_> {
         before: &[(NodeId, AcknowledgedMark, u64)],
         silent: &BTreeMap<NodeId, String>,
     ) -> Result<(), ApiError> {
-        let roll = self.raft.peer_heartbeat();
+        let peer_heartbeat = self.raft.peer_heartbeat();
         for &(node, mark, log_index) in
             before.iter().filter(|(node, ..)| !silent.contains_key(node))
         {
-            let Some(start) = roll.responses().get(&node).map(|answer| answer.start) else {
+            let Some(start) = peer_heartbeat.responses().get(&node).map(|answer| answer.start)
+            else {
                 continue;
             };
             if start.is_behind(mark) && view.state.fleet().is_some() {
@@ -240,7 +241,9 @@ impl PeerHeartbeatLoop<'_> {
                 let finding = rolled_back(&topic, node, start.log_index, mark.log_index);
                 self.settle(view, &topic, Some(finding)).await?;
             }
-            roll.marks().advance(node, AcknowledgedMark { start_id: start.id, log_index });
+            peer_heartbeat
+                .marks()
+                .advance(node, AcknowledgedMark { start_id: start.id, log_index });
         }
         Ok(())
     }
@@ -356,12 +359,12 @@ impl PeerHeartbeatLoop<'_> {
 
     /// Returns each node's clock offset from log time, in milliseconds.
     fn clock_offsets(&self) -> BTreeMap<NodeId, i64> {
-        let roll = self.raft.peer_heartbeat();
+        let peer_heartbeat = self.raft.peer_heartbeat();
         let now_ms = self.env.clock.elapsed_millis();
-        let Some(LogTimeEstimate { time, .. }) = roll.estimated_log_time() else {
+        let Some(LogTimeEstimate { time, .. }) = peer_heartbeat.estimated_log_time() else {
             return BTreeMap::new();
         };
-        let heard = roll.clocks();
+        let heard = peer_heartbeat.clocks();
         let recent = heard.iter().filter(|h| h.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
         recent.map(|h| (h.node, log_clock::difference(h.at(now_ms), time))).collect()
     }

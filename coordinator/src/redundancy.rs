@@ -29,15 +29,15 @@ pub(crate) fn finding_command(
     let after_ms = config.few_voters_after_seconds.saturating_mul(1000);
     // The coordinators of a new fleet join one at a time.
     let is_new = now.millis_since(created) < after_ms;
-    let is_told = voters.len() < VOTERS_MIN && after_ms > 0 && !is_new;
+    let was_reported = voters.len() < VOTERS_MIN && after_ms > 0 && !is_new;
     let finding = FindingHandle::of_fleet(&FEW_VOTERS);
     let standing = finding.open_finding(state);
-    if !is_told {
+    if !was_reported {
         return standing.map(|_| finding.clear());
     }
     let (message, remedy) = (message(voters.len()), remedy(voters, &membership.members));
-    let is_said = standing.is_some_and(|it| it.message == message && it.remedy == remedy);
-    (!is_said).then(|| finding.raise(message).with_remedy(remedy).into())
+    let is_reported = standing.is_some_and(|it| it.message == message && it.remedy == remedy);
+    (!is_reported).then(|| finding.raise(message).with_remedy(remedy).into())
 }
 
 fn message(voters: usize) -> String {

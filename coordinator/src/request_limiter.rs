@@ -58,7 +58,7 @@ enum RequestClientKey {
 
 #[derive(Default)]
 struct InFlightCounts {
-    under_way: HashMap<(RequestClientKey, bool), usize>,
+    in_flight: HashMap<(RequestClientKey, bool), usize>,
     coordinators: HashSet<u64>,
 }
 
@@ -71,17 +71,17 @@ pub(crate) struct RequestLimiter {
 
 /// Counts one in-flight request until it is dropped.
 struct InFlightPermit {
-    crowd: RequestLimiter,
+    request_limiter: RequestLimiter,
     key: (RequestClientKey, bool),
 }
 
 impl Drop for InFlightPermit {
     fn drop(&mut self) {
-        let mut counted = self.crowd.lock();
-        if let Some(count) = counted.under_way.get_mut(&self.key) {
+        let mut counted = self.request_limiter.lock();
+        if let Some(count) = counted.in_flight.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {
-                counted.under_way.remove(&self.key);
+                counted.in_flight.remove(&self.key);
             }
         }
     }
@@ -101,13 +101,13 @@ impl RequestLimiter {
         };
         let key = (who, is_stream);
         let mut counted = self.lock();
-        let count = counted.under_way.entry(key).or_default();
+        let count = counted.in_flight.entry(key).or_default();
         if *count >= max {
             return None;
         }
         *count += 1;
         drop(counted);
-        Some(InFlightPermit { crowd: self.clone(), key })
+        Some(InFlightPermit { request_limiter: self.clone(), key })
     }
 
     /// Returns whether a coordinator is calling the peer service. A coordinator's certificate is
@@ -144,7 +144,7 @@ fn too_many(who: RequestClientKey) -> ApiError {
 impl<S> tower::Layer<S> for RequestLimiter {
     type Service = RequestLimitService<S>;
     fn layer(&self, inner: S) -> RequestLimitService<S> {
-        RequestLimitService { inner, crowd: self.clone() }
+        RequestLimitService { inner, request_limiter: self.clone() }
     }
 }
 
@@ -152,7 +152,7 @@ impl<S> tower::Layer<S> for RequestLimiter {
 #[derive(Clone)]
 pub(crate) struct RequestLimitService<S> {
     inner: S,
-    crowd: RequestLimiter,
+    request_limiter: RequestLimiter,
 }
 
 impl<S> Service<http::Request<Body>> for RequestLimitService<S>
@@ -173,14 +173,14 @@ where
         let certificates = connection.and_then(TlsConnectInfo::peer_certs);
         let leaf = certificates.as_ref().and_then(|all| all.first()).map(AsRef::as_ref);
         let who = leaf.map_or(RequestClientKey::Stranger, |leaf: &[u8]| {
-            RequestClientKey::Certificate(self.crowd.hasher.hash_one(leaf))
+            RequestClientKey::Certificate(self.request_limiter.hasher.hash_one(leaf))
         });
         let path = request.uri().path();
-        if self.crowd.is_peer(who, path, leaf) {
+        if self.request_limiter.is_peer(who, path, leaf) {
             return self.inner.call(request).boxed();
         }
         let is_stream = who != RequestClientKey::Stranger && STREAMING_METHODS.contains(&path);
-        let Some(place) = self.crowd.try_acquire(who, is_stream) else {
+        let Some(place) = self.request_limiter.try_acquire(who, is_stream) else {
             return std::future::ready(Ok(Status::from(too_many(who)).into_http())).boxed();
         };
         let request = if is_stream {

@@ -8,25 +8,25 @@ const ONE: RequestClientKey = RequestClientKey::Certificate(1);
 
 #[test]
 fn crowd_limit_applies_per_certificate() {
-    let crowd = RequestLimiter::default();
+    let request_limiter = RequestLimiter::default();
     let mut places: Vec<InFlightPermit> =
-        (0..REQUESTS_MAX).filter_map(|_| crowd.try_acquire(ONE, false)).collect();
+        (0..REQUESTS_MAX).filter_map(|_| request_limiter.try_acquire(ONE, false)).collect();
     assert_eq!(places.len(), REQUESTS_MAX);
-    assert!(crowd.try_acquire(ONE, false).is_none());
-    assert!(crowd.try_acquire(ONE, true).is_some(), "streams are counted for themselves");
-    assert!(crowd.try_acquire(RequestClientKey::Certificate(2), false).is_some());
-    assert!(crowd.try_acquire(RequestClientKey::Stranger, false).is_some());
+    assert!(request_limiter.try_acquire(ONE, false).is_none());
+    assert!(request_limiter.try_acquire(ONE, true).is_some(), "streams are counted for themselves");
+    assert!(request_limiter.try_acquire(RequestClientKey::Certificate(2), false).is_some());
+    assert!(request_limiter.try_acquire(RequestClientKey::Stranger, false).is_some());
     places.pop();
-    assert!(crowd.try_acquire(ONE, false).is_some(), "a place was given back");
+    assert!(request_limiter.try_acquire(ONE, false).is_some(), "a place was given back");
     places.clear();
-    assert!(crowd.lock().under_way.is_empty());
+    assert!(request_limiter.lock().in_flight.is_empty());
 }
 
 #[test]
 fn crowd_limit_is_shared_by_anonymous_clients() {
-    let crowd = RequestLimiter::default();
+    let request_limiter = RequestLimiter::default();
     let places: Vec<InFlightPermit> = (0..=ANONYMOUS_REQUESTS_MAX)
-        .filter_map(|_| crowd.try_acquire(RequestClientKey::Stranger, false))
+        .filter_map(|_| request_limiter.try_acquire(RequestClientKey::Stranger, false))
         .collect();
     assert_eq!(places.len(), ANONYMOUS_REQUESTS_MAX);
 }

@@ -237,7 +237,7 @@ impl ClusterWork<'_> {
             if !self.shared.raft.status().is_leader {
                 return Ok(false);
             }
-            let is_intact = self.shared.keeper.read_back(bundle).await?;
+            let is_intact = self.shared.bundle_manager.read_back(bundle).await?;
             self.progress.budget.spend(
                 clock.elapsed_millis(),
                 row.facts.bytes,

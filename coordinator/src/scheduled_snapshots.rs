@@ -166,17 +166,17 @@ fn is_schedule_missing(config: &Config, state: &State) -> bool {
 
 /// Returns whether there is work to do, judging from the local state.
 fn has_work(config: &Config, state: &State, now: LogTime) -> bool {
-    let stands = |kind| FindingHandle::of_fleet(kind).open_finding(state).is_some();
+    let is_open = |kind| FindingHandle::of_fleet(kind).open_finding(state).is_some();
     match &config.snapshots {
-        None if is_schedule_missing(config, state) => !stands(&SNAPSHOT_UNSCHEDULED),
-        None => FINDINGS.into_iter().any(stands),
-        Some(_) if stands(&SNAPSHOT_UNSCHEDULED) => true,
+        None if is_schedule_missing(config, state) => !is_open(&SNAPSHOT_UNSCHEDULED),
+        None => FINDINGS.into_iter().any(is_open),
+        Some(_) if is_open(&SNAPSHOT_UNSCHEDULED) => true,
         Some(config) => {
             let created = state.fleet().map_or(now, |fleet| fleet.created);
             let good = state.last_good_snapshot();
             plan::due(&config.schedule, now, state.last_snapshot(), state.restored_at()).is_some()
                 || plan::is_stale(now, created, good, config.stale_after_hours)
-                    != stands(&SNAPSHOT_STALE)
+                    != is_open(&SNAPSHOT_STALE)
         }
     }
 }
@@ -187,7 +187,7 @@ async fn save(
     config: &SnapshotsConfig,
     due: LogTime,
 ) -> Result<(), ApiError> {
-    let _protected = shared.keeper.protect_pruned_objects();
+    let _protected = shared.bundle_manager.protect_pruned_objects();
     let began = shared.env.clock.elapsed_millis();
     tracing::info!(event = "scheduled_snapshot_began", due = due.as_millis(), "snapshot started");
     let mut tries = 1;
@@ -357,10 +357,10 @@ async fn raise(
 ) -> Result<(), ApiError> {
     let (finding, message) = (FindingHandle::of_fleet(kind), one_line(&message));
     // Raise the finding again only if its message changed, not every second.
-    let is_said = finding
+    let is_reported = finding
         .open_finding(state)
         .is_some_and(|standing| *kind != SNAPSHOT_FAILED || standing.message == message);
-    if is_said {
+    if is_reported {
         return Ok(());
     }
     shared.raft.propose(core_request(None, finding.raise(message).into())).await.map(drop)

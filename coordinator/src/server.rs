@@ -151,8 +151,8 @@ async fn serve(
         opened.log.clone(),
     )
     .with_observer(witness);
-    let (book, feed) = (machine.audit_store(), machine.feed());
-    let roll = Arc::new(PeerHeartbeat::new(
+    let (audit_store, feed) = (machine.audit_store(), machine.feed());
+    let peer_heartbeat = Arc::new(PeerHeartbeat::new(
         env.clock.clone(),
         config.node_id,
         levels,
@@ -161,11 +161,12 @@ async fn serve(
         marks,
     ));
     let raft =
-        RaftNode::start(&config, env.clone(), peers.clone(), opened.log, machine, roll).await?;
+        RaftNode::start(&config, env.clone(), peers.clone(), opened.log, machine, peer_heartbeat)
+            .await?;
     if !config.join {
         raft.initialize(&config).await?;
     }
-    let keeper = BundleManager::new(
+    let bundle_manager = BundleManager::new(
         env.clone(),
         config.node_id,
         NodeStores {
@@ -182,17 +183,17 @@ async fn serve(
     let stop_serving = CancellationToken::new();
     let shared = ServiceContext::new(ServiceComponents {
         uploads: UploadAdmission::new(config.limits),
-        attendance: AgentHeartbeatRegistry::default(),
+        agent_heartbeats: AgentHeartbeatRegistry::default(),
         heartbeats: crate::heartbeats::Heartbeats::new(env.clock.elapsed_millis()),
         config: config.clone(),
         authority: authority.clone(),
         env: env.clone(),
         raft: raft.clone(),
-        keeper: keeper.clone(),
+        bundle_manager: bundle_manager.clone(),
         peers: peers.clone(),
         snapshots,
         snapshots_out: Arc::new(Semaphore::new(SNAPSHOTS_OUT_MAX)),
-        book: book.clone(),
+        audit_store: audit_store.clone(),
         refusals: audit::RefusalBuffer::default(),
         readers: audit::RecentReads::default(),
         certificates: Arc::default(),
@@ -203,15 +204,16 @@ async fn serve(
 
     let (ended, mut serving_ended) = tokio::sync::oneshot::channel();
     let server = router(&shared).await?;
-    let doors = ConnectionLimits {
+    let connection_limits = ConnectionLimits {
         all: config.limits.connections_max,
         of_one_address: config.limits.connections_per_address_max,
     };
     let held = ConnectionTracker::default();
     let refused = telemetry::connection_refused;
-    let connections = doors.limit_connections(incoming(listener), held.clone(), refused);
+    let connections =
+        connection_limits.limit_connections(incoming(listener), held.clone(), refused);
     let connections = accept_tls(connections, tls.server()?);
-    let connections = doors.limit_agents(connections, held.clone(), refused);
+    let connections = connection_limits.limit_agents(connections, held.clone(), refused);
     let stopped = stop_serving.clone();
     env.spawn.task(
         "serve",
@@ -231,9 +233,9 @@ async fn serve(
         error = raft.diverged() => Err(error),
         error = follow_membership(config.node_id, &raft, &peers) => Err(error),
         error = startup_checks::wait_until_excluded(config.node_id, levels, &peers, &raft) => Err(error),
-        reason = keeper.failed() => Err(fatal(&reason)),
+        reason = bundle_manager.failed() => Err(fatal(&reason)),
         served = &mut serving_ended => Err(fatal(&format!("the gRPC server stopped: {served:?}"))),
-        () = run_housekeeping(keeper.clone()) => Ok("the housekeeping task stopped"),
+        () = run_housekeeping(bundle_manager.clone()) => Ok("the housekeeping task stopped"),
         () = leader::lead(&config, authority.as_deref(), &raft) => Ok("the leader task stopped"),
         () = certificates::maintain_own_certificate(&config, &env, &tls, authority.as_deref(), &raft, &peers) => {
             Ok("the certificate renewal task stopped")
@@ -244,17 +246,17 @@ async fn serve(
         () = peer_monitor::run_heartbeats(&env, &raft, &peers, config.findings) => Ok("the \
             heartbeat task stopped"),
         () = raft.peer_heartbeat().marks().save_periodically(&env, &home) => Ok("the log position tracking task stopped"),
-        () = connections::watch(&raft, doors, &held) => Ok("the connection monitor stopped"),
-        () = keeper.scrub_periodically(&env, config.scrub) => Ok("the scrub task stopped"),
-        () = keeper.scrub_bucket(config.scrub) => Ok("the scrub task stopped"),
-        () = maintain_bucket(&keeper, config.is_trial) => Ok("the bundle migration task stopped"),
+        () = connections::watch(&raft, connection_limits, &held) => Ok("the connection monitor stopped"),
+        () = bundle_manager.scrub_periodically(&env, config.scrub) => Ok("the scrub task stopped"),
+        () = bundle_manager.scrub_bucket(config.scrub) => Ok("the scrub task stopped"),
+        () = maintain_bucket(&bundle_manager, config.is_trial) => Ok("the bundle migration task stopped"),
         () = bucket_credentials::watch_credentials(&env, followed) => Ok("the credentials reload task stopped"),
-        () = run_erasures(&keeper) => Ok("the key erasure task stopped"),
+        () = run_erasures(&bundle_manager) => Ok("the key erasure task stopped"),
         () = crate::retention::enforce(&shared) => Ok("the retention task stopped"),
         () = crate::heartbeats::exchange(&env, &raft, &peers, &shared.heartbeats) => Ok("the heartbeat exchange task stopped"),
         () = crate::gauges::refresh_gauges(&shared, &tls) => Ok("the metrics task stopped"),
         () = scheduled_snapshots::run(&shared) => Ok("the snapshot scheduler stopped"),
-        () = audit::verify_and_repair(&env, &raft, &peers, &book) => Ok("the audit log task stopped"),
+        () = audit::verify_and_repair(&env, &raft, &peers, &audit_store) => Ok("the audit log task stopped"),
         () = audit::record_refusals(&env, &raft, &shared.refusals) => Ok("the task that records denied requests stopped"),
     };
     let outcome = outcome.map_err(|error| classify_disk_full_exit(error, &room));
@@ -271,7 +273,7 @@ async fn serve(
     }
     raft.shutdown().await;
     if outcome.is_ok() {
-        keeper.flush_ledger_at_shutdown().await;
+        bundle_manager.flush_ledger_at_shutdown().await;
     }
     outcome.map(drop)
 }

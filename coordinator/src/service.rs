@@ -96,14 +96,14 @@ pub(crate) struct ServiceComponents {
     pub(crate) authority: Option<Arc<Authority>>,
     pub(crate) env: Env,
     pub(crate) raft: RaftNode,
-    pub(crate) keeper: BundleManager,
+    pub(crate) bundle_manager: BundleManager,
     pub(crate) peers: Peers,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) uploads: UploadAdmission,
-    pub(crate) attendance: AgentHeartbeatRegistry,
+    pub(crate) agent_heartbeats: AgentHeartbeatRegistry,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) snapshots_out: Arc<Semaphore>,
-    pub(crate) book: AuditStore,
+    pub(crate) audit_store: AuditStore,
     pub(crate) refusals: RefusalBuffer,
     pub(crate) readers: RecentReads,
     pub(crate) certificates: Arc<ClientCertificateCache>,
@@ -340,14 +340,14 @@ impl ServiceContext {
     }
 
     async fn own_status(&self) -> Result<v1::GetNodeStatusResponse, ApiError> {
-        let (bundle_count, bundle_bytes, disk_free_bytes) = self.keeper.usage().await?;
+        let (bundle_count, bundle_bytes, disk_free_bytes) = self.bundle_manager.usage().await?;
         Ok(v1::GetNodeStatusResponse {
             disk_free_bytes,
-            disk: self.keeper.disk_forecast(),
+            disk: self.bundle_manager.disk_forecast(),
             bundle_bytes,
             bundle_count,
             recoveries: self.raft.local().state.recovery_count(),
-            bucket: self.keeper.bucket_url().unwrap_or_default(),
+            bucket: self.bundle_manager.bucket_url().unwrap_or_default(),
             ..self.brief_status()
         })
     }
@@ -424,7 +424,7 @@ impl ServiceContext {
         let mut source: std::pin::Pin<
             Box<dyn futures::Stream<Item = Result<v1::PeerScrubProgress, Status>> + Send>,
         > = if node == self.config.node_id {
-            Box::pin(self.keeper.clone().scrub_progress())
+            Box::pin(self.bundle_manager.clone().scrub_progress())
         } else {
             let mut peer = self.peers.get(node).ok_or_else(|| {
                 ApiError::new(

@@ -64,7 +64,7 @@ pub struct SealInput {
     pub bytes_total: u64,
     /// Bytes still available in the key bundle. `None` means that there is no key bundle, and
     /// secret content is stored, padded, in the config bundle.
-    pub secret_room: Option<u64>,
+    pub secret_bytes_left: Option<u64>,
 }
 
 /// Output of the encryption pipeline.
@@ -72,9 +72,9 @@ pub struct SealOutput {
     /// The finished config bundle and its path, or `None` if there was nothing new to encrypt.
     pub bundle: Option<(SealedBundle, PathBuf)>,
     /// The items read from each source, in input order.
-    pub harvests: Vec<ItemCollector>,
+    pub collectors: Vec<ItemCollector>,
     /// The read issues of each source.
-    pub troubles: Vec<SourceIssues>,
+    pub source_issues: Vec<SourceIssues>,
     /// Whether each source became unreachable, in which case its results are discarded.
     pub lost: Vec<bool>,
     /// The secrets that were read.
@@ -139,8 +139,8 @@ struct SealPipeline<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     input: &'env SealInput,
     entries: usize,
-    harvests: Vec<ItemCollector>,
-    troubles: Vec<SourceIssues>,
+    collectors: Vec<ItemCollector>,
+    source_issues: Vec<SourceIssues>,
     lost: Vec<bool>,
     secrets: KeyBundleSecrets,
     secret_bytes: u64,
@@ -174,8 +174,11 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             scope,
             input,
             entries,
-            harvests: sources.iter().map(|(_, e)| ItemCollector::with_capacity(e.len())).collect(),
-            troubles: sources.iter().map(|_| Vec::new()).collect(),
+            collectors: sources
+                .iter()
+                .map(|(_, e)| ItemCollector::with_capacity(e.len()))
+                .collect(),
+            source_issues: sources.iter().map(|_| Vec::new()).collect(),
             lost: vec![false; sources.len()],
             secrets: KeyBundleSecrets::new(),
             secret_bytes: 0,
@@ -203,13 +206,13 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         source: &dyn Source,
         entry: Entry,
     ) -> Result<(), EncryptError> {
-        let item = self.harvests[index].begin(source.name(), entry.kind);
+        let item = self.collectors[index].begin(source.name(), entry.kind);
         let result = self.read_entry(index, item, source, &entry)?;
         if let Err(error) = result {
-            self.harvests[index].mark_missed(item);
+            self.collectors[index].mark_missed(item);
             match error {
                 // The rest of its atomic group then keeps the previous backup's content.
-                ReadError::Vanished if entry.bond.is_some() => {
+                ReadError::Vanished if entry.atomic_group.is_some() => {
                     self.record_issue(index, SourceIssue::UNREADABLE, &entry);
                 }
                 ReadError::Vanished => {}
@@ -220,15 +223,15 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                 ReadError::OutOfReach => self.lost[index] = true,
             }
         } else {
-            self.harvests[index].set_path(item, entry.path);
+            self.collectors[index].set_path(item, entry.path);
         }
         self.event.items += 1;
         self.input.progress.on(self.event);
         Ok(())
     }
 
-    fn record_issue(&mut self, index: usize, trouble: SourceIssue, entry: &Entry) {
-        self.troubles[index].push((trouble, entry.path.clone()));
+    fn record_issue(&mut self, index: usize, issue: SourceIssue, entry: &Entry) {
+        self.source_issues[index].push((issue, entry.path.clone()));
     }
 
     /// Reads one entry, retrying if it changes during the read. The inner error affects only the
@@ -249,7 +252,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                 Ok(content) => content,
                 Err(error) => return Ok(Err(error)),
             };
-            self.harvests[source_index].begin_reading(item, reading);
+            self.collectors[source_index].begin_reading(item, reading);
             // Piece numbers in the source and in the item. They can differ, because a secret piece
             // may be split.
             let (mut piece, mut taken) = (0, 0);
@@ -288,7 +291,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                 for (data, place) in parts.into_iter().flatten() {
                     let slot = PieceSlot { source: source_index, item, piece: taken, reading };
                     let part = self.add_piece(slot, data, place)?;
-                    self.harvests[source_index].add(item, part);
+                    self.collectors[source_index].add(item, part);
                     taken += 1;
                 }
                 piece += 1;
@@ -301,7 +304,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             if let Some(trouble) = end.trouble {
                 self.record_issue(source_index, trouble, entry);
             }
-            self.harvests[source_index].end_reading(item, end);
+            self.collectors[source_index].end_reading(item, end);
             // Read again if a value was newly found across a boundary, because its first piece was
             // not stored as a secret.
             if !has_changed && (cut.len() == cut_before || reading == READS_MAX) {
@@ -324,7 +327,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         place: StorageClass,
         is_known: bool,
     ) -> (PieceParts, bool) {
-        let room = self.input.secret_room.filter(|_| place == StorageClass::KeyBundle);
+        let room = self.input.secret_bytes_left.filter(|_| place == StorageClass::KeyBundle);
         let lacks_room =
             |more: usize| room.is_some_and(|room| self.secret_bytes + more as u64 > room);
         match data {
@@ -354,7 +357,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         };
         self.event.bytes_done += bytes.len() as u64;
         let plain_len = plain_len(&bytes)?;
-        if place == StorageClass::KeyBundle && self.input.secret_room.is_some() {
+        if place == StorageClass::KeyBundle && self.input.secret_bytes_left.is_some() {
             self.secret_bytes += bytes.len() as u64;
             let id = self.secrets.insert(&self.input.keyring, &bytes);
             return Ok(Piece::Blob { id, plain_len, location: BlobLocation::Key });
@@ -417,7 +420,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         let mut new = Vec::with_capacity(batch.len());
         let mut claims = lock(&self.claims);
         for done in batch {
-            self.harvests[done.slot.source].set_blob_id(done.slot, done.id);
+            self.collectors[done.slot.source].set_blob_id(done.slot, done.id);
             if let Some(blob) = done.sealed {
                 self.sealed += 1;
                 claims.insert(half(done.id), NonZeroU32::new(self.sealed));
@@ -454,11 +457,12 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                 Some(Piece::Blob { id: blob, plain_len, location })
             })
         };
-        let harvests = self.harvests.into_iter().map(|harvest| harvest.resolve_locations(place));
+        let collectors =
+            self.collectors.into_iter().map(|collector| collector.resolve_locations(place));
         Ok(SealOutput {
             bundle,
-            harvests: harvests.collect::<Result<_, _>>()?,
-            troubles: self.troubles,
+            collectors: collectors.collect::<Result<_, _>>()?,
+            source_issues: self.source_issues,
             lost: self.lost,
             secrets: self.secrets,
         })

@@ -252,9 +252,9 @@ impl OpenedPoint {
         let listed: HashSet<BundleId> = info.bundles.iter().map(|entry| entry.id).collect();
         let needed = self.manifest.config_bundles().into_iter();
         let damaged = self.store.damaged().iter().copied();
-        let doubted: HashSet<BundleId> =
+        let suspects: HashSet<BundleId> =
             needed.filter(|id| !listed.contains(id)).chain(damaged).collect();
-        if doubted.is_empty() {
+        if suspects.is_empty() {
             return Ok(());
         }
         // Several items may share a blob.
@@ -263,7 +263,7 @@ impl OpenedPoint {
         for item in &manifest.items {
             let mut is_whole = true;
             for (bundle, blob) in item.content.iter().filter_map(Piece::config_blob) {
-                if !doubted.contains(&bundle) {
+                if !suspects.contains(&bundle) {
                     continue;
                 }
                 let opens = match known.entry((bundle, blob.offset)) {

@@ -103,7 +103,7 @@ pub struct Entry {
     /// How the content is stored.
     pub place: StorageClass,
     /// The atomic group to which the entry belongs.
-    pub bond: Option<AtomicGroup>,
+    pub atomic_group: Option<AtomicGroup>,
 }
 
 /// Issues with their paths. The paths are for the local log only (invariant K1).
@@ -113,7 +113,7 @@ pub type SourceIssues = Vec<(SourceIssue, Vec<u8>)>;
 #[derive(Debug, Default)]
 pub struct SourceListing {
     /// Issues that occurred during listing.
-    pub troubles: SourceIssues,
+    pub source_issues: SourceIssues,
     /// Paths that could not be listed. Their items are carried over from the previous backup.
     pub unknown: UnknownPaths,
     /// Stored in the manifest: see [`bundle::SourceMetadata`]. Empty for most sources.
@@ -166,7 +166,7 @@ impl SourceListing {
     /// Records a path as unreadable and its subtree as unknown.
     pub fn note_unknown(&mut self, path: Vec<u8>) {
         self.unknown.add(path.clone());
-        self.troubles.push((SourceIssue::UNREADABLE, path));
+        self.source_issues.push((SourceIssue::UNREADABLE, path));
     }
 }
 
@@ -285,10 +285,10 @@ impl EntryMetadata {
 #[derive(Debug, Default)]
 pub struct SourceCheck {
     /// Issues that make the source incomplete.
-    pub troubles: SourceIssues,
+    pub source_issues: SourceIssues,
     /// Whether the backup missed something that existed throughout. If so, another backup starts
     /// immediately.
-    pub is_owed_another: bool,
+    pub needs_another_backup: bool,
 }
 
 /// A source of data to back up. The methods block, so do not call them on async threads.

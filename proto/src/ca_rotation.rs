@@ -51,12 +51,16 @@ impl From<v1::GetAuthorityResponse> for CaHistory {
 /// impostor.
 pub fn resolve_trusted_roots(
     trusted: &[Vec<u8>],
-    said: &CaHistory,
+    ca_history: &CaHistory,
 ) -> Result<Vec<Vec<u8>>, ApiError> {
-    let roots: Vec<&Vec<u8>> =
-        said.former.iter().map(|former| &former.certificate).chain([&said.root]).collect();
+    let roots: Vec<&Vec<u8>> = ca_history
+        .former
+        .iter()
+        .map(|former| &former.certificate)
+        .chain([&ca_history.root])
+        .collect();
     let mut believed: Vec<bool> = roots.iter().map(|root| trusted.contains(root)).collect();
-    for (at, former) in said.former.iter().enumerate() {
+    for (at, former) in ca_history.former.iter().enumerate() {
         let next = roots[at + 1];
         let names_next = if former.link.is_empty() {
             former.certificate == *next
@@ -65,7 +69,7 @@ pub fn resolve_trusted_roots(
         };
         believed[at + 1] |= believed[at] && names_next;
     }
-    if !believed[said.former.len()] {
+    if !believed[ca_history.former.len()] {
         return Err(ApiError::new(
             proto_types::Code::Unauthenticated,
             "the coordinators present a new root certificate that is not signed by the CA that \
@@ -73,8 +77,8 @@ pub fn resolve_trusted_roots(
              tls/ca.pem with yours",
         ));
     }
-    let mut from_now_on = vec![said.root.clone()];
-    for (at, former) in said.former.iter().enumerate().rev() {
+    let mut from_now_on = vec![ca_history.root.clone()];
+    for (at, former) in ca_history.former.iter().enumerate().rev() {
         if believed[at] && !former.ended && !from_now_on.contains(&former.certificate) {
             from_now_on.push(former.certificate.clone());
         }

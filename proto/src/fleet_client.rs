@@ -434,7 +434,7 @@ impl FleetClient {
             .without_max_times()
             .build();
         let mut strangers: Vec<Arc<str>> = Vec::new();
-        let (mut out_of_reach, mut stranger) = (None, None);
+        let (mut unreachable_error, mut stranger) = (None, None);
         loop {
             let (channel, address) = self.channel();
             let tried = tokio::time::timeout(self.policy.call_timeout, call(channel)).await;
@@ -473,16 +473,16 @@ impl FleetClient {
             }
             let others = self.count().saturating_sub(strangers.len());
             let elapsed = self.env.clock.elapsed_millis().saturating_sub(started);
-            let goes_on = if is_stranger { others > 0 } else { error.is_retryable() };
+            let should_continue = if is_stranger { others > 0 } else { error.is_retryable() };
             match is_stranger {
                 true => stranger = Some(error.clone()),
-                false => out_of_reach = Some(error.clone()),
+                false => unreachable_error = Some(error.clone()),
             }
-            let error = match (&out_of_reach, &stranger) {
-                (Some(other), Some(stranger)) if goes_on => combine_errors(other, stranger),
+            let error = match (&unreachable_error, &stranger) {
+                (Some(other), Some(stranger)) if should_continue => combine_errors(other, stranger),
                 _ => error,
             };
-            if !goes_on || elapsed >= total {
+            if !should_continue || elapsed >= total {
                 self.set_current_error(what, None);
                 return Err(error.during(what));
             }
@@ -534,8 +534,8 @@ impl FleetClient {
 
 /// Combines two errors. The unreachable coordinator's error sets the code, because the call is
 /// waiting for it, and the other error is appended.
-fn combine_errors(out_of_reach: &ApiError, stranger: &ApiError) -> ApiError {
-    ApiError::new(out_of_reach.code(), format!("{out_of_reach}; in addition, {stranger}"))
+fn combine_errors(unreachable_error: &ApiError, stranger: &ApiError) -> ApiError {
+    ApiError::new(unreachable_error.code(), format!("{unreachable_error}; in addition, {stranger}"))
 }
 
 /// Converts a coordinator's status to an error. A local disk error becomes `Unavailable`, because

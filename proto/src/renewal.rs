@@ -124,14 +124,14 @@ pub async fn follow_authority(
     env: &Env,
     files: &TlsFiles,
     tls: &TlsMaterial,
-    said: &CaHistory,
+    ca_history: &CaHistory,
 ) -> Result<bool, ApiError> {
     // The first CA has no predecessor, so there are no links to follow.
-    if said.number == 0 {
+    if ca_history.number == 0 {
         return Ok(false);
     }
     let before = tls.trusted();
-    let from_now_on = resolve_trusted_roots(&before, said)?;
+    let from_now_on = resolve_trusted_roots(&before, ca_history)?;
     if from_now_on != before {
         let (at, roots) = (files.clone(), from_now_on.clone());
         let written = env.blocking("replace-ca", move || at.replace_ca(&roots)).await;
@@ -139,11 +139,11 @@ pub async fn follow_authority(
         tls.set_trusted_roots(from_now_on)?;
         tracing::info!(
             event = "authority_followed",
-            number = said.number,
+            number = ca_history.number,
             "switched to the fleet's new CA, which the previous CA signed"
         );
     }
-    Ok(tls.certificate_metadata().authority < said.number)
+    Ok(tls.certificate_metadata().authority < ca_history.number)
 }
 
 /// Fetches the fleet's CAs. Returns `None` if the fleet uses an external CA.

@@ -77,13 +77,15 @@ fn client_network(address: IpAddr) -> IpAddr {
 impl ConnectionPermit {
     fn try_acquire(
         inside: &Arc<Mutex<ConnectionCounts>>,
-        doors: ConnectionLimits,
+        connection_limits: ConnectionLimits,
         address: Option<IpAddr>,
     ) -> Option<Self> {
         let address = address.map(client_network);
         let mut now = lock(inside);
         let of_address = address.and_then(|address| now.by_address.get(&address).copied());
-        if now.all >= doors.all || of_address.unwrap_or(0) >= doors.of_one_address {
+        if now.all >= connection_limits.all
+            || of_address.unwrap_or(0) >= connection_limits.of_one_address
+        {
             return None;
         }
         now.all += 1;
@@ -242,9 +244,10 @@ mod tests {
     #[test]
     fn doors_limit_connections_per_address_and_in_total() {
         let inside = Arc::new(Mutex::new(ConnectionCounts::default()));
-        let doors = ConnectionLimits { all: 4, of_one_address: 2 };
-        let take =
-            |address: &str| ConnectionPermit::try_acquire(&inside, doors, address.parse().ok());
+        let connection_limits = ConnectionLimits { all: 4, of_one_address: 2 };
+        let take = |address: &str| {
+            ConnectionPermit::try_acquire(&inside, connection_limits, address.parse().ok())
+        };
         let first = [take("10.0.0.1"), take("10.0.0.1")];
         assert!(first.iter().all(Option::is_some));
         assert!(take("10.0.0.1").is_none());

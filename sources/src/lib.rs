@@ -38,7 +38,7 @@ pub fn kind_names() -> String {
 
 /// Returns all defined issues.
 pub fn all_issues() -> impl Iterator<Item = SourceIssue> {
-    let of_kinds = KINDS.into_iter().flat_map(|kind| kind.troubles);
+    let of_kinds = KINDS.into_iter().flat_map(|kind| kind.source_issues);
     SourceIssue::COMMON.into_iter().chain(of_kinds.copied())
 }
 
@@ -51,8 +51,8 @@ mod tests {
 
     #[test]
     fn every_counted_reason_has_a_displayed_form() {
-        let troubles = all_issues().filter(|trouble| trouble.extent() == IssueScope::Items);
-        for stored in troubles.filter_map(|trouble| trouble.details().unproved) {
+        let source_issues = all_issues().filter(|trouble| trouble.extent() == IssueScope::Items);
+        for stored in source_issues.filter_map(|trouble| trouble.details().unproved) {
             let stored = format!("2 {stored}");
             assert_ne!(stored_text::reason(&stored), stored);
         }

@@ -33,8 +33,8 @@ async fn advice_on_verification_stops_once_cluster_is_pinned() {
     let unproven = async |at: &str| {
         let which = ["restore", "--cluster", cluster, "--at", at, "--dry-run"];
         let words = [&which[..], &["--to", text(&out), "--recovery-key", text(&key)]].concat();
-        let told = run_human_output(&cli, &words).await.success().stdout;
-        ["origin: unverified", "freshness: unverified"].map(|words| told.contains(words))
+        let output = run_human_output(&cli, &words).await.success().stdout;
+        ["origin: unverified", "freshness: unverified"].map(|words| output.contains(words))
     };
     assert_eq!(unproven(&moments[1]).await, [true, true]);
 
@@ -65,14 +65,14 @@ async fn advice_suggests_similar_cluster_name() {
         [&["backup", "list", "--cluster", &typo][..], &["backup", "show", &format!("{typo}@1")]]
     {
         until_true("what was meant is named", async || {
-            let said = run_human_output(cli, words).await.stderr;
-            assert_eq!(said.matches("cluster list").count(), 1, "{said}");
-            said.contains(&format!(" {name}? "))
+            let output = run_human_output(cli, words).await.stderr;
+            assert_eq!(output.matches("cluster list").count(), 1, "{output}");
+            output.contains(&format!(" {name}? "))
         })
         .await;
     }
-    let said = run_human_output(cli, &["backup", "show", &format!("{name}@99")]).await.stderr;
-    assert_eq!(said.matches("backup list").count(), 1, "{said}");
+    let output = run_human_output(cli, &["backup", "show", &format!("{name}@99")]).await.stderr;
+    assert_eq!(output.matches("backup list").count(), 1, "{output}");
 
     // A backup is selected by its ID, as for `backup show`, or by its cluster.
     for (which, file) in [(&newest, "point.srx"), (&name, "newest.srx")] {

@@ -89,10 +89,10 @@ impl PrometheusPair {
     async fn check(
         &self,
         expression: &str,
-        is_so: impl Fn(&[Series]) -> bool,
+        predicate: impl Fn(&[Series]) -> bool,
     ) -> Result<(), String> {
         let answers = self.query_both(expression).await?;
-        let agree = answers.iter().all(|answer| is_so(answer));
+        let agree = answers.iter().all(|answer| predicate(answer));
         agree.then_some(()).ok_or_else(|| format!("{expression} gives {answers:?}"))
     }
 

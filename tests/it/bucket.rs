@@ -41,15 +41,15 @@ pub(crate) async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
     fleet
 }
 
-/// Polls `fleet bundles status` until `is_so` accepts it, and returns that status.
+/// Polls `fleet bundles status` until `predicate` accepts it, and returns that status.
 pub(crate) async fn wait_for_bundle_status(
     fleet: &Fleet,
     what: &str,
-    is_so: impl Fn(&Value) -> bool,
+    predicate: impl Fn(&Value) -> bool,
 ) -> Value {
     until_with_timeout(Duration::from_secs(180), what, async || {
         let status = fleet.admin_cli().json(&["fleet", "bundles", "status"]).await;
-        is_so(&status).then_some(status)
+        predicate(&status).then_some(status)
     })
     .await
 }
@@ -125,9 +125,9 @@ fn bucket_store_conforms_on_a_real_s3_server() {
     store.finish(&id, content.len() as u64).expect("finish");
     assert!(store.read(&id).expect("read") == content);
     let name = s3.objects(&format!("c{}", next.get())).pop().expect("one object");
-    let mut rotten = content;
-    rotten[PART_BYTES + 9] ^= 4;
-    s3.put(&name, &rotten);
+    let mut corrupted = content;
+    corrupted[PART_BYTES + 9] ^= 4;
+    s3.put(&name, &corrupted);
     assert_eq!(store.verify(&id).expect_err("damaged").code(), Code::Damaged);
 
     // Wrong credentials produce an error that does not include the secret.
@@ -407,13 +407,13 @@ async fn bucket_corrupted_object_raises_finding() {
         s3.put(&name, &bytes);
     };
     // A scrub rereads every object, even one that was just read.
-    let rotten = bundles_of(&second).into_iter().find(|id| !bundles_of(&point).contains(id));
-    let rotten = rotten.expect("a bundle of its own");
-    rot(rotten);
+    let corrupted = bundles_of(&second).into_iter().find(|id| !bundles_of(&point).contains(id));
+    let corrupted = corrupted.expect("a bundle of its own");
+    rot(corrupted);
     let found = fleet.admin_cli().run(&["node", "scrub", "--node", "2"]).await;
     let found = found.json();
     assert_eq!((&found[0]["checked"], &found[0]["damaged"]), (bundles, &1.into()));
-    assert_eq!(found[0]["unrepaired"], serde_json::json!([rotten.to_string()]));
+    assert_eq!(found[0]["unrepaired"], serde_json::json!([corrupted.to_string()]));
     let id = bundles_of(&point)[0];
     let of = |name: &str| name.contains(&id.to_string());
     rot(id);

@@ -276,7 +276,7 @@ async fn invariant_b3_failed_quarantine_reports_and_keeps_object() {
     wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
-    s3.rules().no_room_for = Some("quarantine");
+    s3.rules().full_disk_for = Some("quarantine");
     let name = objects(&s3).into_iter().max_by_key(|name| s3.read(name).len()).expect("some");
     let mut content = s3.read(&name);
     content[5000] ^= 1;
@@ -394,7 +394,7 @@ async fn bucket_errors_cause_backoff_and_throttled_logs() {
     let agent = tests::Agent::enroll(&fleet, "harbour", &source, &[]).await;
     std::fs::write(source.join("a"), b"first").expect("written");
     agent.backup().await;
-    s3.rules().no_room_for = Some("bundles/");
+    s3.rules().full_disk_for = Some("bundles/");
     s3.rules().asked.clear();
     std::fs::write(source.join("a"), noise(300_000, 1)).expect("written");
     let config = agent.config().display().to_string();
@@ -413,7 +413,7 @@ async fn bucket_errors_cause_backoff_and_throttled_logs() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         let puts = s3.rules().asked[asked..].iter().filter(|ask| **ask == S3Operation::Put).count();
         assert!(puts < 40 && lines() < told + 8, "{puts} puts: {}", agent.log().tail());
-        s3.rules().no_room_for = None;
+        s3.rules().full_disk_for = None;
     };
     let (done, ()) = tokio::join!(now, outage);
     let said = done.success().stderr;

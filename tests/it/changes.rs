@@ -75,8 +75,8 @@ async fn changes_show_file_diffs_and_hide_keys() {
         (&states[2]["or_earlier"], &states[3]["or_earlier"]),
         (&json!(false), &json!(false))
     );
-    let said = run_human_output(&[&agent], &history).await.success().stdout;
-    assert!(said.contains("\n    - soup\n    + stew\n") && !said.contains('\u{1b}'));
+    let output = run_human_output(&[&agent], &history).await.success().stdout;
+    assert!(output.contains("\n    - soup\n    + stew\n") && !output.contains('\u{1b}'));
     let brief = run_human_output(&[&agent], &[&history[..], &["--brief"]].concat()).await.success();
     assert!(!brief.stdout.contains("soup"));
     // Each version has its own key bundle.
@@ -93,7 +93,7 @@ async fn changes_show_file_diffs_and_hide_keys() {
     assert_eq!(entry(changed, "/new/path", "long")["more_lines"], 161);
     for (path, note) in [("safe.key", "hidden"), ("photo", "binary"), ("huge", "too large")] {
         let change = entry(changed, "/new/path", path);
-        assert!(change["note"].as_str().is_some_and(|said| said.contains(note)), "{change}");
+        assert!(change["note"].as_str().is_some_and(|output| output.contains(note)), "{change}");
         assert_eq!((&change["lines"], &change["content"]), (&json!([]), &json!(true)));
     }
     let full =
@@ -110,9 +110,9 @@ async fn changes_show_file_diffs_and_hide_keys() {
         from.extend(["--from".to_owned(), text(&file).to_owned()]);
     }
     let from: Vec<&str> = from.iter().map(String::as_str).collect();
-    let said = run_human_output(&[&agent], &from).await.success().stdout;
+    let output = run_human_output(&[&agent], &from).await.success().stdout;
     for part in ["\nbetween ", " or earlier ", "    - stew\n", "has 1 gap"] {
-        assert!(said.contains(part), "{part}");
+        assert!(output.contains(part), "{part}");
     }
 }
 
@@ -131,12 +131,12 @@ async fn changes_between_clusters_compare_contents() {
     }
     let (old, new) = (point(&one, one.backup().await), point(&other, other.backup().await));
     let diff = ["backup", "diff", &old, &new];
-    let said = run_human_output(&[&other, &one], &diff).await.success().stdout;
+    let output = run_human_output(&[&other, &one], &diff).await.success().stdout;
     let expected = "? file huge (may differ)\n    (not compared: large, and encrypted with different keys; same size, 33.0 MiB)\n\
                     ~ file menu (content)\n    @@ line 1\n    - soup\n    + stew\n\
                     ~ file other.key (content)\n    (secret content differs (hidden))\n\
                     - file soup\n+ file stew\n1 added, 1 removed, 2 changed, 1 not compared\n";
-    assert_eq!(said, expected);
+    assert_eq!(output, expected);
     let recovery = fleet.recovery_files().with_file_name("recovery.key");
     let by_recovery =
         one.cli.json(&[&diff[..], &["--recovery-key", text(&recovery)]].concat()).await;

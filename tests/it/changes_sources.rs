@@ -222,7 +222,7 @@ async fn neuvector_changes_show_only_policy_values() {
     assert!(rule[0]["command"].as_str().is_some_and(|command| command.contains(&by_second)));
     let registry = states(&agent, "object/config/registry/quay-hub").await;
     assert!(registry[0]["command"].is_null() && registry[0]["caveat"].is_string());
-    let said =
+    let output =
         run_human_output(&[&agent], &["changes", "--cluster", &agent.cluster]).await.success();
-    assert!(said.stdout.contains("changes in source neuvector may be missing"));
+    assert!(output.stdout.contains("changes in source neuvector may be missing"));
 }

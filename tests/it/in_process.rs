@@ -298,11 +298,11 @@ impl InProcessFleet {
         }
     }
 
-    /// Polls the fleet's status until `is_so` accepts it, and returns that status.
+    /// Polls the fleet's status until `predicate` accepts it, and returns that status.
     pub(crate) async fn status_when(
         &self,
         what: &str,
-        is_so: impl Fn(&v1::GetStatusResponse) -> bool,
+        predicate: impl Fn(&v1::GetStatusResponse) -> bool,
     ) -> v1::GetStatusResponse {
         let viewer = self.fleet.operator(Role::Viewer);
         until_with_timeout(WAIT_TIMEOUT, what, async || {
@@ -313,7 +313,7 @@ impl InProcessFleet {
                 let mut client = viewer.fleet(&self.fleet.address(node));
                 let request = v1::GetStatusRequest { stale: false, brief: false };
                 if let Ok(status) = client.get_status(request).await.answer()
-                    && is_so(&status)
+                    && predicate(&status)
                 {
                     return Some(status);
                 }

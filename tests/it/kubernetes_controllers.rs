@@ -353,8 +353,8 @@ async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
     )
     .await;
     lose_everything(&server, &agent).await;
-    let go_on = Arc::new(Notify::new());
-    proxy.add(&["POST", "/configmaps?"], 1, KubeProxyFault::Held(go_on.clone()));
+    let resume = Arc::new(Notify::new());
+    proxy.add(&["POST", "/configmaps?"], 1, KubeProxyFault::Held(resume.clone()));
     set_ready(&server, 3).await;
     until_with_timeout(DEADLINE, "the first phase begins", async || {
         (!proxy.seen(&["POST", "/configmaps?"]).is_empty()).then_some(())
@@ -365,7 +365,7 @@ async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
     let mut newer = agent.second_installation(|config| config.replace("\"on_empty\"", "\"never\""));
     newer.start().await;
     newer.backup().await;
-    go_on.notify_one();
+    resume.notify_one();
     until_with_timeout(DEADLINE, "the older one ends", async || agent.exit_status()).await;
     // The phase in progress finished, but the later phase for ServiceAccounts never started.
     assert!(server.has(&format!("{MAPS}/rule-1")).await);

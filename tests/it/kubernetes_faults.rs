@@ -232,14 +232,14 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
     let skipped = || std::fs::read_to_string(agent.directory().join("skipped.txt"));
     // Runs a backup and deletes the CRD while the given request is in flight.
     let backup_without = async |request: &[&str]| {
-        let go_on = Arc::new(Notify::new());
-        proxy.add(request, 1, KubeProxyFault::Held(go_on.clone()));
+        let resume = Arc::new(Notify::new());
+        proxy.add(request, 1, KubeProxyFault::Held(resume.clone()));
         let before = proxy.seen(request).len();
         let deletion = async {
             until("it asks", async || (proxy.seen(request).len() > before).then_some(())).await;
             server.delete(&path).await;
             until("the kind is gone", async || (!server.has(&path).await).then_some(())).await;
-            go_on.notify_one();
+            resume.notify_one();
         };
         tokio::join!(agent.try_backup(), deletion).0
     };
@@ -568,8 +568,8 @@ async fn kubernetes_a_status_change_does_not_block_restore() {
     assert_eq!(agent.backup().await, 1);
     for (changes_spec, expected) in [(false, "overwritten"), (true, "failed")] {
         server.apply(&path, &web(1)).await;
-        let go_on = Arc::new(Notify::new());
-        proxy.add(&["PATCH", "/deployments/web"], 1, KubeProxyFault::Held(go_on.clone()));
+        let resume = Arc::new(Notify::new());
+        proxy.add(&["PATCH", "/deployments/web"], 1, KubeProxyFault::Held(resume.clone()));
         let before = proxy.seen(&["PATCH", "/deployments/web"]).len();
         let change = async {
             until("it is about to be overwritten", async || {
@@ -583,7 +583,7 @@ async fn kubernetes_a_status_change_does_not_block_restore() {
                     "metadata": {"name": "web"}, "status": {"replicas": 1}});
                 server.apply(&format!("{path}/status"), &status).await;
             }
-            go_on.notify_one();
+            resume.notify_one();
         };
         let (kubeconfig, only) = (proxy.kubeconfig_path(), ["--kind", "Deployment"]);
         let arguments = [&only[..], &["--on-conflict", "overwrite"]].concat();

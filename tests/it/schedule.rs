@@ -34,12 +34,12 @@ async fn fleet_with(section: &str) -> Fleet {
     fleet
 }
 
-/// Waits until the last good snapshot satisfies `is_so`, and returns it. A failed snapshot is
+/// Waits until the last good snapshot satisfies `predicate`, and returns it. A failed snapshot is
 /// retried only after five minutes, so failures are printed to explain a timeout.
 async fn wait_for_good_snapshot(
     fleet: &Fleet,
     what: &str,
-    is_so: impl Fn(&v1::ScheduledSnapshot) -> bool,
+    predicate: impl Fn(&v1::ScheduledSnapshot) -> bool,
 ) -> v1::ScheduledSnapshot {
     let mut problem = String::new();
     until_with_timeout(Duration::from_secs(60), what, async || {
@@ -49,7 +49,7 @@ async fn wait_for_good_snapshot(
             println!("the last snapshot was not saved: {}", last.problem);
             problem = last.problem;
         }
-        status.last_good_snapshot.filter(|row| is_so(row))
+        status.last_good_snapshot.filter(|row| predicate(row))
     })
     .await
 }

@@ -55,7 +55,7 @@ pub struct S3 {
     port: Port,
     objects: S3ObjectAccess,
     credentials: PathBuf,
-    mood: watch::Sender<S3Availability>,
+    availability: watch::Sender<S3Availability>,
     end: Option<oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
     other: Option<Minio>,
@@ -105,7 +105,7 @@ impl S3 {
             }
         };
         let port = Port::reserve();
-        let (mood, moods) = watch::channel(S3Availability::Good);
+        let (availability, moods) = watch::channel(S3Availability::Good);
         let (end, ended) = oneshot::channel();
         let (ready, is_ready) = std::sync::mpsc::channel();
         let thread = {
@@ -115,7 +115,7 @@ impl S3 {
         is_ready.recv().expect("the server listens");
         let (end, thread) = (Some(end), Some(thread));
         let is_restricted = AtomicBool::new(false);
-        Self { port, objects, credentials, mood, end, thread, other, rules, is_restricted }
+        Self { port, objects, credentials, availability, end, thread, other, rules, is_restricted }
     }
 
     /// Returns the emulated rules and the request log. Panics if the backend is MinIO.
@@ -180,8 +180,8 @@ impl S3 {
     }
 
     /// Changes the server's availability and closes all open connections.
-    pub fn set_availability(&self, mood: S3Availability) {
-        self.mood.send_replace(mood);
+    pub fn set_availability(&self, availability: S3Availability) {
+        self.availability.send_replace(availability);
     }
 
     /// Creates or replaces an object, as a third party would.
@@ -264,7 +264,7 @@ impl S3Backend {
 fn serve(
     address: &str,
     behind: &S3Backend,
-    mood: watch::Receiver<S3Availability>,
+    availability: watch::Receiver<S3Availability>,
     ended: oneshot::Receiver<()>,
     ready: &std::sync::mpsc::Sender<()>,
 ) {
@@ -275,8 +275,8 @@ fn serve(
         let accept = async {
             loop {
                 let Ok((socket, _)) = listener.accept().await else { continue };
-                let (behind, mut mood) = (behind.clone(), mood.clone());
-                let now = *mood.borrow_and_update();
+                let (behind, mut availability) = (behind.clone(), availability.clone());
+                let now = *availability.borrow_and_update();
                 tokio::spawn(async move {
                     let answer = async {
                         match now {
@@ -287,7 +287,7 @@ fn serve(
                     };
                     tokio::select! {
                         () = answer => {}
-                        _ = mood.changed() => {}
+                        _ = availability.changed() => {}
                     }
                 });
             }

@@ -163,7 +163,7 @@ pub fn partition_leader(seed: u64) -> Result<u64, String> {
     let listener = Dispatch::new(TraceSubscriber(world.trace.clone()));
     dispatcher::with_default(&listener, || {
         run_until(&mut world, STARTUP_MS, |_| false);
-        world.desk.submit(SimAdminRequest::Transfer(LEADER));
+        world.admin_queue.submit(SimAdminRequest::Transfer(LEADER));
         run_until(&mut world, 2 * STARTUP_MS, |_| false);
         world.kill_member(5, CrashLoss::Nothing, u64::MAX);
         for other in [2, 3] {
@@ -190,12 +190,12 @@ pub fn partition_leader(seed: u64) -> Result<u64, String> {
     })
 }
 
-/// Runs the simulation until `is_so` holds or the time `end` is reached. Returns whether the
+/// Runs the simulation until `predicate` holds or the time `end` is reached. Returns whether the
 /// condition held.
-fn run_until(world: &mut SimWorld, end: u64, is_so: impl Fn(&SimWorld) -> bool) -> bool {
+fn run_until(world: &mut SimWorld, end: u64, predicate: impl Fn(&SimWorld) -> bool) -> bool {
     while world.now < end && world.oracle.failure().is_none() {
         world.step();
-        if world.now.is_multiple_of(500) && is_so(world) {
+        if world.now.is_multiple_of(500) && predicate(world) {
             return true;
         }
     }
@@ -226,7 +226,7 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
     }
     faults.end(world);
     let begun = world.now;
-    world.desk.submit(SimAdminRequest::ConfirmTime);
+    world.admin_queue.submit(SimAdminRequest::ConfirmTime);
     while world.oracle.failure().is_none() {
         for done in world.step() {
             faults.on_operator_result(world, &done);
@@ -252,7 +252,7 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
     world.scrub();
     wait_for_operator(world, "bundles could not be read again in time");
     if world.oracle.failure().is_none() {
-        world.rotten.clear();
+        world.corrupted.clear();
         world.check_disks();
         world.check_no_plaintext();
     }
@@ -261,7 +261,7 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
 
 /// Runs until the simulated user has completed all requests.
 fn wait_for_operator(world: &mut SimWorld, otherwise: &str) {
-    wait_until(world, otherwise, |world| world.desk.is_idle());
+    wait_until(world, otherwise, |world| world.admin_queue.is_idle());
 }
 
 fn run_for(world: &mut SimWorld, millis: u64) {

@@ -62,7 +62,7 @@ pub struct TracedProcess {
     read: u64,
     /// The current incomplete line.
     line: String,
-    line_told: bool,
+    line_reported: bool,
 }
 
 impl TracedProcess {
@@ -87,7 +87,7 @@ impl TracedProcess {
             traced.current_dir(directory);
         }
         let process = Process::start(name, &mut traced, log);
-        Self { process: Some(process), trace, read: 0, line: String::new(), line_told: false }
+        Self { process: Some(process), trace, read: 0, line: String::new(), line_reported: false }
     }
 
     /// Returns the steps that have started since the last call.
@@ -99,15 +99,15 @@ impl TracedProcess {
         let mut steps = Vec::new();
         for piece in String::from_utf8_lossy(&bytes).split_inclusive('\n') {
             self.line.push_str(piece);
-            if !self.line_told
+            if !self.line_reported
                 && let Some(step) = parse(&self.line)
             {
                 steps.push(step);
-                self.line_told = true;
+                self.line_reported = true;
             }
             if self.line.ends_with('\n') {
                 self.line.clear();
-                self.line_told = false;
+                self.line_reported = false;
             }
         }
         steps

@@ -168,13 +168,13 @@ mod tests {
             let heads = KnownHeads::load(&path).unwrap();
             heads.cluster(CLUSTER).and_then(|known| known.head).map(|head| head.sequence.get())
         };
-        let mut book = journal_at(&path, Duration::from_secs(3600));
+        let mut journal = journal_at(&path, Duration::from_secs(3600));
         for sequence in 1..=50 {
-            book.record(FLEET, CLUSTER, "prod", seen(sequence)).await;
-            assert_eq!(book.newest_acknowledged(CLUSTER), Some(seen(sequence)));
+            journal.record(FLEET, CLUSTER, "prod", seen(sequence)).await;
+            assert_eq!(journal.newest_acknowledged(CLUSTER), Some(seen(sequence)));
             assert_eq!(on_disk(), Some(1));
         }
-        book.close().await;
+        journal.close().await;
         assert_eq!(on_disk(), Some(50));
     }
 
@@ -182,10 +182,10 @@ mod tests {
     async fn deferred_write_happens_automatically() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("head.json");
-        let mut book = journal_at(&path, Duration::from_millis(5));
-        book.record(FLEET, CLUSTER, "prod", seen(1)).await;
-        book.record(FLEET, CLUSTER, "prod", seen(2)).await;
-        let later = book.later.take().expect("the second waits");
+        let mut journal = journal_at(&path, Duration::from_millis(5));
+        journal.record(FLEET, CLUSTER, "prod", seen(1)).await;
+        journal.record(FLEET, CLUSTER, "prod", seen(2)).await;
+        let later = journal.later.take().expect("the second waits");
         later.done.await.expect("it was written");
         let heads = KnownHeads::load(&path).unwrap();
         assert_eq!(heads.cluster(CLUSTER).and_then(|known| known.head), Some(seen(2)));

@@ -26,11 +26,11 @@ const CARRIED_BUNDLES_MAX: usize = 48;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum EntryDisposition {
     /// Unchanged from the previous backup's item at this index.
-    Same { item: u32, place: StorageClass, bond: Option<AtomicGroup> },
+    Same { item: u32, place: StorageClass, atomic_group: Option<AtomicGroup> },
     /// Could not be listed, and is carried over from the previous backup. It cannot be reread.
     Carried { item: u32 },
     /// Must be read. `entry` indexes the survey's entries.
-    Read { entry: u32, last: PreviousItemMatch, bond: Option<AtomicGroup> },
+    Read { entry: u32, last: PreviousItemMatch, atomic_group: Option<AtomicGroup> },
 }
 
 /// The previous backup's item at the path of an entry that must be read.
@@ -66,9 +66,9 @@ impl EntryDisposition {
         }
     }
 
-    fn bond(&self) -> Option<AtomicGroup> {
+    fn atomic_group(&self) -> Option<AtomicGroup> {
         match self {
-            Self::Same { bond, .. } | Self::Read { bond, .. } => *bond,
+            Self::Same { atomic_group, .. } | Self::Read { atomic_group, .. } => *atomic_group,
             Self::Carried { .. } => None,
         }
     }
@@ -84,7 +84,7 @@ impl EntryDisposition {
 /// One source's entries, sorted by path, and how each is handled.
 pub(crate) struct SourceSurvey {
     pub(crate) source: String,
-    pub(crate) fates: Vec<EntryDisposition>,
+    pub(crate) dispositions: Vec<EntryDisposition>,
     /// Entries to read, until [`Self::take_entries`] removes them.
     entries: Vec<Entry>,
     /// Whether the source is unreachable.
@@ -104,9 +104,15 @@ impl SourceSurvey {
         // Items whose data is no longer stored cannot be carried over.
         let items = items_of(previous.filter(|previous| !previous.is_absent));
         let of_source = (0_u32..).zip(items).filter(|(_, item)| item.key.source == source);
-        let fates = of_source.map(|(item, _)| EntryDisposition::Carried { item }).collect();
+        let dispositions = of_source.map(|(item, _)| EntryDisposition::Carried { item }).collect();
         let metadata = metadata_of(previous, source).to_vec();
-        Self { fates, metadata, is_failed: true, is_as_last: true, ..Self::begin(source, None) }
+        Self {
+            dispositions,
+            metadata,
+            is_failed: true,
+            is_as_last: true,
+            ..Self::begin(source, None)
+        }
     }
 
     /// Reuses the previous items of a source that this run skips. Returns `None` if the previous
@@ -123,7 +129,7 @@ impl SourceSurvey {
         let at = items_of(previous).partition_point(|item| item.key.source.as_str() < source);
         Self {
             source: source.to_owned(),
-            fates: Vec::new(),
+            dispositions: Vec::new(),
             entries: Vec::new(),
             is_failed: false,
             is_as_last: false,
@@ -155,10 +161,10 @@ impl SourceSurvey {
             && previous.hints.get(self.at).copied().flatten() == entry.version
             && is_in_expected_bundle(item, entry.place == StorageClass::KeyBundle)
         {
-            let Entry { place, bond, .. } = entry;
-            self.fates.push(EntryDisposition::Same { item: at, place, bond });
+            let Entry { place, atomic_group, .. } = entry;
+            self.dispositions.push(EntryDisposition::Same { item: at, place, atomic_group });
         } else {
-            self.fates.push(read(&mut self.entries, entry, last));
+            self.dispositions.push(read(&mut self.entries, entry, last));
         }
     }
 
@@ -183,9 +189,10 @@ impl SourceSurvey {
             return;
         };
         let (items, entries) = (&previous.current.items, &self.entries);
-        let path_of = |fate: &EntryDisposition| fate.path(items, entries);
-        let is_listed =
-            |path: &[u8]| self.fates.binary_search_by(|fate| path_of(fate).cmp(path)).is_ok();
+        let path_of = |disposition: &EntryDisposition| disposition.path(items, entries);
+        let is_listed = |path: &[u8]| {
+            self.dispositions.binary_search_by(|disposition| path_of(disposition).cmp(path)).is_ok()
+        };
         let mut pinned = PinnedBundles::new(CARRIED_BUNDLES_MAX);
         let mut missing = BTreeSet::new();
         for (index, item) in items.iter().enumerate() {
@@ -202,8 +209,8 @@ impl SourceSurvey {
             }
         }
         let missing = missing.into_iter().filter_map(|item| u32::try_from(item).ok());
-        self.fates.extend(missing.map(|item| EntryDisposition::Carried { item }));
-        self.fates.sort_by(|a, b| path_of(a).cmp(path_of(b)));
+        self.dispositions.extend(missing.map(|item| EntryDisposition::Carried { item }));
+        self.dispositions.sort_by(|a, b| path_of(a).cmp(path_of(b)));
     }
 
     /// Marks every item with blobs in one of `bundles` for rereading.
@@ -220,14 +227,16 @@ impl SourceSurvey {
     }
 
     fn read_those(&mut self, previous: &PreviousBackup, is_wanted: impl Fn(&Item) -> bool) {
-        for fate in &mut self.fates {
-            let EntryDisposition::Same { item: at, place, bond } = *fate else { continue };
+        for disposition in &mut self.dispositions {
+            let EntryDisposition::Same { item: at, place, atomic_group } = *disposition else {
+                continue;
+            };
             let item = &previous.current.items[at as usize];
             if is_wanted(item) {
                 // The listing matched the previous item.
                 let version = previous.hints[at as usize];
-                let entry = Entry { place, bond, ..entry_of(item, version) };
-                *fate = read(&mut self.entries, entry, PreviousItemMatch::Alike(at));
+                let entry = Entry { place, atomic_group, ..entry_of(item, version) };
+                *disposition = read(&mut self.entries, entry, PreviousItemMatch::Alike(at));
             }
         }
     }
@@ -235,10 +244,10 @@ impl SourceSurvey {
 
 /// Queues an entry for reading.
 fn read(entries: &mut Vec<Entry>, entry: Entry, last: PreviousItemMatch) -> EntryDisposition {
-    let bond = entry.bond;
+    let atomic_group = entry.atomic_group;
     entries.push(entry);
     let place = u32::try_from(entries.len() - 1).expect("no memory has room for 2^32 entries");
-    EntryDisposition::Read { entry: place, last, bond }
+    EntryDisposition::Read { entry: place, last, atomic_group }
 }
 
 pub(crate) fn items_of(previous: Option<&PreviousBackup>) -> &[Item] {
@@ -288,22 +297,22 @@ fn entry_of(item: &Item, version: Option<EntryVersion>) -> Entry {
         },
         version,
         place: StorageClass::Config,
-        bond: None,
+        atomic_group: None,
     }
 }
 
 /// Returns whether nothing needs to be read and nothing was deleted.
 pub(crate) fn is_unchanged(surveys: &[SourceSurvey], previous: &PreviousBackup) -> bool {
-    let mut fates = surveys.iter().flat_map(|survey| &survey.fates);
-    fates.all(|fate| !matches!(fate, EntryDisposition::Read { .. }))
+    let mut dispositions = surveys.iter().flat_map(|survey| &survey.dispositions);
+    dispositions.all(|disposition| !matches!(disposition, EntryDisposition::Read { .. }))
         && is_probably_unchanged(surveys, previous)
 }
 
 /// Returns whether everything appears to match the previous backup, without reading it.
 pub(crate) fn is_probably_unchanged(surveys: &[SourceSurvey], previous: &PreviousBackup) -> bool {
-    let mut fates = surveys.iter().flat_map(|survey| &survey.fates);
-    fates.all(|fate| fate.alike().is_some())
-        && surveys.iter().map(|survey| survey.fates.len()).sum::<usize>()
+    let mut dispositions = surveys.iter().flat_map(|survey| &survey.dispositions);
+    dispositions.all(|disposition| disposition.alike().is_some())
+        && surveys.iter().map(|survey| survey.dispositions.len()).sum::<usize>()
             == previous.current.items.len()
 }
 
@@ -312,9 +321,9 @@ pub(crate) fn kept_secret_bytes(
     surveys: &[SourceSurvey],
     previous: Option<&PreviousBackup>,
 ) -> u64 {
-    let fates = surveys.iter().flat_map(|survey| &survey.fates);
-    let kept = fates
-        .filter(|fate| !matches!(fate, EntryDisposition::Read { .. }))
+    let dispositions = surveys.iter().flat_map(|survey| &survey.dispositions);
+    let kept = dispositions
+        .filter(|disposition| !matches!(disposition, EntryDisposition::Read { .. }))
         .filter_map(EntryDisposition::last);
     let pieces = kept.flat_map(|item| &items_of(previous)[item as usize].content);
     let is_secret =
@@ -330,8 +339,8 @@ pub(crate) fn delta_items(surveys: &[SourceSurvey], previous: &PreviousBackup) -
     let mut stays = vec![false; items.len()];
     let mut fresh = 0_u64;
     for survey in surveys {
-        for fate in &survey.fates {
-            let (place, is_fresh) = match (fate.alike(), fate) {
+        for disposition in &survey.dispositions {
+            let (place, is_fresh) = match (disposition.alike(), disposition) {
                 (Some(item), _) => (Some(item), false),
                 (None, EntryDisposition::Read { last: PreviousItemMatch::Other(item), .. }) => {
                     (Some(*item as usize), true)
@@ -342,7 +351,8 @@ pub(crate) fn delta_items(surveys: &[SourceSurvey], previous: &PreviousBackup) -
                 *stays = true;
             }
             if is_fresh
-                && !already.contains(&(&survey.source[..], fate.path(items, &survey.entries)))
+                && !already
+                    .contains(&(&survey.source[..], disposition.path(items, &survey.entries)))
             {
                 fresh += 1;
             }
@@ -366,10 +376,14 @@ pub(crate) fn usages(
     totals: &BTreeMap<BundleId, u64>,
 ) -> Vec<BundleUsage> {
     let mut live: BTreeMap<BundleId, HashMap<u64, u64>> = BTreeMap::new();
-    let fates = surveys.iter().flat_map(|survey| &survey.fates);
+    let dispositions = surveys.iter().flat_map(|survey| &survey.dispositions);
     let has_pieces = |item: &usize| items[*item].content.len() > 1;
-    let last = |fate: &EntryDisposition| fate.last().map(|item| item as usize).filter(has_pieces);
-    for item in fates.filter_map(|fate| fate.alike().or_else(|| last(fate))) {
+    let last = |disposition: &EntryDisposition| {
+        disposition.last().map(|item| item as usize).filter(has_pieces)
+    };
+    for item in
+        dispositions.filter_map(|disposition| disposition.alike().or_else(|| last(disposition)))
+    {
         for (bundle, blob) in items[item].content.iter().filter_map(Piece::config_blob) {
             // Count a record that several items share only once.
             live.entry(bundle).or_default().insert(blob.offset, blob.record_len());
@@ -399,9 +413,11 @@ pub(crate) fn assemble(
         carried: Vec::new(),
         changes: ItemListChanges::default(),
     };
-    let harvests = std::mem::take(&mut output.harvests);
-    for ((survey, harvest), troubles) in surveys.iter().zip(harvests).zip(&output.troubles) {
-        assembly.add(survey, harvest, troubles);
+    let collectors = std::mem::take(&mut output.collectors);
+    for ((survey, collector), source_issues) in
+        surveys.iter().zip(collectors).zip(&output.source_issues)
+    {
+        assembly.add(survey, collector, source_issues);
     }
     assembly.finish()
 }
@@ -418,39 +434,46 @@ struct ChangesBuilder<'a> {
 }
 
 impl ChangesBuilder<'_> {
-    fn add(&mut self, survey: &SourceSurvey, mut harvest: ItemCollector, troubles: &SourceIssues) {
+    fn add(
+        &mut self,
+        survey: &SourceSurvey,
+        mut collector: ItemCollector,
+        source_issues: &SourceIssues,
+    ) {
         let last = items_of(self.previous);
         let is_known = self.previous.is_some_and(|previous| !previous.is_absent);
-        let broken = incomplete_groups(survey, &harvest.missed);
+        let broken = incomplete_groups(survey, &collector.missed);
         // A partial atomic group is useless.
-        let whole = broken.iter().filter(|bond| is_known && has_all(survey, **bond));
+        let whole =
+            broken.iter().filter(|atomic_group| is_known && has_all(survey, **atomic_group));
         let whole: HashSet<AtomicGroup> = whole.copied().collect();
-        let paths = |is_meant: fn(SourceIssue) -> bool| -> HashSet<&[u8]> {
-            let meant = troubles.iter().filter(|(trouble, _)| is_meant(*trouble));
+        let paths = |is_relevant: fn(SourceIssue) -> bool| -> HashSet<&[u8]> {
+            let meant = source_issues.iter().filter(|(trouble, _)| is_relevant(*trouble));
             meant.map(|(_, path)| &path[..]).collect()
         };
         let troubled = paths(|_| true);
         let unreadable = paths(|trouble| trouble.details().is_there);
-        let mut is_new = vec![false; harvest.items.len()];
-        let missed = std::mem::take(&mut harvest.missed);
+        let mut is_new = vec![false; collector.items.len()];
+        let missed = std::mem::take(&mut collector.missed);
         let mut reads = item_collector::item_indexes(&missed);
-        for fate in &survey.fates {
-            let is_read = matches!(fate, EntryDisposition::Read { .. });
+        for disposition in &survey.dispositions {
+            let is_read = matches!(disposition, EntryDisposition::Read { .. });
             let read = if is_read { reads.next().flatten() } else { None };
-            let bond = fate.bond().filter(|bond| broken.contains(bond));
-            if bond.is_some_and(|bond| !whole.contains(&bond)) {
+            let atomic_group =
+                disposition.atomic_group().filter(|atomic_group| broken.contains(atomic_group));
+            if atomic_group.is_some_and(|atomic_group| !whole.contains(&atomic_group)) {
                 continue;
             }
-            match (fate, read.filter(|_| bond.is_none())) {
+            match (disposition, read.filter(|_| atomic_group.is_none())) {
                 (_, Some(place)) => {
-                    let item = &harvest.items[place];
+                    let item = &collector.items[place];
                     let is_sure = !troubled.contains(&item.key.path[..]);
-                    let version = harvest.versions[place].filter(|_| is_sure);
-                    match fate.last().filter(|at| last[*at as usize] == *item) {
+                    let version = collector.versions[place].filter(|_| is_sure);
+                    match disposition.last().filter(|at| last[*at as usize] == *item) {
                         Some(at) => self.keep_item(at, version),
                         None => is_new[place] = true,
                     }
-                    harvest.versions[place] = version;
+                    collector.versions[place] = version;
                 }
                 (EntryDisposition::Same { item, .. }, None) => {
                     self.keep_item(*item, self.hint(*item))
@@ -460,10 +483,10 @@ impl ChangesBuilder<'_> {
                 }
                 (EntryDisposition::Carried { item }, None) => self.carry(*item, self.hint(*item)),
                 (EntryDisposition::Read { .. }, None) => {
-                    if let Some(at) = fate.last().filter(|_| is_known)
+                    if let Some(at) = disposition.last().filter(|_| is_known)
                         && let item = &last[at as usize]
-                        && (bond.is_some() || unreadable.contains(&item.key.path[..]))
-                        && (self.pinned.try_pin(item) || bond.is_some())
+                        && (atomic_group.is_some() || unreadable.contains(&item.key.path[..]))
+                        && (self.pinned.try_pin(item) || atomic_group.is_some())
                     {
                         // Clear the version so that the next run rereads it.
                         self.carry(at, None);
@@ -471,9 +494,9 @@ impl ChangesBuilder<'_> {
                 }
             }
         }
-        retain_by_index(&mut harvest.items, |place| is_new[place]);
-        retain_by_index(&mut harvest.versions, |place| is_new[place]);
-        self.changes.append(harvest);
+        retain_by_index(&mut collector.items, |place| is_new[place]);
+        retain_by_index(&mut collector.versions, |place| is_new[place]);
+        self.changes.append(collector);
     }
 
     fn hint(&self, at: u32) -> Option<EntryVersion> {
@@ -510,16 +533,22 @@ impl ChangesBuilder<'_> {
 /// Returns the atomic groups with an entry that was listed but could not be read. `missed` holds
 /// the numbers of those entries.
 fn incomplete_groups(survey: &SourceSurvey, missed: &[u32]) -> HashSet<AtomicGroup> {
-    let reads = survey.fates.iter().filter(|fate| matches!(fate, EntryDisposition::Read { .. }));
+    let reads = survey
+        .dispositions
+        .iter()
+        .filter(|disposition| matches!(disposition, EntryDisposition::Read { .. }));
     let missed =
         reads.zip(item_collector::item_indexes(missed)).filter(|(_, place)| place.is_none());
-    missed.filter_map(|(fate, _)| fate.bond()).collect()
+    missed.filter_map(|(disposition, _)| disposition.atomic_group()).collect()
 }
 
 /// Returns whether the previous backup has every member of the atomic group.
-fn has_all(survey: &SourceSurvey, bond: AtomicGroup) -> bool {
-    let mut fates = survey.fates.iter().filter(|fate| fate.bond() == Some(bond));
-    fates.all(|fate| fate.last().is_some())
+fn has_all(survey: &SourceSurvey, atomic_group: AtomicGroup) -> bool {
+    let mut dispositions = survey
+        .dispositions
+        .iter()
+        .filter(|disposition| disposition.atomic_group() == Some(atomic_group));
+    dispositions.all(|disposition| disposition.last().is_some())
 }
 
 /// Returns whether an entry has the same kind, size and attributes as the item.

@@ -24,7 +24,7 @@ fn entry(path: &str) -> Entry {
         attributes: EntryAttributes { mode: 0o644, uid: 1, gid: 2, modified },
         version: Some(HINT),
         place: StorageClass::Config,
-        bond: None,
+        atomic_group: None,
     }
 }
 
@@ -91,7 +91,7 @@ fn survey(source: &str, entries: Vec<Entry>, previous: Option<&PreviousBackup>) 
 
 /// Returns the previous item index of each entry that is not reread.
 fn kept(survey: &SourceSurvey) -> Vec<Option<u32>> {
-    let kept = survey.fates.iter().map(|fate| match fate {
+    let kept = survey.dispositions.iter().map(|disposition| match disposition {
         EntryDisposition::Same { item, .. } | EntryDisposition::Carried { item } => Some(*item),
         EntryDisposition::Read { .. } => None,
     });
@@ -216,24 +216,24 @@ fn backup_limits_bundles_retained_for_unreadable_items() {
     let known = previous(vec![], items);
     let mut survey = survey("directory", vec![], Some(&known));
     survey.carry_over(&unknown(), |_| true, Some(&known));
-    assert_eq!(survey.fates.len(), 48);
+    assert_eq!(survey.dispositions.len(), 48);
 }
 
 /// Simulates reading some of a survey's entries, all of which are now empty.
 fn simulate_read(survey: &mut SourceSurvey, is_read: impl Fn(&Entry) -> bool) -> ItemCollector {
-    let mut harvest = ItemCollector::default();
+    let mut collector = ItemCollector::default();
     for entry in survey.take_entries() {
-        let place = harvest.begin(&survey.source, entry.kind);
-        harvest.begin_reading(place, 1);
+        let place = collector.begin(&survey.source, entry.kind);
+        collector.begin_reading(place, 1);
         match is_read(&entry) {
             true => {
-                harvest.end_reading(place, EntryMetadata::of(entry.version));
-                harvest.set_path(place, entry.path);
+                collector.end_reading(place, EntryMetadata::of(entry.version));
+                collector.set_path(place, entry.path);
             }
-            false => harvest.mark_missed(place),
+            false => collector.mark_missed(place),
         }
     }
-    harvest.resolve_locations(|_, _| None).unwrap()
+    collector.resolve_locations(|_, _| None).unwrap()
 }
 
 /// Returns the new backup's items and their cached versions.
@@ -248,11 +248,11 @@ fn list(
 }
 
 /// Builds the read result for one source.
-fn sealed(harvest: ItemCollector, troubles: SourceIssues) -> SealOutput {
+fn sealed(collector: ItemCollector, source_issues: SourceIssues) -> SealOutput {
     SealOutput {
         bundle: None,
-        harvests: vec![harvest],
-        troubles: vec![troubles],
+        collectors: vec![collector],
+        source_issues: vec![source_issues],
         lost: vec![false],
         secrets: Default::default(),
     }
@@ -260,9 +260,9 @@ fn sealed(harvest: ItemCollector, troubles: SourceIssues) -> SealOutput {
 
 #[test]
 fn backup_stores_atomic_group_completely_or_omits_it() {
-    let bond = AtomicGroup::new(1);
+    let atomic_group = AtomicGroup::new(1);
     let bonded = |path: &str, version: u8| Entry {
-        bond,
+        atomic_group,
         version: Some(EntryVersion::new([version; 16])),
         ..entry(path)
     };

@@ -92,13 +92,13 @@ impl ItemListChanges {
     }
 
     /// Appends the items read from the next source.
-    pub(super) fn append(&mut self, mut harvest: ItemCollector) {
+    pub(super) fn append(&mut self, mut collector: ItemCollector) {
         if self.items.is_empty() {
             // Avoid a copy if there is only one source.
-            (self.items, self.versions) = (harvest.items, harvest.versions);
+            (self.items, self.versions) = (collector.items, collector.versions);
         } else {
-            self.items.append(&mut harvest.items);
-            self.versions.append(&mut harvest.versions);
+            self.items.append(&mut collector.items);
+            self.versions.append(&mut collector.versions);
         }
     }
 

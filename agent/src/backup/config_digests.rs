@@ -102,9 +102,9 @@ impl SourceConfigDigests {
 
 /// Hashes all settings on which a backup depends.
 fn digest(source: &SourceConfig) -> String {
-    let mut said = SettingsFingerprint::default();
-    source.settings.fingerprint(&mut said);
-    said.digest()
+    let mut settings_hash = SettingsFingerprint::default();
+    source.settings.fingerprint(&mut settings_hash);
+    settings_hash.digest()
 }
 
 #[cfg(test)]

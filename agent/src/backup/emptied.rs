@@ -133,11 +133,11 @@ impl EmptiedSourceDetector {
         let notes = EmptiedSourceState { version: VERSION, ..notes };
         let mut seen = BTreeMap::new();
         // Older agents that did not count bytes also did not report sources that were always empty.
-        let is_told = |of: &str| {
+        let is_reported = |of: &str| {
             notes.newest.iter().any(|(s, part, _)| s == of && *part == SourcePart::Bytes)
         };
         for (source, part, items) in notes.newest.clone() {
-            if items == 0 && part == SourcePart::Whole && !is_told(&source) {
+            if items == 0 && part == SourcePart::Whole && !is_reported(&source) {
                 continue;
             }
             seen.insert((source, part), vec![ItemCountSample { point: 0, at_millis: 0, items }]);
@@ -253,8 +253,8 @@ impl EmptiedSourceDetector {
             });
             // The whole source sorts first, and its loss covers its parts. The same goes for a
             // directory.
-            let is_said = || lost.iter().any(|(of, lost)| of == source && lost.covers(part));
-            if let Some(full) = full.filter(|_| !is_said()) {
+            let is_reported = || lost.iter().any(|(of, lost)| of == source && lost.covers(part));
+            if let Some(full) = full.filter(|_| !is_reported()) {
                 lost.push(key);
                 self.record_loss(key, full, *items, gone);
             }
@@ -275,7 +275,7 @@ impl EmptiedSourceDetector {
             .retain(|key, _| census.counts.contains_key(key) || census.failed.contains(&key.0));
         let left =
             |loss: &ContentLoss| census.counts.get(&(loss.source.clone(), loss.part.clone()));
-        let stands = |loss: &ContentLoss| {
+        let is_active = |loss: &ContentLoss| {
             let is_failed = census.failed.contains(&loss.source);
             let is_dropped = loss.part == SourcePart::Dropped && !is_in_config(&loss.source);
             let is_elsewhere =
@@ -285,7 +285,7 @@ impl EmptiedSourceDetector {
                 || is_elsewhere
                 || left(loss).is_some_and(|left| loss.persists(*left, &census, manifest))
         };
-        let over = self.notes.losses.extract_if(.., |loss| !stands(loss));
+        let over = self.notes.losses.extract_if(.., |loss| !is_active(loss));
         let over: Vec<(String, String)> = over.map(|loss| loss.key()).collect();
         self.resolve_findings(over);
         self.update_saved_counts();
@@ -419,11 +419,11 @@ impl EmptiedSourceDetector {
     /// Forgets the losses whose findings a user has cleared, which accepts the source's current
     /// content.
     fn forget_cleared(&mut self, standing: &[v1::Finding]) {
-        let stands = |loss: &ContentLoss| {
+        let is_active = |loss: &ContentLoss| {
             let (kind, subject) = loss.key();
             standing.iter().any(|finding| finding.kind == kind && finding.subject == subject)
         };
-        self.notes.losses.retain(|loss| !loss.told || stands(loss));
+        self.notes.losses.retain(|loss| !loss.told || is_active(loss));
         // A finding raised before the coordinators were upgraded does not hold any backups yet.
         for finding in
             standing.iter().filter(|it| self.coordinators_hold && it.held_points.is_empty())
@@ -462,11 +462,11 @@ impl EmptiedSourceDetector {
 
     async fn try_report(&mut self, findings: &FindingsClient, env: &Env) -> Result<(), ApiError> {
         let (elapsed, now) = (env.clock.elapsed_millis(), env.clock.now().as_millis());
-        let is_told = self.notes.losses.iter().any(|loss| loss.told);
+        let is_reported = self.notes.losses.iter().any(|loss| loss.told);
         let is_long_ago = |asked: u64| elapsed.saturating_sub(asked) >= FINDINGS_POLL_MILLIS;
         // Extend a hold only if the finding is known to be open, so that no backup is held forever.
         let mut is_known = false;
-        if is_told && self.asked_millis.is_none_or(is_long_ago) {
+        if is_reported && self.asked_millis.is_none_or(is_long_ago) {
             let response = findings.query().await?;
             self.coordinators_hold = response.holds_points;
             if response.answered {

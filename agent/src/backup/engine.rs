@@ -59,7 +59,7 @@ pub struct BackupRequest {
     /// For watched sources, use the reported changes instead of listing again.
     pub changes_only: bool,
     /// The backup immediately follows another, so expensive sources were just read.
-    pub is_sequel: bool,
+    pub is_follow_up: bool,
 }
 
 /// A snapshot of the engine's status.
@@ -110,18 +110,18 @@ pub struct Engine {
     /// Number of recovery keys that preceded the pinned one.
     known_generation: u32,
     /// Whether older key bundles may still be wrapped for a former recovery key.
-    owes_wraps: bool,
+    has_pending_rewraps: bool,
     /// The findings last reported to the coordinators, or `None` if unknown.
     reported: Option<(SourceIssueCounts, Option<DetectedRollback>)>,
     /// Unreported findings that a later backup would not detect again.
-    untold: SourceIssueCounts,
+    unreported: SourceIssueCounts,
     /// Detects emptied sources.
     emptied: EmptiedSourceDetector,
     loss: LossDetector,
     /// The current source settings, and those with which the last backups were made.
     tables: SourceConfigDigests,
     /// Records the newest backup that the coordinators acknowledged to this agent.
-    notebook: AckJournal,
+    ack_journal: AckJournal,
     /// Completes when the local cache has been updated with the last backup.
     keeping: Option<oneshot::Receiver<()>>,
     rolled_back: Option<DetectedRollback>,
@@ -151,7 +151,7 @@ impl Engine {
         let hints = VersionCache::open(&home.version_cache_path()).map_err(|error| {
             ApiError::new(Code::LocalIo, format!("cannot open the agent's cache: {error}"))
         })?;
-        let notebook = AckJournal::new(env.clone(), KnownHeads::load(&home.heads())?);
+        let ack_journal = AckJournal::new(env.clone(), KnownHeads::load(&home.heads())?);
         let mut config = config;
         // Manifests are sorted by source.
         config.sources.sort_by(|a, b| a.name.cmp(&b.name));
@@ -174,18 +174,18 @@ impl Engine {
             configured_recovery,
             wanted: Mutex::default(),
             known_generation: 0,
-            owes_wraps: false,
+            has_pending_rewraps: false,
             hints: Arc::new(hints),
             followers,
             session: None,
             synced: false,
             previous: None,
             reported: None,
-            untold: SourceIssueCounts::new(),
+            unreported: SourceIssueCounts::new(),
             emptied,
             loss,
             tables,
-            notebook,
+            ack_journal,
             keeping: None,
             rolled_back: None,
             opinions: ConfirmationTracker::default(),
@@ -239,7 +239,7 @@ impl Engine {
             epoch: self.session.as_ref()?.epoch,
             instance: self.home.instance(),
             keyring: self.previous.as_ref()?.keyring.clone(),
-            heads: self.notebook.heads(),
+            heads: self.ack_journal.heads(),
         })
     }
 
@@ -255,7 +255,7 @@ impl Engine {
     /// Shuts down gracefully, flushing deferred writes.
     pub async fn close(&mut self) {
         self.wait_for_caching().await;
-        self.notebook.close().await;
+        self.ack_journal.close().await;
     }
 
     /// Returns the keyring of the newest backup.
@@ -317,17 +317,24 @@ impl Engine {
         spool: PathBuf,
         is_partial: bool,
     ) -> Result<v1::Point, BackupError> {
-        let BackupRunOutcome { point, previous, troubles, has_missed, read_failures, keep, change } =
-            outcome;
+        let BackupRunOutcome {
+            point,
+            previous,
+            source_issues,
+            has_missed,
+            read_failures,
+            keep,
+            change,
+        } = outcome;
         self.has_missed = has_missed;
         self.status.head_sequence = point.sequence;
-        self.status.incomplete = findings::incomplete(&troubles);
+        self.status.incomplete = findings::incomplete(&source_issues);
         self.status.read_failures = read_failures;
         self.tables.record(&previous.current.proofs, &self.env).await;
         self.previous = Some(previous);
         self.announce_point(point.committed_ms, is_partial);
         if let Some(session) = &mut self.session {
-            session.blind = None;
+            session.undecryptable_parent = None;
         }
         match keep {
             Some(keep) => self.start_caching(keep, spool),
@@ -336,7 +343,7 @@ impl Engine {
         }
         let settled = self.commit_key_changes().await;
         self.record_head().await;
-        self.report(troubles).await;
+        self.report(source_issues).await;
         self.check_for_mass_loss(&point, change).await;
         self.check_for_emptied_sources();
         self.report_emptied_sources().await;

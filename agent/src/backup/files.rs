@@ -26,14 +26,14 @@ use super::{BackupError, opening};
 use crate::upload::UploadFile;
 
 /// Returns each source's status, with the reason if it is not complete.
-pub(super) fn proofs(surveys: &[SourceSurvey], troubles: &SourceIssueCounts) -> Vec<Proof> {
+pub(super) fn proofs(surveys: &[SourceSurvey], source_issues: &SourceIssueCounts) -> Vec<Proof> {
     surveys
         .iter()
         .map(|survey| Proof {
             source: survey.source.clone(),
-            state: match findings::incomplete_reason(troubles, &survey.source) {
+            state: match findings::incomplete_reason(source_issues, &survey.source) {
                 Some(reason)
-                    if survey.is_failed || findings::has_failed(troubles, &survey.source) =>
+                    if survey.is_failed || findings::has_failed(source_issues, &survey.source) =>
                 {
                     ProofState::Failed(reason)
                 }
@@ -85,7 +85,7 @@ pub(super) struct PreparedBackup {
 /// Builds the manifest and key files of a backup.
 pub(super) struct BackupFileBuilder<'a> {
     pub(super) env: &'a Env,
-    pub(super) shelf: BundleLoader<'a>,
+    pub(super) bundle_loader: BundleLoader<'a>,
     pub(super) recovery: &'a RecoveryPublic,
     pub(super) keyring: &'a Arc<Keyring>,
     pub(super) identity: BundleIdentity,
@@ -141,10 +141,10 @@ impl BackupFileBuilder<'_> {
         bundle::check_key_bundle(
             &keys.bundle_bytes,
             &keys.wraps_bytes,
-            &self.shelf.home.store_secret().sealing(),
+            &self.bundle_loader.home.store_secret().sealing(),
             self.recovery,
             &needs,
-            &self.shelf.expect(),
+            &self.bundle_loader.expect(),
         )
         .map_err(opening("the key bundle of the new backup"))?;
         uploads.extend(keys.uploads);
@@ -182,8 +182,14 @@ impl BackupFileBuilder<'_> {
         Ok(KeyBundleFiles {
             bundle: head.key_bundle,
             wraps: head.wraps,
-            bundle_bytes: self.shelf.load_sealed(head, head.key_bundle, BundleKind::Key).await?,
-            wraps_bytes: self.shelf.load_sealed(head, head.wraps, BundleKind::Wraps).await?,
+            bundle_bytes: self
+                .bundle_loader
+                .load_sealed(head, head.key_bundle, BundleKind::Key)
+                .await?,
+            wraps_bytes: self
+                .bundle_loader
+                .load_sealed(head, head.wraps, BundleKind::Wraps)
+                .await?,
             uploads: Vec::new(),
         })
     }
@@ -199,14 +205,14 @@ impl BackupFileBuilder<'_> {
         let missing = needed.iter().any(|id| secrets.get(id).is_none());
         if let Some(previous) = previous.filter(|_| missing) {
             let old = self.old_keys(previous).await?;
-            let store_secret = self.shelf.home.store_secret();
+            let store_secret = self.bundle_loader.home.store_secret();
             let wraps = store_secret
-                .open_wraps(&old.wraps_bytes, &self.shelf.expect())
+                .open_wraps(&old.wraps_bytes, &self.bundle_loader.expect())
                 .map_err(opening("the wrapped keys of the previous backup"))?;
             let old = bundle::open_key_bundle(
                 &old.bundle_bytes,
                 &wraps.content_key,
-                &self.shelf.expect(),
+                &self.bundle_loader.expect(),
             )
             .map_err(opening("the key bundle of the previous backup"))?;
             for id in needed {

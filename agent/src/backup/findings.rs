@@ -32,7 +32,7 @@ pub(crate) struct DetectedRollback {
 
 /// Adds a source's issues to the counts.
 pub(crate) fn count(
-    troubles: &mut SourceIssueCounts,
+    source_issues: &mut SourceIssueCounts,
     source: &str,
     found: &[(SourceIssue, Vec<u8>)],
 ) {
@@ -42,7 +42,7 @@ pub(crate) fn count(
             trouble = trouble.details().finding.name,
             "item was not backed up correctly"
         );
-        *troubles.entry((source.to_owned(), *trouble)).or_default() += 1;
+        *source_issues.entry((source.to_owned(), *trouble)).or_default() += 1;
     }
 }
 
@@ -64,14 +64,14 @@ pub(crate) fn lines(source: &str, found: &[(SourceIssue, Vec<u8>)]) -> String {
 }
 
 /// Returns the reason why a source is incomplete, or `None` if it is complete.
-pub(crate) fn incomplete_reason(troubles: &SourceIssueCounts, source: &str) -> Option<String> {
-    let of = |trouble| troubles.get(&(source.to_owned(), trouble)).copied();
+pub(crate) fn incomplete_reason(source_issues: &SourceIssueCounts, source: &str) -> Option<String> {
+    let of = |issue| source_issues.get(&(source.to_owned(), issue)).copied();
     if of(SourceIssue::UNREACHABLE).is_some() {
         return Some(format!("{OUT_OF_REACH}: as the last point has it"));
     }
-    let reason = |trouble: SourceIssue| {
-        let what = trouble.details().unproved?;
-        of(trouble).map(|count| match trouble.extent() {
+    let reason = |issue: SourceIssue| {
+        let what = issue.details().unproved?;
+        of(issue).map(|count| match issue.extent() {
             IssueScope::Items => format!("{count} {what}"),
             IssueScope::Source | IssueScope::Failure => what.to_owned(),
         })
@@ -81,8 +81,10 @@ pub(crate) fn incomplete_reason(troubles: &SourceIssueCounts, source: &str) -> O
 }
 
 /// Returns whether the data read from a source is known to be unusable.
-pub(crate) fn has_failed(troubles: &SourceIssueCounts, source: &str) -> bool {
-    troubles.keys().any(|(of, trouble)| of == source && trouble.extent() == IssueScope::Failure)
+pub(crate) fn has_failed(source_issues: &SourceIssueCounts, source: &str) -> bool {
+    source_issues
+        .keys()
+        .any(|(of, trouble)| of == source && trouble.extent() == IssueScope::Failure)
 }
 
 /// Returns whether a backup read the source, rather than carrying it over from the previous backup.
@@ -91,19 +93,22 @@ pub(crate) fn was_read(state: &ProofState) -> bool {
 }
 
 /// Summarizes, per source, why a backup is incomplete. Returns an empty string if it is complete.
-pub(crate) fn incomplete(troubles: &SourceIssueCounts) -> String {
-    let sources: BTreeSet<&str> = troubles.keys().map(|(source, _)| source.as_str()).collect();
+pub(crate) fn incomplete(source_issues: &SourceIssueCounts) -> String {
+    let sources: BTreeSet<&str> = source_issues.keys().map(|(source, _)| source.as_str()).collect();
     let reason = |source: &str| {
-        Some(format!("{source}: {}", stored_text::reason(&incomplete_reason(troubles, source)?)))
+        Some(format!(
+            "{source}: {}",
+            stored_text::reason(&incomplete_reason(source_issues, source)?)
+        ))
     };
     sources.into_iter().filter_map(reason).collect::<Vec<_>>().join("; ")
 }
 
 /// Keeps only the issues that appear while an item is read. The next backup does not reread the
 /// item, so it would miss them.
-pub(crate) fn seen_once(mut troubles: SourceIssueCounts) -> SourceIssueCounts {
-    troubles.retain(|(_, trouble), _| trouble.details().finding.end == FindingEnd::ByPerson);
-    troubles
+pub(crate) fn seen_once(mut source_issues: SourceIssueCounts) -> SourceIssueCounts {
+    source_issues.retain(|(_, trouble), _| trouble.details().finding.end == FindingEnd::ByPerson);
+    source_issues
 }
 
 /// Splits the findings to raise and clear into batches that the coordinators accept. Returns at
@@ -124,7 +129,7 @@ pub(crate) fn report_batches(
 
 /// Returns the findings to raise, and all other kinds for these sources as findings to clear.
 pub(crate) fn report(
-    troubles: &SourceIssueCounts,
+    source_issues: &SourceIssueCounts,
     rolled_back: Option<DetectedRollback>,
     sources: &[String],
 ) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
@@ -133,7 +138,7 @@ pub(crate) fn report(
     let mut cleared = Vec::new();
     for source in sources {
         for trouble in sources::all_issues() {
-            match troubles.get(&(source.clone(), trouble)) {
+            match source_issues.get(&(source.clone(), trouble)) {
                 Some(count) => {
                     raised.push(raise(trouble.details().finding, source, message(trouble, *count)))
                 }
@@ -179,10 +184,10 @@ fn head_rolled_back(DetectedRollback { acknowledged, offered }: DetectedRollback
     raise(&HEAD_ROLLED_BACK, "", message)
 }
 
-fn message(trouble: SourceIssue, count: u64) -> String {
-    let [one, several] = trouble.details().words;
+fn message(issue: SourceIssue, count: u64) -> String {
+    let [one, several] = issue.details().words;
     match count {
-        _ if trouble.extent() != IssueScope::Items => one.to_owned(),
+        _ if issue.extent() != IssueScope::Items => one.to_owned(),
         1 => format!("1 {one}"),
         count => format!("{count} {several}"),
     }
@@ -230,16 +235,16 @@ mod tests {
 
     #[test]
     fn invariant_k1_findings_carry_counts_and_no_paths() {
-        let mut troubles = SourceIssueCounts::new();
+        let mut source_issues = SourceIssueCounts::new();
         let found = [
             (SourceIssue::UNREADABLE, b"secret/name".to_vec()),
             (SourceIssue::UNREADABLE, b"secret/other".to_vec()),
             (SourceIssue::CHANGED_WHILE_READ, b"secret/fifo".to_vec()),
             (SourceIssue::PATTERN_UNMATCHED, b"include: secret/name".to_vec()),
         ];
-        count(&mut troubles, "conf", &found);
+        count(&mut source_issues, "conf", &found);
         let sources = ["conf".to_owned(), "keys".to_owned()];
-        let (raise, clear) = report(&troubles, None, &sources);
+        let (raise, clear) = report(&source_issues, None, &sources);
         let kinds: Vec<(&str, &str)> =
             raise.iter().map(|f| (f.kind.as_str(), f.subject.as_str())).collect();
         assert_eq!(
@@ -256,11 +261,11 @@ mod tests {
         // Every kind for both sources, except those raised and the three that only a user clears.
         assert_eq!(clear.len(), 2 * (sources::all_issues().count() - 3) - raise.len());
         assert_eq!(
-            incomplete_reason(&troubles, "conf").as_deref(),
+            incomplete_reason(&source_issues, "conf").as_deref(),
             Some("2 unreadable, 1 changed while read")
         );
-        assert_eq!(incomplete_reason(&troubles, "keys"), None);
-        let summary = incomplete(&troubles);
+        assert_eq!(incomplete_reason(&source_issues, "keys"), None);
+        let summary = incomplete(&source_issues);
         assert!(summary.starts_with("conf: 2 items") && summary.contains(", 1 file "), "{summary}");
         let harmless =
             SourceIssueCounts::from([(("conf".to_owned(), SourceIssue::PATTERN_UNUSED), 1)]);

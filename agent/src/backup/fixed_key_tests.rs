@@ -104,12 +104,12 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
         spool: temp.path().join("spool"),
         progress: Arc::new(NoProgress),
         bytes_total: 0,
-        secret_room: Some(SECRET_BYTES_MAX),
+        secret_bytes_left: Some(SECRET_BYTES_MAX),
     };
     let output = tokio::task::spawn_blocking(move || seal(&input, vec![(source, entries)]));
     let output = output.await.unwrap().unwrap();
     let fixed = |name: &str| (SourceIssue::FIXED_KEY, name.as_bytes().to_vec());
-    assert_eq!(output.troubles[0], [fixed("old.conf"), fixed("x.conf")]);
+    assert_eq!(output.source_issues[0], [fixed("old.conf"), fixed("x.conf")]);
     // Only the affected files are in the key bundle, unmodified and encrypted with the cluster's
     // own keys.
     let id = keyring.blob_id(sealed.as_bytes());

@@ -45,8 +45,10 @@ impl VersionCache {
                 .open()
         };
         // A recently closed database may still be locked by its last thread.
-        let patience = ConstantBuilder::default().with_delay(LOCK_RETRY_DELAY).with_max_times(100);
-        let opened = open.retry(patience).when(|error| matches!(error, sled::Error::Io(_))).call();
+        let retry_policy =
+            ConstantBuilder::default().with_delay(LOCK_RETRY_DELAY).with_max_times(100);
+        let opened =
+            open.retry(retry_policy).when(|error| matches!(error, sled::Error::Io(_))).call();
         let db = match opened {
             Ok(db) => db,
             Err(error) => {

@@ -16,7 +16,7 @@ pub(super) fn watches_any_source(config: &Config) -> bool {
 pub(crate) fn finding(config: &Config) -> Option<v1::Finding> {
     let is_costly = config.sources.iter().any(|source| source.settings.is_costly());
     let message = match watches_any_source(config) {
-        _ if config.backups.is_some() || config.asks_for_no_schedule => return None,
+        _ if config.backups.is_some() || config.is_schedule_disabled => return None,
         true if !is_costly => return None,
         true => {
             "the agent has no schedule: Vault, Consul, NeuVector and command sources are backed \

@@ -52,7 +52,7 @@ impl Source for FakeAtomicSource {
                 attributes: EntryAttributes::PRIVATE,
                 version: None,
                 place,
-                bond: AtomicGroup::new(1),
+                atomic_group: AtomicGroup::new(1),
             });
         }
         Ok(SourceListing::default())

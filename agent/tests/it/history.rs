@@ -41,15 +41,15 @@ async fn history_skips_backups_pruned_while_it_reads() {
         };
         BackupComparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
     });
-    let told =
+    let rendered =
         sources::history::render_changes(&comparisons.collect::<Vec<_>>(), DiffDetail::default())
             .await
             .unwrap();
-    assert_eq!(told[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
-    assert!(told[2][0].note.as_ref().unwrap().contains("backup 1:"), "{told:?}");
+    assert_eq!(rendered[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
+    assert!(rendered[2][0].note.as_ref().unwrap().contains("backup 1:"), "{rendered:?}");
 
     // Only a backup that is no longer listed counts as pruned. Any other read failure is damage.
-    unread.extend(told[2][0].unread.clone());
+    unread.extend(rendered[2][0].unread.clone());
     points.remove(2);
     let removed = history::take_removed(&mut unread, &points);
     assert_eq!((removed.len(), removed[0].get(), unread.len(), unread[0].0.get()), (1, 3, 1, 1));

@@ -146,7 +146,7 @@ async fn local_backup_now_queues_behind_an_automatic_backup() {
     story.tables = "[[sources]]\nkind = \"directory\"\nname = \"more\"\npath = \"more\"\n";
     story.engine = None;
     let mut config = story.config();
-    config.asks_for_no_schedule = false;
+    config.is_schedule_disabled = false;
     // Throttle that backup so that it is still running when the request arrives.
     config.upload.limit_bytes_per_second = 300_000;
     let stop = CancellationToken::new();

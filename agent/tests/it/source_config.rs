@@ -41,12 +41,12 @@ async fn run_until(
     story: &AgentFixture,
     config: &Config,
     what: &str,
-    is_so: impl Fn(&AgentFixture) -> bool,
+    condition: impl Fn(&AgentFixture) -> bool,
 ) {
     let stop = CancellationToken::new();
     let running = tokio::spawn(agent::run(config.clone(), story.env.clone(), stop.clone()));
     let waiting = async {
-        while !is_so(story) {
+        while !condition(story) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -62,7 +62,7 @@ async fn a_moved_source_is_checked_at_startup() {
     story.backup().await;
     story.engine = None;
     let mut config = story.config();
-    config.asks_for_no_schedule = false;
+    config.is_schedule_disabled = false;
     let directory: &DirectoryConfig = config.sources[0].settings().unwrap();
     let moved = DirectoryConfig { path: story.path("moved"), ..directory.clone() };
     config.sources[0] = moved.named("directory");

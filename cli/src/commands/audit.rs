@@ -124,8 +124,8 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
         .map(|text| context.parse_time("--since", text, TimeArgumentUsage::Since))
         .transpose()?;
     let until = arguments.until.as_ref().map(|text| {
-        let sense = TimeArgumentUsage::Until(since.as_ref());
-        context.parse_time("--until", text, sense)
+        let time_usage = TimeArgumentUsage::Until(since.as_ref());
+        context.parse_time("--until", text, time_usage)
     });
     let until = until.transpose()?.map(|until| until.time);
     let since = since.map(|since| since.time);

@@ -102,8 +102,8 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs) -> String {
             count(number as u64, "routine change")
         ));
     }
-    let mut name = |what: &str, is_so: fn(&ClusterChangesView) -> bool| {
-        let names = view.clusters.iter().filter(|of| is_so(of)).map(|of| of.cluster.as_str());
+    let mut name = |what: &str, predicate: fn(&ClusterChangesView) -> bool| {
+        let names = view.clusters.iter().filter(|of| predicate(of)).map(|of| of.cluster.as_str());
         let names: Vec<&str> = names.collect();
         let more = names.len().saturating_sub(most);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };

@@ -62,10 +62,11 @@ impl DiffOutputArgs {
 }
 
 /// Formats a diff's lines, indented for printing below the item's name.
-pub(crate) fn indented_diff(told: &RenderedChange, indent: usize) -> String {
-    let more = format!("({} more; use --full to show all)", count(told.more_lines as u64, "line"));
-    let more = (told.more_lines > 0).then_some(more);
-    let note = told.note.as_ref().map(|note| format!("({note})"));
-    let lines = told.lines.iter().chain(&more).chain(&note);
+pub(crate) fn indented_diff(rendered: &RenderedChange, indent: usize) -> String {
+    let more =
+        format!("({} more; use --full to show all)", count(rendered.more_lines as u64, "line"));
+    let more = (rendered.more_lines > 0).then_some(more);
+    let note = rendered.note.as_ref().map(|note| format!("({note})"));
+    let lines = rendered.lines.iter().chain(&more).chain(&note);
     lines.map(|line| format!("{:indent$}{}\n", "", plain(line))).collect()
 }

@@ -199,7 +199,7 @@ impl RestoreObserver for RestorePrinter<'_> {
 
     fn finished(&self, report: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
         let asked = RestoreOutputOptions {
-            looks_only: self.arguments.dry_run || self.arguments.diff,
+            is_dry_run: self.arguments.dry_run || self.arguments.diff,
             on_conflict: self.arguments.on_conflict.into(),
         };
         self.context

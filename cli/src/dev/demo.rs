@@ -19,7 +19,7 @@ use crate::context::Context;
 /// A demo run in progress.
 pub(super) struct Demo<'a> {
     pub(super) context: &'a Context,
-    pub(super) narrator: DemoReporter<'a>,
+    pub(super) reporter: DemoReporter<'a>,
     pub(super) state: DemoStateDir,
     pub(super) pki: DemoPki,
     pub(super) exe: PathBuf,
@@ -58,7 +58,7 @@ impl<'a> Demo<'a> {
         let pki = DemoPki::open(&state.path("pki"), state.saved.fleet, context.now.date())?;
         Ok(Self {
             context,
-            narrator: DemoReporter::new(context, is_tour),
+            reporter: DemoReporter::new(context, is_tour),
             runner: CliRunner::new(exe.clone(), state.path("operator")),
             state,
             pki,
@@ -86,7 +86,7 @@ impl<'a> Demo<'a> {
                 "the logs of all processes are in {}",
                 point::escape::path(self.state.path("logs"))
             );
-            error.during(self.narrator.step()).and_remedy(&remedy)
+            error.during(self.reporter.step()).and_remedy(&remedy)
         })
     }
 
@@ -114,7 +114,7 @@ impl<'a> Demo<'a> {
             return self.context.screen.json(&DemoSummary {
                 state: self.state.root(),
                 cluster: &self.cluster.name,
-                steps: self.narrator.records(),
+                steps: self.reporter.records(),
             });
         }
         match job {

@@ -14,11 +14,11 @@ use crate::output::count;
 impl Demo<'_> {
     /// Stops the agent and deletes the cluster's source, agent state and keys.
     pub(super) async fn destroy_cluster(&mut self) -> Result<()> {
-        self.narrator.begin("losing the cluster");
+        self.reporter.begin("losing the cluster");
         self.stop_agent().await?;
         self.state.destroy("agent")?;
         self.state.destroy("source")?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Destroyed cluster {}, including its files, agent and keys.",
             self.cluster.name
         ))
@@ -30,11 +30,11 @@ impl Demo<'_> {
         point: &DemoPoint,
         expected: &TreeSnapshot,
     ) -> Result<()> {
-        self.narrator.begin("recovering from the fleet");
+        self.reporter.begin("recovering from the fleet");
         let to = self.clean_path("restored/after-the-loss")?;
         let selection = [OsStr::new("--point"), OsStr::new(&point.name)];
         self.restore(&selection, &to, DemoRestoreKey::RecoveryKey, expected).await?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Restored {} with only the recovery key. Compared {}: no differences.",
             point.name,
             count(expected.len(), "item")
@@ -47,12 +47,12 @@ impl Demo<'_> {
         file: &Path,
         expected: &TreeSnapshot,
     ) -> Result<()> {
-        self.narrator.begin("recovering from a file, without coordinators");
+        self.reporter.begin("recovering from a file, without coordinators");
         self.fleet()?.stop_all().await?;
         let to = self.clean_path("restored/from-the-file")?;
         let selection = [OsStr::new("--from"), file.as_os_str()];
         self.restore(&selection, &to, DemoRestoreKey::RecoveryKey, expected).await?;
-        self.narrator.report(
+        self.reporter.report(
             "Stopped all coordinators, and restored everything again from an exported backup file.",
         )
     }

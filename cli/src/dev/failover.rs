@@ -34,7 +34,7 @@ const MAX_ATTEMPTS: u32 = 5;
 impl Demo<'_> {
     /// Adds a large file to the source and kills the leader during its upload.
     pub(super) async fn kill_leader_during_upload(&mut self) -> Result<(DemoPoint, usize)> {
-        self.narrator.begin("losing the leader during an upload");
+        self.reporter.begin("losing the leader during an upload");
         self.add_incompressible()?;
         let logs = self.coordinator_logs();
         let begun = now();
@@ -56,7 +56,7 @@ impl Demo<'_> {
         let killed = now();
         let leader_name = COORDINATORS[leader];
         let bytes = ByteCount::new(upload.number("bytes").unwrap_or(0));
-        self.narrator.detail(&format!(
+        self.reporter.detail(&format!(
             "Killed the leader {leader_name} (PID {pid}, term {term}) with SIGKILL while {} \
              was receiving {bytes}.",
             upload.server
@@ -69,7 +69,7 @@ impl Demo<'_> {
             1 => "still completed".to_owned(),
             _ => format!("completed on attempt {tries}"),
         };
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Killed the leader in the middle of a {} upload. {} took over, and backup {} {how}.",
             ByteCount::new(point.added_bytes),
             COORDINATORS[successor],
@@ -80,10 +80,10 @@ impl Demo<'_> {
 
     /// Restarts the killed coordinator and waits until it has caught up.
     pub(super) async fn restart_coordinator(&mut self, killed: usize) -> Result<()> {
-        self.narrator.begin("bringing the killed coordinator back");
+        self.reporter.begin("bringing the killed coordinator back");
         self.fleet()?.start(killed)?;
         let applied = self.fleet()?.wait_caught_up(killed).await?;
-        self.narrator.detail(&format!(
+        self.reporter.detail(&format!(
             "Restarted {}. It caught up to log index {applied} and has every bundle.",
             COORDINATORS[killed]
         ))

@@ -23,12 +23,12 @@ impl Demo<'_> {
     /// bundle that lacks the data key. The agent is stopped and restarted around this, because the
     /// probe's session fences it as any newer agent would.
     pub(super) async fn check_keyless_commit_rejected(&mut self) -> Result<()> {
-        self.narrator.begin("a commit without its key bundle");
+        self.reporter.begin("a commit without its key bundle");
         self.stop_agent().await?;
         let refusals = self.probe().await;
         self.start_agent().await?;
         let [without, with_an_old_one] = refusals?;
-        self.narrator.detail(&format!(
+        self.reporter.detail(&format!(
             "The coordinators rejected a backup without keys ({without}) and one with \
              outdated keys ({with_an_old_one})."
         ))

@@ -101,32 +101,32 @@ fn resolve(path: &Path) -> Result<PathBuf> {
 }
 
 /// Runs all steps of the `--once` demo.
-pub(super) async fn run(job: &OnceJob, story: &mut Demo<'_>) -> Result<()> {
-    story.start_fleet().await?;
-    let original = story.copy_source(&job.source)?;
-    let name = story.next_cluster_name("once")?;
-    story.enroll(&name, &KEYS).await?;
-    story.start_agent().await?;
-    let first = story.first_backup(&original).await?;
-    story.check_keyless_commit_rejected().await?;
-    story.change_one_file(&original)?;
-    story.delta_backup(&original).await?;
-    let (newest, killed) = story.kill_leader_during_upload().await?;
-    story.restart_coordinator(killed).await?;
-    let latest = TreeSnapshot::read(&story.state.path("source"))?;
-    story.restore_first(&first, &job.out, &original).await?;
-    story.restore_newest(&newest, &latest).await?;
-    let file = story.export(&newest).await?;
-    story.destroy_cluster().await?;
-    story.recover_from_fleet(&newest, &latest).await?;
-    story.recover_from_file(&file, &latest).await?;
-    story.confirm_untouched(job, &original)
+pub(super) async fn run(job: &OnceJob, demo: &mut Demo<'_>) -> Result<()> {
+    demo.start_fleet().await?;
+    let original = demo.copy_source(&job.source)?;
+    let name = demo.next_cluster_name("once")?;
+    demo.enroll(&name, &KEYS).await?;
+    demo.start_agent().await?;
+    let first = demo.first_backup(&original).await?;
+    demo.check_keyless_commit_rejected().await?;
+    demo.change_one_file(&original)?;
+    demo.delta_backup(&original).await?;
+    let (newest, killed) = demo.kill_leader_during_upload().await?;
+    demo.restart_coordinator(killed).await?;
+    let latest = TreeSnapshot::read(&demo.state.path("source"))?;
+    demo.restore_first(&first, &job.out, &original).await?;
+    demo.restore_newest(&newest, &latest).await?;
+    let file = demo.export(&newest).await?;
+    demo.destroy_cluster().await?;
+    demo.recover_from_fleet(&newest, &latest).await?;
+    demo.recover_from_file(&file, &latest).await?;
+    demo.confirm_untouched(job, &original)
 }
 
 impl Demo<'_> {
     /// Copies the source into the agent's source directory and returns a snapshot of the original.
     fn copy_source(&mut self, from: &Path) -> Result<TreeSnapshot> {
-        self.narrator.begin("copying the source");
+        self.reporter.begin("copying the source");
         self.state.destroy("source")?;
         let original = TreeSnapshot::read(from)?;
         copy::copy_tree(from, &self.state.path("source"))?;
@@ -135,7 +135,7 @@ impl Demo<'_> {
             0 => String::new(),
             skipped => format!(" Skipped sockets, pipes and devices: {skipped}."),
         };
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Copied the source ({}, {}). The original is only read.{skipped}",
             count(original.len(), "item"),
             ByteCount::new(original.bytes())
@@ -144,9 +144,9 @@ impl Demo<'_> {
     }
 
     pub(super) async fn first_backup(&mut self, source: &TreeSnapshot) -> Result<DemoPoint> {
-        self.narrator.begin("the first backup");
+        self.reporter.begin("the first backup");
         let point = self.backup().await?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Backed up {} as {} ({}). The agent encrypts each backup, so the \
              coordinators cannot read it.",
             count(source.len(), "item"),
@@ -158,7 +158,7 @@ impl Demo<'_> {
 
     /// Changes the smallest file, or creates one if there is none.
     fn change_one_file(&mut self, original: &TreeSnapshot) -> Result<()> {
-        self.narrator.begin("changing one file");
+        self.reporter.begin("changing one file");
         let source = self.state.path("source");
         let name = original.smallest_file().unwrap_or_else(|| PathBuf::from("made-by-the-story"));
         let path = source.join(&name);
@@ -171,12 +171,12 @@ impl Demo<'_> {
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path).map_err(change)?;
         file.write_all(b"\nchanged by the story\n").map_err(change)?;
-        self.narrator.report(&format!("Changed one file: {}", point::escape::path(&name)))
+        self.reporter.report(&format!("Changed one file: {}", point::escape::path(&name)))
     }
 
     /// Takes the second backup, and checks that it is incremental if the source is large enough.
     async fn delta_backup(&mut self, original: &TreeSnapshot) -> Result<()> {
-        self.narrator.begin("the second backup");
+        self.reporter.begin("the second backup");
         let point = self.backup().await?;
         if original.len() >= DELTA_ITEMS && point.form != "incremental" {
             return Err(Error::new(
@@ -184,7 +184,7 @@ impl Demo<'_> {
                 format!("expected {} to be incremental, but it is {}", point.name, point.form),
             ));
         }
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Backup {} ({}) uploaded only the change: {}.",
             point.name,
             point.form,
@@ -199,11 +199,11 @@ impl Demo<'_> {
         out: &Path,
         original: &TreeSnapshot,
     ) -> Result<()> {
-        self.narrator.begin("restoring the first point by its time");
+        self.reporter.begin("restoring the first point by its time");
         let cluster = self.cluster.name.clone();
         let selection = ["--cluster", &cluster, "--at", &first.committed].map(OsStr::new);
         self.restore(&selection, out, DemoRestoreKey::Kek, original).await?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Restored the state at {} to {}. It matches the original byte for byte.",
             first.committed,
             point::escape::path(out)
@@ -212,11 +212,11 @@ impl Demo<'_> {
 
     /// Restores the latest backup and compares it with `latest`.
     async fn restore_newest(&mut self, newest: &DemoPoint, latest: &TreeSnapshot) -> Result<()> {
-        self.narrator.begin("restoring the newest point");
+        self.reporter.begin("restoring the newest point");
         let to = self.clean_path("restored/newest")?;
         let selection = [OsStr::new("--point"), OsStr::new(&newest.name)];
         self.restore(&selection, &to, DemoRestoreKey::Kek, latest).await?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Restored {} ({}, {}). It matches the files that were backed up.",
             newest.name,
             count(latest.len(), "item"),
@@ -226,10 +226,10 @@ impl Demo<'_> {
 
     /// Checks that the source is unchanged and that the output directory still matches it.
     fn confirm_untouched(&mut self, job: &OnceJob, original: &TreeSnapshot) -> Result<()> {
-        self.narrator.begin("comparing at the end");
+        self.reporter.begin("comparing at the end");
         require_equal(original, &job.source)?;
         require_equal(original, &job.out)?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "{} is unchanged, and {} matches it.",
             point::escape::path(&job.source),
             point::escape::path(&job.out)

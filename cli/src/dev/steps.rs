@@ -50,14 +50,14 @@ pub(super) enum DemoRestoreKey {
 impl Demo<'_> {
     /// Creates any missing keys and configs, starts the coordinators and waits for a leader.
     pub(super) async fn start_fleet(&mut self) -> Result<()> {
-        self.narrator.begin("starting the fleet");
+        self.reporter.begin("starting the fleet");
         let operator = self.state.path("operator");
         if self.state.is_used_again {
             let root = self.state.root().display().to_string();
-            self.narrator.detail(&format!("Reusing the fleet in {root}."))?;
+            self.reporter.detail(&format!("Reusing the fleet in {root}."))?;
         } else {
             let root = self.state.root().display().to_string();
-            self.narrator.detail(&format!("Creating a fleet in {root}."))?;
+            self.reporter.detail(&format!("Creating a fleet in {root}."))?;
         }
         if !operator.join(RECOVERY_PUB).exists() {
             let seed = operator.join(RECOVERY_KEY);
@@ -65,7 +65,7 @@ impl Demo<'_> {
                 ["key", "init", "--out", "--seed-file"].map(OsStr::new);
             let arguments = [key, init, out, operator.as_os_str(), seed_file, seed.as_os_str()];
             self.runner.run(arguments).await?;
-            self.narrator.detail("Created the recovery key as five shares, any three of which rebuild it. The coordinators \
+            self.reporter.detail("Created the recovery key as five shares, any three of which rebuild it. The coordinators \
                  get only the public key. The demo also saves the private key in recovery.key.")?;
         }
         let recovery = self.recovery_public()?;
@@ -76,7 +76,7 @@ impl Demo<'_> {
         let status = fleet.start_all().await?;
         let leader = status.nodes.iter().find(|node| node.leader);
         let leader = leader.map_or_else(String::new, |node| node.name.clone());
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Started three coordinators, the servers that store backups. The leader is {leader}."
         ))
     }
@@ -96,14 +96,14 @@ impl Demo<'_> {
         self.state.save()?;
         Ok(match self.state.saved.stories {
             1 => base.to_owned(),
-            story => format!("{base}-{story}"),
+            demo => format!("{base}-{demo}"),
         })
     }
 
     /// Generates the agent's keys, registers the cluster, and writes the agent's certificate and
     /// config.
     pub(super) async fn enroll(&mut self, name: &str, keys: &[&str]) -> Result<()> {
-        self.narrator.begin("enrolling the cluster");
+        self.reporter.begin("enrolling the cluster");
         self.state.destroy("agent")?;
         let directory = self.state.path("agent");
         let arguments =
@@ -134,7 +134,7 @@ impl Demo<'_> {
         let (leader, _) = self.fleet()?.leader().await?;
         let agent_config = configs::agent(&self.state, leader, name, &tls, &socket, &source, keys)?;
         self.cluster = DemoCluster { name: name.to_owned(), id, agent_config, socket };
-        self.narrator
+        self.reporter
             .detail(&format!("Registered cluster {name} with the signing key of its agent."))
     }
 
@@ -233,7 +233,7 @@ impl Demo<'_> {
 
     /// Exports a backup to a file.
     pub(super) async fn export(&mut self, point: &DemoPoint) -> Result<PathBuf> {
-        self.narrator.begin("exporting the newest point");
+        self.reporter.begin("exporting the newest point");
         let file = self.state.path("exports").join(format!("{}.strongroom", point.name));
         let arguments = [
             OsStr::new("backup"),
@@ -245,7 +245,7 @@ impl Demo<'_> {
         ];
         self.runner.run(arguments).await?;
         let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-        self.narrator.detail(&format!(
+        self.reporter.detail(&format!(
             "Exported {} to an encrypted file of {}.",
             point.name,
             ByteCount::new(bytes)

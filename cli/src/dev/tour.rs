@@ -28,37 +28,37 @@ runs on this machine, and it takes about a minute.
 ";
 
 /// Runs the tour once per state directory, then keeps the fleet running until `interrupted`.
-pub(super) async fn run(story: &mut Demo<'_>, interrupted: &CancellationToken) -> Result<()> {
-    if !story.context.screen.is_json() {
-        story.context.screen.line(ABOUT)?;
+pub(super) async fn run(demo: &mut Demo<'_>, interrupted: &CancellationToken) -> Result<()> {
+    if !demo.context.screen.is_json() {
+        demo.context.screen.line(ABOUT)?;
     }
-    story.start_fleet().await?;
-    match story.state.saved.live_cluster.clone() {
-        None => story.run_tour_steps().await?,
+    demo.start_fleet().await?;
+    match demo.state.saved.live_cluster.clone() {
+        None => demo.run_tour_steps().await?,
         Some(live) => {
-            story.narrator.report(
+            demo.reporter.report(
                 "Skipped the tour, which has already run here. To see it again, pass a new \
                  --data directory.",
             )?;
-            story.resume_cluster(&live)?;
-            story.narrator.begin("starting the agent");
-            story.start_agent().await?;
-            story.narrator.report(&format!("Started the agent of cluster {live}."))?;
+            demo.resume_cluster(&live)?;
+            demo.reporter.begin("starting the agent");
+            demo.start_agent().await?;
+            demo.reporter.report(&format!("Started the agent of cluster {live}."))?;
         }
     }
-    story.print_instructions()?;
-    story.narrator.begin("running the fleet");
-    story.run_until(interrupted).await
+    demo.print_instructions()?;
+    demo.reporter.begin("running the fleet");
+    demo.run_until(interrupted).await
 }
 
 impl Demo<'_> {
     async fn run_tour_steps(&mut self) -> Result<()> {
-        self.narrator.begin("making the example cluster");
+        self.reporter.begin("making the example cluster");
         self.state.destroy("source")?;
         let source = self.state.path("source");
         examples::write(&source)?;
         let tree = TreeSnapshot::read(&source)?;
-        self.narrator.detail(&format!(
+        self.reporter.detail(&format!(
             "Created an example cluster of {}: Secrets, ConfigMaps, CRDs, Vault unseal keys and a \
              NeuVector export with its store Secret.",
             count(tree.len(), "item")
@@ -90,7 +90,7 @@ impl Demo<'_> {
             .flatten()
             .filter_map(|bundle| bundle.get("kind")?.as_str())
             .collect();
-        self.narrator.detail(&format!(
+        self.reporter.detail(&format!(
             "The backup consists of {} encrypted files ({}).",
             kinds.len(),
             kinds.join(", ")
@@ -99,14 +99,14 @@ impl Demo<'_> {
 
     /// Simulates an accidental change to a Secret and backs it up.
     async fn change_the_secret(&mut self, source: &Path) -> Result<()> {
-        self.narrator.begin("changing a Secret");
+        self.reporter.begin("changing a Secret");
         let path = source.join(examples::SECRET);
         let text =
             std::fs::read_to_string(&path).map_err(|error| Error::io("read", &path, &error))?;
         let changed = text.replace(examples::PASSWORD.0, examples::PASSWORD.1);
         std::fs::write(&path, changed).map_err(|error| Error::io("change", &path, &error))?;
         let point = self.backup().await?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Changed the password in {} by mistake. Backup {} stores only that change.",
             examples::SECRET,
             point.name
@@ -120,7 +120,7 @@ impl Demo<'_> {
         before: &TreeSnapshot,
         source: &Path,
     ) -> Result<DemoPoint> {
-        self.narrator.begin("bringing one Secret back");
+        self.reporter.begin("bringing one Secret back");
         let cluster = self.cluster.name.clone();
         let exports = self.state.path("exports");
         let [at, include, policy, safety] =
@@ -162,7 +162,7 @@ impl Demo<'_> {
             ));
         }
         let point = self.backup().await?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Restored the old password from {}, without touching anything else. Backup {} \
              has the result.",
             first.name, point.name
@@ -173,7 +173,7 @@ impl Demo<'_> {
     /// Restarts the fleet and enrolls the rebuilt cluster, so that the user has a live cluster to
     /// try.
     async fn rebuild(&mut self, lost: &str, first: &DemoPoint) -> Result<()> {
-        self.narrator.begin("going on with a rebuilt cluster");
+        self.reporter.begin("going on with a rebuilt cluster");
         self.fleet()?.start_all().await?;
         copy::copy_tree(&self.state.path("restored/after-the-loss"), &self.state.path("source"))?;
         let name = format!("{lost}-rebuilt");
@@ -183,7 +183,7 @@ impl Demo<'_> {
         self.state.saved.live_cluster = Some(name.clone());
         self.state.saved.lost_cluster = Some((lost.to_owned(), first.committed.clone()));
         self.state.save()?;
-        self.narrator.report(&format!(
+        self.reporter.report(&format!(
             "Restarted the coordinators, and enrolled the restored files as cluster {name} \
              (backup {}).",
             point.name

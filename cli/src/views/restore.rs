@@ -124,13 +124,13 @@ pub(crate) fn end_lines(
         };
         if let Some(report) = &told.report {
             text.push_str(&item_lines(part, report, asked));
-            if !asked.looks_only {
+            if !asked.is_dry_run {
                 text.push_str(&report_lines(point, &destination(part), report, skipped));
             }
         }
         text.push_str(&skipped_line(skipped));
     }
-    if asked.looks_only {
+    if asked.is_dry_run {
         text.push_str("preview only: nothing was changed\n");
         let conflicts = |part: &dyn TargetRestore| PlanTotals::of(part.planned()).conflict;
         let conflicts = plan.parts().map(conflicts).sum::<u64>();
@@ -165,9 +165,9 @@ fn item_lines(
 ) -> String {
     let conflicts = part.planned().filter(|planned| planned.action == RestoreAction::Conflict);
     let conflicts: std::collections::BTreeSet<&[u8]> =
-        conflicts.filter(|_| asked.looks_only).map(|planned| planned.path).collect();
+        conflicts.filter(|_| asked.is_dry_run).map(|planned| planned.path).collect();
     let is_news = |item: &&ItemReport| {
-        !asked.looks_only || item.outcome.is_bad() && !conflicts.contains(item.path.as_bytes())
+        !asked.is_dry_run || item.outcome.is_bad() && !conflicts.contains(item.path.as_bytes())
     };
     let line = |item: &ItemReport| {
         let (word, path) = (outcome_word(item.outcome), plain(&item.path));

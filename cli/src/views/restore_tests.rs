@@ -157,7 +157,7 @@ fn json_of_a_restore_keeps_its_form() {
             TargetReport { items: vec![item], compared: 1, details, ..TargetReport::default() };
         RestoreTargetOutput { differences: Some(vec![difference]), report: Some(report) }
     };
-    let asked = RestoreOutputOptions { looks_only: true, on_conflict: ConflictPolicy::Fail };
+    let asked = RestoreOutputOptions { is_dry_run: true, on_conflict: ConflictPolicy::Fail };
     let view = |kinds: &[&'static str], has_directory| {
         let part = |kind: &&'static str| Box::new(SingleItemTarget(kind)) as Box<dyn TargetRestore>;
         let plan = RestorePlan::of(kinds.iter().map(part).collect());

@@ -178,7 +178,7 @@ impl ChangesQuery<'_> {
             };
             BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
         });
-        let detail = DiffDetail { is_full: self.is_full, has_homes: true };
+        let detail = DiffDetail { is_full: self.is_full, assigns_groups: true };
         let told =
             sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
         unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));

@@ -143,7 +143,7 @@ pub async fn history(
     let items = found.values().map(|stretches| ItemHistory {
         source: stretches[0].item.key.source.clone(),
         path: path_of(stretches[0].item),
-        states: stretches.iter().map(|stretch| states.of(stretch, &stretches[0])).collect(),
+        states: stretches.iter().map(|version_run| states.of(version_run, &stretches[0])).collect(),
     });
     let (items, points) = (items.collect(), timeline.points.len());
     let gaps = (0..points - 1).filter(|place| timeline.follows_gap(*place)).count();
@@ -182,7 +182,7 @@ async fn compute_diffs<'r>(
         let sides = [side(step.newer + 1, &step.beside[0]), side(step.newer, &step.beside[1])];
         BackupComparison { sides, pairs: &step.pairs }
     });
-    let detail = DiffDetail { is_full: lines.full, has_homes: false };
+    let detail = DiffDetail { is_full: lines.full, assigns_groups: false };
     Ok(sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?)
 }
 
@@ -317,29 +317,29 @@ struct VersionViewBuilder<'a> {
 }
 
 impl VersionViewBuilder<'_> {
-    /// Builds the view of `stretch`. `newest` is the latest version of the same item.
-    fn of(&self, stretch: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
+    /// Builds the view of `version_run`. `newest` is the latest version of the same item.
+    fn of(&self, version_run: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
         let HistorySearchResult { cluster, timeline, told, .. } = self.searched;
         let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
-        let told = stretch.pair.and_then(|(step, pair)| told.get(step)?.get(pair));
-        let change = match (stretch.change, told.map(|told| told.likeness)) {
+        let told = version_run.pair.and_then(|(step, pair)| told.get(step)?.get(pair));
+        let change = match (version_run.change, told.map(|told| told.likeness)) {
             (ItemChangeKind::Sealed, Some(ContentComparison::Differs)) => ItemChangeKind::Changed,
             (change, _) => change,
         };
-        let (after, at) = timeline.time_of(stretch.first);
+        let (after, at) = timeline.time_of(version_run.first);
         let (or_earlier, local) =
-            (timeline.follows_gap(stretch.first), datetime::local(at, self.zone));
+            (timeline.follows_gap(version_run.first), datetime::local(at, self.zone));
         let is_there = change != ItemChangeKind::Deleted;
-        let is_other = stretch != newest && newest.change != ItemChangeKind::Deleted;
+        let is_other = version_run != newest && newest.change != ItemChangeKind::Deleted;
         let (command, caveat) = if is_there {
-            self.restore_command_with_caveat(stretch, is_other)
+            self.restore_command_with_caveat(version_run, is_other)
         } else {
             (None, None)
         };
         ItemVersionView {
             change,
-            first_point: point(stretch.first),
-            last_point: point(stretch.last),
+            first_point: point(version_run.first),
+            last_point: point(version_run.last),
             since: datetime::rfc3339(at),
             or_earlier,
             after: after.map(datetime::rfc3339),
@@ -348,7 +348,7 @@ impl VersionViewBuilder<'_> {
                 None if or_earlier => format!("{local} or earlier"),
                 None => local,
             },
-            size: is_there.then_some(stretch.item.size),
+            size: is_there.then_some(version_run.item.size),
             command,
             caveat,
             told: told.cloned().unwrap_or_default(),
@@ -358,10 +358,10 @@ impl VersionViewBuilder<'_> {
     /// Returns the command that restores a version, and a caveat about it.
     fn restore_command_with_caveat(
         &self,
-        stretch: &ItemVersionRun<'_>,
+        version_run: &ItemVersionRun<'_>,
         is_other: bool,
     ) -> (Option<String>, Option<String>) {
-        let (place, caveat) = match self.ways.of(stretch) {
+        let (place, caveat) = match self.ways.of(version_run) {
             RestoreCandidate::Proved(place) => (place, None),
             RestoreCandidate::Unproved(place, why) => {
                 let why = stored_text::reason(why);
@@ -375,8 +375,8 @@ impl VersionViewBuilder<'_> {
                 );
             }
         };
-        let mut words = self.command(stretch.item, place, is_other);
-        match version_to_restore(stretch.item) {
+        let mut words = self.command(version_run.item, place, is_other);
+        match version_to_restore(version_run.item) {
             RestorableVersion::Whole => {}
             RestorableVersion::Version(number) => {
                 words.extend(["--secret-version".to_owned(), number.to_string()])

@@ -45,27 +45,27 @@ pub struct TimeArgument {
 /// Parses the value of a time flag.
 pub fn parse_time(
     text: &str,
-    sense: TimeArgumentUsage<'_>,
+    time_usage: TimeArgumentUsage<'_>,
     now: &Zoned,
 ) -> Result<TimeArgument, String> {
     let wrong = |what: String| format!("invalid time {text:?}: {what}; {EXPECTED}");
     let trimmed = text.trim();
-    let (first, last, has_clock) = match relative(trimmed, sense, now).map_err(wrong)? {
+    let (first, last, has_clock) = match relative(trimmed, time_usage, now).map_err(wrong)? {
         Some(time) => (time, time, false),
         None => {
             let written = time_parser::read(trimmed, now).map_err(wrong)?;
-            let (first, last) = absolute(&written, sense, now)
+            let (first, last) = absolute(&written, time_usage, now)
                 .map_err(|what| format!("invalid time {text:?}: {what}"))?;
             (first, last, written.clock.is_some())
         }
     };
-    let time = match sense {
+    let time = match time_usage {
         TimeArgumentUsage::Since => first,
         TimeArgumentUsage::AsOf | TimeArgumentUsage::Until(_) | TimeArgumentUsage::Deadline => last,
     };
     let said = describe_time(time, now);
     let present = now.timestamp().as_millisecond();
-    let refused = match sense {
+    let refused = match time_usage {
         TimeArgumentUsage::AsOf | TimeArgumentUsage::Since => {
             (first.as_millisecond() > present + CLOCK_SKEW_MAX_MS).then_some("the future")
         }
@@ -86,7 +86,7 @@ pub fn parse_time(
 /// Parses `now`, a relative time in the past or future, or a Unix timestamp.
 fn relative(
     text: &str,
-    sense: TimeArgumentUsage<'_>,
+    time_usage: TimeArgumentUsage<'_>,
     now: &Zoned,
 ) -> Result<Option<Timestamp>, String> {
     let lower = lowercase_units(text);
@@ -113,7 +113,7 @@ fn relative(
             let after = now.checked_add(span(length).ok_or_else(no_length)?).map_err(far)?;
             Ok(Some(after.timestamp()))
         }
-        (None, Some(length)) if sense == TimeArgumentUsage::Deadline => {
+        (None, Some(length)) if time_usage == TimeArgumentUsage::Deadline => {
             Ok(Some(now.checked_add(length).map_err(far)?.timestamp()))
         }
         // As in `kubectl logs --since 1h`.
@@ -156,12 +156,12 @@ fn parse_unix_timestamp(text: &str) -> Option<Timestamp> {
 /// Returns the first and last millisecond of the period that the input denotes.
 fn absolute(
     written: &TimeComponents,
-    sense: TimeArgumentUsage<'_>,
+    time_usage: TimeArgumentUsage<'_>,
     now: &Zoned,
 ) -> Result<(Timestamp, Timestamp), String> {
     let zone = written.zone.as_ref().unwrap_or_else(|| now.time_zone());
     let today = now.with_time_zone(zone.clone()).date();
-    let is_to_come = sense == TimeArgumentUsage::Deadline;
+    let is_to_come = time_usage == TimeArgumentUsage::Deadline;
     // An approximate comparison is enough: the choice of day does not depend on an hour that DST
     // skipped.
     let is_by = |date: Date, clock: TimeOfDaySpec, limit: Timestamp| {
@@ -178,7 +178,7 @@ fn absolute(
         (Some(DaySpec::FromToday(number)), _) => days(today, number)?,
         // If the range starts at a time of day, it ends at the next occurrence of this time.
         // Otherwise it ends today.
-        (None, Some(clock)) if let TimeArgumentUsage::Until(since) = sense => {
+        (None, Some(clock)) if let TimeArgumentUsage::Until(since) = time_usage => {
             let since = since.filter(|since| since.has_clock);
             match since.and_then(|since| super::timestamp(since.time)) {
                 Some(since) => {

@@ -13,10 +13,10 @@ fn now() -> Zoned {
 
 fn parse_to_rfc3339(
     text: &str,
-    sense: TimeArgumentUsage<'_>,
+    time_usage: TimeArgumentUsage<'_>,
     now: &Zoned,
 ) -> Result<String, String> {
-    parse_time(text, sense, now).map(|moment| crate::datetime::rfc3339(moment.time))
+    parse_time(text, time_usage, now).map(|moment| crate::datetime::rfc3339(moment.time))
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn what_is_invalid_or_ambiguous_fails_with_a_reason() {
 #[test]
 fn a_partial_time_resolves_according_to_the_flag() {
     use TimeArgumentUsage::{AsOf, Deadline, Since, Until};
-    for (text, sense, expected) in [
+    for (text, time_usage, expected) in [
         ("2026-12-01", Since, Ok("2026-11-30T23:00:00.000Z")),
         ("2026-12-01", Until(None), Ok("2026-12-01T22:59:59.999Z")),
         ("2026-12-01", AsOf, Ok("2026-12-01T22:59:59.999Z")),
@@ -189,9 +189,9 @@ fn a_partial_time_resolves_according_to_the_flag() {
         ("2026-12-24 14:05", Deadline, Err("past")),
         ("tomorrow", Since, Err("future")),
     ] {
-        let moment = parse_to_rfc3339(text, sense, &now());
+        let moment = parse_to_rfc3339(text, time_usage, &now());
         match expected {
-            Ok(expected) => assert_eq!(moment.as_deref(), Ok(expected), "{text} {sense:?}"),
+            Ok(expected) => assert_eq!(moment.as_deref(), Ok(expected), "{text} {time_usage:?}"),
             Err(place) => assert!(moment.clone().unwrap_err().contains(place), "{moment:?}"),
         }
     }

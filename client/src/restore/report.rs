@@ -49,7 +49,7 @@ pub struct RestoreReport {
 #[derive(Clone, Copy)]
 pub struct RestoreOutputOptions {
     /// Whether this is a preview that changes nothing.
-    pub looks_only: bool,
+    pub is_dry_run: bool,
     pub on_conflict: ConflictPolicy,
 }
 
@@ -197,7 +197,7 @@ impl TargetView {
     /// Builds the view. If `by_word` is set, reasons use the target's machine-readable identifiers.
     fn of(
         part: &dyn TargetRestore,
-        told: &RestoreTargetOutput,
+        output: &RestoreTargetOutput,
         asked: RestoreOutputOptions,
         by_word: bool,
     ) -> Self {
@@ -227,17 +227,17 @@ impl TargetView {
             context: part.context().map(str::to_owned),
             totals: PlanTotals::of(part.planned()),
             warnings: part.warnings(),
-            plan: asked.looks_only.then(|| part.planned().map(item).collect()),
-            diff: told.differences.as_ref().map(|all| all.iter().map(difference).collect()),
-            report: told.report.as_ref().map(ReportView::of),
+            plan: asked.is_dry_run.then(|| part.planned().map(item).collect()),
+            diff: output.differences.as_ref().map(|all| all.iter().map(difference).collect()),
+            report: output.report.as_ref().map(ReportView::of),
         }
     }
 
-    fn into_directory_view(self, told: &RestoreTargetOutput) -> DirectoryView {
+    fn into_directory_view(self, output: &RestoreTargetOutput) -> DirectoryView {
         let totals = self.totals;
         let unequal =
             |item: &ItemReport| UnequalView { path: item.path.clone(), what: item.note.clone() };
-        let report = told.report.as_ref().map(|report| DirectoryReportView {
+        let report = output.report.as_ref().map(|report| DirectoryReportView {
             totals,
             bytes_written: report.bytes_written,
             safety_file: report.safety_file().map(Path::to_owned),

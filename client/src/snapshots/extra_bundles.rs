@@ -21,7 +21,7 @@ pub(super) async fn find_extra_bundles(
         found.state.bundles().map(|(id, row)| (*id, row.facts.bytes)).collect();
     let directories = directories.to_vec();
     let walked = env.blocking("find bundles", move || {
-        let mut stock = Vec::new();
+        let mut extra_bundles = Vec::new();
         for directory in &directories {
             for entry in walkdir::WalkDir::new(directory) {
                 let entry = entry.map_err(|error| {
@@ -35,11 +35,11 @@ pub(super) async fn find_extra_bundles(
                     continue;
                 };
                 if entry.file_type().is_file() {
-                    stock.push((id, entry.into_path(), bytes));
+                    extra_bundles.push((id, entry.into_path(), bytes));
                 }
             }
         }
-        Ok(stock)
+        Ok(extra_bundles)
     });
     walked.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?
 }

@@ -33,10 +33,10 @@ pub async fn fetch_scheduled(
     env: &Env,
 ) -> Result<(String, SnapshotView)> {
     require_absent(out)?;
-    let shelf = Arc::new(SnapshotRepository::open(&options.config)?);
+    let repository = Arc::new(SnapshotRepository::open(&options.config)?);
     let partial = temp_path_for(out, env);
     let (path, name) = (partial.clone(), options.name.clone());
-    let fetched = env.blocking("fetch a snapshot", move || fetch(&shelf, name, &path));
+    let fetched = env.blocking("fetch a snapshot", move || fetch(&repository, name, &path));
     let fetched = fetched.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
     let found = match fetched {
         Ok(name) => inspect(&partial, env).await.map(|found| (name, found)),
@@ -65,10 +65,10 @@ pub async fn fetch_scheduled(
     Ok((name, SnapshotView::of(out, bytes, found.summary, 0)))
 }
 
-fn fetch(shelf: &SnapshotRepository, name: Option<String>, to: &Path) -> Result<String> {
+fn fetch(repository: &SnapshotRepository, name: Option<String>, to: &Path) -> Result<String> {
     let name = match name {
         Some(name) => name,
-        None => shelf.newest()?.ok_or_else(|| {
+        None => repository.newest()?.ok_or_else(|| {
             ApiError::new(
                 Code::NothingMatches,
                 "no scheduled snapshot found in the configured location: check the [snapshots] \
@@ -76,7 +76,7 @@ fn fetch(shelf: &SnapshotRepository, name: Option<String>, to: &Path) -> Result<
             )
         })?,
     };
-    let mut from = shelf.read(&name)?;
+    let mut from = repository.read(&name)?;
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

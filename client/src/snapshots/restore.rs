@@ -154,7 +154,7 @@ struct SnapshotRestorer<'a> {
     /// The state to send, if it differs from the one in the file.
     renumbered: Option<Bytes>,
     catalog: CatalogView,
-    stock: Vec<(BundleId, PathBuf, u64)>,
+    extra_bundles: Vec<(BundleId, PathBuf, u64)>,
     begin: v1::BeginRestoreRequest,
     begun: v1::BeginRestoreResponse,
     done: Arc<Mutex<SnapshotUploadProgress>>,
@@ -188,14 +188,14 @@ impl SnapshotRestorer<'_> {
 
     /// Uploads everything, resuming after retryable errors. Returns the number of retries.
     async fn send_with_retries(&mut self) -> Result<u32> {
-        let (mut retries, mut fruitless) = (0, 0);
+        let (mut retries, mut stalled_attempts) = (0, 0);
         loop {
             let before = self.progress();
             let error = match self.send_all().await {
                 Ok(()) => break,
                 Err(error) => error,
             };
-            if !error.code().is_retryable() || fruitless == TRIES_MAX {
+            if !error.code().is_retryable() || stalled_attempts == TRIES_MAX {
                 self.bar.finish();
                 return Err(error.and_remedy(
                     "run the same command to resume, or `strongroom snapshot restore --abandon` \
@@ -215,7 +215,7 @@ impl SnapshotRestorer<'_> {
             if !self.begun.restore_id.is_empty() {
                 self.begun = begin_restore(self.client, &self.begin).await?;
             }
-            fruitless = if self.progress() > before { 0 } else { fruitless + 1 };
+            stalled_attempts = if self.progress() > before { 0 } else { stalled_attempts + 1 };
         }
         self.bar.finish();
         Ok(retries)
@@ -293,7 +293,7 @@ impl SnapshotRestorer<'_> {
         read?;
         sent?;
         let bad = self.bad.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        for (id, path, bytes) in &self.stock {
+        for (id, path, bytes) in &self.extra_bundles {
             if self.done().bundles.contains(id) || bad.contains(path) {
                 continue;
             }
@@ -460,7 +460,7 @@ impl Client {
             // The records may need a higher feature level than the snapshot.
             fleet = preflight::require_compatible_fleet(self, &found).await?;
         }
-        let stock = find_extra_bundles(&options.bundles_from, &found, self.env()).await?;
+        let extra_bundles = find_extra_bundles(&options.bundles_from, &found, self.env()).await?;
         let renumbered = found.renumber(fleet.nodes.iter().map(|node| node.node_id));
         let renumbered = renumbered.or(merged).map(Bytes::from);
         let begin = begin_request(options, &found);
@@ -482,7 +482,7 @@ impl Client {
             found,
             renumbered,
             catalog,
-            stock,
+            extra_bundles,
             begin,
             begun: begun.clone().unwrap_or_default(),
             done: Arc::default(),

@@ -35,17 +35,24 @@ pub(crate) async fn verify_and_repair(
     env: &Env,
     raft: &RaftNode,
     peers: &Peers,
-    book: &AuditStore,
+    audit_store: &AuditStore,
 ) {
-    let mut keeper =
-        AuditRepairer { env, raft, peers, book, whole: BTreeSet::new(), since_ms: 0, in_vain: 0 };
+    let mut repairer = AuditRepairer {
+        env,
+        raft,
+        peers,
+        audit_store,
+        whole: BTreeSet::new(),
+        since_ms: 0,
+        failed_attempts: 0,
+    };
     loop {
-        if let Err(error) = keeper.round().await {
+        if let Err(error) = repairer.round().await {
             tracing::debug!(%error, "audit log maintenance failed; will retry");
         }
         tokio::select! {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            () = book.recheck_requested() => keeper.whole.clear(),
+            () = audit_store.recheck_requested() => repairer.whole.clear(),
         }
     }
 }
@@ -54,11 +61,11 @@ struct AuditRepairer<'a> {
     env: &'a Env,
     raft: &'a RaftNode,
     peers: &'a Peers,
-    book: &'a AuditStore,
+    audit_store: &'a AuditStore,
     /// Segments found intact since the current full pass began.
     whole: BTreeSet<u64>,
     since_ms: u64,
-    in_vain: u32,
+    failed_attempts: u32,
 }
 
 impl AuditRepairer<'_> {
@@ -71,11 +78,11 @@ impl AuditRepairer<'_> {
         let state = self.raft.local().state;
         telemetry::audit_head(state.audit().head().number);
         let mut lacks = None;
-        let mut mended = BTreeSet::new();
+        let mut repaired = BTreeSet::new();
         while let Some(problem) = self.check(state.audit().base()).await? {
             // Repair each segment once per round, so that a disk that corrupts writes cannot cause
             // an endless loop.
-            if !mended.insert(problem.segment) || !self.repair(&problem).await? {
+            if !repaired.insert(problem.segment) || !self.repair(&problem).await? {
                 lacks = Some(problem);
                 break;
             }
@@ -85,8 +92,8 @@ impl AuditRepairer<'_> {
 
     /// Verifies the segments not yet checked in this pass, and returns the first error.
     async fn check(&mut self, base: AuditHead) -> Result<Option<AuditSegmentError>, ApiError> {
-        let (book, whole) = (self.book.clone(), self.whole.clone());
-        let checked = move || book.check_files(base, |segment| whole.contains(&segment));
+        let (audit_store, whole) = (self.audit_store.clone(), self.whole.clone());
+        let checked = move || audit_store.check_files(base, |segment| whole.contains(&segment));
         let (read, problem) = self.blocking(checked).await?;
         self.whole.extend(read);
         Ok(problem)
@@ -96,8 +103,8 @@ impl AuditRepairer<'_> {
     async fn repair(&self, problem: &AuditSegmentError) -> Result<bool, ApiError> {
         let (segment, end) = (problem.segment, problem.end);
         if let AuditSegmentFault::Damaged(_) | AuditSegmentFault::Io(_) = problem.lack {
-            let (book, what) = (self.book.clone(), problem.lack.to_string());
-            let aside = self.blocking(move || book.quarantine(segment, &what)).await?;
+            let (audit_store, what) = (self.audit_store.clone(), problem.lack.to_string());
+            let aside = self.blocking(move || audit_store.quarantine(segment, &what)).await?;
             if let Err(error) = aside {
                 tracing::warn!(segment, %error, "cannot quarantine a damaged audit log segment");
             }
@@ -112,8 +119,8 @@ impl AuditRepairer<'_> {
             if bytes.is_empty() {
                 continue;
             }
-            let book = self.book.clone();
-            match self.blocking(move || book.import_segment(&bytes, end)).await? {
+            let audit_store = self.audit_store.clone();
+            match self.blocking(move || audit_store.import_segment(&bytes, end)).await? {
                 Ok(()) => {
                     let (segment, from) = (problem.segment, node.get());
                     tracing::info!(event = "audit_segment_repaired", segment, from);
@@ -135,14 +142,15 @@ impl AuditRepairer<'_> {
         lacks: Option<AuditSegmentError>,
     ) -> Result<(), ApiError> {
         let this = self.raft.this();
-        for damage in self.book.unreported_quarantines() {
+        for damage in self.audit_store.unreported_quarantines() {
             self.propose(damaged_segment_finding(this, &damage).into()).await?;
-            self.book.mark_reported(&damage);
+            self.audit_store.mark_reported(&damage);
         }
-        self.in_vain = if lacks.is_some() { self.in_vain.saturating_add(1) } else { 0 };
+        self.failed_attempts =
+            if lacks.is_some() { self.failed_attempts.saturating_add(1) } else { 0 };
         let incomplete = FindingHandle::of_node(&AUDIT_INCOMPLETE, this);
         let due = match lacks {
-            Some(_) if self.in_vain < FAILED_ROUNDS_BEFORE_FINDING => return Ok(()),
+            Some(_) if self.failed_attempts < FAILED_ROUNDS_BEFORE_FINDING => return Ok(()),
             lacks => lacks.map(|problem| {
                 incomplete.raise(format!(
                     "coordinator {this} is missing audit log entries and cannot fetch them from \

@@ -426,9 +426,11 @@ mod tests {
 
     /// Returns a store whose next requests have the given results, and a fault-free handle to the
     /// same objects.
-    fn store(fates: &Arc<Mutex<Vec<SimRequestOutcome>>>) -> (BucketBundleStore, BucketBundleStore) {
-        let fates = fates.clone();
-        let next = move || lock(&fates).pop().unwrap_or(SimRequestOutcome::Answered);
+    fn store(
+        outcomes: &Arc<Mutex<Vec<SimRequestOutcome>>>,
+    ) -> (BucketBundleStore, BucketBundleStore) {
+        let outcomes = outcomes.clone();
+        let next = move || lock(&outcomes).pop().unwrap_or(SimRequestOutcome::Answered);
         let objects = SimObjects::new(Arc::new(next));
         let of = |bucket| BucketBundleStore::new(bucket, LogIndex::new(7));
         (of(objects.bucket()), of(objects.without_faults()))
@@ -457,7 +459,7 @@ mod tests {
     #[test]
     fn invariant_b3_corrupted_reads_never_lose_object() {
         let (garbled, good) = (SimRequestOutcome::Garbled, SimRequestOutcome::Answered);
-        for (fates, expected) in [
+        for (outcomes, expected) in [
             (vec![], BucketObjectStatus::Whole),
             (vec![garbled], BucketObjectStatus::Whole),
             // Found intact while being copied to quarantine.
@@ -480,13 +482,13 @@ mod tests {
             let id = BundleId::of(b"sealed");
             faultless.put(&id, b"sealed").unwrap();
             marker::mark(faultless.bucket(), FLEET).unwrap();
-            *lock(&next) = fates.iter().copied().rev().collect();
-            assert_eq!(check_with_marker(&store, &id).unwrap(), expected, "{fates:?}");
+            *lock(&next) = outcomes.iter().copied().rev().collect();
+            assert_eq!(check_with_marker(&store, &id).unwrap(), expected, "{outcomes:?}");
             // The next check finds it intact.
             assert_eq!(
                 check_with_marker(&store, &id).unwrap(),
                 BucketObjectStatus::Whole,
-                "{fates:?}"
+                "{outcomes:?}"
             );
             assert_eq!(faultless.read(&id).unwrap(), b"sealed");
         }

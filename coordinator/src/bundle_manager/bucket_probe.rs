@@ -162,20 +162,20 @@ impl BundleManager {
     /// empty if a quorum shares this node's bucket.
     pub(super) async fn check_marker_and_probe(
         &self,
-        is_told: bool,
+        was_reported: bool,
     ) -> Result<Vec<NodeId>, ApiError> {
         self.blocking("look-at-bucket", |inner| inner.check_bucket_marker()).await?;
-        self.nodes_with_other_bucket(is_told).await
+        self.nodes_with_other_bucket(was_reported).await
     }
 
-    async fn nodes_with_other_bucket(&self, is_told: bool) -> Result<Vec<NodeId>, ApiError> {
+    async fn nodes_with_other_bucket(&self, was_reported: bool) -> Result<Vec<NodeId>, ApiError> {
         let clock = &self.inner.env.clock;
         let voters = self.inner.raft.local().durable_on();
         if voters.have_majority(&[self.inner.this].into()) {
             return Ok(Vec::new());
         }
         let asked_ms = clock.elapsed_millis();
-        let since_ms = if is_told { asked_ms } else { asked_ms.saturating_sub(RECENT_MS) };
+        let since_ms = if was_reported { asked_ms } else { asked_ms.saturating_sub(RECENT_MS) };
         // Only one probe runs at a time, and callers that waited reuse its result.
         let mut sign = self.inner.sign.lock().await;
         if let Some((_, strangers)) =
@@ -191,7 +191,7 @@ impl BundleManager {
         if let Some(error) = unwritten {
             // A copy of the bucket could also contain the old probe, so the result serves only
             // read-only callers and is not cached.
-            return if is_told {
+            return if was_reported {
                 Err(error)
             } else {
                 Ok(self.nodes_missing_probe(left, &voters).await)
@@ -286,8 +286,8 @@ mod tests {
 
     #[test]
     fn a_probe_replaces_previous_unless_write_fails() {
-        let fates = Arc::new(Mutex::new(vec![]));
-        let next = fates.clone();
+        let outcomes = Arc::new(Mutex::new(vec![]));
+        let next = outcomes.clone();
         let store = SimObjects::new(Arc::new(move || {
             next.lock().unwrap().pop().unwrap_or(SimRequestOutcome::Answered)
         }));
@@ -299,10 +299,10 @@ mod tests {
         assert_eq!(write_probe(&bucket, NodeId::new(2), None, 7).unwrap(), (7, None));
         assert_eq!(write_probe(&bucket, this, None, 2).unwrap(), (2, None));
         assert_eq!(left(), [name(this, 2), name(NodeId::new(2), 7)]);
-        *fates.lock().unwrap() = vec![SimRequestOutcome::Refused];
+        *outcomes.lock().unwrap() = vec![SimRequestOutcome::Refused];
         let (stays, error) = write_probe(&bucket, this, Some(2), 3).unwrap();
         assert_eq!((stays, error.unwrap().code()), (2, Code::Unavailable));
-        *fates.lock().unwrap() = vec![SimRequestOutcome::Refused];
+        *outcomes.lock().unwrap() = vec![SimRequestOutcome::Refused];
         assert_eq!(write_probe(&bucket, this, Some(9), 3).unwrap_err().code(), Code::Unavailable);
     }
 

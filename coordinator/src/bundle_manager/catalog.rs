@@ -85,21 +85,21 @@ struct CatalogSync {
 }
 
 /// Keeps the catalog current while this node is the leader, until the future is dropped.
-pub(super) async fn maintain(keeper: &BundleManager, is_trial: bool) {
+pub(super) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
     let mut sync = CatalogSync::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let view = keeper.inner.raft.local();
+        let view = bundle_manager.inner.raft.local();
         let home = view.state.home();
-        let is_active = keeper.inner.bucket.is_some()
-            && keeper.inner.raft.status().is_leader
+        let is_active = bundle_manager.inner.bucket.is_some()
+            && bundle_manager.inner.raft.status().is_leader
             && view.state.level() >= CATALOG_LEVEL
             && home.changed.get() != 0
             && home.settled;
         // A trial shares the bucket with a running fleet.
         if is_trial || !is_active {
             sync = CatalogSync::default();
-        } else if let Err(error) = sync.round(keeper, &view).await {
+        } else if let Err(error) = sync.round(bundle_manager, &view).await {
             if home.to == BundleHome::Bucket {
                 tracing::warn!(%error, "cannot update the catalog in the bucket; will retry");
             }
@@ -111,12 +111,12 @@ pub(super) async fn maintain(keeper: &BundleManager, is_trial: bool) {
 impl CatalogSync {
     async fn round(
         &mut self,
-        keeper: &BundleManager,
+        bundle_manager: &BundleManager,
         view: &AppliedStateView,
     ) -> Result<(), ApiError> {
         let state = view.state.clone();
         let in_bucket = state.home().to == BundleHome::Bucket;
-        let current = keeper.blocking("fingerprint-clusters", move |_| {
+        let current = bundle_manager.blocking("fingerprint-clusters", move |_| {
             let of = |cluster| match in_bucket {
                 true => Fingerprint::of(&state, cluster),
                 false => Fingerprint { urgent: 0, routine: 0 },
@@ -124,12 +124,12 @@ impl CatalogSync {
             Ok(state.clusters().map(|cluster| (cluster.id, of(cluster))).collect::<Vec<_>>())
         });
         let current = current.await?;
-        let now_ms = keeper.inner.env.clock.elapsed_millis();
+        let now_ms = bundle_manager.inner.env.clock.elapsed_millis();
         if current == self.synced && now_ms < self.next_round_ms {
             return Ok(());
         }
-        keeper.reach_bucket().await?;
-        let names = keeper.list_catalog().await?;
+        bundle_manager.reach_bucket().await?;
+        let names = bundle_manager.list_catalog().await?;
         let state = &view.state;
         let generation = state.fleet().map_or(0, |fleet| fleet.generation);
         let is_obsolete = |name: &RecordName| {
@@ -137,11 +137,13 @@ impl CatalogSync {
             state.was_deleted(&name.cluster) || (is_ours && !in_bucket)
         };
         let obsolete: Vec<RecordName> = names.iter().copied().filter(is_obsolete).collect();
-        keeper.blocking("delete-catalog-records", move |inner| delete(inner, &obsolete)).await?;
+        bundle_manager
+            .blocking("delete-catalog-records", move |inner| delete(inner, &obsolete))
+            .await?;
         self.written.retain(|id, _| in_bucket && state.cluster(id).is_some());
 
         let mut next_round_ms = if in_bucket { now_ms + RELIST_MS } else { u64::MAX };
-        let log_time = keeper.inner.raft.log_time_now().await;
+        let log_time = bundle_manager.inner.raft.log_time_now().await;
         let mut due = Vec::new();
         for (id, fingerprint) in current.iter().copied().filter(|_| in_bucket) {
             let own: Vec<RecordName> = names.iter().copied().filter(|n| n.cluster == id).collect();
@@ -167,7 +169,7 @@ impl CatalogSync {
         }
         let writes = due.into_iter().map(|(id, fingerprint, own)| {
             let (state, index) = (view.state.clone(), view.applied);
-            keeper.blocking("write-full-record", move |inner| {
+            bundle_manager.blocking("write-full-record", move |inner| {
                 let (name, bytes) = write(inner, &state, index, &id, RecordExtent::Full)?;
                 // The newest of the older records stays, in case this one gets damaged.
                 let older = &own[..own.partition_point(|other| *other < name)];

@@ -157,10 +157,10 @@ impl BundleManager {
         {
             (Some((what, in_ms)), told) => {
                 let finding = disk_filling_finding(&topic, this.get(), what, in_ms, &local.state);
-                let is_told = |told: &Finding| {
+                let was_reported = |told: &Finding| {
                     (&told.message, &told.remedy) == (&finding.message, &finding.remedy)
                 };
-                if told.is_some_and(is_told) {
+                if told.is_some_and(was_reported) {
                     return Ok(());
                 }
                 finding.into()

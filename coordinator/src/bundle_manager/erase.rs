@@ -21,14 +21,14 @@ use crate::raft::{LogPurgeTarget, core_request};
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Performs pending erasures until the future is dropped.
-pub(crate) async fn run_erasures(keeper: &BundleManager) {
-    let mut changes = keeper.inner.raft.watch();
+pub(crate) async fn run_erasures(bundle_manager: &BundleManager) {
+    let mut changes = bundle_manager.inner.raft.watch();
     // Kept across attempts so that a retry resumes. Each fresh start would begin a new log file.
     let mut forgetting = None;
     loop {
         let state = changes.borrow_and_update().state.clone();
         let owed: Vec<(LogIndex, Erasure)> = state
-            .unacknowledged_erasures(keeper.inner.this)
+            .unacknowledged_erasures(bundle_manager.inner.this)
             .map(|(act, erasure)| (act, erasure.clone()))
             .collect();
         if owed.is_empty() {
@@ -37,7 +37,7 @@ pub(crate) async fn run_erasures(keeper: &BundleManager) {
             }
             continue;
         }
-        match keeper.erase(&owed, &mut forgetting).await {
+        match bundle_manager.erase(&owed, &mut forgetting).await {
             Ok(()) => forgetting = None,
             Err(error) => {
                 tracing::info!(%error, "cannot finish erasing a deleted cluster's keys on this \

@@ -45,7 +45,7 @@ struct PeerChunkQueue {
     pieces: mpsc::Sender<Bytes>,
     left_behind: CancellationToken,
     /// The unused part of [`lag_max`].
-    patience: Duration,
+    max_wait: Duration,
     /// Whether the peer has disconnected or was dropped for lagging.
     is_over: bool,
 }
@@ -75,7 +75,7 @@ impl FanOut {
             node,
             pieces,
             left_behind: left_behind.clone(),
-            patience: self.lag_max,
+            max_wait: self.lag_max,
             is_over: false,
         });
         PeerChunkReceiver { pieces: receiver, left_behind }
@@ -117,8 +117,8 @@ impl FanOut {
 impl PeerChunkQueue {
     async fn send_within_lag_budget(&mut self, piece: Bytes) {
         let began = Instant::now();
-        let sent = tokio::time::timeout(self.patience, self.pieces.send(piece)).await;
-        self.patience = self.patience.saturating_sub(began.elapsed());
+        let sent = tokio::time::timeout(self.max_wait, self.pieces.send(piece)).await;
+        self.max_wait = self.max_wait.saturating_sub(began.elapsed());
         match sent {
             Ok(Ok(())) => {}
             // The peer's task has ended, and its result has the reason.

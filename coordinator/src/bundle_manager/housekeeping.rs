@@ -39,27 +39,27 @@ pub(crate) fn findings_of_removed_nodes(state: &State) -> Vec<FindingKey> {
 }
 
 /// Runs bundle housekeeping and ledger flushing until the future is dropped.
-pub(crate) async fn run_housekeeping(keeper: BundleManager) {
-    tokio::join!(run_bundle_rounds(&keeper), keeper.run_ledger_flusher());
+pub(crate) async fn run_housekeeping(bundle_manager: BundleManager) {
+    tokio::join!(run_bundle_rounds(&bundle_manager), bundle_manager.run_ledger_flusher());
 }
 
-async fn run_bundle_rounds(keeper: &BundleManager) {
-    let mut changes = keeper.inner.raft.watch();
+async fn run_bundle_rounds(bundle_manager: &BundleManager) {
+    let mut changes = bundle_manager.inner.raft.watch();
     loop {
         let woken = async {
             tokio::select! {
                 _ = changes.changed() => {}
-                () = keeper.inner.wake.notified() => {}
+                () = bundle_manager.inner.wake.notified() => {}
             }
         };
         // Wake on a change, on a request or on the timeout.
         let _ = tokio::time::timeout(RETRY_INTERVAL, woken).await;
         tokio::time::sleep(DEBOUNCE).await;
-        let began = keeper.inner.env.clock.elapsed_millis();
-        if let Err(error) = keeper.round().await {
+        let began = bundle_manager.inner.env.clock.elapsed_millis();
+        if let Err(error) = bundle_manager.round().await {
             tracing::warn!(%error, "housekeeping failed; will retry");
         }
-        let took = keeper.inner.env.clock.elapsed_millis().saturating_sub(began);
+        let took = bundle_manager.inner.env.clock.elapsed_millis().saturating_sub(began);
         tokio::time::sleep((Duration::from_millis(took) * IDLE_TO_WORK_RATIO).min(IDLE_MAX)).await;
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct BucketListingResult {
     /// Start of the listing by this node's wall clock, or `None` if it failed.
     at: Option<LogTime>,
     /// Objects that changed and have not been verified yet.
-    doubted: Arc<BTreeSet<BundleId>>,
+    suspected: Arc<BTreeSet<BundleId>>,
     /// The expected duration of a listing: the shorter of the last two. A single slow listing, such as one
     /// that also repaired objects, must not cause the next caller to get an outdated result.
     took: Duration,
@@ -65,7 +65,8 @@ impl BucketListingResult {
         bundles: impl Iterator<Item = &'a BundleId>,
     ) -> Option<LogTime> {
         let mut bundles = bundles;
-        self.at.filter(|_| self.doubted.is_empty() || !bundles.any(|id| self.doubted.contains(id)))
+        self.at
+            .filter(|_| self.suspected.is_empty() || !bundles.any(|id| self.suspected.contains(id)))
     }
 }
 
@@ -133,30 +134,30 @@ fn may_have_lost(state: &State) -> bool {
 }
 
 /// Lists the bucket periodically and on request, until the future is dropped.
-pub(super) async fn run_listings(keeper: &BundleManager) {
-    let looks = &keeper.inner.looks;
-    let clock = &keeper.inner.env.clock;
+pub(super) async fn run_listings(bundle_manager: &BundleManager) {
+    let bucket_listings = &bundle_manager.inner.bucket_listings;
+    let clock = &bundle_manager.inner.env.clock;
     let mut known = BucketInventory::new();
     let mut previous_duration = None;
     loop {
         let (began_ms, at) = (clock.elapsed_millis(), clock.now());
-        let state = keeper.inner.raft.local().state;
+        let state = bundle_manager.inner.raft.local().state;
         let looked = if is_used(&state) {
-            keeper.reconcile_inventory(&state, &mut known).await
+            bundle_manager.reconcile_inventory(&state, &mut known).await
         } else {
             known.clear();
             Ok(BTreeSet::new())
         };
         let took = Duration::from_millis(clock.elapsed_millis().saturating_sub(began_ms));
         let (look, rest) = match looked {
-            Ok(doubted) => {
+            Ok(suspected) => {
                 let previous = previous_duration.take();
                 previous_duration = is_used(&state).then_some(took);
                 let took = took.min(previous.unwrap_or(took));
                 let look = BucketListingResult {
                     began_ms,
                     at: Some(at),
-                    doubted: Arc::new(doubted),
+                    suspected: Arc::new(suspected),
                     took,
                 };
                 (look, took * IDLE_TO_WORK_RATIO)
@@ -164,19 +165,19 @@ pub(super) async fn run_listings(keeper: &BundleManager) {
             Err(error) => {
                 tracing::warn!(%error, "cannot list the bucket's contents");
                 // The duration of a failed listing does not predict the next one.
-                let took = looks.last.borrow().took;
+                let took = bucket_listings.last.borrow().took;
                 (
-                    BucketListingResult { began_ms, at: None, doubted: Arc::default(), took },
+                    BucketListingResult { began_ms, at: None, suspected: Arc::default(), took },
                     RETRY_DELAY,
                 )
             }
         };
-        looks.last.send_replace(look);
+        bucket_listings.last.send_replace(look);
         tokio::time::sleep(rest).await;
         let share = u32::try_from(known.len() / OBJECTS_PER_INTERVAL).unwrap_or(u32::MAX);
         let every = LIST_INTERVAL.saturating_mul(share.saturating_add(1));
         // Wake on a request or on the timeout.
-        let _ = tokio::time::timeout(every, looks.asked.notified()).await;
+        let _ = tokio::time::timeout(every, bucket_listings.asked.notified()).await;
     }
 }
 
@@ -193,15 +194,15 @@ impl BundleManager {
         if !is_used(&self.inner.raft.local().state) {
             return BucketListingResult::default();
         }
-        let looks = &self.inner.looks;
+        let bucket_listings = &self.inner.bucket_listings;
         let age_max_ms = u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX);
         let now_ms = self.inner.env.clock.elapsed_millis().saturating_sub(age_max_ms);
-        let mut last = looks.last.subscribe();
+        let mut last = bucket_listings.last.subscribe();
         let before = last.borrow().clone();
         if before.at.is_some() && before.began_ms >= now_ms {
             return before;
         }
-        looks.asked.notify_one();
+        bucket_listings.asked.notify_one();
         if before.took > FAST_LISTING_MAX {
             return before;
         }
@@ -229,11 +230,11 @@ impl BundleManager {
         });
         let mut found = list.await?;
         let InventoryDiff { lost: mut suspects, changed } = compare(objects(state), &found, known);
-        let mut doubted = BTreeSet::new();
+        let mut suspected = BTreeSet::new();
         let mut bytes_read = 0;
         for (bundle, generation, bytes) in changed {
             if bytes_read > 0 && bytes_read + bytes > READ_BYTES_MAX {
-                doubted.insert((bundle, generation));
+                suspected.insert((bundle, generation));
             } else {
                 bytes_read += bytes;
                 suspects.push((bundle, generation));
@@ -248,7 +249,7 @@ impl BundleManager {
                 Ok(false) => {}
                 Err(error) => {
                     tracing::debug!(bundle = %object.0, %error, "cannot inspect a bucket object");
-                    doubted.insert(object);
+                    suspected.insert(object);
                 }
             }
         }
@@ -258,13 +259,13 @@ impl BundleManager {
         }
         self.recover_reappeared(reappeared_objects(state, &found)).await;
         // They keep counting as changed until they are verified.
-        for object in &doubted {
+        for object in &suspected {
             if let Some(before) = known.get(object) {
                 found.insert(*object, *before);
             }
         }
         *known = found;
-        Ok(doubted.into_iter().map(|(bundle, _)| bundle).collect())
+        Ok(suspected.into_iter().map(|(bundle, _)| bundle).collect())
     }
 
     /// Reads an object that the listing showed as missing or changed, and returns whether it is
@@ -404,7 +405,7 @@ mod tests {
         let at = Some(LogTime::from_millis(5));
         let look = BucketListingResult {
             at,
-            doubted: Arc::new([bad].into()),
+            suspected: Arc::new([bad].into()),
             ..BucketListingResult::default()
         };
         assert_eq!(look.confirmed_at([good].iter()), at);

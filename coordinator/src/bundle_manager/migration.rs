@@ -34,18 +34,18 @@ const BUCKET_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs the bucket maintenance tasks until the future is dropped. In a trial restore, the objects
 /// belong to a running fleet and are not deleted.
-pub(crate) async fn maintain_bucket(keeper: &BundleManager, is_trial: bool) {
+pub(crate) async fn maintain_bucket(bundle_manager: &BundleManager, is_trial: bool) {
     tokio::join!(
-        run_migration(keeper, is_trial),
-        monitor_reachability(keeper),
-        inventory::run_listings(keeper),
-        catalog::maintain(keeper, is_trial)
+        run_migration(bundle_manager, is_trial),
+        monitor_reachability(bundle_manager),
+        inventory::run_listings(bundle_manager),
+        catalog::maintain(bundle_manager, is_trial)
     );
 }
 
-async fn run_migration(keeper: &BundleManager, is_trial: bool) {
+async fn run_migration(bundle_manager: &BundleManager, is_trial: bool) {
     loop {
-        let is_busy = match keeper.migration_round(is_trial).await {
+        let is_busy = match bundle_manager.migration_round(is_trial).await {
             Ok(is_busy) => is_busy,
             Err(error) => {
                 tracing::debug!(%error, "bundle storage maintenance failed; will retry");
@@ -56,12 +56,12 @@ async fn run_migration(keeper: &BundleManager, is_trial: bool) {
     }
 }
 
-async fn monitor_reachability(keeper: &BundleManager) {
+async fn monitor_reachability(bundle_manager: &BundleManager) {
     loop {
-        let view = keeper.inner.raft.local();
+        let view = bundle_manager.inner.raft.local();
         let need = unreachable_severity(&view.state, &view.durable_on());
         if view.state.fleet().is_some() {
-            keeper.update_bucket_findings(&view.state, need).await;
+            bundle_manager.update_bucket_findings(&view.state, need).await;
         }
         tokio::time::sleep(if need.is_some() { BUCKET_CHECK_INTERVAL } else { IDLE_INTERVAL })
             .await;

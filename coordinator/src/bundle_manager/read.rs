@@ -139,7 +139,7 @@ impl BundleManager {
         message: impl Fn(Bytes) -> M + Send + 'static,
     ) -> ReceiverStreamOf<M> {
         let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
-        let keeper = self.clone();
+        let bundle_manager = self.clone();
         // Use a task, with a blocking thread only for each read. A stalled reader must not occupy
         // one of the few hundred threads that do all disk work.
         self.inner.env.spawn.task(
@@ -160,7 +160,7 @@ impl BundleManager {
                             (read, _) => read.map_err(store_error),
                         }
                     };
-                    let piece = keeper.blocking("read-piece", read).await;
+                    let piece = bundle_manager.blocking("read-piece", read).await;
                     let got = piece.as_ref().map_or(0, |p| p.len() as u64);
                     let last = got == 0 || at + got >= end;
                     telemetry::read_bytes(got);

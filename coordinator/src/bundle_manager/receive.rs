@@ -120,12 +120,12 @@ impl BundleManager {
         });
         let (report, done) = tokio::sync::oneshot::channel();
         let BundleWriteHandle { pieces, done: written } = copy;
-        let keeper = self.clone();
+        let bundle_manager = self.clone();
         self.inner.env.spawn.task(
             "settle-object",
             Box::pin(async move {
                 let written = outcome(written).await;
-                let mut is_wanted = keeper.retain_or_delete_object(upload).await;
+                let mut is_wanted = bundle_manager.retain_or_delete_object(upload).await;
                 let _ = report.send(match &is_wanted {
                     Ok(true) => written,
                     Ok(false) => written.and(Err(lease_gone(upload.lease))),
@@ -134,7 +134,7 @@ impl BundleManager {
                 while let Err(error) = is_wanted {
                     tracing::debug!(bundle = %upload.bundle, %error, "cannot determine whether the uploaded object is still needed; will retry");
                     tokio::time::sleep(REFERENCE_CHECK_RETRY_DELAY).await;
-                    is_wanted = keeper.retain_or_delete_object(upload).await;
+                    is_wanted = bundle_manager.retain_or_delete_object(upload).await;
                 }
             }),
         );

@@ -52,12 +52,12 @@ impl BundleManager {
     /// progress on retry.
     pub(crate) async fn repair(&self, bundle: BundleId) -> Result<(), ApiError> {
         let (report, done) = tokio::sync::oneshot::channel();
-        let keeper = self.clone();
+        let bundle_manager = self.clone();
         self.inner.env.spawn.task(
             "repair-bundle",
             Box::pin(async move {
                 // The caller may have been canceled.
-                let _ = report.send(keeper.repair_now(bundle).await);
+                let _ = report.send(bundle_manager.repair_now(bundle).await);
             }),
         );
         done.await.unwrap_or_else(|_| {

@@ -170,14 +170,14 @@ impl BundleManager {
         let mut fan_out = FanOut::new(self.inner.this, voters, upload.bytes);
         for (node, peer) in self.inner.peers.all_for_bundles() {
             let PeerChunkReceiver { pieces, left_behind } = fan_out.add(node);
-            let keeper = self.clone();
+            let bundle_manager = self.clone();
             let (report, done) = tokio::sync::oneshot::channel();
             // Use a separate task, so that the copy continues after the agent has its response.
             self.inner.env.spawn.task(
                 "copy-bundle",
                 Box::pin(async move {
                     let result = tokio::select! {
-                        result = keeper.copy_to(peer, upload, from_disk, pieces) => result,
+                        result = bundle_manager.copy_to(peer, upload, from_disk, pieces) => result,
                         () = left_behind.cancelled() => Err(too_slow(upload.bytes)),
                     };
                     let _ = report.send(result);

@@ -29,7 +29,7 @@ impl RaftNode {
         F: Fn(LeaderTarget) -> Fut,
         Fut: Future<Output = Result<T, ApiError>>,
     {
-        let patience = self.timing.leader_timeout();
+        let max_wait = self.timing.leader_timeout();
         let started = self.env.clock.elapsed_millis();
         let mut delays = ExponentialBuilder::default()
             .with_min_delay(Duration::from_millis(5))
@@ -44,7 +44,7 @@ impl RaftNode {
                     "the coordinators have no leader; try again, and run `strongroom status` if \
                      this persists",
                 ),
-                Some(leader) => match tokio::time::timeout(patience, attempt(leader)).await {
+                Some(leader) => match tokio::time::timeout(max_wait, attempt(leader)).await {
                     Ok(Ok(done)) => return Ok(done),
                     // The leader rejects this node, so the client must try another one.
                     Ok(Err(error)) if error.code() == Code::PermissionDenied => {
@@ -53,12 +53,12 @@ impl RaftNode {
                     Ok(Err(error)) => error,
                     Err(_) => ApiError::new(
                         too_late,
-                        format!("the leader did not respond to the {what} within {patience:?}"),
+                        format!("the leader did not respond to the {what} within {max_wait:?}"),
                     ),
                 },
             };
             let waited = self.env.clock.elapsed_millis().saturating_sub(started);
-            if !error.is_retryable() || u128::from(waited) >= patience.as_millis() {
+            if !error.is_retryable() || u128::from(waited) >= max_wait.as_millis() {
                 return Err(error);
             }
             if let Some(delay) = delays.next() {

@@ -82,7 +82,7 @@ impl RaftNode {
     /// Deletions that are already in the log are applied first. Fails with `UNAVAILABLE` if that
     /// times out.
     pub(crate) async fn pause_gc(&self) -> Result<GcPauseGuard, ApiError> {
-        let answered = tokio::time::timeout(self.timing.leader_timeout(), self.staying.pause());
+        let answered = tokio::time::timeout(self.timing.leader_timeout(), self.gc_lock.pause());
         let all_stay = answered.await.map_err(|_| {
             let text = "a log entry that deletes bundles is still pending; try again later";
             ApiError::new(Code::Unavailable, text)
@@ -93,7 +93,7 @@ impl RaftNode {
 
     /// Returns whether entries that delete bundles are currently rejected.
     pub(crate) fn is_gc_paused(&self) -> bool {
-        self.staying.is_paused()
+        self.gc_lock.is_paused()
     }
 
     /// Returns a permit if the command deletes bundles, which must be held until the entry is
@@ -112,7 +112,7 @@ impl RaftNode {
                  again later",
             )
         };
-        self.staying.try_begin_deletion().map(Some).ok_or_else(busy)
+        self.gc_lock.try_begin_deletion().map(Some).ok_or_else(busy)
     }
 }
 
@@ -124,23 +124,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn invariant_b2_gc_pause_and_deletion_are_exclusive() {
-        let staying = GcLock::default();
+        let gc_lock = GcLock::default();
         let (one, other) =
-            (staying.try_begin_deletion().unwrap(), staying.try_begin_deletion().unwrap());
-        let mut reading = std::pin::pin!(staying.pause());
+            (gc_lock.try_begin_deletion().unwrap(), gc_lock.try_begin_deletion().unwrap());
+        let mut reading = std::pin::pin!(gc_lock.pause());
         let waits = async |reading: &mut std::pin::Pin<&mut _>| {
             tokio::time::timeout(Duration::from_secs(1), reading).await
         };
         assert!(waits(&mut reading).await.is_err(), "two entries are in flight");
-        assert!(staying.try_begin_deletion().is_none(), "a waiter is not starved");
+        assert!(gc_lock.try_begin_deletion().is_none(), "a waiter is not starved");
         drop(one);
         assert!(waits(&mut reading).await.is_err(), "one is");
         drop(other);
         let first = waits(&mut reading).await.unwrap();
-        let second = staying.pause().await;
+        let second = gc_lock.pause().await;
         drop(first);
-        assert!(staying.try_begin_deletion().is_none() && staying.is_paused());
+        assert!(gc_lock.try_begin_deletion().is_none() && gc_lock.is_paused());
         drop(second);
-        assert!(staying.try_begin_deletion().is_some() && !staying.is_paused());
+        assert!(gc_lock.try_begin_deletion().is_some() && !gc_lock.is_paused());
     }
 }

@@ -72,13 +72,14 @@ impl RaftNode {
             ));
         }
         let applied = self.published.borrow().applied.get();
-        let (passed_over, raft) = (self.passed_over.clone(), self.raft.clone());
+        let (skipped_entry_saver, raft) = (self.skipped_entry_saver.clone(), self.raft.clone());
         let (report, done) = tokio::sync::oneshot::channel();
         // Run to completion even if the leader disconnects, so that a failed write is never missed.
         self.env.spawn.task(
             "install-snapshot",
             Box::pin(async move {
-                let _ = report.send(passed_over.install(&raft, applied, vote, meta, data).await);
+                let _ = report
+                    .send(skipped_entry_saver.install(&raft, applied, vote, meta, data).await);
             }),
         );
         let installed =

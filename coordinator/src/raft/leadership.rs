@@ -71,8 +71,8 @@ impl RaftNode {
             .with_leader(leadership.id)
             .await
             .map_err(|error| stopped(&error.to_string()))?;
-        let patience = self.timing.leader_timeout();
-        let written = tokio::time::timeout(patience, written).await.map_err(|_| deposed())?;
+        let max_wait = self.timing.leader_timeout();
+        let written = tokio::time::timeout(max_wait, written).await.map_err(|_| deposed())?;
         match written.map_err(|_| deposed())? {
             Ok(written) if written.log_id.committed_leader_id() == &leadership.id => {
                 let outcome = codec::decode_outcome(written.data.bytes())

@@ -48,9 +48,9 @@ impl RaftNode {
             return true;
         }
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let patience = Duration::from_millis(self.timing.election_timeout_max_ms);
+        let max_wait = Duration::from_millis(self.timing.election_timeout_max_ms);
         let heard = metrics.heartbeat.unwrap_or_default().get(&node.get()).copied().flatten();
-        if heard.is_none_or(|at| at.elapsed() > patience) {
+        if heard.is_none_or(|at| at.elapsed() > max_wait) {
             return false;
         }
         let last = metrics.last_log_index.unwrap_or(0);
@@ -151,8 +151,8 @@ impl RaftNode {
             },
         );
         // A node that is silent for longer would soon start an election itself.
-        let patience = Duration::from_millis(self.timing.election_timeout_min_ms);
-        let Some(target) = successor(followers, patience) else {
+        let max_wait = Duration::from_millis(self.timing.election_timeout_min_ms);
+        let Some(target) = successor(followers, max_wait) else {
             tracing::info!(
                 "cannot transfer leadership because no other voter responds; the others will \
                  elect a leader"

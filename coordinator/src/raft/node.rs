@@ -47,15 +47,15 @@ pub(crate) struct RaftNode {
     pub(super) published: watch::Receiver<AppliedStateView>,
     revocations: watch::Receiver<Revocations>,
     pub(super) timing: RaftConfig,
-    pub(super) roll: Arc<PeerHeartbeat>,
+    pub(super) peer_heartbeat: Arc<PeerHeartbeat>,
     snapshot_time: Arc<AtomicU64>,
     /// Elapsed time until which the last message from a leader counts as recent.
     pub(super) led_until_ms: Arc<AtomicU64>,
-    pub(super) passed_over: SkippedEntrySaver,
+    pub(super) skipped_entry_saver: SkippedEntrySaver,
     pub(super) guard: HistoryGuard,
     /// Whether this node is shutting down. Every write in progress holds a read lock.
     pub(super) stopping: Arc<RwLock<bool>>,
-    pub(super) staying: GcLock,
+    pub(super) gc_lock: GcLock,
 }
 
 impl RaftNode {
@@ -67,12 +67,12 @@ impl RaftNode {
         peers: Peers,
         log: RaftLogStore,
         machine: StateMachine,
-        roll: Arc<PeerHeartbeat>,
+        peer_heartbeat: Arc<PeerHeartbeat>,
     ) -> Result<Self, ApiError> {
         let this = config.node_id;
         let (published, revocations) = (machine.subscribe(), machine.subscribe_to_revocations());
         let snapshot_time = machine.snapshot_time();
-        let (passed_over, guard) = (machine.skipped_entry_saver(), machine.guard());
+        let (skipped_entry_saver, guard) = (machine.skipped_entry_saver(), machine.guard());
         let settings = settings(&config.raft, config.fleet.id)?;
         let elections = ElectionCounter::default();
         let network = PeerNetworkFactory {
@@ -95,13 +95,13 @@ impl RaftNode {
             published,
             revocations,
             timing: config.raft,
-            roll,
+            peer_heartbeat,
             snapshot_time,
             led_until_ms: Arc::default(),
-            passed_over,
+            skipped_entry_saver,
             guard,
             stopping: Arc::default(),
-            staying: GcLock::default(),
+            gc_lock: GcLock::default(),
         })
     }
 
@@ -135,7 +135,7 @@ impl RaftNode {
 
     /// Returns the leader's peer heartbeat state.
     pub(crate) fn peer_heartbeat(&self) -> &PeerHeartbeat {
-        &self.roll
+        &self.peer_heartbeat
     }
 
     /// Returns the last state that this node applied, without contacting the leader. Use it for
@@ -213,7 +213,7 @@ impl RaftNode {
         let state = self.published.borrow().state.clone();
         // The state's time is the maximum that any leader has stamped, and this node's estimate may
         // be lower.
-        self.roll.stamp(state.level(), state.log_time()).await.max(state.log_time())
+        self.peer_heartbeat.stamp(state.level(), state.log_time()).await.max(state.log_time())
     }
 
     /// Returns the start time for new certificates. Peers validate certificates against their own

@@ -107,7 +107,7 @@ impl RaftNode {
         };
         let taking = self.deletion_permit(&request.command).map_err(not_proposed)?;
         if matches!(&request.command, Command::CommitPoint(point) if point.inline_bytes() > 0) {
-            self.roll.require_disk_space_on_all().map_err(not_proposed)?;
+            self.peer_heartbeat.require_disk_space_on_all().map_err(not_proposed)?;
         }
         let (time, bytes) = self.entry(request).await.map_err(not_proposed)?;
         let command = CommandBytes::new(bytes);
@@ -125,7 +125,7 @@ impl RaftNode {
         telemetry::proposal(name, &outcome);
         let index = LogIndex::new(written.log_id.index());
         if confirms && matches!(outcome, Outcome::TimeConfirmed { was_frozen: true, .. }) {
-            self.roll.set_confirmed_time(time, index);
+            self.peer_heartbeat.set_confirmed_time(time, index);
         }
         Ok((outcome, index))
     }
@@ -149,9 +149,9 @@ impl RaftNode {
         request.sender = is_audited.then(|| request.sender.take().unwrap_or_else(this));
         request.time = match request.command {
             Command::ConfirmTime(_) if state.time_is_frozen() => {
-                self.roll.median(&self.membership().voters, state.log_time())?
+                self.peer_heartbeat.median(&self.membership().voters, state.log_time())?
             }
-            _ => self.roll.stamp(state.level(), state.log_time()).await,
+            _ => self.peer_heartbeat.stamp(state.level(), state.log_time()).await,
         };
         Ok((request.time, encode_checked_entry(&request)?))
     }
@@ -176,17 +176,17 @@ impl RaftNode {
     /// only.
     pub(crate) async fn audit_level_is_imminent(&self) -> bool {
         let active = self.published.borrow().state.level();
-        if active >= AUDIT_LOG_LEVEL || self.roll.levels().max < AUDIT_LOG_LEVEL {
+        if active >= AUDIT_LOG_LEVEL || self.peer_heartbeat.levels().max < AUDIT_LOG_LEVEL {
             return false;
         }
-        self.roll.first_round().await;
+        self.peer_heartbeat.first_round().await;
         let members = self.membership().members.into_keys().collect();
-        self.roll.supported(&members, AUDIT_LOG_LEVEL).is_ok()
+        self.peer_heartbeat.supported(&members, AUDIT_LOG_LEVEL).is_ok()
     }
 
     /// Rejects a command above the highest feature level that this node supports.
     fn require_known(&self, needed: Level) -> Result<(), ApiError> {
-        let max = self.roll.levels().max;
+        let max = self.peer_heartbeat.levels().max;
         if needed <= max {
             return Ok(());
         }
@@ -212,7 +212,7 @@ impl RaftNode {
         self.require_known(needed)?;
         let held_back = || {
             let members = self.membership().members.into_keys().collect();
-            self.roll.supported(&members, needed).err()
+            self.peer_heartbeat.supported(&members, needed).err()
         };
         if let Some(older @ LevelBlocker::Older { .. }) = held_back() {
             return Err(older.refusal(needed, active));

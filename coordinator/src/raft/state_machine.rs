@@ -50,10 +50,10 @@ pub(crate) struct StateMachine {
     env: Env,
     snapshots: SnapshotStore,
     home: DataDir,
-    book: AuditStore,
+    audit_store: AuditStore,
     feed: UpdateFeed,
     carried: InlineBundleWriter,
-    passed_over: SkippedEntrySaver,
+    skipped_entry_saver: SkippedEntrySaver,
     guard: HistoryGuard,
     level_max: Level,
     /// Log time of the state in the newest snapshot, in milliseconds, or 0 if there is none.
@@ -133,10 +133,14 @@ impl StateMachine {
         });
         Self {
             guard: HistoryGuard::new(env.clone(), home.clone(), log.clone()),
-            passed_over: SkippedEntrySaver { env: env.clone(), carried: carried.clone(), log },
+            skipped_entry_saver: SkippedEntrySaver {
+                env: env.clone(),
+                carried: carried.clone(),
+                log,
+            },
             env,
             snapshots,
-            book: AuditStore::new(home.clone()),
+            audit_store: AuditStore::new(home.clone()),
             feed: UpdateFeed::default(),
             home,
             carried,
@@ -165,7 +169,7 @@ impl StateMachine {
 
     /// Returns the helper that saves the bundles of skipped entries.
     pub(super) fn skipped_entry_saver(&self) -> SkippedEntrySaver {
-        self.passed_over.clone()
+        self.skipped_entry_saver.clone()
     }
 
     /// Returns the guard that checks leaders against the applied history.
@@ -175,7 +179,7 @@ impl StateMachine {
 
     /// Returns this node's audit log.
     pub(crate) fn audit_store(&self) -> AuditStore {
-        self.book.clone()
+        self.audit_store.clone()
     }
 
     /// Returns the buffer of recent updates.
@@ -316,10 +320,10 @@ impl RaftStateMachine<C> for StateMachine {
         // Segments that left the state must be written before the state is published, and therefore
         // before any snapshot lacks them. A failure stops the node.
         if !batch.closed.is_empty() {
-            let (book, closed) = (self.book.clone(), batch.closed);
+            let (audit_store, closed) = (self.audit_store.clone(), batch.closed);
             self.env
                 .blocking("close-audit-segment", move || {
-                    closed.iter().try_for_each(|segment| book.write_segment(segment))
+                    closed.iter().try_for_each(|segment| audit_store.write_segment(segment))
                 })
                 .await
                 .map_err(io::Error::other)??;
@@ -329,7 +333,7 @@ impl RaftStateMachine<C> for StateMachine {
         let mut arriving = None;
         if !brought.is_empty() {
             // No sync is needed, because the log keeps them until a snapshot replaces it.
-            arriving = Some(self.passed_over.put(batch.carried, false).await?);
+            arriving = Some(self.skipped_entry_saver.put(batch.carried, false).await?);
         }
         self.publish();
         drop(arriving);
@@ -370,7 +374,7 @@ impl RaftStateMachine<C> for StateMachine {
         let mut kept = Vec::new();
         if let Some(last) = meta.last_log_id.filter(|_| !is_own) {
             let next = self.last_applied.map_or(0, |id| id.index() + 1);
-            kept = self.passed_over.save_bundles(next, last).await?;
+            kept = self.skipped_entry_saver.save_bundles(next, last).await?;
         }
         let (expected, store) = (meta.clone(), self.snapshots.clone());
         let (home, level_max) = (self.home.clone(), self.level_max);

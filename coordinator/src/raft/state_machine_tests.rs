@@ -90,7 +90,7 @@ async fn invariant_b1_snapshot_syncs_inline_bundles_first() {
         let disk = SimDisk::new();
         let mut machine = machine(&disk);
         let (id, bytes) = bundle();
-        drop(machine.passed_over.put(vec![(id, bytes)], false).await.unwrap());
+        drop(machine.skipped_entry_saver.put(vec![(id, bytes)], false).await.unwrap());
         machine.last_applied = Some(log_id(1, 1, 4));
         if with_snapshot {
             let mut builder = machine.get_snapshot_builder().await;
@@ -113,8 +113,8 @@ async fn invariant_b1_leader_snapshot_keeps_skipped_bundles() {
         entry(1, EntryPayload::Normal(commit(id, bytes))),
         entry(2, EntryPayload::Blank),
     ];
-    machine.passed_over.log.blocking_append(entries).await.unwrap();
-    drop(machine.passed_over.save_bundles(1, log_id(2, 2, 9)).await.unwrap());
+    machine.skipped_entry_saver.log.blocking_append(entries).await.unwrap();
+    drop(machine.skipped_entry_saver.save_bundles(1, log_id(2, 2, 9)).await.unwrap());
     drop(machine);
     assert!(held_after_a_power_cut(&disk, id));
 }
@@ -184,40 +184,40 @@ async fn with_log(
         entry(1, EntryPayload::Normal(commit(id, bytes))),
         entry(2, EntryPayload::Blank),
     ];
-    let passed_over = ours.skipped_entry_saver();
-    let mut log = passed_over.log.clone();
+    let skipped_entry_saver = ours.skipped_entry_saver();
+    let mut log = skipped_entry_saver.log.clone();
     log.blocking_append(entries).await.unwrap();
     let settings = Arc::new(openraft::Config { enable_elect: false, ..Default::default() });
     let raft =
         openraft::Raft::new(1, settings, UnreachableNetwork, log.clone(), ours).await.unwrap();
-    (raft, passed_over, id)
+    (raft, skipped_entry_saver, id)
 }
 
 /// openraft deletes the conflicting entries before it installs the snapshot.
 #[tokio::test]
 async fn invariant_b1_conflicting_snapshot_loses_no_bundle() {
     let disk = SimDisk::new();
-    let (raft, mut passed_over, id) = with_log(&disk).await;
+    let (raft, mut skipped_entry_saver, id) = with_log(&disk).await;
     let (vote, meta, data) = conflicting_snapshot();
-    passed_over.install(&raft, 0, vote, meta, data).await.unwrap().unwrap();
-    assert_eq!(passed_over.log.try_get_log_entries(..).await.unwrap(), []);
+    skipped_entry_saver.install(&raft, 0, vote, meta, data).await.unwrap().unwrap();
+    assert_eq!(skipped_entry_saver.log.try_get_log_entries(..).await.unwrap(), []);
     raft.shutdown().await.unwrap();
-    drop((raft, passed_over));
+    drop((raft, skipped_entry_saver));
     assert!(held_after_a_power_cut(&disk, id));
 }
 
 #[tokio::test]
 async fn invariant_r3_failure_saving_skipped_bundles_stops_node() {
-    let (raft, mut passed_over, _) = with_log(&SimDisk::new()).await;
+    let (raft, mut skipped_entry_saver, _) = with_log(&SimDisk::new()).await;
     let files = FileBundleStore::open(&home(&SimDisk::new()), NO_RESERVE).unwrap();
     let store = Arc::new(FaultyBundleStore::new(Arc::new(files)));
-    passed_over.carried =
+    skipped_entry_saver.carried =
         InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
     store.inject(BundleFault::Error(BundleOperation::Finish));
     let (vote, meta, data) = conflicting_snapshot();
-    assert!(passed_over.install(&raft, 0, vote, meta, data).await.is_err());
+    assert!(skipped_entry_saver.install(&raft, 0, vote, meta, data).await.is_err());
     assert!(raft.metrics().borrow_watched().running_state.is_err());
-    assert_eq!(passed_over.log.try_get_log_entries(..).await.unwrap().len(), 3);
+    assert_eq!(skipped_entry_saver.log.try_get_log_entries(..).await.unwrap().len(), 3);
 }
 
 #[test]

@@ -16,19 +16,19 @@ pub(super) struct FollowerProgress {
     pub(super) silent: Option<Duration>,
 }
 
-/// Returns the voter with the longest log among those that responded within `patience`. Ties go to
+/// Returns the voter with the longest log among those that responded within `max_wait`. Ties go to
 /// the most recent response.
 ///
 /// A lagging voter would have to catch up first. An unresponsive one would force an election, which
 /// the transfer is meant to avoid.
 pub(super) fn successor(
     followers: impl IntoIterator<Item = FollowerProgress>,
-    patience: Duration,
+    max_wait: Duration,
 ) -> Option<NodeId> {
     followers
         .into_iter()
         .filter(|follower| follower.is_voter)
-        .filter_map(|f| Some((f.matched?, f.silent.filter(|silent| *silent <= patience)?, f.node)))
+        .filter_map(|f| Some((f.matched?, f.silent.filter(|silent| *silent <= max_wait)?, f.node)))
         .min_by_key(|(matched, silent, node)| (std::cmp::Reverse(*matched), *silent, *node))
         .map(|(_, _, node)| node)
 }

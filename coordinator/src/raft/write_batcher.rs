@@ -133,14 +133,14 @@ struct WriteSubmitter {
 
 impl WriteSubmitter {
     async fn run(self, mut waiting: mpsc::Receiver<QueuedWrite>) {
-        let under_way = InFlightBatches::default();
+        let in_flight = InFlightBatches::default();
         loop {
             let mut batch = Vec::new();
             if waiting.recv_many(&mut batch, ENTRIES_MAX).await == 0 {
                 return;
             }
             // After the timeout, submit the batch regardless of those in flight.
-            let gathered = under_way.gather(&mut waiting, &mut batch);
+            let gathered = in_flight.gather(&mut waiting, &mut batch);
             let _ = tokio::time::timeout(BATCH_DELAY_MAX, gathered).await;
             // Skip callers that timed out. Their error already allows for the write not happening.
             batch.retain(|one| !one.caller.answer.is_closed());
@@ -149,7 +149,7 @@ impl WriteSubmitter {
             }
             let (commands, callers) =
                 batch.into_iter().map(|one| (one.command, one.caller)).unzip();
-            self.submit(commands, callers, under_way.begin()).await;
+            self.submit(commands, callers, in_flight.begin()).await;
         }
     }
 
@@ -206,23 +206,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn writes_linger_briefly_only_behind_another_batch() {
         const LONG: Duration = Duration::from_secs(1);
-        let under_way = InFlightBatches::default();
+        let in_flight = InFlightBatches::default();
         let (sender, mut waiting) = mpsc::channel(QUEUE_CAPACITY);
         let mut batch = vec![write()];
         let mut waits = async |batch: &mut Vec<QueuedWrite>| {
             let begun = tokio::time::Instant::now();
-            let _ = tokio::time::timeout(LONG, under_way.gather(&mut waiting, batch)).await;
+            let _ = tokio::time::timeout(LONG, in_flight.gather(&mut waiting, batch)).await;
             begun.elapsed()
         };
         assert_eq!(waits(&mut batch).await, Duration::ZERO, "the queue is empty");
-        let first = under_way.begin();
+        let first = in_flight.begin();
         assert!((LINGER_MAX..LONG).contains(&waits(&mut batch).await), "it is alone");
         for _ in 1..CONCURRENT_BATCH_ENTRIES_MIN {
             sender.send(write()).await.unwrap();
         }
         assert_eq!(waits(&mut batch).await, Duration::ZERO, "they are many");
         assert_eq!(batch.len(), CONCURRENT_BATCH_ENTRIES_MIN);
-        let _second = under_way.begin();
+        let _second = in_flight.begin();
         assert!(waits(&mut batch).await >= LONG, "two are under way");
         drop(first);
         assert_eq!(waits(&mut batch).await, Duration::ZERO, "one is");

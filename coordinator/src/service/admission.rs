@@ -57,7 +57,7 @@ impl UploadAdmission {
         // adds nothing.
         let bytes = if state.bundle(&bundle).is_some() { 0 } else { bytes };
         let mut counts = self.lock();
-        let under_way = counts.clusters.get(&cluster).copied().unwrap_or_default();
+        let in_flight = counts.clusters.get(&cluster).copied().unwrap_or_default();
         if counts.streams >= self.limits.uploads_max {
             return Err(exhausted(format!(
                 "{} uploads are in progress on this coordinator; use another coordinator, or try \
@@ -65,15 +65,15 @@ impl UploadAdmission {
                 counts.streams
             )));
         }
-        if under_way.streams >= self.limits.uploads_per_cluster_max {
+        if in_flight.streams >= self.limits.uploads_per_cluster_max {
             return Err(exhausted(format!(
                 "cluster {} has {} uploads in progress on this coordinator, the maximum set by \
                  limits.uploads_per_cluster_max; try again when one has finished",
                 name_of(state, cluster),
-                under_way.streams
+                in_flight.streams
             )));
         }
-        self.check_bytes(state, cluster, under_way.bytes, bytes)?;
+        self.check_bytes(state, cluster, in_flight.bytes, bytes)?;
         counts.streams += 1;
         let entry = counts.clusters.entry(cluster).or_default();
         entry.streams += 1;
@@ -97,17 +97,17 @@ impl UploadAdmission {
         &self,
         state: &State,
         cluster: ClusterId,
-        under_way: u64,
+        in_flight: u64,
         more: u64,
     ) -> Result<(), ApiError> {
         let Some(limit) = self.limits.cluster_bytes_max else { return Ok(()) };
         let stored = stored_bytes(state.bundles(), cluster);
-        if more == 0 || stored.saturating_add(under_way).saturating_add(more) <= limit {
+        if more == 0 || stored.saturating_add(in_flight).saturating_add(more) <= limit {
             return Ok(());
         }
         // The error is temporary if uploads are in progress, because they may still fail and free
         // the quota.
-        let (code, under_way) = match under_way {
+        let (code, in_flight) = match in_flight {
             0 => (Code::LimitReached, String::new()),
             bytes => {
                 (Code::ResourceExhausted, format!(" and is uploading {}", ByteCount::new(bytes)))
@@ -115,7 +115,7 @@ impl UploadAdmission {
         };
         let message = format!(
             "cluster {} would exceed its quota of {} (limits.cluster_bytes_max): it stores \
-             {}{under_way}, and this upload adds {}; raise the limit on all coordinators, or keep \
+             {}{in_flight}, and this upload adds {}; raise the limit on all coordinators, or keep \
              fewer backups",
             name_of(state, cluster),
             ByteCount::new(limit),
@@ -134,10 +134,10 @@ impl Drop for UploadPermit {
     fn drop(&mut self) {
         let mut counts = lock(&self.counts);
         counts.streams -= 1;
-        if let Some(under_way) = counts.clusters.get_mut(&self.cluster) {
-            under_way.streams -= 1;
-            under_way.bytes -= self.bytes;
-            if under_way.streams == 0 {
+        if let Some(in_flight) = counts.clusters.get_mut(&self.cluster) {
+            in_flight.streams -= 1;
+            in_flight.bytes -= self.bytes;
+            if in_flight.streams == 0 {
                 counts.clusters.remove(&self.cluster);
             }
         }

@@ -49,7 +49,7 @@ impl ServiceContext {
         let others = nodes.keys().filter(|node| **node != self.config.node_id);
         let asked = others.map(|node| self.fetch_peer_heartbeats(*node, cluster));
         let mut heard: Vec<HeardAgent> = join_all(asked).await.into_iter().flatten().collect();
-        heard.extend(self.attendance.agents_of(cluster, self.env.clock.elapsed_millis()));
+        heard.extend(self.agent_heartbeats.agents_of(cluster, self.env.clock.elapsed_millis()));
         // If an agent has switched coordinators, keep only its most recent heartbeat.
         heard.sort_by_key(|agent| agent.silent_ms);
         let mut places = std::collections::BTreeSet::new();
@@ -111,11 +111,11 @@ impl ServiceContext {
         self.require_known(cluster, &process, &address).await?;
         let now_ms = self.env.clock.elapsed_millis();
         let finding = FindingHandle::of_cluster(&AGENT_COPIED, cluster);
-        let stands = finding.open_finding(&self.raft.local().state).is_some();
-        let gathers = stands || self.attendance.needs_peer_query(cluster, &process, now_ms);
+        let is_open = finding.open_finding(&self.raft.local().state).is_some();
+        let gathers = is_open || self.agent_heartbeats.needs_peer_query(cluster, &process, now_ms);
         let heard = match gathers {
             true => self.collect_heartbeats(cluster).await,
-            false => self.attendance.agents_of(cluster, now_ms),
+            false => self.agent_heartbeats.agents_of(cluster, now_ms),
         };
         let rival = preferred_agent(&process, message.waits_ms, &heard);
         let agent = HeardAgent {
@@ -124,14 +124,14 @@ impl ServiceContext {
             silent_ms: 0,
             has_left: message.leaves,
         };
-        self.attendance.record(cluster, agent, now_ms, gathers);
+        self.agent_heartbeats.record(cluster, agent, now_ms, gathers);
         let Some(rival) = rival else {
             self.heartbeats.record(cluster, self.env.clock.elapsed_millis(), 0, message.leaves);
             // An agent that opened its session before the coordinators were upgraded is recorded here.
             if self.raft.local().state.cluster(&cluster).is_some_and(|row| row.agent.is_none()) {
                 self.record_agent(cluster, message.agent).await;
             }
-            if stands && copies(&process, &heard).all(|(copy, _)| copy.has_left) {
+            if is_open && copies(&process, &heard).all(|(copy, _)| copy.has_left) {
                 self.propose_finding(finding.clear()).await;
             }
             return Ok(AttendResponse::default());
@@ -146,7 +146,7 @@ impl ServiceContext {
         // The rival sent a heartbeat after this agent started waiting, so the two are running
         // concurrently and this is not a restart.
         let are_both_there = !rival.has_left && rival.silent_ms < message.waits_ms;
-        if are_both_there && !stands && !message.leaves {
+        if are_both_there && !is_open && !message.leaves {
             self.propose_finding(finding.raise(&held).into()).await;
         }
         Ok(AttendResponse { held })

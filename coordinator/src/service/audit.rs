@@ -155,7 +155,7 @@ fn problem(problem: &AuditSegmentError) -> v1::AuditProblem {
 
 impl ServiceContext {
     fn damaged_segment_error(&self, problem: &AuditSegmentError) -> ApiError {
-        self.book.request_recheck();
+        self.audit_store.request_recheck();
         ApiError::new(
             Code::Damaged,
             format!(
@@ -179,12 +179,12 @@ impl ServiceContext {
             Ok(size) => size.min(PAGE_MAX),
         };
         let before = if message.before == 0 { u64::MAX } else { message.before };
-        let (book, log) = (self.book.clone(), view.state.audit().clone());
+        let (audit_store, log) = (self.audit_store.clone(), view.state.audit().clone());
         let head = log.head();
         let search = move || {
             let mut entries = Vec::new();
             let mut is_over = false;
-            let found = book.visit_backward(&log, before, SEGMENTS_PER_PAGE, |hashed| {
+            let found = audit_store.visit_backward(&log, before, SEGMENTS_PER_PAGE, |hashed| {
                 // Log time is monotonic, so no earlier entry can match.
                 is_over = hashed.0.time.as_millis() < filter.since_ms;
                 if filter.matches(&hashed.0, &names) {
@@ -204,7 +204,7 @@ impl ServiceContext {
             Ok(next) => next,
             // Return the entries found so far. The request for the next page reports the error.
             Err(problem) if !entries.is_empty() => {
-                self.book.request_recheck();
+                self.audit_store.request_recheck();
                 last_entry_number(problem.segment) + 1
             }
             Err(problem) => return Err(self.damaged_segment_error(&problem)),
@@ -224,12 +224,13 @@ impl ServiceContext {
         number: u64,
     ) -> Result<v1::NodeAudit, ApiError> {
         let view = self.raft.applied(index).await?;
-        let (book, log) = (self.book.clone(), view.state.audit().clone());
+        let (audit_store, log) = (self.audit_store.clone(), view.state.audit().clone());
         let head = log.head();
-        let checked = self.env.blocking("verify-audit", move || book.check(&log, number)).await;
+        let checked =
+            self.env.blocking("verify-audit", move || audit_store.check(&log, number)).await;
         let verdict = checked.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         if verdict.problem.is_some() {
-            self.book.request_recheck();
+            self.audit_store.request_recheck();
         }
         Ok(v1::NodeAudit {
             node_id: self.config.node_id.get(),
@@ -326,8 +327,8 @@ impl ServiceContext {
         };
         let base = log.base();
         for segment in 0..base.number / ENTRIES_PER_SEGMENT {
-            let book = self.book.clone();
-            let read = move || book.entries_of(base, segment);
+            let audit_store = self.audit_store.clone();
+            let read = move || audit_store.entries_of(base, segment);
             let read = self.env.blocking("export-audit", read).await;
             let read = read.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
             let entries = read.map_err(|problem| self.damaged_segment_error(&problem))?;
@@ -342,8 +343,8 @@ impl ServiceContext {
         &self,
         segment: u64,
     ) -> Result<v1::FetchAuditSegmentResponse, ApiError> {
-        let book = self.book.clone();
-        let read = self.env.blocking("read-audit-segment", move || book.raw(segment)).await;
+        let audit_store = self.audit_store.clone();
+        let read = self.env.blocking("read-audit-segment", move || audit_store.raw(segment)).await;
         let read = read.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         let bytes = read.map_err(|error| ApiError::new(Code::LocalIo, error.to_string()))?;
         Ok(v1::FetchAuditSegmentResponse { segment: bytes.unwrap_or_default().into() })

@@ -127,10 +127,10 @@ impl BackupService {
         let lease = convert::lease_id(&message.lease_id, "lease_id")?;
         let index = known_lease(&self.0, cluster, lease).await?.index;
         let id = convert::bundle_id(&message.bundle_id, "bundle_id")?;
-        let (offset, complete) = if self.0.keeper.stores_in_bucket() {
-            self.0.keeper.object_offset(id, index).await?
+        let (offset, complete) = if self.0.bundle_manager.stores_in_bucket() {
+            self.0.bundle_manager.object_offset(id, index).await?
         } else {
-            self.0.keeper.upload_offset(id).await?
+            self.0.bundle_manager.upload_offset(id).await?
         };
         Ok(v1::GetUploadOffsetResponse { offset, complete })
     }
@@ -176,7 +176,7 @@ impl BackupService {
             };
             Some((piece, stream))
         });
-        let holders = self.0.keeper.upload(upload, Box::pin(pieces)).await?;
+        let holders = self.0.bundle_manager.upload(upload, Box::pin(pieces)).await?;
         Ok(v1::UploadBundleResponse {
             // No node holds a bundle that is stored in the bucket.
             in_bucket: holders.is_empty(),

@@ -30,15 +30,15 @@ impl ServiceContext {
                 return Err(ApiError::new(Code::Conflict, why));
             }
             self.require_bucket_everywhere().await?;
-            self.keeper.claim_bucket(self.config.fleet.id).await?;
+            self.bundle_manager.claim_bucket(self.config.fleet.id).await?;
         }
         let command = Command::SetBundleHome(SetBundleHome::Begin { to });
         match self.write(message.write_id.as_ref(), command).await? {
             Outcome::BundleHomeSet { .. } => {}
             outcome => return Err(super::unexpected(&outcome)),
         }
-        self.keeper.wake();
-        let look = self.keeper.fresh_bucket_listing().await;
+        self.bundle_manager.wake();
+        let look = self.bundle_manager.fresh_bucket_listing().await;
         let status = self.bundle_home_of(&self.raft.local().state, &look);
         Ok(v1::SetBundleHomeResponse { status: Some(status) })
     }
@@ -47,7 +47,7 @@ impl ServiceContext {
     /// without it could neither store nor serve bundles.
     async fn require_bucket_everywhere(&self) -> Result<(), ApiError> {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
-        let ours = self.keeper.bucket_url().ok_or_else(|| {
+        let ours = self.bundle_manager.bucket_url().ok_or_else(|| {
             refused(format!(
                 "coordinator {} has no [bucket] section in its config; add the same section on \
                  every coordinator, restart them one at a time, then run this command again",
@@ -76,7 +76,7 @@ impl ServiceContext {
         &self,
         stale: bool,
     ) -> Result<v1::GetBundleHomeResponse, ApiError> {
-        let look = self.keeper.fresh_bucket_listing().await;
+        let look = self.bundle_manager.fresh_bucket_listing().await;
         let view = self.view(stale).await?;
         let status = self.bundle_home_of(&view.state, &look);
         Ok(v1::GetBundleHomeResponse {
@@ -113,7 +113,7 @@ impl ServiceContext {
             objects_to_delete: state.objects_to_delete().count() as u64,
             objects_kept_for_snapshots: state.objects_kept_for_snapshots().count() as u64,
             bytes_kept_for_snapshots: state.objects_kept_for_snapshots().map(|row| row.bytes).sum(),
-            bucket: self.keeper.bucket_url().unwrap_or_default(),
+            bucket: self.bundle_manager.bucket_url().unwrap_or_default(),
             bucket_seen_ms: if in_bucket == 0 {
                 0
             } else {

@@ -91,7 +91,7 @@ impl CatalogService {
         caller: &Caller,
         message: v1::ListPointsRequest,
     ) -> Result<v1::ListPointsResponse, ApiError> {
-        let look = self.0.keeper.fresh_bucket_listing().await;
+        let look = self.0.bundle_manager.fresh_bucket_listing().await;
         let view = self.0.view(message.stale).await?;
         let state = &view.state;
         let named = &message.cluster_name;
@@ -159,7 +159,7 @@ impl CatalogService {
         caller: &Caller,
         message: v1::GetPointRequest,
     ) -> Result<v1::GetPointResponse, ApiError> {
-        let look = self.0.keeper.fresh_bucket_listing().await;
+        let look = self.0.bundle_manager.fresh_bucket_listing().await;
         let view = self.0.view(message.stale).await?;
         let cluster = selection::cluster(&view.state, &message.cluster_name)?;
         caller.reader_of(cluster.id)?;
@@ -315,6 +315,6 @@ impl CatalogService {
         };
         caller.reader_of(row.facts.cluster)?;
         self.0.record_read(row.facts.cluster).await?;
-        self.0.keeper.clone().read(id, message.offset, message.length).await
+        self.0.bundle_manager.clone().read(id, message.offset, message.length).await
     }
 }

@@ -35,7 +35,7 @@ impl FleetService {
         let state = &view.state;
         let (mut clusters, mut findings) = (Vec::new(), Vec::new());
         if !brief {
-            let look = self.0.keeper.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
+            let look = self.0.bundle_manager.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
             let stored = lists::stored_bytes_by_cluster(state);
             clusters.extend(state.clusters().map(|row| lists::status(state, row, &stored, &look)));
             findings.extend(state.findings().map(|(key, row)| lists::finding(state, key, row)));
@@ -168,7 +168,7 @@ impl FleetService {
         self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
         let message = request.get_ref();
         let view = self.0.view(message.stale).await?;
-        let look = self.0.keeper.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
+        let look = self.0.bundle_manager.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
         let mut page = lists::statuses(&view.state, &look, message)?;
         let clusters = page.rows.iter_mut().filter_map(|row| row.cluster.as_mut());
         self.0.add_agents(&view.state, clusters);

@@ -252,7 +252,7 @@ impl KeysService {
         let state = self.0.raft.local().state;
         let _admitted = self.0.uploads.admit(&state, cluster, upload.bundle, upload.bytes)?;
         let piece = futures::stream::iter([Ok(message.wraps.clone())]);
-        self.0.keeper.upload(upload, Box::pin(piece)).await?;
+        self.0.bundle_manager.upload(upload, Box::pin(piece)).await?;
         let added =
             super::upload_lease::describe_added_bundles(&self.0, lease, index, &[upload.bundle])
                 .await?;

@@ -77,7 +77,7 @@ impl PeerService {
         });
         let data =
             SnapshotData::receive(&self.0.env, self.0.snapshots.clone(), &head, Box::pin(pieces));
-        let data = self.0.keeper.check_snapshot_write(data.await)?;
+        let data = self.0.bundle_manager.check_snapshot_write(data.await)?;
         self.0.raft.handle_snapshot(&head, data).await
     }
 
@@ -112,7 +112,7 @@ impl PeerService {
             };
             Some((piece, stream))
         });
-        self.0.keeper.store_copy(upload, Box::pin(pieces)).await?;
+        self.0.bundle_manager.store_copy(upload, Box::pin(pieces)).await?;
         Ok(v1::StoreBundleResponse { node_id: self.0.config.node_id.get() })
     }
 }
@@ -258,7 +258,7 @@ impl PeerService {
     ) -> Result<Response<v1::HeardAgentsResponse>, Status> {
         self.authenticate_member(&request)?;
         let cluster = convert::cluster_id(&request.get_ref().cluster_id, "cluster_id")?;
-        let agents = self.0.attendance.agents_of(cluster, self.0.env.clock.elapsed_millis());
+        let agents = self.0.agent_heartbeats.agents_of(cluster, self.0.env.clock.elapsed_millis());
         Ok(Response::new(v1::HeardAgentsResponse { agents }))
     }
 
@@ -279,7 +279,7 @@ impl PeerService {
         let node = self.authenticate_member(&request)?;
         let sign = <[u8; 16]>::try_from(&*request.get_ref().sign)
             .map_err(|_| convert::invalid("sign: expected 16 bytes"))?;
-        let seen = self.0.keeper.has_probe(node, u128::from_be_bytes(sign)).await?;
+        let seen = self.0.bundle_manager.has_probe(node, u128::from_be_bytes(sign)).await?;
         Ok(Response::new(v1::SeesSignResponse { seen }))
     }
 
@@ -350,7 +350,7 @@ impl PeerService {
             .iter()
             .map(|id| convert::bundle_id(id, "bundle_ids"))
             .collect::<Result<Vec<_>, _>>()?;
-        let held = self.0.keeper.claim_here(lease, index, &ids).await?;
+        let held = self.0.bundle_manager.claim_here(lease, index, &ids).await?;
         Ok(v1::ClaimBundlesResponse {
             held_ids: held.iter().map(|id| convert::bytes_of(id.as_bytes())).collect(),
         })
@@ -362,7 +362,7 @@ impl PeerService {
     ) -> Result<ReceiverStreamOf<v1::FetchBundleResponse>, ApiError> {
         self.authenticate_member(&request)?;
         let id = convert::bundle_id(&request.get_ref().bundle_id, "bundle_id")?;
-        self.0.keeper.clone().send_copy(id).await
+        self.0.bundle_manager.clone().send_copy(id).await
     }
 
     async fn fetch_audit_segment(
@@ -388,6 +388,6 @@ impl PeerService {
         request: Request<v1::PeerScrubRequest>,
     ) -> Result<ReceiverStreamOf<v1::PeerScrubProgress>, ApiError> {
         self.authenticate_member(&request)?;
-        Ok(self.0.keeper.clone().scrub_progress())
+        Ok(self.0.bundle_manager.clone().scrub_progress())
     }
 }

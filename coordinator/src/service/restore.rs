@@ -95,7 +95,7 @@ impl RestoreService {
         let mut offset = begin.offset;
         let mut received = 0;
         let mut rest = BytesMut::new();
-        let mut under_way = FuturesOrdered::new();
+        let mut in_flight = FuturesOrdered::new();
         loop {
             let message = stream.message().await?;
             let is_end = message.is_none();
@@ -113,9 +113,9 @@ impl RestoreService {
                 let len = bytes.len() as u64;
                 let piece = RestorePiece { restore, offset, bytes: bytes.as_ref().into() };
                 offset += len;
-                under_way.push_back(self.propose(piece));
-                if under_way.len() >= self.in_flight()
-                    && let Some(done) = under_way.next().await
+                in_flight.push_back(self.propose(piece));
+                if in_flight.len() >= self.in_flight()
+                    && let Some(done) = in_flight.next().await
                 {
                     received = done?;
                 }
@@ -124,7 +124,7 @@ impl RestoreService {
                 break;
             }
         }
-        while let Some(done) = under_way.next().await {
+        while let Some(done) = in_flight.next().await {
             received = done?;
         }
         Ok(v1::SendStateResponse { received })
@@ -185,7 +185,7 @@ impl RestoreService {
             };
             Some((piece, stream))
         });
-        let holders = self.0.keeper.upload(upload, Box::pin(pieces)).await?;
+        let holders = self.0.bundle_manager.upload(upload, Box::pin(pieces)).await?;
         Ok(v1::UploadBundleResponse {
             in_bucket: false,
             holders: holders.into_iter().map(NodeId::get).collect(),
@@ -199,8 +199,8 @@ impl RestoreService {
         request: Request<v1::ReadCatalogRequest>,
     ) -> Result<ReceiverStreamOf<v1::CatalogPart>, ApiError> {
         self.require_admin(&request)?;
-        let keeper = self.0.keeper.clone();
-        if keeper.bucket_url().is_none() {
+        let bundle_manager = self.0.bundle_manager.clone();
+        if bundle_manager.bucket_url().is_none() {
             let text = "the coordinator has no [bucket] section in its config";
             return Err(ApiError::new(Code::InvalidConfig, text));
         }
@@ -208,7 +208,7 @@ impl RestoreService {
         self.0.env.spawn.task(
             "read-catalog",
             Box::pin(async move {
-                if let Err(error) = send_catalog(&keeper, &sender).await {
+                if let Err(error) = send_catalog(&bundle_manager, &sender).await {
                     // The client may be gone.
                     let _ = sender.send(Err(error.into())).await;
                 }
@@ -228,8 +228,11 @@ impl RestoreService {
         }
         let reads = message.objects.into_iter().map(|object| async move {
             let bundle = convert::bundle_id(&object.bundle_id, "bundle_id")?;
-            let found =
-                self.0.keeper.object_header(bundle, LogIndex::new(object.generation)).await?;
+            let found = self
+                .0
+                .bundle_manager
+                .object_header(bundle, LogIndex::new(object.generation))
+                .await?;
             Ok::<_, ApiError>(found.map_or_else(v1::ObjectHeader::default, |signed| {
                 v1::ObjectHeader {
                     header: convert::bytes_of(signed.header_bytes()),
@@ -275,11 +278,11 @@ impl RestoreService {
 }
 
 async fn send_catalog(
-    keeper: &BundleManager,
+    bundle_manager: &BundleManager,
     out: &mpsc::Sender<Result<v1::CatalogPart, Status>>,
 ) -> Result<(), ApiError> {
-    let names = keeper.list_catalog().await?.into_iter();
-    let reads = names.map(|name| async move { (name, keeper.read_record(name).await) });
+    let names = bundle_manager.list_catalog().await?.into_iter();
+    let reads = names.map(|name| async move { (name, bundle_manager.read_record(name).await) });
     let mut records = futures::stream::iter(reads).buffered(CONCURRENT_READS);
     while let Some((name, read)) = records.next().await {
         let Some(mut rest) = read?.map(Bytes::from) else { continue };

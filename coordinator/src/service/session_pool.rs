@@ -16,7 +16,7 @@ pub(crate) struct SessionPool(Mutex<Vec<(SessionId, u64)>>);
 /// Exclusive use of a session for one write, so that no other write overtakes it. Dropping it
 /// returns the session to the pool.
 pub(super) struct PooledSession<'a> {
-    lender: &'a SessionPool,
+    session_pool: &'a SessionPool,
     pub(super) write: (SessionId, u64),
 }
 
@@ -27,7 +27,7 @@ impl SessionPool {
 
     pub(super) fn acquire(&self, random: &dyn Random) -> PooledSession<'_> {
         let (session, last) = self.idle().pop().unwrap_or_else(|| (SessionId::random(random), 0));
-        PooledSession { lender: self, write: (session, last + 1) }
+        PooledSession { session_pool: self, write: (session, last + 1) }
     }
 }
 
@@ -40,7 +40,7 @@ impl PooledSession<'_> {
 
 impl Drop for PooledSession<'_> {
     fn drop(&mut self) {
-        self.lender.idle().push(self.write);
+        self.session_pool.idle().push(self.write);
     }
 }
 
@@ -52,9 +52,10 @@ mod tests {
 
     #[test]
     fn there_is_one_session_per_concurrent_write() {
-        let lender = SessionPool::default();
-        let first = lender.acquire(&SystemRandom).write;
-        let (second, beside) = (lender.acquire(&SystemRandom), lender.acquire(&SystemRandom));
+        let session_pool = SessionPool::default();
+        let first = session_pool.acquire(&SystemRandom).write;
+        let (second, beside) =
+            (session_pool.acquire(&SystemRandom), session_pool.acquire(&SystemRandom));
         assert_eq!((first.1, second.write), (1, (first.0, 2)));
         assert!(beside.write.0 != first.0 && beside.write.1 == 1);
     }

@@ -155,7 +155,7 @@ impl ServiceContext {
         out: &SnapshotPartSender,
     ) -> Result<(), ApiError> {
         let include_bundles = request.include_bundles;
-        let _protected = self.keeper.protect_pruned_objects();
+        let _protected = self.bundle_manager.protect_pruned_objects();
         // Protect the bundles before capturing the state, which determines the bundles to read.
         let _all_stay = if include_bundles { Some(self.raft.pause_gc().await?) } else { None };
         let (leadership, view) = self.raft.confirm_leadership().await?;
@@ -274,9 +274,10 @@ impl ServiceContext {
     ) -> Result<(), ApiError> {
         let base = state.audit().base();
         for segment in 0..base.number / ENTRIES_PER_SEGMENT {
-            let book = self.book.clone();
-            let reading =
-                self.env.blocking("read-audit-segment", move || book.bytes_of(base, segment));
+            let audit_store = self.audit_store.clone();
+            let reading = self
+                .env
+                .blocking("read-audit-segment", move || audit_store.bytes_of(base, segment));
             let read = sending.with_keepalive(reading).await?;
             match read.map_err(|error| ApiError::new(Code::Internal, error.to_string()))? {
                 Ok((bytes, sha256)) => {
@@ -285,7 +286,7 @@ impl ServiceContext {
                         .await?;
                 }
                 Err(problem) => {
-                    self.book.request_recheck();
+                    self.audit_store.request_recheck();
                     tracing::warn!(event = "snapshot_lacks_audit", segment, %problem);
                 }
             }
@@ -302,7 +303,7 @@ impl ServiceContext {
         // reports how many are missing.
         for (id, row) in state.bundles().filter(|(_, row)| !row.has_no_copy()) {
             // The bundle is verified as it is read, and fetched from a peer if it is missing here.
-            let reading = self.keeper.clone().read(*id, 0, 0);
+            let reading = self.bundle_manager.clone().read(*id, 0, 0);
             let mut source = sending.with_keepalive(reading).await??;
             let name = format!("{BUNDLES}{id}");
             sending.begin(&name, row.facts.bytes).await?;

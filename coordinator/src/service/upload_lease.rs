@@ -47,27 +47,27 @@ pub(super) async fn describe_added_bundles(
     index: proto_types::LogIndex,
     ids: &[BundleId],
 ) -> Result<Vec<AddedBundle>, ApiError> {
-    let keeper = &shared.keeper;
+    let bundle_manager = &shared.bundle_manager;
     let mut in_bucket = BTreeMap::new();
     for id in ids {
-        if let Some(signed) = keeper.uploaded_object(*id, index).await? {
+        if let Some(signed) = bundle_manager.uploaded_object(*id, index).await? {
             in_bucket.insert(*id, signed);
         }
     }
     if !in_bucket.is_empty() {
         // This node can see the objects that it wrote, but the other nodes must see them too before
         // a backup is committed (invariant B1).
-        keeper.confirm_bucket().await?;
+        bundle_manager.confirm_bucket().await?;
     }
     let on_disks: Vec<BundleId> =
         ids.iter().filter(|id| !in_bucket.contains_key(*id)).copied().collect();
     for id in &on_disks {
-        keeper.ensure_here(*id, lease, index).await?;
+        bundle_manager.ensure_here(*id, lease, index).await?;
     }
     let holders: BTreeMap<BundleId, Vec<NodeId>> = if on_disks.is_empty() {
         BTreeMap::new()
     } else {
-        keeper.claim(lease, index, &on_disks).await?
+        bundle_manager.claim(lease, index, &on_disks).await?
     };
     let mut added = Vec::with_capacity(ids.len());
     for id in ids {
@@ -75,7 +75,7 @@ pub(super) async fn describe_added_bundles(
         let is_object = object.is_some();
         let signed = match object {
             Some(signed) => signed,
-            None => keeper.header(*id).await?,
+            None => bundle_manager.header(*id).await?,
         };
         added.push(AddedBundle {
             id: *id,

@@ -151,11 +151,11 @@ impl ParityTable {
 
 impl<R: Read + Seek> ParityCorrectingReader<R> {
     pub(super) fn new(inner: R) -> Self {
-        let mut mended = Self { inner, at: 0, blocks: BTreeMap::new() };
-        if let Some(table) = mended.table() {
-            mended.blocks = mended.correct(&table);
+        let mut repaired = Self { inner, at: 0, blocks: BTreeMap::new() };
+        if let Some(table) = repaired.table() {
+            repaired.blocks = repaired.correct(&table);
         }
-        mended
+        repaired
     }
 
     pub(super) fn has_corrected(&self) -> bool {

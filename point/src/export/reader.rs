@@ -410,7 +410,7 @@ impl PointStore for ExportPointStore {
         offset: u64,
         length: u64,
     ) -> BoxStream<'_, Result<Bytes, StoreError>> {
-        if let Some(bytes) = self.damage.mended.get(&bundle) {
+        if let Some(bytes) = self.damage.repaired.get(&bundle) {
             let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
             let end = if length == 0 { bytes.len() } else { place(offset.saturating_add(length)) };
             let stretch = bytes.slice(place(offset).min(end)..end);

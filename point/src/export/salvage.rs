@@ -33,7 +33,7 @@ pub(super) struct ExportDamage {
     /// Bundles that are corrupt.
     pub(super) bundles: BTreeSet<BundleId>,
     /// Bundles that were repaired, with their corrected bytes.
-    pub(super) mended: BTreeMap<BundleId, Bytes>,
+    pub(super) repaired: BTreeMap<BundleId, Bytes>,
 }
 
 /// Finds all intact bundles in an export.
@@ -90,7 +90,7 @@ pub(super) fn salvage(path: &Path) -> Result<(ExportIndex, ExportDamage), Export
             _ => Vec::new(),
         };
         if repair_single_byte(&mut bytes, id.as_bytes()) {
-            damage.mended.insert(*id, bytes.into());
+            damage.repaired.insert(*id, bytes.into());
         } else {
             damage.bundles.insert(*id);
         }

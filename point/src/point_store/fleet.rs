@@ -162,7 +162,7 @@ impl PointStore for FleetPointStore {
             end,
             stream: None,
             address,
-            fruitless: 0,
+            stalled_attempts: 0,
         };
         stream::try_unfold(state, |mut reading| async move {
             Ok(reading.next().await?.map(|chunk| (chunk, reading)))
@@ -206,7 +206,7 @@ struct ResumableBundleRead<'a> {
     stream: Option<Streaming<v1::ReadBundleResponse>>,
     /// Address of the coordinator that serves the stream.
     address: Arc<str>,
-    fruitless: u32,
+    stalled_attempts: u32,
 }
 
 impl ResumableBundleRead<'_> {
@@ -215,7 +215,7 @@ impl ResumableBundleRead<'_> {
         while self.end.is_none_or(|end| self.offset < end) {
             match self.try_next().await {
                 Ok(chunk) => {
-                    self.fruitless = 0;
+                    self.stalled_attempts = 0;
                     self.offset += chunk.len() as u64;
                     return Ok(Some(chunk));
                 }
@@ -226,9 +226,11 @@ impl ResumableBundleRead<'_> {
                         sequence: *sequence,
                     });
                 }
-                Err(error) if error.is_retryable() && self.fruitless < RETRIES_WITHOUT_DATA_MAX => {
+                Err(error)
+                    if error.is_retryable() && self.stalled_attempts < RETRIES_WITHOUT_DATA_MAX =>
+                {
                     tracing::debug!(bundle = %self.bundle, %error, "retrying the read on another coordinator");
-                    self.fruitless += 1;
+                    self.stalled_attempts += 1;
                     self.stream = None;
                     self.store.client.move_on_from(&self.address);
                     tokio::time::sleep(RETRY_DELAY).await;

@@ -98,7 +98,7 @@ impl SafetyFile {
             spool: spool.into(),
             progress: progress.clone(),
             bytes_total: 0,
-            secret_room: None,
+            secret_bytes_left: None,
         };
         Ok(Self { input, info, keys, wraps, out })
     }
@@ -116,7 +116,7 @@ impl SafetyFile {
     pub fn finish(self, output: SealOutput) -> Result<PathBuf, RestoreError> {
         let seal_failed = |error: EncryptError| RestoreError::SafetySeal(error);
         let items: Vec<Item> =
-            output.harvests.into_iter().flat_map(|harvest| harvest.items).collect();
+            output.collectors.into_iter().flat_map(|collector| collector.items).collect();
         let identity = self.input.identity;
         let manifest = Manifest {
             sequence: identity.sequence,

@@ -38,11 +38,11 @@ pub struct SourceKind {
     /// table does not deserialize.
     pub read: fn(&mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error>,
     /// Issues specific to this kind.
-    pub troubles: &'static [SourceIssue],
+    pub source_issues: &'static [SourceIssue],
     /// Describes its items, if they are not files.
     pub items: Option<SourceItemType>,
     /// Renders diffs of its items, if they differ from file diffs.
-    pub telling: Option<&'static DiffRenderer>,
+    pub diff_renderer: Option<&'static DiffRenderer>,
     /// Counts items per logical group, such as a namespace.
     pub parts: Option<fn(&[Item]) -> GroupCounts<'_>>,
     /// The path of the item that identifies which instance the source reads.
@@ -116,7 +116,7 @@ pub trait SourceSettings: Any + Debug + Send + Sync {
     /// Adds every setting that affects a backup's content to the fingerprint. Unset values are
     /// omitted, so a key added in a later version does not change the fingerprint unless it is
     /// used.
-    fn fingerprint(&self, said: &mut SettingsFingerprint);
+    fn fingerprint(&self, settings_hash: &mut SettingsFingerprint);
 
     /// Opens the source for one backup. Call it within a Tokio runtime, but not on an async thread.
     /// Fails if the source is unreachable.

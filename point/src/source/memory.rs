@@ -41,7 +41,7 @@ impl Source for MemorySource {
                 attributes: EntryAttributes::PRIVATE,
                 version: None,
                 place: *place,
-                bond: None,
+                atomic_group: None,
             });
         }
         Ok(SourceListing::default())

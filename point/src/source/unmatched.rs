@@ -22,19 +22,19 @@ pub fn unmatched(
         let glob = patterns.globs().get(number).map_or("", String::as_str);
         (trouble, format!("{key}: {glob}").into_bytes())
     };
-    let mut troubles = Vec::new();
+    let mut source_issues = Vec::new();
     for number in include.unmatched(taken) {
-        troubles.push(told(SourceIssue::PATTERN_UNMATCHED, "include", include, number));
+        source_issues.push(told(SourceIssue::PATTERN_UNMATCHED, "include", include, number));
     }
     for number in keys.unmatched(in_keys.map(|entry| &entry.path[..])) {
         let trouble = match keys.may_be_a_name(number) {
             true => SourceIssue::PATTERN_UNMATCHED,
             false => SourceIssue::PATTERN_UNUSED,
         };
-        troubles.push(told(trouble, "keys", keys, number));
+        source_issues.push(told(trouble, "keys", keys, number));
     }
     for number in (0..exclude.globs().len()).filter(|number| !left_out.contains(number)) {
-        troubles.push(told(SourceIssue::PATTERN_UNUSED, "exclude", exclude, number));
+        source_issues.push(told(SourceIssue::PATTERN_UNUSED, "exclude", exclude, number));
     }
-    troubles
+    source_issues
 }

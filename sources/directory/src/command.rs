@@ -53,7 +53,7 @@ impl Source for CommandSource {
             // Changes cannot be detected without running the command.
             version: None,
             place: if self.config.is_key { StorageClass::KeyBundle } else { StorageClass::Config },
-            bond: None,
+            atomic_group: None,
         });
         Ok(SourceListing::default())
     }

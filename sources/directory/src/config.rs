@@ -19,9 +19,9 @@ use super::{DirectorySource, finding_kinds, issues, links};
 pub const KIND: SourceKind = SourceKind {
     name: "directory",
     read,
-    troubles: &issues::ALL,
+    source_issues: &issues::ALL,
     items: None,
-    telling: None,
+    diff_renderer: None,
     parts: None,
     identity: None,
     loss: FILE_RULES,
@@ -88,12 +88,12 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
 }
 
 impl SourceSettings for DirectoryConfig {
-    fn fingerprint(&self, said: &mut SettingsFingerprint) {
+    fn fingerprint(&self, settings_hash: &mut SettingsFingerprint) {
         let Self { path, keys, include, exclude } = self;
-        said.add("path", path);
-        said.add_patterns("keys", keys);
-        said.add_patterns("include", include);
-        said.add_patterns("exclude", exclude);
+        settings_hash.add("path", path);
+        settings_hash.add_patterns("keys", keys);
+        settings_hash.add_patterns("include", include);
+        settings_hash.add_patterns("exclude", exclude);
     }
 
     fn open(

@@ -307,7 +307,7 @@ impl DirectorySource {
         }
         let Some(kind) = entry_kind(raw) else {
             if self.selection().chooses(&path) {
-                walk.listing.troubles.push((SPECIAL, path));
+                walk.listing.source_issues.push((SPECIAL, path));
             }
             return;
         };
@@ -342,7 +342,7 @@ impl DirectorySource {
                     walk.entries.push(entry(path, ItemKind::Directory, &raw, StorageClass::Config));
                 }
                 Err(error) if path.is_empty() => return Err(self.error(error)),
-                Err(_) => walk.listing.troubles.push((SourceIssue::UNREADABLE, path)),
+                Err(_) => walk.listing.source_issues.push((SourceIssue::UNREADABLE, path)),
             }
         }
         Ok(())
@@ -406,10 +406,10 @@ impl Source for DirectorySource {
             return Ok(SourceCheck::default());
         };
         let missed = self.moves.missed(&entries);
-        let is_owed_another = !missed.is_empty();
-        let troubles =
+        let needs_another_backup = !missed.is_empty();
+        let source_issues =
             missed.into_iter().map(|path| (SourceIssue::CHANGED_WHILE_READ, path)).collect();
-        Ok(SourceCheck { troubles, is_owed_another })
+        Ok(SourceCheck { source_issues, needs_another_backup })
     }
 }
 
@@ -421,9 +421,9 @@ impl DirectorySource {
         // Patterns may match entries that could not be listed.
         if listing.unknown.is_empty() {
             let left_out = &left_out.all;
-            listing.troubles.extend(unmatched(entries, &self.selection, &self.keys, left_out));
+            listing.source_issues.extend(unmatched(entries, &self.selection, &self.keys, left_out));
         }
-        listing.troubles.extend(links::outside_link_issues(&self.path, entries, &self.places));
+        listing.source_issues.extend(links::outside_link_issues(&self.path, entries, &self.places));
         listing
     }
 
@@ -526,7 +526,7 @@ fn entry(path: Vec<u8>, kind: ItemKind, raw: &rustix::fs::Stat, place: StorageCl
         attributes: stat.attributes(),
         version: Some(stat.version()),
         place,
-        bond: None,
+        atomic_group: None,
     }
 }
 

@@ -116,8 +116,11 @@ mod tests {
             let source = |name: &&str| config(name).named(name);
             let sources: Vec<SourceConfig> = sources.iter().map(source).collect();
             let live = DirectorySource::open("live", &config("live")).unwrap();
-            let found =
-                live.with_source_roots(source_roots(&sources)).list(&mut drop).unwrap().troubles;
+            let found = live
+                .with_source_roots(source_roots(&sources))
+                .list(&mut drop)
+                .unwrap()
+                .source_issues;
             assert!(found.iter().all(|(trouble, _)| *trouble == LINK_OUTSIDE));
             found.into_iter().map(|(_, path)| String::from_utf8(path).unwrap()).collect()
         };

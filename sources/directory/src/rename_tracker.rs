@@ -106,7 +106,7 @@ mod tests {
             attributes: EntryAttributes::PRIVATE,
             version: Some(EntryVersion::new(version)),
             place: StorageClass::Config,
-            bond: None,
+            atomic_group: None,
         }
     }
 

@@ -231,21 +231,21 @@ impl DirectoryRestore<'_> {
 
     async fn compare_with(
         &self,
-        (excuses, read_back): (UnappliedByPath, VerifiedFiles),
+        (unapplied_by_path, read_back): (UnappliedByPath, VerifiedFiles),
         run: &RestoreRun<'_>,
     ) -> Result<TargetReport, RestoreError> {
         let (manifest, keyring) = (self.point.manifest().clone(), self.point.keyring().clone());
         let (plan, to, shown) = (self.plan.clone(), self.to.clone(), run.progress.clone());
-        let rights = ProcessPrivileges::of_this_process();
-        let mut report = report::initial_report(&excuses, rights.owners);
+        let privileges = ProcessPrivileges::of_this_process();
+        let mut report = report::initial_report(&unapplied_by_path, privileges.owners);
         let compared = self.point.env().blocking("compare", move || {
             let failed = |path: &[u8], source| DirectoryError::Observe {
                 path: full_path(&to, path),
                 source,
             };
-            let mut observer =
-                TargetObserver::new(&to, &keyring, rights).map_err(|e| failed(b"", e.source))?;
-            observer = observer.ignoring_unapplied(excuses).trusting_read_back(read_back);
+            let mut observer = TargetObserver::new(&to, &keyring, privileges)
+                .map_err(|e| failed(b"", e.source))?;
+            observer = observer.ignoring_unapplied(unapplied_by_path).trusting_read_back(read_back);
             let mut event = ProgressEvent {
                 bytes_total: plan.items.iter().map(|item| item.bytes).sum(),
                 ..ProgressEvent::begin(Phase::Comparing)

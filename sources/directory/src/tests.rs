@@ -58,7 +58,7 @@ fn directory_lists_every_kind_sorted_without_following_links() {
     let kinds: Vec<ItemKind> = entries.iter().map(|entry| entry.kind).collect();
     use ItemKind::{Directory, File, Symlink};
     assert_eq!(kinds, [Directory, Directory, Directory, File, Symlink, Symlink, File]);
-    assert!(listing.troubles.contains(&(SPECIAL, b"fifo".to_vec())));
+    assert!(listing.source_issues.contains(&(SPECIAL, b"fifo".to_vec())));
     let secrets: Vec<bool> =
         entries.iter().map(|entry| entry.place == StorageClass::KeyBundle).collect();
     assert_eq!(secrets, [false, false, false, true, false, false, false]);
@@ -109,7 +109,7 @@ fn directory_exclude_prefers_literal_name_over_bracket_glob() {
     let source = source(root, &[], &[], &exclude);
     let (entries, listing) = list_all(&source).unwrap();
     assert_eq!(paths(&entries), [&b""[..], b"old 1.conf"]);
-    assert_eq!(listing.troubles, [(SourceIssue::PATTERN_UNUSED, b"exclude: none".to_vec())]);
+    assert_eq!(listing.source_issues, [(SourceIssue::PATTERN_UNUSED, b"exclude: none".to_vec())]);
     assert!(source.selects(b"old 1.conf") && !source.selects(b"old [19].conf"));
 }
 
@@ -239,7 +239,7 @@ fn every_pattern_without_a_match_is_reported() {
     let found = |config: &DirectoryConfig| {
         let listing = DirectorySource::open("conf", config).unwrap().list(&mut drop).unwrap();
         let text = |text: &Vec<u8>| String::from_utf8(text.clone()).unwrap();
-        listing.troubles.iter().map(|(t, path)| (*t, text(path))).collect::<Vec<_>>()
+        listing.source_issues.iter().map(|(t, path)| (*t, text(path))).collect::<Vec<_>>()
     };
     let expected = [
         (SourceIssue::PATTERN_UNMATCHED, "include: site.conf"),

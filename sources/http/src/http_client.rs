@@ -246,9 +246,16 @@ impl ServerClient {
         if let Ok(mut parts) = url.path_segments_mut() {
             parts.pop_if_empty().extend(path.split('/').skip(1));
         }
-        let (headers, patience) = (HeaderMap::new(), RESPONSE_TIMEOUT);
-        let request =
-            ServerRequest { server: self, method, url, headers, body: None, form: None, patience };
+        let (headers, wait_limit) = (HeaderMap::new(), RESPONSE_TIMEOUT);
+        let request = ServerRequest {
+            server: self,
+            method,
+            url,
+            headers,
+            body: None,
+            form: None,
+            wait_limit,
+        };
         match self.product {
             // Vault Proxy requires this header.
             Some(Product::Vault) => request.header("x-vault-request", "true"),
@@ -320,7 +327,7 @@ pub struct ServerRequest<'s> {
     headers: HeaderMap,
     body: Option<Body>,
     form: Option<Form>,
-    patience: Duration,
+    wait_limit: Duration,
 }
 
 impl ServerRequest<'_> {
@@ -339,12 +346,12 @@ impl ServerRequest<'_> {
 
     /// Sets a short timeout.
     pub fn short_timeout(self) -> Self {
-        Self { patience: SHORT_TIMEOUT, ..self }
+        Self { wait_limit: SHORT_TIMEOUT, ..self }
     }
 
     /// Sets the timeout.
-    pub fn with_timeout(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn with_timeout(self, wait_limit: Duration) -> Self {
+        Self { wait_limit, ..self }
     }
 
     /// Adds a header whose value is never logged.
@@ -370,8 +377,8 @@ impl ServerRequest<'_> {
     }
 
     pub async fn send(self) -> Result<ServerResponse, ServerError> {
-        let (server, patience) = (self.server, self.patience);
-        let response = self.into_builder().timeout(patience).send().await;
+        let (server, wait_limit) = (self.server, self.wait_limit);
+        let response = self.into_builder().timeout(wait_limit).send().await;
         server.answer(response.map_err(|error| unreachable_error(&server.endpoint, &error))?).await
     }
 
@@ -441,7 +448,7 @@ impl ServerRequest<'_> {
                 Ok::<_, std::io::Error>((!chunk.is_empty()).then_some((chunk, from)))
             })
         });
-        Self { body: Some(Body::wrap_stream(chunks)), patience: UPLOAD_TIMEOUT, ..self }
+        Self { body: Some(Body::wrap_stream(chunks)), wait_limit: UPLOAD_TIMEOUT, ..self }
             .send()
             .await
     }

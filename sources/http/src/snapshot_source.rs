@@ -71,7 +71,7 @@ pub struct SnapshotSource {
     name: String,
     origin: Vec<u8>,
     contents: BTreeMap<Vec<u8>, SnapshotItemContent>,
-    troubles: SourceIssues,
+    source_issues: SourceIssues,
     keys_stay: bool,
 }
 
@@ -88,7 +88,7 @@ impl SnapshotSource {
             name: name.to_owned(),
             origin: serde_json::to_vec(origin).unwrap_or_default(),
             contents: BTreeMap::from([(Vec::new(), root)]),
-            troubles: Vec::new(),
+            source_issues: Vec::new(),
             keys_stay: false,
         }
     }
@@ -111,15 +111,15 @@ impl SnapshotSource {
     }
 
     /// Records an issue. `why` is for the administrator of this machine.
-    pub fn add_issue(&mut self, trouble: SourceIssue, why: impl ToString) {
+    pub fn add_issue(&mut self, issue: SourceIssue, why: impl ToString) {
         let why = why.to_string();
         tracing::warn!(
             source = self.name,
-            finding = trouble.details().finding.name,
+            finding = issue.details().finding.name,
             why,
             "source needs attention"
         );
-        self.troubles.push((trouble, why.into_bytes()));
+        self.source_issues.push((issue, why.into_bytes()));
     }
 
     /// Carries over the keys from the previous backup, which still match this snapshot.
@@ -174,10 +174,18 @@ impl Source for SnapshotSource {
                 }
             };
             let EntryMetadata { attributes, version, .. } = end;
-            found(Entry { path: path.clone(), kind, size, attributes, version, place, bond: None });
+            found(Entry {
+                path: path.clone(),
+                kind,
+                size,
+                attributes,
+                version,
+                place,
+                atomic_group: None,
+            });
         }
         let mut listing =
-            SourceListing { troubles: self.troubles.clone(), ..SourceListing::default() };
+            SourceListing { source_issues: self.source_issues.clone(), ..SourceListing::default() };
         if self.keys_stay {
             listing.unknown.add(KEYS.into());
         }

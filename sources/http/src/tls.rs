@@ -67,9 +67,9 @@ impl TlsFiles {
     }
 
     /// Records all settings on which a backup depends.
-    pub fn record_settings(&self, said: &mut SettingsFingerprint) {
-        said.add("ca", self.ca.as_deref().unwrap_or("".as_ref()));
-        said.add("server_name", self.server_name.as_deref().unwrap_or_default());
+    pub fn record_settings(&self, settings_hash: &mut SettingsFingerprint) {
+        settings_hash.add("ca", self.ca.as_deref().unwrap_or("".as_ref()));
+        settings_hash.add("server_name", self.server_name.as_deref().unwrap_or_default());
     }
 
     /// Returns `endpoint` with these settings applied. The files are read on every call, because

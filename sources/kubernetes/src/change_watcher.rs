@@ -44,7 +44,7 @@ impl ChangeWatcher for KubernetesChangeWatcher {
     }
 
     fn changed(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.mirror.rung.notified())
+        Box::pin(self.mirror.wakeup.notified())
     }
 
     fn committed(&self) {

@@ -186,12 +186,12 @@ impl ClusterCollector<'_> {
     fn record_issue(
         &self,
         found: &mut ClusterInventory,
-        trouble: SourceIssue,
+        issue: SourceIssue,
         kind: &str,
         why: &str,
     ) {
         tracing::warn!(source = self.source, kind, why, "cannot list kind");
-        found.record_unlisted_kind(trouble, kind, why);
+        found.record_unlisted_kind(issue, kind, why);
     }
 
     fn with_cache<T>(&self, work: impl FnOnce(&mut ListingCache) -> T) -> T {

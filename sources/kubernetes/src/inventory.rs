@@ -30,11 +30,11 @@ impl ClusterInventory {
     }
 
     /// Records why objects of a kind (`group/Kind`) or a group (`group/*`) could not be listed.
-    pub(super) fn record_unlisted_kind(&mut self, trouble: SourceIssue, kind: &str, why: &str) {
-        if trouble != KIND_VANISHED {
+    pub(super) fn record_unlisted_kind(&mut self, issue: SourceIssue, kind: &str, why: &str) {
+        if issue != KIND_VANISHED {
             self.listing.unknown.add(kind.trim_end_matches("/*").as_bytes().to_vec());
         }
-        self.listing.troubles.push((trouble, format!("{kind} ({why})").into_bytes()));
+        self.listing.source_issues.push((issue, format!("{kind} ({why})").into_bytes()));
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) fn entry(path: Vec<u8>, content: ObjectFingerprint, place: StorageCla
         attributes: EntryAttributes::PRIVATE,
         version: Some(content.version),
         place,
-        bond: None,
+        atomic_group: None,
     }
 }
 

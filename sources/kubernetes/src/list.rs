@@ -285,8 +285,8 @@ fn read_page(text: &str, mut each: impl FnMut(Value)) -> serde_json::Result<Page
     let mut reader = serde_json::Deserializer::from_str(text);
     let are_asked_for =
         generated::needs_managed_fields(text) || managed_fields::page_has_relevant_managers(text);
-    let passed_over: &[&str] = if are_asked_for { &[] } else { &MANAGED_FIELDS_PATH };
-    let metadata = PageVisitor(&mut each, passed_over).deserialize(&mut reader)?;
+    let skipped: &[&str] = if are_asked_for { &[] } else { &MANAGED_FIELDS_PATH };
+    let metadata = PageVisitor(&mut each, skipped).deserialize(&mut reader)?;
     reader.end()?;
     Ok(metadata)
 }

@@ -31,7 +31,7 @@ const STALE_MILLIS: u64 = 60_000;
 struct SilentPeriod {
     since: u64,
     /// Whether the period is long enough to make the cache stale.
-    is_deaf: bool,
+    is_stalled: bool,
 }
 
 /// The watch state of one kind.
@@ -52,7 +52,7 @@ pub(crate) struct ClusterMirror {
     clock: Arc<dyn Clock>,
     state: Mutex<MirrorState>,
     /// Notified when an object or a kind's watch state changes.
-    pub(crate) rung: Notify,
+    pub(crate) wakeup: Notify,
     /// Notified when the set of served kinds may have changed.
     pub(crate) kinds_changed: Notify,
 }
@@ -81,7 +81,7 @@ struct MirrorState {
     /// Kinds whose watch cannot be established. `None` is the API server itself.
     silent: BTreeMap<Option<KindName>, SilentPeriod>,
     /// Whether the stale state has already triggered a backup.
-    was_deaf: bool,
+    was_stalled: bool,
 }
 
 /// An object received from a list or watch.
@@ -93,7 +93,7 @@ pub(crate) struct MirroredObject {
 
 impl ClusterMirror {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, state: Mutex::default(), rung: Notify::new(), kinds_changed: Notify::new() }
+        Self { clock, state: Mutex::default(), wakeup: Notify::new(), kinds_changed: Notify::new() }
     }
 
     /// Returns the monotonic time in milliseconds.
@@ -104,13 +104,13 @@ impl ClusterMirror {
     /// Records a response for a kind or, with `None`, from the API server itself.
     pub(crate) fn record_response(&self, of: Option<&KindName>) {
         let now = self.now();
-        let was_deaf = self.with(|state| {
+        let was_stalled = self.with(|state| {
             let was_silent =
                 !state.silent.is_empty() && state.silent.remove(&of.cloned()).is_some();
             was_silent && state.check_recovered(now)
         });
-        if was_deaf {
-            self.rung.notify_one();
+        if was_stalled {
+            self.wakeup.notify_one();
         }
     }
 
@@ -119,21 +119,21 @@ impl ClusterMirror {
     /// result.
     pub(crate) fn record_silence(&self, of: Option<&KindName>, since: u64) -> bool {
         let now = self.now();
-        let (is_deaf, is_new) = self.with(|state| {
-            let silence = SilentPeriod { since, is_deaf: false };
+        let (is_stalled, is_new) = self.with(|state| {
+            let silence = SilentPeriod { since, is_stalled: false };
             let silence = state.silent.entry(of.cloned()).or_insert(silence);
-            silence.is_deaf = now.saturating_sub(silence.since) >= STALE_MILLIS;
-            let is_deaf = silence.is_deaf;
-            let is_new = is_deaf && !std::mem::replace(&mut state.was_deaf, true);
+            silence.is_stalled = now.saturating_sub(silence.since) >= STALE_MILLIS;
+            let is_stalled = silence.is_stalled;
+            let is_new = is_stalled && !std::mem::replace(&mut state.was_stalled, true);
             if is_new {
                 state.change(now);
             }
-            (is_deaf, is_new)
+            (is_stalled, is_new)
         });
         if is_new {
-            self.rung.notify_one();
+            self.wakeup.notify_one();
         }
-        is_deaf
+        is_stalled
     }
 
     /// Returns whether the cache is stale because of a long silence.
@@ -196,7 +196,7 @@ impl ClusterMirror {
                 objects.keys().for_each(|path| state.forget(path));
             }
         });
-        self.rung.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Registers kinds that have not been listed yet.
@@ -228,7 +228,7 @@ impl ClusterMirror {
                 state.change(now);
             }
         });
-        self.rung.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Marks a watched kind as being listed again, because its cached objects may be outdated.
@@ -267,14 +267,14 @@ impl ClusterMirror {
                 state.change(now);
             }
         });
-        self.rung.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Adds or updates an object.
     pub(crate) fn put(&self, seen: MirroredObject) {
         let now = self.clock.elapsed_millis();
         if self.with(|state| state.upsert(seen, now)) {
-            self.rung.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
@@ -303,13 +303,13 @@ impl ClusterMirror {
             removed
         });
         if removed {
-            self.rung.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
     /// Records that a kind cannot be read.
-    pub(crate) fn mark_unreadable(&self, kind: &KindName, trouble: SourceIssue, words: String) {
-        self.set_watch_state(kind, KindWatchState::Troubled(trouble, words));
+    pub(crate) fn mark_unreadable(&self, kind: &KindName, issue: SourceIssue, words: String) {
+        self.set_watch_state(kind, KindWatchState::Troubled(issue, words));
     }
 
     /// Returns the milliseconds until pending changes should be backed up. Returns `None` if
@@ -348,7 +348,7 @@ impl ClusterMirror {
                     KindWatchState::Filling | KindWatchState::Following => {}
                     KindWatchState::Unwatched(words) => {
                         let words = format!("{kind} ({words})").into_bytes();
-                        found.listing.troubles.push((FORBIDDEN, words));
+                        found.listing.source_issues.push((FORBIDDEN, words));
                     }
                     KindWatchState::Troubled(trouble, words) => {
                         found.record_unlisted_kind(*trouble, &kind.to_string(), words);
@@ -459,15 +459,15 @@ impl ClusterMirror {
 
 impl MirrorState {
     fn is_stale(&self) -> bool {
-        self.silent.values().any(|silence| silence.is_deaf)
+        self.silent.values().any(|silence| silence.is_stalled)
     }
 
     /// Returns whether the cache has recovered from being stale. If so, schedules a backup to
     /// replace the incomplete one.
     fn check_recovered(&mut self, now: u64) -> bool {
-        let is_over = self.was_deaf && !self.is_stale();
+        let is_over = self.was_stalled && !self.is_stale();
         if is_over {
-            self.was_deaf = false;
+            self.was_stalled = false;
             self.change(now);
         }
         is_over
@@ -639,14 +639,14 @@ mod tests {
         mirror.mark_unreadable(&kind().name, FORBIDDEN, "no".to_owned());
         let ClusterInventory { entries, listing, .. } = mirror.snapshot().unwrap();
         assert_eq!(entries.len(), 1);
-        assert_eq!(listing.troubles, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
+        assert_eq!(listing.source_issues, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
         assert!(listing.unknown.covers(b"core/ConfigMap/shop/a"));
         assert!(!listing.unknown.covers(b"core/ConfigMaps/shop/a"));
         // Becoming readable again is a change, even if the kind is empty.
         assert_eq!(mirror.due_in_millis(), None);
         fill(&mirror, Vec::new());
         assert_eq!(mirror.due_in_millis(), Some(500));
-        assert!(mirror.snapshot().unwrap().listing.troubles.is_empty());
+        assert!(mirror.snapshot().unwrap().listing.source_issues.is_empty());
         // A kind that cannot be watched keeps its objects, and listing it again does not clear the
         // issue.
         fill(&mirror, vec![seen("a", "2")]);
@@ -654,13 +654,13 @@ mod tests {
         fill(&mirror, vec![seen("a", "2")]);
         let ClusterInventory { entries, listing, .. } = mirror.snapshot().unwrap();
         assert_eq!((entries.len(), listing.unknown.is_empty()), (2, true));
-        assert_eq!(listing.troubles, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
+        assert_eq!(listing.source_issues, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
         mirror.mark_unwatched(&kind().name, "no".to_owned());
         fill(&mirror, vec![seen("a", "2")]);
         assert_eq!(mirror.due_in_millis(), None);
         mirror.mark_watched(&kind().name);
         assert_eq!(mirror.due_in_millis(), Some(500));
-        assert!(mirror.snapshot().unwrap().listing.troubles.is_empty());
+        assert!(mirror.snapshot().unwrap().listing.source_issues.is_empty());
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(super) fn has_name(
     let is_there =
         |text: &str| namespace.is_some_and(|namespace| matches_component(text, namespace));
     let parts: Vec<&str> = text.split('/').collect();
-    let is_called_so = match parts[..] {
+    let name_matches = match parts[..] {
         [one] => is_kind(one) || is_name(one),
         [first, one] => {
             is_name(one) && (is_kind(first) || is_there(first)) || is_of_group(first, one)
@@ -47,7 +47,7 @@ pub(super) fn has_name(
         [group, kind, place, one] => is_name(one) && is_of_group(group, kind) && is_there(place),
         _ => false,
     };
-    is_called_so || pattern.matches(&name.path())
+    name_matches || pattern.matches(&name.path())
 }
 
 /// Returns whether `part` equals `text` or matches it as a glob.

@@ -65,11 +65,11 @@ pub(crate) fn is_finished(kind: &KindName, object: &Value) -> bool {
     }
     let is_for_ever = RECURRING_KIND_PREFIXES.iter().any(|word| kind.kind.starts_with(word))
         || ["cron", "schedule", "schedules"].iter().any(|field| !spec[*field].is_null());
-    let is_called_so = RUN_KIND_SUFFIXES.iter().any(|word| kind.kind.ends_with(word));
+    let name_matches = RUN_KIND_SUFFIXES.iter().any(|word| kind.kind.ends_with(word));
     let is_timed = COMPLETION_TIME_FIELDS
         .iter()
         .any(|field| status[*field].as_str().is_some_and(|t| !t.is_empty()));
-    let signs = [is_called_so, is_timed, has_terminal_state(status, is_timed)];
+    let signs = [name_matches, is_timed, has_terminal_state(status, is_timed)];
     !is_for_ever && signs.iter().filter(|sign| **sign).count() >= 2
 }
 

@@ -223,19 +223,19 @@ impl KubernetesSource {
         {
             used.extend(selection.exclude.find(kind.to_string().as_bytes()).0);
         }
-        let mut troubles = unmatched(&found.entries, selection, keys, &used);
+        let mut source_issues = unmatched(&found.entries, selection, keys, &used);
         let of_controllers = controller_patterns.iter().map(|(key, patterns)| (*key, patterns));
         for (key, patterns) in of_controllers.chain([("status", status)]) {
             for number in patterns.unmatched(found.entries.iter().map(|entry| &entry.path[..])) {
                 let pattern = format!("{key}: {}", patterns.globs()[number]);
-                troubles.push((SourceIssue::PATTERN_UNUSED, pattern.into_bytes()));
+                source_issues.push((SourceIssue::PATTERN_UNUSED, pattern.into_bytes()));
             }
         }
         if !labels.is_empty() && found.entries.iter().all(|entry| entry.path == CLUSTER_ITEM) {
-            troubles
+            source_issues
                 .push((SourceIssue::PATTERN_UNMATCHED, format!("labels: {labels}").into_bytes()));
         }
-        troubles
+        source_issues
     }
 
     /// Reports the kinds of the previous backup that would otherwise disappear without a finding.
@@ -246,7 +246,7 @@ impl KubernetesSource {
                 tracing::warn!(source = self.name, %kind, word, "`exclude` now excludes this kind");
                 found
                     .listing
-                    .troubles
+                    .source_issues
                     .push((KIND_EXCLUDED, format!("{kind} ({word})").into_bytes()));
             } else if found.kinds.get(kind).is_none()
                 && found.kinds.is_unavailable(&kind.group)
@@ -352,9 +352,9 @@ impl KubernetesSource {
         if let Some(inventory) = self.mirror.as_ref().and_then(|mirror| mirror.snapshot()) {
             return Ok(inventory);
         }
-        let is_deaf = self.mirror.as_ref().is_some_and(|mirror| mirror.is_stale());
+        let is_stalled = self.mirror.as_ref().is_some_and(|mirror| mirror.is_stale());
         let looking = async {
-            if is_deaf {
+            if is_stalled {
                 self.api.check_reachable().await?;
             }
             self.collect().await
@@ -385,8 +385,8 @@ impl Source for KubernetesSource {
         self.report_dropped_kinds(&mut inventory);
         // Patterns may match objects that could not be listed.
         if inventory.listing.unknown.is_empty() {
-            let troubles = self.unmatched_filters(&inventory);
-            inventory.listing.troubles.extend(troubles);
+            let source_issues = self.unmatched_filters(&inventory);
+            inventory.listing.source_issues.extend(source_issues);
         }
         let ClusterInventory { entries, listing, .. } = inventory;
         for entry in entries {

@@ -25,9 +25,9 @@ use super::{
 pub const KIND: SourceKind = SourceKind {
     name: "kubernetes",
     read,
-    troubles: &issues::ALL,
+    source_issues: &issues::ALL,
     items: Some(SourceItemType { kind: ItemKind::Object, is_called: has_name }),
-    telling: Some(&super::object_diff::DIFF_RENDERER),
+    diff_renderer: Some(&super::object_diff::DIFF_RENDERER),
     parts: Some(namespaces),
     identity: Some(CLUSTER_ITEM),
     loss: super::loss::RULES,
@@ -35,7 +35,7 @@ pub const KIND: SourceKind = SourceKind {
 };
 
 impl SourceSettings for KubernetesConfig {
-    fn fingerprint(&self, said: &mut SettingsFingerprint) {
+    fn fingerprint(&self, settings_hash: &mut SettingsFingerprint) {
         let Self {
             connection: KubeConnection { kubeconfig, context },
             policy,
@@ -56,14 +56,14 @@ impl SourceSettings for KubernetesConfig {
             looked_up_namespaces: _,
         } = policy;
         let Selection { include, exclude } = selection;
-        said.add("kubeconfig", kubeconfig.as_deref().unwrap_or("".as_ref()));
-        said.add("context", context.as_deref().unwrap_or_default());
-        said.add_patterns("include", include);
-        said.add_patterns("exclude", exclude);
-        said.add_patterns("keys", keys);
-        said.add_patterns("status", status);
-        said.add("labels", labels);
-        said.add("everything", if *everything { "true" } else { "" });
+        settings_hash.add("kubeconfig", kubeconfig.as_deref().unwrap_or("".as_ref()));
+        settings_hash.add("context", context.as_deref().unwrap_or_default());
+        settings_hash.add_patterns("include", include);
+        settings_hash.add_patterns("exclude", exclude);
+        settings_hash.add_patterns("keys", keys);
+        settings_hash.add_patterns("status", status);
+        settings_hash.add("labels", labels);
+        settings_hash.add("everything", if *everything { "true" } else { "" });
     }
 
     fn open(

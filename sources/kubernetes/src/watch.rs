@@ -255,7 +255,7 @@ impl ClusterWatcher {
     }
 
     async fn list_and_watch(&self, line: &SharedApi, preferred: &ServedKind) {
-        let ear = KindLiveness::new(&self.mirror, &preferred.name);
+        let liveness = KindLiveness::new(&self.mirror, &preferred.name);
         let mut kind = preferred.clone();
         // Fallback API versions to try if conversion fails.
         let mut others: Option<std::vec::IntoIter<ServedKind>> = None;
@@ -268,7 +268,7 @@ impl ClusterWatcher {
                     let pause = self.handle_not_found(&api, &kind).await;
                     if pause.is_none() {
                         // The state of the kind is known, so it counts as responsive.
-                        ear.record_response();
+                        liveness.record_response();
                     }
                     let pause = pause.or_else(|| pauses.next());
                     tokio::time::sleep(pause.unwrap_or(PAUSE_LONG)).await;
@@ -288,13 +288,13 @@ impl ClusterWatcher {
                         }
                     }
                     (kind, others) = (preferred.clone(), None);
-                    let silence = self.handle_list_failure(&api, &kind, &failure, &ear).await;
+                    let silence = self.handle_list_failure(&api, &kind, &failure, &liveness).await;
                     let pause = silence.or_else(|| pauses.next()).unwrap_or(PAUSE_LONG);
                     tokio::time::sleep(pause).await;
                     continue;
                 }
             };
-            ear.record_response();
+            liveness.record_response();
             pauses = self::retry_delays(PAUSE, PAUSE_LONG);
             if kind != *preferred {
                 self.mirror.choose(kind.clone());
@@ -304,7 +304,7 @@ impl ClusterWatcher {
                 tokio::time::sleep(PAUSE_LONG).await;
                 continue;
             }
-            self.watch_until_relist(line, &kind, &mut version, &ear, kind == *preferred).await;
+            self.watch_until_relist(line, &kind, &mut version, &liveness, kind == *preferred).await;
             (kind, others) = (preferred.clone(), None);
         }
     }
@@ -316,20 +316,20 @@ impl ClusterWatcher {
         line: &SharedApi,
         kind: &ServedKind,
         version: &mut String,
-        ear: &KindLiveness<'_>,
+        liveness: &KindLiveness<'_>,
         for_ever: bool,
     ) {
-        let (mut was_cut, mut was_deaf) = (false, false);
+        let (mut was_cut, mut was_stalled) = (false, false);
         // Number of consecutive watches that started, delivered no event, and failed.
         let mut stuck = 0;
         loop {
             let api = line.get();
             let (begun, before) = (self.mirror.now(), version.clone());
             let watch = async {
-                if was_cut && (self.is_behind(&api, kind, version).await? || was_deaf) {
+                if was_cut && (self.is_behind(&api, kind, version).await? || was_stalled) {
                     return Err(ApiFailure::Gone);
                 }
-                self.watch(&api, kind, version, ear).await
+                self.watch(&api, kind, version, liveness).await
             };
             match watch.await {
                 // A dropped connection differs from a normal end only in its timing.
@@ -355,7 +355,7 @@ impl ClusterWatcher {
                     return;
                 }
                 Err(failure) => {
-                    let tells_nothing = ear.responded_since(begun) && *version == before;
+                    let tells_nothing = liveness.responded_since(begun) && *version == before;
                     stuck = if tells_nothing { stuck + 1 } else { 0 };
                     if stuck >= STUCK_MAX && !failure.is_connection_failure() {
                         // The watch fails on the same event every time and would never get past it.
@@ -364,9 +364,9 @@ impl ClusterWatcher {
                     }
                     was_cut = true;
                     tracing::debug!(source = self.source, kind = %kind.name, %failure, "watch");
-                    let is_deaf = ear.is_unresponsive();
-                    was_deaf |= is_deaf;
-                    if is_deaf
+                    let is_stalled = liveness.is_unresponsive();
+                    was_stalled |= is_stalled;
+                    if is_stalled
                         && (!failure.is_connection_failure() || api.check_reachable().await.is_ok())
                     {
                         // A list request will show whether this kind is readable. Other kinds do
@@ -376,10 +376,10 @@ impl ClusterWatcher {
                             issues::of_failure(&failure),
                             failure.to_string(),
                         );
-                        ear.record_response();
+                        liveness.record_response();
                         return;
                     }
-                    tokio::time::sleep(self.handle_unreachable(&failure, is_deaf)).await;
+                    tokio::time::sleep(self.handle_unreachable(&failure, is_stalled)).await;
                 }
             }
         }
@@ -435,12 +435,12 @@ impl ClusterWatcher {
     }
 
     /// Handles an unreachable server or rejected credentials, and returns the retry delay.
-    fn handle_unreachable(&self, failure: &ApiFailure, is_deaf: bool) -> Duration {
-        if is_deaf || matches!(failure, ApiFailure::Unauthenticated(_)) {
+    fn handle_unreachable(&self, failure: &ApiFailure, is_stalled: bool) -> Duration {
+        if is_stalled || matches!(failure, ApiFailure::Unauthenticated(_)) {
             // Reconnect, because the address or token may have changed.
             self.mirror.kinds_changed.notify_one();
         }
-        if is_deaf { PAUSE_UNRESPONSIVE } else { PAUSE }
+        if is_stalled { PAUSE_UNRESPONSIVE } else { PAUSE }
     }
 
     /// Handles a failure to list a kind. Returns the retry delay if the server is unreachable.
@@ -449,16 +449,16 @@ impl ClusterWatcher {
         api: &KubeApi,
         kind: &ServedKind,
         failure: &ApiFailure,
-        ear: &KindLiveness<'_>,
+        liveness: &KindLiveness<'_>,
     ) -> Option<Duration> {
         tracing::warn!(source = self.source, kind = %kind.name, %failure, "cannot watch kind");
         if api.is_down(failure).await {
-            return Some(self.handle_unreachable(failure, ear.is_unresponsive()));
+            return Some(self.handle_unreachable(failure, liveness.is_unresponsive()));
         }
         // Only this kind is affected, so other kinds do not wait for it.
         self.mirror.mark_unreadable(&kind.name, issues::of_failure(failure), failure.to_string());
         // The state of the kind is known, so it counts as responsive.
-        ear.record_response();
+        liveness.record_response();
         None
     }
 
@@ -539,14 +539,14 @@ impl ClusterWatcher {
         api: &KubeApi,
         kind: &ServedKind,
         version: &mut String,
-        ear: &KindLiveness<'_>,
+        liveness: &KindLiveness<'_>,
     ) -> Result<(), ApiFailure> {
         let which = self.mirror.policy().list_selector(&kind.name);
         let each = |told| {
             match told {
                 WatchUpdate::Something => {
                     self.mirror.mark_watched(&kind.name);
-                    return ear.record_response();
+                    return liveness.record_response();
                 }
                 WatchUpdate::There(object) => {
                     if CrdTracker::is_crd_kind(&kind.name) {

@@ -31,7 +31,7 @@ pub struct NeuVectorConfig {
     pub(super) admin_key_file: Option<PathBuf>,
     pub(super) is_policy_only: bool,
     pub(super) auto_restore: AutoRestore,
-    pub(super) patience: SnapshotRetryPolicy,
+    pub(super) retry_policy: SnapshotRetryPolicy,
     pub(super) slow: Duration,
     /// Field decryptor, with the keys cached from the previous backup.
     pub(super) opener: Arc<Mutex<FieldDecryptor>>,
@@ -120,7 +120,7 @@ pub(super) fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings
         admin_key_file,
         is_policy_only,
         auto_restore: keys.auto_restore,
-        patience: SnapshotRetryPolicy::checked(
+        retry_policy: SnapshotRetryPolicy::checked(
             keys.wait_seconds.or(Some(WAIT_SECONDS)),
             None,
             table,

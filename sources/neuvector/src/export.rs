@@ -70,13 +70,13 @@ impl NeuVectorExporter<'_> {
             let began = Instant::now();
             let export = self.controller.export(self.by, self.is_policy_only).await?;
             let took = Some(began.elapsed()).filter(|took| *took >= self.slow);
-            let doubt = ExportGaps {
+            let export_gaps = ExportGaps {
                 lacking: export.missing_endpoints(),
                 lost: self.endpoints_missing_keys(&export).await?,
                 took,
             };
-            let Some(why) = doubt.describe().filter(|_| again < RETRIES_MAX) else {
-                return Ok((export, doubt));
+            let Some(why) = export_gaps.describe().filter(|_| again < RETRIES_MAX) else {
+                return Ok((export, export_gaps));
             };
             again += 1;
             tracing::warn!(why, "retrying the NeuVector export");

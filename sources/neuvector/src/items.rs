@@ -118,9 +118,9 @@ pub(super) struct ExportSource {
     files: BTreeMap<Vec<u8>, (StorageClass, Zeroizing<Vec<u8>>)>,
     /// Paths of the keys that have fields encrypted with the vendor's fixed key.
     fixed: BTreeSet<Vec<u8>>,
-    troubles: SourceIssues,
+    source_issues: SourceIssues,
     /// Paths whose items are carried over from the previous backup.
-    staying: Vec<String>,
+    retained: Vec<String>,
 }
 
 impl ExportSource {
@@ -165,18 +165,18 @@ impl ExportSource {
                 (if is_policy { StorageClass::Config } else { StorageClass::Secret }, line(&value)),
             );
         }
-        let (name, troubles, staying) = (name.to_owned(), Vec::new(), Vec::new());
-        Self { name, root, files, fixed, troubles, staying }
+        let (name, source_issues, retained) = (name.to_owned(), Vec::new(), Vec::new());
+        Self { name, root, files, fixed, source_issues, retained }
     }
 
     /// Records an issue. `why` is local detail for the administrator of this machine.
-    pub(super) fn add_issue(&mut self, trouble: SourceIssue, why: String) {
-        self.troubles.push((trouble, why.into_bytes()));
+    pub(super) fn add_issue(&mut self, issue: SourceIssue, why: String) {
+        self.source_issues.push((issue, why.into_bytes()));
     }
 
     /// Carries over the previous backup's items at and below `path`, unless this export has them.
     pub(super) fn carry_over(&mut self, path: String) {
-        self.staying.push(path);
+        self.retained.push(path);
     }
 
     /// Returns the content at a path and the metadata used to detect changes.
@@ -220,12 +220,12 @@ impl Source for ExportSource {
                 attributes,
                 version,
                 place,
-                bond: None,
+                atomic_group: None,
             });
         }
         let mut listing =
-            SourceListing { troubles: self.troubles.clone(), ..SourceListing::default() };
-        self.staying.iter().for_each(|path| listing.unknown.add(path.clone().into_bytes()));
+            SourceListing { source_issues: self.source_issues.clone(), ..SourceListing::default() };
+        self.retained.iter().for_each(|path| listing.unknown.add(path.clone().into_bytes()));
         Ok(listing)
     }
 

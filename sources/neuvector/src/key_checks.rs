@@ -24,7 +24,7 @@ pub(super) enum StoreSecretState {
 /// Result of checking the store Secret.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StoreSecretCheck {
-    pub(super) troubles: Vec<SourceIssue>,
+    pub(super) source_issues: Vec<SourceIssue>,
     /// Whether to keep the previous backup's Secret instead, because it may decrypt fields that the
     /// live one cannot.
     pub(super) keeps_last: bool,
@@ -33,7 +33,7 @@ pub(super) struct StoreSecretCheck {
 /// Checks the store Secret. `last` holds the key fingerprints from the previous backup, and
 /// `is_needed` is whether this NeuVector version uses a store Secret.
 pub(super) fn check_store_secret(
-    sight: &StoreSecretState,
+    secret_state: &StoreSecretState,
     last: &BTreeMap<String, String>,
     verdict: &ExportValidation,
     is_needed: bool,
@@ -46,7 +46,7 @@ pub(super) fn check_store_secret(
         (!is_needed, trouble::OLD),
     ];
     let is_missed = is_needed || verdict.lacks_a_key();
-    let keeps_last = match sight {
+    let keeps_last = match secret_state {
         StoreSecretState::Forbidden => {
             all.push((is_missed, trouble::SECRET_UNREAD));
             true
@@ -72,8 +72,8 @@ pub(super) fn check_store_secret(
             !has_all && verdict.lacks_a_key()
         }
     };
-    let troubles = all.into_iter().filter(|(is, _)| *is).map(|(_, trouble)| trouble).collect();
-    StoreSecretCheck { troubles, keeps_last: keeps_last && !last.is_empty() }
+    let source_issues = all.into_iter().filter(|(is, _)| *is).map(|(_, trouble)| trouble).collect();
+    StoreSecretCheck { source_issues, keeps_last: keeps_last && !last.is_empty() }
 }
 
 /// Returns the issue with the best available admin key and its cause, if any. `now` is in seconds

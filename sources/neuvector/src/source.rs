@@ -36,10 +36,10 @@ pub(super) async fn take_backup(
     let known: BTreeSet<String> = last().filter_map(key_of).collect();
     let last_marks = last().find_map(NeuVectorInstallation::of).unwrap_or_default().marks;
     let attempt = async |is_last| attempt(&cluster, config, &api_key, &known, is_last).await;
-    let (export, doubt, sight) =
-        config.patience.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
+    let (export, export_gaps, secret_state) =
+        config.retry_policy.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
 
-    let secret = match &sight {
+    let secret = match &secret_state {
         StoreSecretState::Read(secret) => Some(secret.clone()),
         StoreSecretState::Forbidden | StoreSecretState::Absent => None,
     };
@@ -49,24 +49,30 @@ pub(super) async fn take_backup(
         NeuVectorBackup { export, secret, api_key: Some(api_key), admin_key: None },
     );
     let (mut backup, verdict, mut found) = blocking(move || verify_backup(backup, &own, now)).await;
-    let judged = key_checks::check_store_secret(
-        &sight,
+    let secret_check = key_checks::check_store_secret(
+        &secret_state,
         &last_marks,
         &verdict,
         backup.export.header.has_own_key(),
     );
     found.extend(
-        judged.troubles.into_iter().map(|trouble| (trouble, affected_fields(trouble, &verdict))),
+        secret_check
+            .source_issues
+            .into_iter()
+            .map(|trouble| (trouble, affected_fields(trouble, &verdict))),
     );
-    found.extend(export_issues(&doubt));
+    found.extend(export_issues(&export_gaps));
     found.extend(resource_issues(&backup.export, &cluster, opening));
     // An endpoint that the controller omitted was not deleted. A controller omits whole endpoints
     // only, and the REST lists can lag.
-    let missed =
-        doubt.lacking.iter().chain(&doubt.lost).filter(|name| !backup.export.has_endpoint(name));
+    let missed = export_gaps
+        .lacking
+        .iter()
+        .chain(&export_gaps.lost)
+        .filter(|name| !backup.export.has_endpoint(name));
     let mut left_out: Vec<String> = missed.map(|name| endpoint::path_of(name)).collect();
-    left_out.extend(judged.keeps_last.then(|| SECRET.to_owned()));
-    backup.secret.take_if(|_| judged.keeps_last);
+    left_out.extend(secret_check.keeps_last.then(|| SECRET.to_owned()));
+    backup.secret.take_if(|_| secret_check.keeps_last);
     let installation = NeuVectorInstallation {
         route: cluster.route.clone(),
         cluster: cluster.api.cluster_uid().await.map_err(kube_error)?,
@@ -101,7 +107,7 @@ async fn attempt(
         known,
         slow: config.slow,
     };
-    let (export, doubt) = taking.export().await?;
+    let (export, export_gaps) = taking.export().await?;
     let after = read_store_secret(cluster).await.map_err(kube_error)?;
     // Key rotation only adds a key, so it does not invalidate the export.
     let is_steady = match (&before, &after) {
@@ -112,7 +118,7 @@ async fn attempt(
         _ => true,
     };
     match is_steady || is_last {
-        true => Ok((export, doubt, after)),
+        true => Ok((export, export_gaps, after)),
         false => Err(SnapshotAttemptError::Spoilt(
             "NeuVector's encryption key Secret changed during the export".to_owned(),
         )),
@@ -155,8 +161,8 @@ fn verify_backup(
 }
 
 /// Lists the fields that an issue affects.
-fn affected_fields(trouble: SourceIssue, verdict: &ExportValidation) -> String {
-    let is_of_fields = [issues::DAMAGED, issues::SECRET_WRONG].contains(&trouble);
+fn affected_fields(issue: SourceIssue, verdict: &ExportValidation) -> String {
+    let is_of_fields = [issues::DAMAGED, issues::SECRET_WRONG].contains(&issue);
     let fields = verdict.undecryptable_fields().filter(|_| is_of_fields);
     let fields = fields.map(|(field, why)| format!("{} {}: {why}", field.key, field.pointer));
     fields.collect::<Vec<_>>().join("; ")

@@ -17,9 +17,9 @@ use super::{finding_kinds, issues, source, watch};
 pub const KIND: SourceKind = SourceKind {
     name: "neuvector",
     read,
-    troubles: &issues::ALL,
+    source_issues: &issues::ALL,
     items: None,
-    telling: Some(&super::diff::DIFF_RENDERER),
+    diff_renderer: Some(&super::diff::DIFF_RENDERER),
     parts: None,
     identity: None,
     loss: super::items::LOSS_RULES,
@@ -27,17 +27,18 @@ pub const KIND: SourceKind = SourceKind {
 };
 
 impl SourceSettings for NeuVectorConfig {
-    fn fingerprint(&self, said: &mut SettingsFingerprint) {
+    fn fingerprint(&self, settings_hash: &mut SettingsFingerprint) {
         let KubeConnection { kubeconfig, context } = self.connection.clone().unwrap_or_default();
-        said.add("kubeconfig", kubeconfig.unwrap_or_default());
-        said.add("context", context.unwrap_or_default());
-        said.add("namespace", &self.namespace);
-        self.addresses.iter().for_each(|address| said.add("address", address));
-        self.tls.record_settings(said);
-        said.add("certificate_secret", self.certificate_secret.as_deref().unwrap_or_default());
-        said.add("api_key_file", &self.api_key_file);
-        said.add("admin_key_file", self.admin_key_file.clone().unwrap_or_default());
-        said.add("sections", if self.is_policy_only { "policy" } else { "" });
+        settings_hash.add("kubeconfig", kubeconfig.unwrap_or_default());
+        settings_hash.add("context", context.unwrap_or_default());
+        settings_hash.add("namespace", &self.namespace);
+        self.addresses.iter().for_each(|address| settings_hash.add("address", address));
+        self.tls.record_settings(settings_hash);
+        settings_hash
+            .add("certificate_secret", self.certificate_secret.as_deref().unwrap_or_default());
+        settings_hash.add("api_key_file", &self.api_key_file);
+        settings_hash.add("admin_key_file", self.admin_key_file.clone().unwrap_or_default());
+        settings_hash.add("sections", if self.is_policy_only { "policy" } else { "" });
     }
 
     fn is_costly(&self) -> bool {

@@ -70,7 +70,7 @@ pub async fn diff(
         info: points[side].info(),
         beside: &beside[side],
     });
-    let detail = DiffDetail { is_full, has_homes: false };
+    let detail = DiffDetail { is_full, assigns_groups: false };
     let told = render_changes(&[BackupComparison { sides, pairs: &pairs }], detail).await?;
     let mut diff = PointDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
     for (pair, told) in pairs.iter().zip(told.into_iter().flatten()) {

@@ -52,11 +52,11 @@ pub struct DiffDetail {
     /// Do not truncate the number or length of lines.
     pub is_full: bool,
     /// Determine each item's group.
-    pub has_homes: bool,
+    pub assigns_groups: bool,
 }
 
 fn diff_renderers() -> impl Iterator<Item = &'static DiffRenderer> {
-    KINDS.into_iter().filter_map(|kind| kind.telling)
+    KINDS.into_iter().filter_map(|kind| kind.diff_renderer)
 }
 
 fn key_in(source: &str, path: &str) -> ItemKey {
@@ -107,7 +107,7 @@ impl<'a> DiffTask<'a> {
 struct DiffJob<'a> {
     number: usize,
     sides: [ComparedBackup<'a>; 2],
-    telling: &'static DiffRenderer,
+    diff_renderer: &'static DiffRenderer,
     roots: [Option<&'a Item>; 2],
     /// Context files, each with its side.
     beside: Vec<(usize, &'static str, &'a Item)>,
@@ -179,7 +179,7 @@ fn plan<'a>(
         let root = roots[1].or(roots[0]);
         let is_known =
             |of: &&DiffRenderer| pair.sides().iter().flatten().all(|item| (of.knows)(item, root));
-        let telling = diff_renderers().find(is_known);
+        let diff_renderer = diff_renderers().find(is_known);
         let is_key_there = |side: &ComparedBackup<'_>| {
             let point = side.reader.through;
             // A safety file stores its keys together with all other data.
@@ -190,22 +190,24 @@ fn plan<'a>(
             || sides.iter().any(is_key_there)
             // The files next to a server's snapshot hold its keys. An item that used to be of
             // another kind is also treated as a key.
-            || telling.is_none()
+            || diff_renderer.is_none()
                 && (root.is_some() || pair.sides().iter().flatten().any(|item| has_renderer(item, root)));
         let (mut told, is_compared) =
-            render_from_manifest(pair, telling.is_some(), is_key, root.is_some());
-        let telling = telling.unwrap_or(&FILE_RENDERER);
-        if detail.has_homes {
-            told.home = (telling.home)(&pair.item, &[]);
+            render_from_manifest(pair, diff_renderer.is_some(), is_key, root.is_some());
+        let diff_renderer = diff_renderer.unwrap_or(&FILE_RENDERER);
+        if detail.assigns_groups {
+            told.home = (diff_renderer.home)(&pair.item, &[]);
         }
         let mut beside = Vec::new();
-        for (side, name) in (0..2).flat_map(|side| telling.beside.iter().map(move |of| (side, *of)))
+        for (side, name) in
+            (0..2).flat_map(|side| diff_renderer.beside.iter().map(move |of| (side, *of)))
         {
             let item = find(sides[side].beside, &key_in(sources[side], name));
             beside.extend(item.map(|item| (side, name, item)));
         }
         let large = beside.iter().find(|(.., item)| is_compared && item.size > CONTEXT_BYTES_MAX);
-        let reads_home = detail.has_homes && telling.home_reads && pair.item.size <= TEXT_BYTES_MAX;
+        let reads_home =
+            detail.assigns_groups && diff_renderer.home_reads && pair.item.size <= TEXT_BYTES_MAX;
         if let Some((_, name, item)) = large {
             told.note =
                 Some(format!("{name} is too large to compare ({})", ByteCount::new(item.size)));
@@ -214,7 +216,7 @@ fn plan<'a>(
             let bytes = task.needs().map(|(_, item)| item.size).sum();
             let has_room = |job: &&mut DiffJob<'a>| {
                 job.number == number
-                    && std::ptr::eq(job.telling, telling)
+                    && std::ptr::eq(job.diff_renderer, diff_renderer)
                     && job.tasks[0].pair.item.key.source == pair.item.key.source
                     && job.bytes + bytes <= BATCH_BYTES
             };
@@ -225,7 +227,7 @@ fn plan<'a>(
                 job.tasks.push(task);
             } else {
                 let (sides, tasks) = (*sides, vec![task]);
-                jobs.push(DiffJob { number, sides, telling, roots, beside, tasks, bytes });
+                jobs.push(DiffJob { number, sides, diff_renderer, roots, beside, tasks, bytes });
             }
         }
         all.push(told);
@@ -325,46 +327,49 @@ async fn run(
         }
         let mut differing = Vec::new();
         for task in &job.tasks {
-            let told = &mut all[job.number][task.place];
+            let rendered = &mut all[job.number][task.place];
             let own: Vec<FetchedContent> = fetched.by_ref().take(task.needs().count()).collect();
             let own: Result<Vec<ItemPlaintext>, _> = own.into_iter().collect();
             let own = match lacking.clone().map_or(own, Err) {
                 Ok(own) => own,
                 Err((sequence, why)) => {
                     if task.is_compared {
-                        told.note = Some(format!("cannot read it from backup {sequence}: {why}"));
-                        told.unread = Some((sequence, why));
+                        rendered.note =
+                            Some(format!("cannot read it from backup {sequence}: {why}"));
+                        rendered.unread = Some((sequence, why));
                     }
                     continue;
                 }
             };
             let item = &task.pair.item;
-            if let Some(newest) = own.last().filter(|_| detail.has_homes) {
-                told.home = (job.telling.home)(item, newest);
+            if let Some(newest) = own.last().filter(|_| detail.assigns_groups) {
+                rendered.home = (job.diff_renderer.home)(item, newest);
             }
             let Ok(contents) = <[ItemPlaintext; 2]>::try_from(own) else { continue };
             if item.kind != ItemKind::Record && contents[0] == contents[1] {
-                told.likeness = ContentComparison::Same;
+                rendered.likeness = ContentComparison::Same;
             } else if item.size > TEXT_BYTES_MAX {
-                *told =
-                    RenderedChange { home: told.home.clone(), ..too_large(item.size, item.size) };
+                *rendered = RenderedChange {
+                    home: rendered.home.clone(),
+                    ..too_large(item.size, item.size)
+                };
             } else {
                 differing.push(DifferingItem { item: item.clone(), contents, is_key: task.is_key });
                 places.push((job.number, task.place));
             }
         }
         if !differing.is_empty() {
-            works.push((job.telling, differing, beside));
+            works.push((job.diff_renderer, differing, beside));
         }
     }
     let Some(first) = jobs.first() else { return Ok(()) };
     let said = first.sides[0].reader.through.env().blocking("format changes", move || {
         let said = works.iter().flat_map(|(of, differing, beside)| (of.tell)(differing, beside));
-        said.map(|told| told.finished(detail.is_full)).collect::<Vec<_>>()
+        said.map(|rendered| rendered.finished(detail.is_full)).collect::<Vec<_>>()
     });
     for ((number, place), said) in places.into_iter().zip(said.await?) {
-        let told = &mut all[number][place];
-        *told = RenderedChange { home: std::mem::take(&mut told.home), ..said };
+        let rendered = &mut all[number][place];
+        *rendered = RenderedChange { home: std::mem::take(&mut rendered.home), ..said };
     }
     Ok(())
 }

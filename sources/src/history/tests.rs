@@ -129,7 +129,8 @@ fn history_never_suggests_backup_with_failed_source() {
         ..seen(number, Some(content))
     }));
     let (stretches, ways) = (timeline.version_runs(), timeline.restore_candidates());
-    let found: Vec<_> = stretches.values().flatten().map(|stretch| ways.of(stretch)).collect();
+    let found: Vec<_> =
+        stretches.values().flatten().map(|version_run| ways.of(version_run)).collect();
     assert_eq!(
         found,
         [

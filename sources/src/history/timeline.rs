@@ -185,14 +185,14 @@ pub struct RestoreCandidateIndex<'t> {
 
 impl<'t> RestoreCandidateIndex<'t> {
     /// Returns the best backup for one run.
-    pub fn of(&self, stretch: &ItemVersionRun<'_>) -> RestoreCandidate<'t> {
-        let source = stretch.item.key.source.as_str();
+    pub fn of(&self, version_run: &ItemVersionRun<'_>) -> RestoreCandidate<'t> {
+        let source = version_run.item.key.source.as_str();
         let newest = |places: &Vec<usize>| {
-            let found = places.get(places.partition_point(|place| *place < stretch.last));
-            found.copied().filter(|place| *place <= stretch.first)
+            let found = places.get(places.partition_point(|place| *place < version_run.last));
+            found.copied().filter(|place| *place <= version_run.first)
         };
         let best = self.places.get(source).and_then(|places| places.iter().find_map(newest));
-        let place = best.unwrap_or(stretch.last);
+        let place = best.unwrap_or(version_run.last);
         match self.points[place].proof(source) {
             Some(ProofState::Proved) | None => RestoreCandidate::Proved(place),
             Some(ProofState::Unproved(why)) => RestoreCandidate::Unproved(place, why),

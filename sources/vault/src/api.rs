@@ -223,10 +223,14 @@ impl VaultEndpoints {
 
     /// Returns candidate addresses for the leader: its advertised address and, in Kubernetes, its
     /// pod's DNS name. Never downgrades from HTTPS to HTTP, which would expose the token.
-    fn addresses_of(&self, said: &VaultLeaderStatus, asked: &ServerEndpoint) -> Vec<String> {
+    fn addresses_of(
+        &self,
+        leader_status: &VaultLeaderStatus,
+        asked: &ServerEndpoint,
+    ) -> Vec<String> {
         let Ok(asked_url) = asked.url() else { return Vec::new() };
-        let [own, pod] =
-            [&said.leader_address, &said.leader_cluster_address].map(|at| asked.at(at).url().ok());
+        let [own, pod] = [&leader_status.leader_address, &leader_status.leader_cluster_address]
+            .map(|at| asked.at(at).url().ok());
         let own = own.filter(|own| own.scheme() == "https" || asked_url.scheme() == "http");
         let of_pod = self.namespace.as_ref().zip(pod).and_then(|(namespace, pod)| {
             let mut url = asked_url.clone();

@@ -20,9 +20,9 @@ use super::{cluster, finding_kinds, issues, source};
 pub const KIND: SourceKind = SourceKind {
     name: "vault",
     read,
-    troubles: &issues::ALL,
+    source_issues: &issues::ALL,
     items: Some(ITEMS),
-    telling: Some(&super::diff::DIFF_RENDERER),
+    diff_renderer: Some(&super::diff::DIFF_RENDERER),
     parts: None,
     identity: None,
     loss: super::records::LOSS_RULES,
@@ -40,7 +40,7 @@ pub struct VaultConfig {
     pub(super) tls: TlsFiles,
     pub(super) token_file: Option<PathBuf>,
     pub(super) keys_file: Option<PathBuf>,
-    pub(super) patience: SnapshotRetryPolicy,
+    pub(super) wait_limit: SnapshotRetryPolicy,
     /// Cached location of the unseal keys, from the last time the AppBinding was read.
     unsealer: Arc<Mutex<Option<Unsealer>>>,
 }
@@ -99,7 +99,7 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         tls: TlsFiles { ca, certificate, key, server_name }.checked(table),
         token_file,
         keys_file,
-        patience: SnapshotRetryPolicy::checked(keys.wait_seconds, keys.stall_seconds, table),
+        wait_limit: SnapshotRetryPolicy::checked(keys.wait_seconds, keys.stall_seconds, table),
         unsealer: Arc::default(),
     }))
 }
@@ -113,17 +113,18 @@ impl VaultConfig {
 }
 
 impl SourceSettings for VaultConfig {
-    fn fingerprint(&self, said: &mut SettingsFingerprint) {
+    fn fingerprint(&self, settings_hash: &mut SettingsFingerprint) {
         let Self { app_binding, connection, addresses, tls, token_file, keys_file, .. } = self;
-        said.add("app_binding", app_binding.as_ref().map(ToString::to_string).unwrap_or_default());
+        settings_hash
+            .add("app_binding", app_binding.as_ref().map(ToString::to_string).unwrap_or_default());
         let KubeConnection { kubeconfig, context } = connection.clone().unwrap_or_default();
-        said.add("context", context.unwrap_or_default());
-        addresses.iter().for_each(|address| said.add("address", address));
-        tls.record_settings(said);
+        settings_hash.add("context", context.unwrap_or_default());
+        addresses.iter().for_each(|address| settings_hash.add("address", address));
+        tls.record_settings(settings_hash);
         for (key, path) in
             [("kubeconfig", &kubeconfig), ("token_file", token_file), ("keys_file", keys_file)]
         {
-            said.add(key, path.as_deref().unwrap_or("".as_ref()));
+            settings_hash.add(key, path.as_deref().unwrap_or("".as_ref()));
         }
     }
 

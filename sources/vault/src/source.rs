@@ -55,8 +55,8 @@ pub(super) async fn take_backup(
     opening: &SourceOpenContext<'_>,
 ) -> Result<SnapshotSource, SourceError> {
     let mut vault = VaultBackupRun::find(name, config, opening).await?;
-    let patience = config.patience.adjusted_for(opening);
-    let (unready, left) = vault.wait_for_operator(patience).await;
+    let wait_limit = config.wait_limit.adjusted_for(opening);
+    let (unready, left) = vault.wait_for_operator(wait_limit).await;
     let attempt =
         left.retry(name, opening.progress, async |is_last| vault.attempt(is_last).await).await;
     let attempt = attempt.map_err(|miss| match (&unready, miss) {
@@ -139,11 +139,11 @@ impl<'a> VaultBackupRun<'a> {
     /// remaining wait time. A degraded Vault is backed up anyway, because it needs a backup most.
     async fn wait_for_operator(
         &mut self,
-        patience: SnapshotRetryPolicy,
+        wait_limit: SnapshotRetryPolicy,
     ) -> (Option<String>, SnapshotRetryPolicy) {
         let (began, Self { name, opening, cluster, server, .. }) = (Instant::now(), self);
         let mut is_first = true;
-        let ready = patience.retry(name, opening.progress, async |_| {
+        let ready = wait_limit.retry(name, opening.progress, async |_| {
             if let (Some(cluster), false) = (&*cluster, std::mem::take(&mut is_first))
                 && let Ok(now) = cluster.server().await
             {
@@ -157,12 +157,15 @@ impl<'a> VaultBackupRun<'a> {
         let unready = ready.await.err().map(|miss| miss.to_string());
         (
             unready,
-            SnapshotRetryPolicy { wait: patience.wait.saturating_sub(began.elapsed()), ..patience },
+            SnapshotRetryPolicy {
+                wait: wait_limit.wait.saturating_sub(began.elapsed()),
+                ..wait_limit
+            },
         )
     }
 
     async fn attempt(&self, is_last: bool) -> Result<SnapshotAttempt, SnapshotAttemptError> {
-        let (directory, stall) = (self.opening.state_dir, self.config.patience.stall);
+        let (directory, stall) = (self.opening.state_dir, self.config.wait_limit.stall);
         let (outline, is_too_weak) = match &self.storage {
             VaultStorageBackend::Raft(token) => {
                 let active = self.nodes.active().await?;

@@ -136,12 +136,12 @@ pub(super) fn reason(error: &object_store::Error) -> String {
         let rest = if kept.len() < text.len() { "…" } else { "" };
         format!("{}{rest}", kept.replace(['\n', '\r'], " "))
     };
-    let mut said = error.to_string();
-    let mut text = cut(&without_xml(&said));
+    let mut error_text = error.to_string();
+    let mut text = cut(&without_xml(&error_text));
     for cause in causes(error).map(ToString::to_string) {
-        if !said.contains(&cause) {
+        if !error_text.contains(&cause) {
             text = format!("{text}: {}", cut(&without_xml(&cause)));
-            said.push_str(&cause);
+            error_text.push_str(&cause);
         }
     }
     text

@@ -60,7 +60,7 @@ pub struct FileBundleStore {
     dirs: Mutex<HashMap<PathBuf, Arc<Mutex<SubdirectorySyncState>>>>,
     /// Bundles whose final name could be neither synced nor removed. They are treated as not
     /// stored, even though the file is visible, until the name is written again.
-    doubted: Mutex<HashSet<BundleId>>,
+    suspects: Mutex<HashSet<BundleId>>,
     /// Directory entries that have not been synced yet.
     pending: PendingJournal,
     /// Holds the data directory's lock for as long as files may be written.
@@ -129,7 +129,7 @@ impl FileBundleStore {
             options,
             uploads: Mutex::default(),
             dirs: Mutex::default(),
-            doubted: Mutex::default(),
+            suspects: Mutex::default(),
             _home: home.clone(),
         })
     }
@@ -144,7 +144,7 @@ impl FileBundleStore {
             options: BundleOptions::default(),
             uploads: Mutex::default(),
             dirs: Mutex::default(),
-            doubted: Mutex::default(),
+            suspects: Mutex::default(),
             _home: home.clone(),
         }
     }
@@ -167,7 +167,7 @@ impl FileBundleStore {
     }
 
     fn is_unsynced(&self, id: &BundleId) -> bool {
-        lock(&self.doubted).contains(id)
+        lock(&self.suspects).contains(id)
     }
 
     /// Records that a directory entry is about to be removed. This is skipped on a full disk, where
@@ -300,13 +300,13 @@ impl FileBundleStore {
             // The bundle must not be treated as stored, now or after a restart. If the file cannot
             // be removed, at least this process remembers that.
             if self.disk.remove(&path).is_err() {
-                lock(&self.doubted).insert(*id);
+                lock(&self.suspects).insert(*id);
             }
             return Err(error);
         }
         self.pending.settle(change);
         // The rename has rewritten the directory entry, replacing any unsynced one.
-        lock(&self.doubted).remove(id);
+        lock(&self.suspects).remove(id);
         upload.is_over = true;
         lock(&self.uploads).remove(id);
         Ok(())
@@ -465,7 +465,7 @@ impl BundleStore for FileBundleStore {
         });
         written.map_err(|source| self.write_error(id, "write", &path, source))?;
         // The directory entry has been rewritten, replacing any unsynced one.
-        lock(&self.doubted).remove(id);
+        lock(&self.suspects).remove(id);
         Ok(())
     }
 
@@ -539,7 +539,7 @@ impl BundleStore for FileBundleStore {
         let settle = || change.into_iter().for_each(|change| self.pending.settle(change));
         match self.disk.remove(&path) {
             Ok(()) => {
-                lock(&self.doubted).remove(id);
+                lock(&self.suspects).remove(id);
                 self.sync_dir(disk::parent(&path))?;
                 settle();
                 Ok(())

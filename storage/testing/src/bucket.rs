@@ -35,13 +35,13 @@ pub type SimOutcomeSource = Arc<dyn Fn() -> SimRequestOutcome + Send + Sync>;
 #[derive(Clone)]
 pub struct SimObjects {
     inner: Arc<InMemory>,
-    fates: SimOutcomeSource,
+    outcome_source: SimOutcomeSource,
 }
 
 impl SimObjects {
     /// Creates an empty store.
-    pub fn new(fates: SimOutcomeSource) -> Self {
-        Self { inner: Arc::default(), fates }
+    pub fn new(outcome_source: SimOutcomeSource) -> Self {
+        Self { inner: Arc::default(), outcome_source }
     }
 
     /// Returns a bucket for this store. It supports only objects that fit in one request.
@@ -51,13 +51,13 @@ impl SimObjects {
 
     /// Returns a bucket for the same objects that never fails.
     pub fn without_faults(&self) -> Bucket {
-        Self { fates: Arc::new(|| SimRequestOutcome::Answered), ..self.clone() }.bucket()
+        Self { outcome_source: Arc::new(|| SimRequestOutcome::Answered), ..self.clone() }.bucket()
     }
 
     fn may_begin(&self) -> Result<SimRequestOutcome> {
-        match (self.fates)() {
+        match (self.outcome_source)() {
             SimRequestOutcome::Refused => Err(unavailable()),
-            fate => Ok(fate),
+            sim_outcome => Ok(sim_outcome),
         }
     }
 }
@@ -92,8 +92,8 @@ impl ObjectStore for SimObjects {
         bytes: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        let fate = self.may_begin()?;
-        fate.of(self.inner.put_opts(to, bytes, options).await)
+        let sim_outcome = self.may_begin()?;
+        sim_outcome.of(self.inner.put_opts(to, bytes, options).await)
     }
 
     async fn put_multipart_opts(
@@ -109,9 +109,9 @@ impl ObjectStore for SimObjects {
     }
 
     async fn get_opts(&self, from: &Path, options: GetOptions) -> Result<GetResult> {
-        let fate = self.may_begin()?;
-        let found = fate.of(self.inner.get_opts(from, options).await)?;
-        if fate != SimRequestOutcome::Garbled {
+        let sim_outcome = self.may_begin()?;
+        let found = sim_outcome.of(self.inner.get_opts(from, options).await)?;
+        if sim_outcome != SimRequestOutcome::Garbled {
             return Ok(found);
         }
         let (meta, range) = (found.meta.clone(), found.range.clone());
@@ -130,9 +130,9 @@ impl ObjectStore for SimObjects {
     ) -> BoxStream<'static, Result<Path>> {
         match self.may_begin() {
             Err(error) => futures::stream::once(async { Err(error) }).boxed(),
-            Ok(fate) => {
+            Ok(sim_outcome) => {
                 let deleted = self.inner.delete_stream(locations);
-                deleted.map(move |location| fate.of(location)).boxed()
+                deleted.map(move |location| sim_outcome.of(location)).boxed()
             }
         }
     }
@@ -145,13 +145,13 @@ impl ObjectStore for SimObjects {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let fate = self.may_begin()?;
-        fate.of(self.inner.list_with_delimiter(prefix).await)
+        let sim_outcome = self.may_begin()?;
+        sim_outcome.of(self.inner.list_with_delimiter(prefix).await)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        let fate = self.may_begin()?;
-        fate.of(self.inner.copy_opts(from, to, options).await)
+        let sim_outcome = self.may_begin()?;
+        sim_outcome.of(self.inner.copy_opts(from, to, options).await)
     }
 }
 
@@ -163,12 +163,13 @@ mod tests {
 
     #[test]
     fn a_request_can_succeed_fail_or_lose_its_response() {
-        let fates = std::sync::Mutex::new(vec![
+        let outcome_source = std::sync::Mutex::new(vec![
             SimRequestOutcome::Answered,
             SimRequestOutcome::Unanswered,
             SimRequestOutcome::Refused,
         ]);
-        let next = move || fates.lock().unwrap().pop().unwrap_or(SimRequestOutcome::Answered);
+        let next =
+            move || outcome_source.lock().unwrap().pop().unwrap_or(SimRequestOutcome::Answered);
         let store = SimObjects::new(Arc::new(next));
         let (bucket, faultless) = (store.bucket(), store.without_faults());
         bucket.put_new("one", vec![1]).unwrap_err();

@@ -12,7 +12,7 @@ use storage::ledger::{Ledger, LedgerBundleRow, LedgerError, RepairRow, UploadCla
 /// An in-memory ledger.
 #[derive(Debug, Default)]
 pub struct MemoryLedger {
-    books: Mutex<LedgerTables>,
+    ledger_tables: Mutex<LedgerTables>,
     /// The contents as of the last flush.
     flushed: Mutex<LedgerTables>,
 }
@@ -37,7 +37,7 @@ impl MemoryLedger {
     }
 
     fn lock(&self) -> MutexGuard<'_, LedgerTables> {
-        lock(&self.books)
+        lock(&self.ledger_tables)
     }
 }
 
@@ -102,12 +102,12 @@ impl Ledger for MemoryLedger {
     }
 
     fn flush(&self) -> Result<(), LedgerError> {
-        let books = self.lock().clone();
-        *lock(&self.flushed) = books;
+        let ledger_tables = self.lock().clone();
+        *lock(&self.flushed) = ledger_tables;
         Ok(())
     }
 }
 
-fn lock(books: &Mutex<LedgerTables>) -> MutexGuard<'_, LedgerTables> {
-    books.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(ledger_tables: &Mutex<LedgerTables>) -> MutexGuard<'_, LedgerTables> {
+    ledger_tables.lock().unwrap_or_else(PoisonError::into_inner)
 }

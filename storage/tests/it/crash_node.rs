@@ -45,12 +45,12 @@ fn append_range(
     log: &mut RaftLogStore,
     from: u64,
     to: u64,
-    told: &mut AcknowledgedIndex,
+    acknowledged: &mut AcknowledgedIndex,
 ) -> Result<(), String> {
     for index in from..=to {
         let entry = (log_id(1, 1, index), vec![index as u8; 60]);
         wait(append(log, &[entry])).map_err(|e| error_text(&e))?;
-        told.0 = Some(index);
+        acknowledged.0 = Some(index);
     }
     Ok(())
 }
@@ -88,22 +88,22 @@ fn write_auxiliary_files(disk: &SimDisk, dir: &DataDir) -> std::io::Result<()> {
 impl Scenario for NodeScenario {
     type Acknowledged = AcknowledgedIndex;
 
-    fn run(&self, disk: &SimDisk, told: &mut AcknowledgedIndex) -> Result<(), String> {
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedIndex) -> Result<(), String> {
         let (dir, mut log, snapshots) = open(disk)?;
         write_auxiliary_files(disk, &dir).map_err(|e| error_text(&e))?;
-        append_range(&mut log, 0, 5, told)?;
+        append_range(&mut log, 0, 5, acknowledged)?;
         snapshot_and_purge(&mut log, &snapshots, 3)?;
-        append_range(&mut log, 6, 9, told)?;
+        append_range(&mut log, 6, 9, acknowledged)?;
         snapshot_and_purge(&mut log, &snapshots, 9)?;
         drop((dir, log, snapshots));
         let (_dir, mut log, snapshots) = open(disk)?;
         // After a long outage, the leader has purged the next entries and sends a snapshot.
         snapshot_and_purge(&mut log, &snapshots, 40)?;
-        told.0 = Some(40);
-        append_range(&mut log, 41, 44, told)
+        acknowledged.0 = Some(40);
+        append_range(&mut log, 41, 44, acknowledged)
     }
 
-    fn check(&self, disk: &SimDisk, told: &AcknowledgedIndex) -> Result<(), String> {
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedIndex) -> Result<(), String> {
         let (_dir, log, snapshots) = open(disk)?;
         let covered = snapshots.newest().as_ref().and_then(StoredSnapshot::last_index);
         let LogModel { entries, .. } = content_of(&log).map_err(|e| error_text(&e))?;
@@ -117,8 +117,8 @@ impl Scenario for NodeScenario {
             }
         }
         let reaches = covered.max(entries.last().map(|(id, _)| id.index));
-        if reaches < told.0 {
-            return Err(format!("{:?} was acknowledged, and {reaches:?} is there", told.0));
+        if reaches < acknowledged.0 {
+            return Err(format!("{:?} was acknowledged, and {reaches:?} is there", acknowledged.0));
         }
         Ok(())
     }

@@ -71,7 +71,7 @@ pub struct S3EmulationRules {
     /// Highest allowed part number.
     pub parts_max: Option<u64>,
     /// Rejects writes to keys that contain this string, as if a quota were exceeded.
-    pub no_room_for: Option<&'static str>,
+    pub full_disk_for: Option<&'static str>,
     /// One-off faults. Each applies to the next request for its operation.
     pub once: Vec<(S3Operation, S3RequestFault)>,
     /// All requests received so far.
@@ -187,7 +187,7 @@ impl EmulatedS3Service {
             bad("InvalidArgument", "Part number is out of range")
         } else if exceeds(copied, rules.copy_bytes_max) {
             bad("InvalidRequest", "The copy source is larger than the maximum allowable size")
-        } else if is_write && rules.no_room_for.is_some_and(|name| path.contains(name)) {
+        } else if is_write && rules.full_disk_for.is_some_and(|name| path.contains(name)) {
             bad("QuotaExceeded", "The quota of the bucket is reached")
         } else {
             None

@@ -52,9 +52,11 @@ pub fn corrupt_new_bundles(world: &mut SimWorld) {
     for (id, bundle) in corrupted {
         let Some(cluster) = seen.state.cluster(&id) else { continue };
         let sequences = restorable(world, &seen.state, id, bundle).into_iter().collect();
-        world.desk.submit(SimAdminRequest::Open { cluster: cluster.name.clone(), sequences });
+        world
+            .admin_queue
+            .submit(SimAdminRequest::Open { cluster: cluster.name.clone(), sequences });
     }
-    wait_until(world, "backups could not be restored in time", |world| world.desk.is_idle());
+    wait_until(world, "backups could not be restored in time", |world| world.admin_queue.is_idle());
 }
 
 /// Returns the largest bundle that the cluster's newest backup has just uploaded. Bundles in the

@@ -153,13 +153,13 @@ impl SimFaultInjector {
             }
             11..=16 => self.partition(world, id),
             17..=19 => {
-                let weather = NetworkConditions {
+                let network_conditions = NetworkConditions {
                     jitter: world.random.u64(0..60),
                     lost: world.random.u64(0..60),
                     broken: world.random.u64(0..300),
                 };
-                world.trace.note(format!("{weather:?}"));
-                world.network.set_conditions(weather);
+                world.trace.note(format!("{network_conditions:?}"));
+                world.network.set_conditions(network_conditions);
                 "weather"
             }
             20..=21 => {
@@ -193,11 +193,11 @@ impl SimFaultInjector {
                 "clock jump"
             }
             26 => {
-                world.desk.submit(SimAdminRequest::Transfer(id));
+                world.admin_queue.submit(SimAdminRequest::Transfer(id));
                 "leader transfer"
             }
             31..=32 => {
-                world.desk.submit(SimAdminRequest::Snapshot);
+                world.admin_queue.submit(SimAdminRequest::Snapshot);
                 "snapshot under faults"
             }
             27..=28 => {
@@ -225,7 +225,9 @@ impl SimFaultInjector {
                 if world.objects.is_none() {
                     return;
                 }
-                world.desk.submit(SimAdminRequest::Home { in_bucket: world.random.u8(0..3) > 0 });
+                world
+                    .admin_queue
+                    .submit(SimAdminRequest::Home { in_bucket: world.random.u8(0..3) > 0 });
                 "move of the bundles' home"
             }
             42..=44 => {
@@ -234,7 +236,7 @@ impl SimFaultInjector {
                 }
                 let number = world.random.usize(..world.agents.len());
                 let cluster = world.agents[number].site.cluster.clone();
-                world.desk.submit(SimAdminRequest::Hold {
+                world.admin_queue.submit(SimAdminRequest::Hold {
                     cluster,
                     millis: world.random.u64(5_000..30_000),
                 });
@@ -244,7 +246,7 @@ impl SimFaultInjector {
                 let number = world.random.usize(..world.agents.len());
                 let cluster = world.agents[number].site.cluster.clone();
                 let kek = world.random.bool();
-                world.desk.submit(SimAdminRequest::Keys { cluster, kek });
+                world.admin_queue.submit(SimAdminRequest::Keys { cluster, kek });
                 "key rotation"
             }
         };
@@ -291,7 +293,7 @@ impl SimFaultInjector {
         let held = |(bundle, row): &(&BundleId, &coordinator_core::BundleRow)| {
             !row.in_log
                 && row.holders.len() >= newest.voters.all().len()
-                && !world.rotten.iter().any(|(_, other)| other == *bundle)
+                && !world.corrupted.iter().any(|(_, other)| other == *bundle)
                 && disk.content(&super::checks::bundle_path(**bundle)).is_ok()
         };
         let bundles: Vec<BundleId> =
@@ -304,7 +306,7 @@ impl SimFaultInjector {
         let bytes = disk.content(&path).map_or(0, |content| content.len() as u64);
         let (at, bit) = (world.random.u64(..bytes.max(1)), world.random.u8(0..8));
         world.trace.note(format!("a bit of bundle {} on node-{id} flips", bundle.short()));
-        world.rotten.insert((node, bundle));
+        world.corrupted.insert((node, bundle));
         disk.flip_bit(&path, at, bit).is_ok()
     }
 
@@ -317,9 +319,9 @@ impl SimFaultInjector {
         let next = world.members.keys().max().map_or(1, |last| last + 1);
         if voters.len() > 3 && world.random.bool() {
             let leaves = voters[world.random.usize(..voters.len())];
-            world.desk.submit(SimAdminRequest::Remove(leaves));
+            world.admin_queue.submit(SimAdminRequest::Remove(leaves));
         } else if voters.len() < 5 && next <= MEMBERS_MAX {
-            world.desk.submit(SimAdminRequest::Add(next));
+            world.admin_queue.submit(SimAdminRequest::Add(next));
         } else {
             return false;
         }
@@ -366,12 +368,12 @@ impl SimFaultInjector {
         match done {
             SimAdminOutcome::Added { host, node } if u64::from(*host) == *node => {
                 world.add_member(*host);
-                world.desk.submit(SimAdminRequest::Promote(*host));
+                world.admin_queue.submit(SimAdminRequest::Promote(*host));
             }
             // An earlier node was added but the response was lost. Remove this one, because node
             // IDs must match host numbers.
             SimAdminOutcome::Added { node, .. } => {
-                world.desk.submit(SimAdminRequest::Remove(
+                world.admin_queue.submit(SimAdminRequest::Remove(
                     HostId::try_from(*node).unwrap_or(HostId::MAX),
                 ));
             }

@@ -49,7 +49,7 @@ pub struct SimNetwork(Arc<Mutex<SimNetworkState>>);
 struct SimNetworkState {
     now: u64,
     random: fastrand::Rng,
-    weather: NetworkConditions,
+    network_conditions: NetworkConditions,
     /// Partitioned links, as (sender, receiver).
     cut: BTreeSet<(HostId, HostId)>,
     /// Powered-off hosts. They send nothing, and packets to them are dropped.
@@ -110,7 +110,7 @@ impl SimNetwork {
         Self(Arc::new(Mutex::new(SimNetworkState {
             now: 0,
             random: fastrand::Rng::with_seed(seed),
-            weather: NetworkConditions::HEALTHY,
+            network_conditions: NetworkConditions::HEALTHY,
             cut: BTreeSet::new(),
             silent: BTreeSet::new(),
             doors: BTreeMap::new(),
@@ -132,8 +132,8 @@ impl SimNetwork {
     }
 
     /// Sets the jitter and loss.
-    pub fn set_conditions(&self, weather: NetworkConditions) {
-        self.lock().weather = weather;
+    pub fn set_conditions(&self, network_conditions: NetworkConditions) {
+        self.lock().network_conditions = network_conditions;
     }
 
     /// Blocks or unblocks traffic from one host to another.
@@ -193,9 +193,9 @@ impl SimNetworkState {
 
     /// Returns a random latency for a packet, including retransmissions.
     fn latency(&mut self) -> u64 {
-        let mut takes = STEP + self.random.u64(0..=self.weather.jitter);
+        let mut takes = STEP + self.random.u64(0..=self.network_conditions.jitter);
         let mut again = 200;
-        while again < 5000 && self.random.u64(0..1000) < self.weather.lost {
+        while again < 5000 && self.random.u64(0..1000) < self.network_conditions.lost {
             takes += again;
             again *= 2;
         }
@@ -248,7 +248,7 @@ impl SimNetworkState {
         self.arrived += 1;
         match event {
             SimNetworkEvent::Bytes { pipe, bytes } => {
-                let is_broken = self.random.u64(0..100_000) < self.weather.broken;
+                let is_broken = self.random.u64(0..100_000) < self.network_conditions.broken;
                 let Some(found) = self.pipes.get_mut(&pipe) else { return };
                 found.on_the_way -= bytes.len();
                 wake.extend(found.writer.take());

@@ -22,14 +22,14 @@ impl FaultyObjectStore {
         let random = Mutex::new(fastrand::Rng::with_seed(seed));
         let failing = Arc::new(Mutex::new(0));
         let rate = failing.clone();
-        let fates = move || {
+        let outcomes = move || {
             let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
             if random.u16(0..1000) >= *rate.lock().unwrap_or_else(PoisonError::into_inner) {
                 return SimRequestOutcome::Answered;
             }
             if random.bool() { SimRequestOutcome::Refused } else { SimRequestOutcome::Unanswered }
         };
-        Self { store: SimObjects::new(Arc::new(fates)), failing }
+        Self { store: SimObjects::new(Arc::new(outcomes)), failing }
     }
 
     /// Returns the bucket handle for the coordinators.

@@ -136,7 +136,7 @@ pub struct SimAdmin {
     /// Directory for restored files.
     pub directory: PathBuf,
     /// Queue of requests.
-    pub desk: SimAdminQueue,
+    pub admin_queue: SimAdminQueue,
     /// The applied states.
     pub checks: InvariantChecker,
     /// Record of acknowledged operations.
@@ -153,17 +153,17 @@ pub async fn operate(admin: SimAdmin, env: Env, seed: u64) {
     let client = FleetClient::new(env.clone(), admin.coordinators.clone(), &tls, policy);
     let client = client.expect("there are coordinators");
     loop {
-        if let Some(order) = admin.desk.next() {
+        if let Some(order) = admin.admin_queue.next() {
             let done = match admin.execute(&order, &client, &env).await {
                 Ok(done) => done,
                 Err(error) => SimAdminOutcome::Failed(order, format!("{}: {error}", error.code())),
             };
             admin.trace.note(format!("{done:?}"));
-            admin.desk.finish(done);
+            admin.admin_queue.finish(done);
             continue;
         }
         tokio::time::sleep(Duration::from_millis(random.u64(50..800))).await;
-        let clusters = admin.desk.lock().clusters.clone();
+        let clusters = admin.admin_queue.lock().clusters.clone();
         if !clusters.is_empty() {
             admin.read(&clusters[random.usize(..clusters.len())], &client).await;
         }
@@ -374,7 +374,7 @@ impl SimAdmin {
                 }
             }
             SimAdminRequest::Snapshot => {
-                let clusters = self.desk.lock().clusters.clone();
+                let clusters = self.admin_queue.lock().clusters.clone();
                 let floors: Vec<u64> = clusters.iter().map(|c| self.oracle.floor(c)).collect();
                 client.fail_over();
                 let state = snapshot::save(client).await?;

@@ -38,7 +38,7 @@ struct ClusterObservations {
 
 #[derive(Default)]
 struct OracleState {
-    books: BTreeMap<String, ClusterObservations>,
+    observations: BTreeMap<String, ClusterObservations>,
     failure: Option<String>,
     opened: u64,
     holds: Vec<AcknowledgedHold>,
@@ -88,14 +88,14 @@ impl Oracle {
     pub fn record_point(&self, cluster: &str, point: &v1::Point, files: Arc<SimSourceFiles>) {
         let at = self.trace.now();
         let mut inner = self.lock();
-        let book = inner.books.entry(cluster.to_owned()).or_default();
+        let observed = inner.observations.entry(cluster.to_owned()).or_default();
         let new = AcknowledgedPoint {
             manifest: point.manifest_id.to_vec(),
             epoch: point.epoch,
             files,
             at,
         };
-        let twice = book.acknowledged.insert(point.sequence, new);
+        let twice = observed.acknowledged.insert(point.sequence, new);
         drop(inner);
         if twice.is_some() {
             self.fail(format!("{cluster}@{} was acknowledged to two backups", point.sequence));
@@ -106,15 +106,15 @@ impl Oracle {
     /// none.
     pub fn newest(&self, cluster: &str) -> u64 {
         let inner = self.lock();
-        let book = inner.books.get(cluster);
-        book.and_then(|book| book.acknowledged.keys().next_back().copied()).unwrap_or(0)
+        let observed = inner.observations.get(cluster);
+        observed.and_then(|observed| observed.acknowledged.keys().next_back().copied()).unwrap_or(0)
     }
 
     /// Returns the newest sequence number that any client has seen. A read that starts now must
     /// return at least this.
     pub fn floor(&self, cluster: &str) -> u64 {
         let newest = self.newest(cluster);
-        self.lock().books.get(cluster).map_or(0, |book| book.seen.max(newest))
+        self.lock().observations.get(cluster).map_or(0, |observed| observed.seen.max(newest))
     }
 
     /// Records and checks the newest backup that a linearizable read returned. `floor` is the
@@ -126,11 +126,11 @@ impl Oracle {
             ));
         }
         let mut inner = self.lock();
-        let book = inner.books.entry(cluster.to_owned()).or_default();
-        book.seen = book.seen.max(sequence);
-        book.reads += 1;
+        let observed = inner.observations.entry(cluster.to_owned()).or_default();
+        observed.seen = observed.seen.max(sequence);
+        observed.reads += 1;
         let other =
-            book.acknowledged.get(&sequence).is_some_and(|known| known.manifest != manifest);
+            observed.acknowledged.get(&sequence).is_some_and(|known| known.manifest != manifest);
         drop(inner);
         if other {
             self.fail(format!("invariant_b3: {cluster}@{sequence} has another manifest now"));
@@ -139,7 +139,11 @@ impl Oracle {
 
     /// Returns all acknowledged backups of a cluster.
     pub fn points(&self, cluster: &str) -> BTreeMap<u64, AcknowledgedPoint> {
-        self.lock().books.get(cluster).map(|book| book.acknowledged.clone()).unwrap_or_default()
+        self.lock()
+            .observations
+            .get(cluster)
+            .map(|observed| observed.acknowledged.clone())
+            .unwrap_or_default()
     }
 
     /// Records a hold that was acknowledged to a user.
@@ -161,7 +165,8 @@ impl Oracle {
     /// compared.
     pub fn totals(&self) -> (u64, u64, u64) {
         let inner = self.lock();
-        let points = inner.books.values().map(|book| book.acknowledged.len() as u64).sum();
-        (points, inner.books.values().map(|book| book.reads).sum(), inner.opened)
+        let points =
+            inner.observations.values().map(|observed| observed.acknowledged.len() as u64).sum();
+        (points, inner.observations.values().map(|observed| observed.reads).sum(), inner.opened)
     }
 }

@@ -65,7 +65,7 @@ pub fn restore_majority(world: &mut SimWorld) {
     }
     let split = take_images(world, quorum);
     // Clients cannot expect linearizability across a rollback.
-    world.desk.stop_reading();
+    world.admin_queue.stop_reading();
     for agent in &mut world.agents {
         agent.host.kill(true);
         agent.starts_at = None;
@@ -101,9 +101,9 @@ pub fn restore_majority(world: &mut SimWorld) {
         nodes.iter().filter(|id| !world.diverged.contains(id)).count()
     };
     wait_until(world, "invariant_r5: both histories are still running", |world| {
-        if world.desk.is_idle() {
+        if world.admin_queue.is_idle() {
             let node = split.intact[world.random.usize(..split.intact.len())];
-            world.desk.submit(SimAdminRequest::RequireUnserved { node, cluster: ORIGINAL });
+            world.admin_queue.submit(SimAdminRequest::RequireUnserved { node, cluster: ORIGINAL });
         }
         running(world, &split.intact) == 0 || running(world, &split.restored) < quorum
     });
@@ -166,8 +166,8 @@ fn start(world: &mut SimWorld, nodes: &[HostId]) {
 
 /// Commits `count` log entries that change nothing.
 fn write(world: &mut SimWorld, count: u64) {
-    world.desk.submit(SimAdminRequest::Fill(count));
-    wait_until(world, "writes were not committed in time", |world| world.desk.is_idle());
+    world.admin_queue.submit(SimAdminRequest::Fill(count));
+    wait_until(world, "writes were not committed in time", |world| world.admin_queue.is_idle());
 }
 
 /// Makes the log a little longer, or long enough to be purged.
@@ -181,7 +181,7 @@ fn write_some(world: &mut SimWorld) {
 fn mark(world: &mut SimWorld, marker: &'static str, nodes: &[HostId]) {
     let applied =
         |world: &SimWorld, id: &HostId| world.checks.applied_by(NodeId::new((*id).into()));
-    world.desk.submit(SimAdminRequest::Mark(marker));
+    world.admin_queue.submit(SimAdminRequest::Mark(marker));
     wait_until(world, "a marker was not applied in time", |world| {
         let has_it =
             |id| applied(world, id).is_some_and(|it| markers(&it.state).any(|m| m == marker));

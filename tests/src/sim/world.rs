@@ -63,9 +63,9 @@ pub struct SimWorld {
     /// Invariant checks on the applied states.
     pub checks: InvariantChecker,
     /// Queue of requests to the admin.
-    pub desk: SimAdminQueue,
+    pub admin_queue: SimAdminQueue,
     /// Bundle copies that were damaged on purpose and are not repaired yet.
-    pub rotten: BTreeSet<(NodeId, BundleId)>,
+    pub corrupted: BTreeSet<(NodeId, BundleId)>,
     /// The object store. Half of the fleets have one.
     pub objects: Option<FaultyObjectStore>,
     /// The retention policy of all clusters.
@@ -129,8 +129,8 @@ impl SimWorld {
             checks: InvariantChecker::new(oracle.clone(), policy),
             policy,
             diverged: BTreeSet::new(),
-            desk: SimAdminQueue::default(),
-            rotten: BTreeSet::new(),
+            admin_queue: SimAdminQueue::default(),
+            corrupted: BTreeSet::new(),
             operator: SimHost::new(OPERATOR, "admin", SimNetwork::new(0), 0),
             seeds: (1..=members).collect(),
             snapshot_every: random.u64(30..200),
@@ -197,7 +197,7 @@ impl SimWorld {
             coordinators: (1..=MEMBERS_MAX).map(address).collect(),
             recovery: self.recovery.to_text().to_string(),
             directory: self.place.path().join("restored"),
-            desk: self.desk.clone(),
+            admin_queue: self.admin_queue.clone(),
             checks: self.checks.clone(),
             oracle: self.oracle.clone(),
             trace: self.trace.clone(),
@@ -214,7 +214,8 @@ impl SimWorld {
         let random = SimRandom::new(self.random.u64(..));
         let keys = agent::init(&directory.join("state"), &random).expect("keys can be made");
         let signing_key = keys.signing_public.as_bytes().to_vec();
-        self.desk.submit(SimAdminRequest::Register { cluster: cluster.to_owned(), signing_key });
+        self.admin_queue
+            .submit(SimAdminRequest::Register { cluster: cluster.to_owned(), signing_key });
         let site = SimAgentSite { cluster: cluster.to_owned(), directory };
         self.add_agent(site, None);
     }
@@ -265,7 +266,7 @@ impl SimWorld {
             self.oracle.fail(panic);
         }
         let mut done = Vec::new();
-        while let Some(one) = self.desk.pop_outcome() {
+        while let Some(one) = self.admin_queue.pop_outcome() {
             match &one {
                 SimAdminOutcome::Registered { cluster, id } => self.registered(cluster, id),
                 SimAdminOutcome::Failed(
@@ -275,7 +276,7 @@ impl SimWorld {
                     | SimAdminRequest::ConfirmTime),
                     _,
                 ) => {
-                    self.desk.submit(order.clone());
+                    self.admin_queue.submit(order.clone());
                 }
                 _ => {}
             }
@@ -384,7 +385,7 @@ impl SimWorld {
                 points.first().into_iter().chain(points.last()).copied().collect();
             sequences.extend(self.random.choice(&points));
             let sequences = sequences.into_iter().collect();
-            self.desk.submit(SimAdminRequest::Open { cluster, sequences });
+            self.admin_queue.submit(SimAdminRequest::Open { cluster, sequences });
         }
     }
 
@@ -393,7 +394,7 @@ impl SimWorld {
         let Some(newest) = self.checks.newest() else { return };
         let voters = newest.voters.single_set().into_iter().flatten();
         voters.filter_map(|id| u8::try_from(id.get()).ok()).for_each(|host| {
-            self.desk.submit(SimAdminRequest::Scrub(host));
+            self.admin_queue.submit(SimAdminRequest::Scrub(host));
         });
     }
 
@@ -410,7 +411,7 @@ impl SimWorld {
                 &newest,
                 &disks,
                 objects,
-                &self.rotten,
+                &self.corrupted,
             );
             found.into_iter().for_each(|problem| self.oracle.fail(problem));
         }

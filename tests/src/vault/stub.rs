@@ -31,7 +31,7 @@ pub struct VaultStubBehavior {
 /// A stub server that runs until it is dropped.
 pub struct VaultStub {
     port: Port,
-    conduct: Arc<Mutex<VaultStubBehavior>>,
+    behavior: Arc<Mutex<VaultStubBehavior>>,
     _serving: AbortOnDropHandle<()>,
 }
 
@@ -53,28 +53,29 @@ pub fn fixed_snapshot(bytes: Vec<u8>) -> StubSnapshotWriter {
     Arc::new(move |to| to.write_all(&bytes))
 }
 
-fn answer(conduct: &mut VaultStubBehavior, path: &str) -> StreamedHttpResponse {
-    let term = if conduct.is_reelected { conduct.asked } else { 0 };
+fn answer(behavior: &mut VaultStubBehavior, path: &str) -> StreamedHttpResponse {
+    let term = if behavior.is_reelected { behavior.asked } else { 0 };
     let said = match path {
         "/v1/sys/seal-status" => {
             json!({"initialized": true, "sealed": false, "storage_type": "raft"})
         }
         "/v1/sys/leader" => json!({"is_self": true, "active_time": term.to_string()}),
         "/v1/sys/storage/raft/snapshot" => {
-            conduct.asked += 1;
-            let ((answer, parts), write) = (web::streaming_response(200), conduct.snapshot.clone());
+            behavior.asked += 1;
+            let ((answer, parts), write) =
+                (web::streaming_response(200), behavior.snapshot.clone());
             tokio::task::spawn_blocking(move || {
                 write(&mut BufWriter::with_capacity(256 << 10, ResponseBodyWriter(parts)))
             });
             return answer;
         }
-        _ if conduct.is_deposed => {
+        _ if behavior.is_deposed => {
             return web::complete_response(
                 500,
                 r#"{"errors":["failed to write: node is not the leader"]}"#,
             );
         }
-        _ if path.starts_with("/v1/cubbyhole/") && conduct.takes_canaries => json!({}),
+        _ if path.starts_with("/v1/cubbyhole/") && behavior.takes_canaries => json!({}),
         _ => return web::complete_response(403, r#"{"errors":["permission denied"]}"#),
     };
     web::complete_response(200, said.to_string())
@@ -83,20 +84,20 @@ fn answer(conduct: &mut VaultStubBehavior, path: &str) -> StreamedHttpResponse {
 impl VaultStub {
     /// Starts a stub that stays the leader and denies cubbyhole access.
     pub async fn start(snapshot: StubSnapshotWriter) -> Self {
-        let conduct = VaultStubBehavior {
+        let behavior = VaultStubBehavior {
             snapshot,
             is_reelected: false,
             is_deposed: false,
             takes_canaries: false,
             asked: 0,
         };
-        let (port, conduct) = (Port::reserve(), Arc::new(Mutex::new(conduct)));
-        let shared = conduct.clone();
+        let (port, behavior) = (Port::reserve(), Arc::new(Mutex::new(behavior)));
+        let shared = behavior.clone();
         let serving = web::serve(&port, move |request| {
-            let mut conduct = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            std::future::ready(Some(answer(&mut conduct, request.uri().path())))
+            let mut behavior = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            std::future::ready(Some(answer(&mut behavior, request.uri().path())))
         });
-        Self { _serving: serving.await, port, conduct }
+        Self { _serving: serving.await, port, behavior }
     }
 
     /// Returns the stub's URL.
@@ -106,6 +107,6 @@ impl VaultStub {
 
     /// Locks the stub's behavior for reading or changing.
     pub fn behavior(&self) -> MutexGuard<'_, VaultStubBehavior> {
-        self.conduct.lock().unwrap_or_else(PoisonError::into_inner)
+        self.behavior.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

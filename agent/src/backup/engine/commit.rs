@@ -315,7 +315,7 @@ impl BackupRun<'_> {
         previous: Option<PreviousBackup>,
         changes: ItemListChanges,
         point: v1::Point,
-        troubles: SourceIssueCounts,
+        source_issues: SourceIssueCounts,
     ) -> Result<BackupRunOutcome, BackupError> {
         let mut previous = previous.ok_or(EncryptError::Lost)?;
         previous.head.sequence = Sequence::new(point.sequence);
@@ -331,7 +331,7 @@ impl BackupRun<'_> {
         Ok(BackupRunOutcome {
             point,
             previous,
-            troubles,
+            source_issues,
             has_missed: false,
             read_failures: Vec::new(),
             keep,
@@ -346,7 +346,7 @@ impl BackupRun<'_> {
         keyring: Arc<Keyring>,
         old: Option<PreviousBackup>,
         point: v1::Point,
-        troubles: SourceIssueCounts,
+        source_issues: SourceIssueCounts,
     ) -> BackupRunOutcome {
         let mut head = made.head;
         head.sequence = Sequence::new(point.sequence);
@@ -386,7 +386,7 @@ impl BackupRun<'_> {
         BackupRunOutcome {
             point,
             previous,
-            troubles,
+            source_issues,
             has_missed: false,
             read_failures: Vec::new(),
             keep: Some(Box::new(keep)),

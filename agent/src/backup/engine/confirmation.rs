@@ -60,8 +60,8 @@ enum ConfirmationVerdict {
 
 /// Evaluates the responses. The first one is the acknowledgement.
 fn evaluate_responses(words: &[ConfirmationResponse]) -> ConfirmationVerdict {
-    let count = |is_meant: fn(&ConfirmationResponse) -> bool| {
-        words.iter().filter(|word| is_meant(word)).count()
+    let count = |is_relevant: fn(&ConfirmationResponse) -> bool| {
+        words.iter().filter(|word| is_relevant(word)).count()
     };
     let (have, given_have) = (count(|word| word.has_it), count(|w| w.is_given && w.has_it));
     let (lack, given_lack) = (count(|word| !word.has_it), count(|w| w.is_given && !w.has_it));

@@ -176,8 +176,10 @@ impl BackupRun<'_> {
         &'a self,
         previous: Option<&'a PreviousBackup>,
     ) -> Option<&'a BackupHead> {
-        let blind = self.session.blind.as_ref();
-        previous.map(|previous| &previous.head).or_else(|| blind.map(|blind| &blind.head))
+        let undecryptable_parent = self.session.undecryptable_parent.as_ref();
+        previous
+            .map(|previous| &previous.head)
+            .or_else(|| undecryptable_parent.map(|undecryptable_parent| &undecryptable_parent.head))
     }
 
     /// Returns the bundles that the newest backup needs.
@@ -185,8 +187,10 @@ impl BackupRun<'_> {
         &'a self,
         previous: Option<&'a PreviousBackup>,
     ) -> Option<&'a BTreeSet<BundleId>> {
-        let blind = self.session.blind.as_ref();
-        previous.map(|previous| &previous.needs).or_else(|| blind.map(|blind| &blind.needs))
+        let undecryptable_parent = self.session.undecryptable_parent.as_ref();
+        previous.map(|previous| &previous.needs).or_else(|| {
+            undecryptable_parent.map(|undecryptable_parent| &undecryptable_parent.needs)
+        })
     }
 
     /// Enforces invariant B4: the KEK that wraps the keys must be the one currently stored, even if

@@ -44,7 +44,7 @@ impl Engine {
         head: Option<&v1::Point>,
     ) -> Result<Option<PreviousBackup>, BackupError> {
         let session = self.session.as_mut().ok_or(EncryptError::Lost)?;
-        session.blind = None;
+        session.undecryptable_parent = None;
         let (lineage, registered) = (session.lineage, session.signer);
         let ours = self.home.signing_key().public();
         let Some(point) = head else {
@@ -79,12 +79,12 @@ impl Engine {
         if point.lineage == session.lineage {
             return self.open_previous(point).await.map(Some);
         }
-        let blind = UndecryptableParent {
+        let undecryptable_parent = UndecryptableParent {
             head: BackupHead::from_wire(point)?,
             needs: listed_bundles(point)?,
         };
         let session = self.session.as_mut().ok_or(EncryptError::Lost)?;
-        session.blind = Some(blind);
+        session.undecryptable_parent = Some(undecryptable_parent);
         Ok(None)
     }
 
@@ -95,16 +95,16 @@ impl Engine {
         registered: &SigningPublicKey,
     ) -> Result<(), BackupError> {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
-        let shelf = self.shelf(session);
+        let bundle_loader = self.bundle_loader(session);
         let head = BackupHead::from_wire(point)?;
         let expect = BundleExpectation::of(session.fleet, session.cluster).signed_by(*registered);
-        let wraps = shelf.load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let wraps = bundle_loader.load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
         let wraps = self
             .home
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
             .map_err(opening("the wrapped keys of the previous backup"))?;
-        let keys = shelf.load_sealed(&head, head.key_bundle, BundleKind::Key).await?;
+        let keys = bundle_loader.load_sealed(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
                 .map_err(opening("the key bundle of the previous backup"))?;
@@ -142,7 +142,8 @@ impl Engine {
             }
             request.page_token = page.next_page_token;
         };
-        let wraps = self.shelf(session).load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let wraps =
+            self.bundle_loader(session).load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
         let expect = BundleExpectation::of(session.fleet, session.cluster).with_id(head.wraps);
         Ok(self.home.store_secret().open_wraps(&wraps, &expect).is_ok())
     }

@@ -10,11 +10,11 @@ use crate::backup::loss::{CommittedChange, LossCheck};
 
 impl Engine {
     /// Raises and clears findings if they differ from the last report.
-    pub(super) async fn report(&mut self, mut troubles: SourceIssueCounts) {
-        for (trouble, count) in std::mem::take(&mut self.untold) {
-            troubles.entry(trouble).or_insert(count);
+    pub(super) async fn report(&mut self, mut source_issues: SourceIssueCounts) {
+        for (trouble, count) in std::mem::take(&mut self.unreported) {
+            source_issues.entry(trouble).or_insert(count);
         }
-        let now = (troubles, self.rolled_back);
+        let now = (source_issues, self.rolled_back);
         let notices = self.home.notices();
         if self.reported.as_ref() == Some(&now) && notices.is_empty() {
             return;
@@ -45,7 +45,7 @@ impl Engine {
             // The backup is committed. The next one retries the report.
             Err(error) => {
                 tracing::warn!(%error, "cannot report findings");
-                self.untold = findings::seen_once(now.0);
+                self.unreported = findings::seen_once(now.0);
             }
         }
     }

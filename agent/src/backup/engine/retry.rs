@@ -30,7 +30,7 @@ impl Engine {
             }
             match self
                 .run_confirmed(
-                    BackupRequest { full: false, is_sequel: true, ..request },
+                    BackupRequest { full: false, is_follow_up: true, ..request },
                     progress.clone(),
                 )
                 .await
@@ -45,7 +45,10 @@ impl Engine {
         if self.is_key_change_pending() {
             self.refresh_recovery_key();
             match self
-                .run_confirmed(BackupRequest { full: false, is_sequel: true, ..request }, progress)
+                .run_confirmed(
+                    BackupRequest { full: false, is_follow_up: true, ..request },
+                    progress,
+                )
                 .await
             {
                 Ok(with_keys) => point = with_keys,
@@ -54,7 +57,7 @@ impl Engine {
                 }
             }
         }
-        if self.owes_wraps {
+        if self.has_pending_rewraps {
             self.rewrap_keys().await;
         }
         Ok(point)

@@ -45,7 +45,7 @@ impl Engine {
             // The newest backup's wrapped keys may have been replaced.
             self.forget_previous();
         }
-        self.owes_wraps = is_left;
+        self.has_pending_rewraps = is_left;
     }
 
     async fn list_pending_rewraps(&self) -> Result<Vec<v1::OwedKeyBundle>, BackupError> {

@@ -60,7 +60,7 @@ pub(super) struct BackupRunOutcome {
     /// The decrypted state of that backup, which the next run builds on.
     pub(super) previous: PreviousBackup,
     /// Issues that occurred.
-    pub(super) troubles: SourceIssueCounts,
+    pub(super) source_issues: SourceIssueCounts,
     /// Whether the backup missed an item that existed throughout the run.
     pub(super) has_missed: bool,
     /// Why sources could not be read, for local output only (invariant K1).
@@ -79,14 +79,14 @@ impl BackupRun<'_> {
     /// Counts issues for the findings, and lists their paths in a local file.
     fn record_issues(
         &self,
-        troubles: &mut SourceIssueCounts,
+        source_issues: &mut SourceIssueCounts,
         source: &str,
         found: &[(SourceIssue, Vec<u8>)],
     ) -> Result<(), BackupError> {
         if found.is_empty() {
             return Ok(());
         }
-        findings::count(troubles, source, found);
+        findings::count(source_issues, source, found);
         let home = &self.engine.home;
         home.add_skipped(&findings::lines(source, found))?;
         let (patterns, items): (Vec<_>, Vec<_>) =
@@ -129,21 +129,25 @@ impl BackupRun<'_> {
     ) -> Result<BackupRunOutcome, BackupError> {
         self.progress.on(ProgressEvent::begin(Phase::Scanning));
         self.engine.home.clear_skipped()?;
-        let (mut troubles, mut surveys) = (SourceIssueCounts::new(), Vec::new());
+        let (mut source_issues, mut surveys) = (SourceIssueCounts::new(), Vec::new());
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         let previous = previous.map(Arc::new);
         for surveyed in self.survey(previous.clone()).await? {
             match surveyed {
                 Ok((source, survey, found)) => {
-                    self.record_issues(&mut troubles, source.name(), &found)?;
+                    self.record_issues(&mut source_issues, source.name(), &found)?;
                     if survey.is_as_last {
-                        self.carry_over_issues(&mut troubles, &survey.source);
+                        self.carry_over_issues(&mut source_issues, &survey.source);
                     }
                     surveys.push(survey);
                     sources.push(source);
                 }
                 Err(error) => {
-                    surveys.push(self.carry_over(&error, &mut troubles, previous.as_deref())?);
+                    surveys.push(self.carry_over(
+                        &error,
+                        &mut source_issues,
+                        previous.as_deref(),
+                    )?);
                     let nothing = MemorySource::new(error.source_name(), BTreeMap::new());
                     sources.push(Arc::new(nothing) as Arc<dyn Source>);
                     errors.push(error);
@@ -160,26 +164,26 @@ impl BackupRun<'_> {
             && !self.request.full
             && !self.keys_due(known)
             && assemble::is_unchanged(&surveys, known)
-            && files::proofs(&surveys, &troubles) == known.current.proofs
+            && files::proofs(&surveys, &source_issues) == known.current.proofs
         {
             let point = self.commit_unchanged(known).await?;
             return self.acknowledge_unchanged(
                 previous,
                 ItemListChanges::default(),
                 point,
-                troubles,
+                source_issues,
             );
         }
         // Boxed, because most backups do not get here and every enclosing future would grow by its
         // size.
-        Box::pin(self.back_up_changes(sources, surveys, troubles, previous)).await
+        Box::pin(self.back_up_changes(sources, surveys, source_issues, previous)).await
     }
 
     /// Copies the previously reported issues of a source that is carried over.
-    fn carry_over_issues(&self, troubles: &mut SourceIssueCounts, source: &str) {
+    fn carry_over_issues(&self, source_issues: &mut SourceIssueCounts, source: &str) {
         let told = self.engine.reported.iter().flat_map(|(told, _)| told);
         let of_source = told.filter(|((of, _), _)| of == source);
-        troubles.extend(of_source.map(|(trouble, count)| (trouble.clone(), *count)));
+        source_issues.extend(of_source.map(|(trouble, count)| (trouble.clone(), *count)));
     }
 
     /// Lists every source and compares it with the previous backup. A failure of one source does
@@ -194,7 +198,7 @@ impl BackupRun<'_> {
         let (started, spool) = (self.started, self.spool.clone());
         let (progress, over) = (Arc::downgrade(&self.progress), CancellationToken::new());
         let _ends = over.clone().drop_guard();
-        let is_partial = self.request.changes_only || self.request.is_sequel;
+        let is_partial = self.request.changes_only || self.request.is_follow_up;
         let is_known = is_partial && self.engine.reported.is_some();
         let survey = move |config: &SourceConfig| {
             let previous = previous.as_deref();
@@ -225,7 +229,7 @@ impl BackupRun<'_> {
             let listing = source.list(&mut |entry| survey.add(entry, previous))?;
             survey.carry_over(&listing.unknown, |path| source.selects(path), previous);
             survey.metadata = listing.metadata;
-            Ok((source, survey, listing.troubles))
+            Ok((source, survey, listing.source_issues))
         };
         let all = config.sources.clone();
         let surveying = move || all.iter().map(survey).collect();
@@ -236,13 +240,13 @@ impl BackupRun<'_> {
     fn carry_over(
         &self,
         error: &SourceError,
-        troubles: &mut SourceIssueCounts,
+        source_issues: &mut SourceIssueCounts,
         previous: Option<&PreviousBackup>,
     ) -> Result<SourceSurvey, BackupError> {
         let source = error.source_name();
         tracing::warn!(source, code = %error.code(), %error, "source is unreachable");
         let found: Paths = error.issues().map(|of| (of, error.to_string().into_bytes())).collect();
-        self.record_issues(troubles, source, &found)?;
+        self.record_issues(source_issues, source, &found)?;
         Ok(SourceSurvey::of_unreachable(source, previous))
     }
 
@@ -250,7 +254,7 @@ impl BackupRun<'_> {
         &self,
         sources: Vec<Arc<dyn Source>>,
         mut surveys: Vec<SourceSurvey>,
-        mut troubles: SourceIssueCounts,
+        mut source_issues: SourceIssueCounts,
         mut previous: Option<PreviousBackup>,
     ) -> Result<BackupRunOutcome, BackupError> {
         point::files::make_directory(&self.spool)?;
@@ -280,7 +284,7 @@ impl BackupRun<'_> {
             spool: self.spool.join("config"),
             progress: self.progress.clone(),
             bytes_total,
-            secret_room: Some(encrypt::SECRET_BYTES_MAX.saturating_sub(kept)),
+            secret_bytes_left: Some(encrypt::SECRET_BYTES_MAX.saturating_sub(kept)),
         };
         let mut output = self
             .engine
@@ -288,21 +292,25 @@ impl BackupRun<'_> {
             .blocking("read and encrypt", move || encrypt::seal(&input, to_read))
             .await??;
         let lost_one = |survey: &SourceSurvey| SourceError::stopped_responding(&survey.source);
-        for ((survey, found), lost) in surveys.iter_mut().zip(&output.troubles).zip(&output.lost) {
+        for ((survey, found), lost) in
+            surveys.iter_mut().zip(&output.source_issues).zip(&output.lost)
+        {
             if *lost {
-                *survey = self.carry_over(&lost_one(survey), &mut troubles, previous.as_ref())?;
+                *survey =
+                    self.carry_over(&lost_one(survey), &mut source_issues, previous.as_ref())?;
             } else {
-                self.record_issues(&mut troubles, &survey.source, found)?;
+                self.record_issues(&mut source_issues, &survey.source, found)?;
             }
         }
         let read_failures = self.record_read_failures(&sources)?;
         if surveys.iter().all(|survey| survey.is_failed) {
             return Err(BackupError::Sources(surveys.iter().map(lost_one).collect()));
         }
-        let has_missed =
-            self.verify_sources(&sources, &mut surveys, &mut troubles, previous.as_ref()).await?;
+        let has_missed = self
+            .verify_sources(&sources, &mut surveys, &mut source_issues, previous.as_ref())
+            .await?;
         let changes = assemble::assemble(&surveys, &mut output, previous.as_ref());
-        let proofs = files::proofs(&surveys, &troubles);
+        let proofs = files::proofs(&surveys, &source_issues);
         if let Some(known) = &previous
             && !self.request.full
             && !rotated
@@ -311,12 +319,12 @@ impl BackupRun<'_> {
         {
             // Only the item versions changed, and those are worth caching.
             let point = self.commit_unchanged(known).await?;
-            let outcome = self.acknowledge_unchanged(previous, changes, point, troubles)?;
+            let outcome = self.acknowledge_unchanged(previous, changes, point, source_issues)?;
             return Ok(BackupRunOutcome { read_failures, ..outcome });
         }
         let files = BackupFileBuilder {
             env: &self.engine.env,
-            shelf: self.engine.shelf(self.session),
+            bundle_loader: self.engine.bundle_loader(self.session),
             recovery: &self.engine.recovery,
             keyring: &keyring,
             identity,
@@ -335,7 +343,7 @@ impl BackupRun<'_> {
         let making =
             files.make(config.clone(), secrets, changes, proofs, metadata, known, full, rotated);
         let (made, point) = self.upload_and_commit(config, Box::pin(making), known).await?;
-        let outcome = self.acknowledge(made, keyring, previous, point, troubles);
+        let outcome = self.acknowledge(made, keyring, previous, point, source_issues);
         Ok(BackupRunOutcome { has_missed, read_failures, ..outcome })
     }
 
@@ -344,23 +352,23 @@ impl BackupRun<'_> {
         &self,
         sources: &[Arc<dyn Source>],
         surveys: &mut [SourceSurvey],
-        troubles: &mut SourceIssueCounts,
+        source_issues: &mut SourceIssueCounts,
         previous: Option<&PreviousBackup>,
     ) -> Result<bool, BackupError> {
-        let mut is_owed_another = false;
+        let mut needs_another_backup = false;
         for (source, survey) in sources.iter().zip(surveys).filter(|(_, s)| !s.is_failed) {
             let source = source.clone();
             let proving =
                 self.engine.env.blocking("verify a source", move || source.check_complete());
             match proving.await? {
                 Ok(proof) => {
-                    self.record_issues(troubles, &survey.source, &proof.troubles)?;
-                    is_owed_another |= proof.is_owed_another;
+                    self.record_issues(source_issues, &survey.source, &proof.source_issues)?;
+                    needs_another_backup |= proof.needs_another_backup;
                 }
-                Err(error) => *survey = self.carry_over(&error, troubles, previous)?,
+                Err(error) => *survey = self.carry_over(&error, source_issues, previous)?,
             }
         }
-        Ok(is_owed_another)
+        Ok(needs_another_backup)
     }
 
     fn decide(

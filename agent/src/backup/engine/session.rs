@@ -32,7 +32,7 @@ pub(super) struct AgentSession {
     /// The cluster's registered signing key.
     pub(super) signer: SigningPublicKey,
     /// The newest backup, if this agent cannot decrypt it.
-    pub(super) blind: Option<UndecryptableParent>,
+    pub(super) undecryptable_parent: Option<UndecryptableParent>,
     pub(super) epoch: Epoch,
     /// The fleet's feature level.
     level: AtomicU16,
@@ -116,7 +116,7 @@ impl Engine {
         let session = self.check_session(&response)?;
         self.record_key_requests(response.key_orders, 0);
         self.client.update_members(response.coordinators).await;
-        self.owes_wraps = !response.key_bundles_owed.is_empty();
+        self.has_pending_rewraps = !response.key_bundles_owed.is_empty();
         // Open findings may predate this agent, so report everything again if there are any.
         self.reported = response.without_findings.then(Default::default);
         self.status.epoch = session.epoch.get();
@@ -177,7 +177,7 @@ impl Engine {
             cluster: id.map_err(|_| BackupError::Answer("cluster ID"))?,
             lineage: cluster.lineage,
             signer,
-            blind: None,
+            undecryptable_parent: None,
             epoch: Epoch::new(response.epoch),
             level: AtomicU16::new(Level::OLDEST.get()),
             next_sequence: Sequence::new(cluster.next_sequence.max(1)),
@@ -221,7 +221,7 @@ impl Engine {
     ) -> Result<PreviousBackup, BackupError> {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let info = PointInfo::from_wire(session.fleet, point.clone())?;
-        let mut previous = self.shelf(session).open(BackupHead::from_wire(point)?).await?;
+        let mut previous = self.bundle_loader(session).open(BackupHead::from_wire(point)?).await?;
         info.check_manifest(previous.current.sequence, &self.home.signing_key().public())
             .map_err(opening("cannot verify the previous backup"))?;
         let (hints, current) = (self.hints.clone(), previous.current.clone());
@@ -251,7 +251,7 @@ impl Engine {
         self.synced = false;
     }
 
-    pub(super) fn shelf<'a>(&'a self, session: &AgentSession) -> BundleLoader<'a> {
+    pub(super) fn bundle_loader<'a>(&'a self, session: &AgentSession) -> BundleLoader<'a> {
         session.loader(&self.home, &self.client, &self.config.cluster)
     }
 
@@ -260,12 +260,15 @@ impl Engine {
     /// the cluster stays protected.
     fn detect_rollback(&mut self) {
         let Some(session) = &self.session else { return };
-        let Some(seen) = self.notebook.newest_acknowledged(session.cluster) else { return };
+        let Some(seen) = self.ack_journal.newest_acknowledged(session.cluster) else { return };
         let offered = self.previous.as_ref().map(PreviousBackup::seen);
         // A backup that cannot be decrypted is unverified, but it does exist.
-        let blind = session.blind.as_ref().map(|blind| blind.head.sequence);
+        let undecryptable_parent = session
+            .undecryptable_parent
+            .as_ref()
+            .map(|undecryptable_parent| undecryptable_parent.head.sequence);
         let rolled_back = match offered {
-            None if blind.is_some_and(|head| head >= seen.sequence) => false,
+            None if undecryptable_parent.is_some_and(|head| head >= seen.sequence) => false,
             None => true,
             Some(offered) => check_head(Some(seen), offered, RecencyClaim::Newest).is_err(),
         };
@@ -285,6 +288,6 @@ impl Engine {
     pub(super) async fn record_head(&mut self) {
         let (Some(session), Some(previous)) = (&self.session, &self.previous) else { return };
         let (fleet, cluster, seen) = (session.fleet, session.cluster, previous.seen());
-        self.notebook.record(fleet, cluster, &self.config.cluster, seen).await;
+        self.ack_journal.record(fleet, cluster, &self.config.cluster, seen).await;
     }
 }

@@ -197,11 +197,11 @@ impl SourceLedger {
         if step.rules.is_stream {
             self.record_size(step);
         }
-        let mut casualties = self.record_changes(step);
-        self.discard_moves(step, &mut casualties);
-        self.discard_rotated(step, &mut casualties, VariablePathParts::Last);
-        self.discard_rotated(step, &mut casualties, VariablePathParts::All);
-        let groups = self.record_losses(step, casualties);
+        let mut loss_candidates = self.record_changes(step);
+        self.discard_moves(step, &mut loss_candidates);
+        self.discard_rotated(step, &mut loss_candidates, VariablePathParts::Last);
+        self.discard_rotated(step, &mut loss_candidates, VariablePathParts::All);
+        let groups = self.record_losses(step, loss_candidates);
         self.check_thresholds(step, &groups);
         self.limit_size();
     }
@@ -218,7 +218,7 @@ impl SourceLedger {
         let added = step.diff.added.iter().filter(|key| key.source == step.source);
         let mut written: Vec<_> =
             added.filter_map(|key| Some((now(&key.path)?, None::<(&Item, _)>))).collect();
-        let mut casualties = Vec::new();
+        let mut loss_candidates = Vec::new();
         for (index, old) in step.diff.old.iter().enumerate() {
             if old.key.source != step.source {
                 continue;
@@ -227,7 +227,11 @@ impl SourceLedger {
                 (None, new) => written.extend(new.map(|new| (new, None))),
                 (Some(_), None) => {
                     let history = self.recent.remove(&step.name(old)).unwrap_or_default();
-                    casualties.push(LossCandidate { item: old, damage: Damage::Deleted, history });
+                    loss_candidates.push(LossCandidate {
+                        item: old,
+                        damage: Damage::Deleted,
+                        history,
+                    });
                 }
                 (Some(Comparison::Value), Some(new)) => {
                     written.push((new, Some((old, Some(Damage::Replaced)))));
@@ -256,7 +260,7 @@ impl SourceLedger {
                     if damage == Damage::Corrupted || history.changes < ROUTINE_CHANGES =>
                 {
                     since = step.to;
-                    casualties.push(LossCandidate { item, damage, history });
+                    loss_candidates.push(LossCandidate { item, damage, history });
                 }
                 (None, Some(_)) => {}
             }
@@ -270,20 +274,24 @@ impl SourceLedger {
         }
         // A restore also removes what took the place of the restored items.
         let (mut cleaned_up, last_good) = (restored.len(), restored.values().min().copied());
-        casualties.retain(|it| {
+        loss_candidates.retain(|it| {
             let is_cleanup = it.damage == Damage::Deleted
                 && cleaned_up > 0
                 && last_good.is_some_and(|last_good| it.history.since > last_good);
             cleaned_up -= usize::from(is_cleanup);
             !is_cleanup
         });
-        casualties
+        loss_candidates
     }
 
     /// Drops the casualties whose content has since been written under another name.
-    fn discard_moves(&self, step: &SourceTransition<'_>, casualties: &mut Vec<LossCandidate<'_>>) {
+    fn discard_moves(
+        &self,
+        step: &SourceTransition<'_>,
+        loss_candidates: &mut Vec<LossCandidate<'_>>,
+    ) {
         let may_move = |it: &LossCandidate<'_>| it.damage == Damage::Deleted || it.item.size > 0;
-        if !casualties.iter().any(may_move) {
+        if !loss_candidates.iter().any(may_move) {
             return;
         }
         let mut copies: HashMap<u64, Vec<u64>> = HashMap::new();
@@ -293,7 +301,7 @@ impl SourceLedger {
             }
         }
         copies.values_mut().for_each(|written| written.sort_unstable());
-        casualties.retain(|it| {
+        loss_candidates.retain(|it| {
             let written = copies.get_mut(&step.content(it.item)).filter(|_| may_move(it));
             written.and_then(|all| all.pop_if(|newest| *newest > it.history.modified)).is_none()
         });
@@ -303,7 +311,7 @@ impl SourceLedger {
     fn discard_rotated(
         &self,
         step: &SourceTransition<'_>,
-        casualties: &mut Vec<LossCandidate<'_>>,
+        loss_candidates: &mut Vec<LossCandidate<'_>>,
         varying: VariablePathParts,
     ) {
         #[derive(Default)]
@@ -315,7 +323,7 @@ impl SourceLedger {
         }
         let name = |item: &Item| rotation::series(&item.key.path, varying);
         let mut all: HashMap<Vec<u8>, Series> = HashMap::new();
-        for casualty in casualties.iter().filter(|it| it.damage == Damage::Deleted) {
+        for casualty in loss_candidates.iter().filter(|it| it.damage == Damage::Deleted) {
             all.entry(name(casualty.item)).or_default().deleted += 1;
         }
         if all.is_empty() {
@@ -336,7 +344,7 @@ impl SourceLedger {
             series.successors.retain(|created| is_short || *created == step.to);
             series.successors.sort_unstable();
         }
-        casualties.retain(|it| {
+        loss_candidates.retain(|it| {
             let series = all.get_mut(&name(it.item)).filter(|_| it.damage == Damage::Deleted);
             let Some(Series { deleted, kept, successors }) = series else { return true };
             let is_wholesale = *deleted >= step.config.min_items && *deleted > *kept;
@@ -360,11 +368,11 @@ impl SourceLedger {
     fn record_losses(
         &mut self,
         step: &SourceTransition<'_>,
-        casualties: Vec<LossCandidate<'_>>,
+        loss_candidates: Vec<LossCandidate<'_>>,
     ) -> HashSet<GroupId> {
         let mut groups = HashSet::new();
         let known: HashSet<(u64, u64)> = self.lost.iter().map(|it| (it.name, it.content)).collect();
-        for LossCandidate { item, mut damage, history } in casualties {
+        for LossCandidate { item, mut damage, history } in loss_candidates {
             let (name, content) = (step.name(item), step.content(item));
             // A replay may start before the last recorded backup.
             if known.contains(&(name, content)) {

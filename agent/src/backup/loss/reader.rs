@@ -23,7 +23,7 @@ const BUNDLE_BYTES_MAX: usize = 1 << 30;
 
 /// Reads one backup of this cluster.
 pub(super) struct BackupReader<'a> {
-    shelf: &'a BundleLoader<'a>,
+    bundle_loader: &'a BundleLoader<'a>,
     head: BackupHead,
     /// The newest keyring, which has the data keys in use and the earlier cluster keys.
     newest: &'a Keyring,
@@ -32,8 +32,12 @@ pub(super) struct BackupReader<'a> {
 }
 
 impl<'a> BackupReader<'a> {
-    pub(super) fn new(shelf: &'a BundleLoader<'a>, head: BackupHead, newest: &'a Keyring) -> Self {
-        Self { shelf, head, newest, keys: OnceCell::new() }
+    pub(super) fn new(
+        bundle_loader: &'a BundleLoader<'a>,
+        head: BackupHead,
+        newest: &'a Keyring,
+    ) -> Self {
+        Self { bundle_loader, head, newest, keys: OnceCell::new() }
     }
 
     pub(super) const fn head(&self) -> &BackupHead {
@@ -41,7 +45,7 @@ impl<'a> BackupReader<'a> {
     }
 
     fn expect(&self, id: BundleId) -> BundleExpectation {
-        self.shelf.expect().with_id(id)
+        self.bundle_loader.expect().with_id(id)
     }
 
     /// Reads a range of a bundle, or all of it if `length` is 0.
@@ -65,14 +69,14 @@ impl<'a> BackupReader<'a> {
                 Ok(Response::from_parts(metadata, bytes, extensions))
             }
         };
-        self.shelf.client.call("reading an earlier backup", read).await
+        self.bundle_loader.client.call("reading an earlier backup", read).await
     }
 
     async fn keys(&self) -> Result<&(Arc<Keyring>, KeyBundleSecrets), BackupError> {
         let open = || async move {
             let BackupHead { wraps, key_bundle, .. } = self.head;
             let (bytes, expect) = (self.fetch(wraps, 0, 0).await?, self.expect(wraps));
-            let mut opened = self.shelf.home.store_secret().open_wraps(&bytes, &expect);
+            let mut opened = self.bundle_loader.home.store_secret().open_wraps(&bytes, &expect);
             for (_, kek) in self.newest.keks() {
                 if matches!(opened, Err(OpenError::WrongKek(_))) {
                     opened = bundle::open_wraps_with_kek(&bytes, kek, &expect);
@@ -102,7 +106,7 @@ impl<'a> BackupReader<'a> {
         let (keyring, expect) = (self.keys().await?.0.clone(), self.expect(id));
         let bytes = self.fetch(id, 0, 0).await?;
         let open = move || bundle::open_manifest(&bytes, &keyring, &expect);
-        let opened = self.shelf.client.env().blocking("decrypt a manifest", open).await?;
+        let opened = self.bundle_loader.client.env().blocking("decrypt a manifest", open).await?;
         Ok(opened.map_err(opening("the manifest of an earlier backup"))?.manifest)
     }
 
@@ -126,7 +130,8 @@ impl<'a> BackupReader<'a> {
                     true => self.newest,
                     false => &self.keys().await?.0,
                 };
-                let mut opener = BlobOpener::new(keyring, self.shelf.fleet, self.shelf.cluster);
+                let mut opener =
+                    BlobOpener::new(keyring, self.bundle_loader.fleet, self.bundle_loader.cluster);
                 content.extend_from_slice(&opener.open(&record, &blob).map_err(failed())?);
             } else if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
                 let secret = self.keys().await?.1.get(id).ok_or(OpenError::MissingSecret(*id));
@@ -152,14 +157,14 @@ fn no_retry(status: Status) -> Status {
 
 /// Lists the cluster's backups, newest first, up to and including the first one for which `is_last` is true.
 pub(super) async fn list_backups(
-    shelf: &BundleLoader<'_>,
+    bundle_loader: &BundleLoader<'_>,
     is_last: impl Fn(&v1::Point) -> bool,
 ) -> Result<Vec<v1::Point>, ApiError> {
-    let cluster_name = shelf.cluster_name.to_owned();
+    let cluster_name = bundle_loader.cluster_name.to_owned();
     let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
     let mut all = Vec::new();
     loop {
-        let listing = shelf.client.call("listing earlier backups", |channel| {
+        let listing = bundle_loader.client.call("listing earlier backups", |channel| {
             let request = request.clone();
             async move { CatalogClient::new(channel).list_points(request).await }
         });

@@ -78,10 +78,10 @@ fn describe(view: &DiffView) -> String {
         }
         text.push_str(&format!("{sign} {} {}{rest}", item.kind, shown_path(item)));
     }
-    let doubted = changed.iter().filter(|change| !change.compared).count();
-    let [added, removed, changed] = [added.len(), removed.len(), changed.len() - doubted];
+    let uncompared = changed.iter().filter(|change| !change.compared).count();
+    let [added, removed, changed] = [added.len(), removed.len(), changed.len() - uncompared];
     text.push_str(&format!("{added} added, {removed} removed, {changed} changed"));
-    text.extend((doubted > 0).then(|| format!(", {doubted} not compared")));
+    text.extend((uncompared > 0).then(|| format!(", {uncompared} not compared")));
     text.push('\n');
     text.extend(view.notes.iter().map(|note| plain(note) + "\n"));
     text

@@ -48,12 +48,12 @@ pub(super) fn expand_short_names(arguments: &mut RestoreArgs) {
 pub(crate) fn conflicting_flags(given: &ArgMatches) -> Option<(&'static str, &'static str)> {
     let is_typed = |option: &str| given.value_source(option) == Some(ValueSource::CommandLine);
     let target = ["to"].into_iter().chain(SERVICE_TARGET_FLAGS).find(|target| is_typed(target));
-    let useless = TARGET_SPECIFIC_FLAGS
+    let inapplicable = TARGET_SPECIFIC_FLAGS
         .into_iter()
         .filter(|(_, targets)| !targets.iter().any(|of| is_typed(of)));
     // Without a target flag, the target is Kubernetes or is missing.
     let pairs =
-        useless.flat_map(|(options, _)| options).filter_map(|option| Some((*option, target?)));
+        inapplicable.flat_map(|(options, _)| options).filter_map(|option| Some((*option, target?)));
     let mut pairs = pairs.chain([("socket", "from"), ("socket", "into_cluster")]);
     pairs.find(|(one, other)| is_typed(one) && is_typed(other))
 }

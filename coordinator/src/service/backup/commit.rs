@@ -39,7 +39,7 @@ impl BackupService {
             logical_bytes: message.logical_bytes,
         }));
         // Detect objects lost from the bucket before a new backup depends on them (invariant B1).
-        let look = self.0.keeper.fresh_bucket_listing().await;
+        let look = self.0.bundle_manager.fresh_bucket_listing().await;
         let written = self.0.write(message.write_id.as_ref(), command).await;
         let outcome = written.map_err(|error| self.map_lost_head_error(cluster, error))?;
         let Outcome::Committed { sequence, .. } = outcome else {
@@ -54,7 +54,7 @@ impl BackupService {
             ApiError::new(Code::PointNotFound, message)
         })?;
         telemetry::point_committed(cluster, sequence, point.stored_bytes_added);
-        self.0.keeper.write_head_record(&view, cluster).await;
+        self.0.bundle_manager.write_head_record(&view, cluster).await;
         let generation = state.former_recovery_keys().count();
         Ok(v1::CommitPointResponse {
             point: Some(convert::with_bucket_seen_time(
@@ -203,7 +203,7 @@ impl BackupService {
             });
         }
         if let Some(first) = added.first() {
-            self.0.keeper.require_disk_space(first.id, bytes).await?;
+            self.0.bundle_manager.require_disk_space(first.id, bytes).await?;
         }
         Ok(added)
     }

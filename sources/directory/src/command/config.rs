@@ -19,9 +19,9 @@ use super::{CommandSource, ProcessCleanup};
 pub const KIND: SourceKind = SourceKind {
     name: "command",
     read,
-    troubles: &[],
+    source_issues: &[],
     items: None,
-    telling: None,
+    diff_renderer: None,
     parts: None,
     identity: None,
     loss: LossRules { is_stream: true, ..FILE_RULES },
@@ -122,12 +122,12 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
 }
 
 impl SourceSettings for CommandConfig {
-    fn fingerprint(&self, said: &mut SettingsFingerprint) {
+    fn fingerprint(&self, settings_hash: &mut SettingsFingerprint) {
         // The minimum size and the timeout do not affect the backup's content.
         let Self { command, file, min_bytes: _, timeout_seconds: _, is_key, directory: _ } = self;
-        command.iter().for_each(|part| said.add("command", part));
-        said.add("file", file);
-        said.add("key", if *is_key { "true" } else { "" });
+        command.iter().for_each(|part| settings_hash.add("command", part));
+        settings_hash.add("file", file);
+        settings_hash.add("key", if *is_key { "true" } else { "" });
     }
 
     fn is_costly(&self) -> bool {

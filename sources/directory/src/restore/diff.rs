@@ -159,9 +159,9 @@ fn describe(
     if let Some(root) = root
         && planned.reason == ActionReason::ContentDiffers
     {
-        let rights = ProcessPrivileges::of_this_process();
-        let (_, found) =
-            attribute_changes(root, &planned.path, item, rights).map_err(|error| error.source)?;
+        let privileges = ProcessPrivileges::of_this_process();
+        let (_, found) = attribute_changes(root, &planned.path, item, privileges)
+            .map_err(|error| error.source)?;
         changes.extend(found);
     }
     if let Some(new) = new {

@@ -21,14 +21,14 @@ use crate::{FileStat, StatTimestamp, attributes_of, stat};
 pub(crate) struct TargetObserver<'k> {
     root: Option<ConfinedRoot>,
     keyring: &'k Keyring,
-    rights: ProcessPrivileges,
+    privileges: ProcessPrivileges,
     /// The most recently opened directory, or the result that applies to all of its entries. It is
     /// cached because siblings are visited consecutively.
     near: Option<(Vec<u8>, Result<OwnedFd, ObservedState>)>,
     /// Device and inode of the first name of each hard-linked file.
     linked: HashMap<(String, u64), (u64, u64)>,
     /// Attributes that could not be set and are therefore not compared.
-    excuses: UnappliedByPath,
+    unapplied_by_path: UnappliedByPath,
     /// Files that were verified while they were still readable.
     read_back: VerifiedFiles,
 }
@@ -38,7 +38,7 @@ impl<'k> TargetObserver<'k> {
     pub(crate) fn new(
         target: &Path,
         keyring: &'k Keyring,
-        rights: ProcessPrivileges,
+        privileges: ProcessPrivileges,
     ) -> Result<Self, ObserveError> {
         let root = match ConfinedRoot::open(target) {
             Ok(root) => Some(root),
@@ -48,17 +48,17 @@ impl<'k> TargetObserver<'k> {
         Ok(Self {
             root,
             keyring,
-            rights,
+            privileges,
             near: None,
             linked: HashMap::new(),
-            excuses: UnappliedByPath::new(),
+            unapplied_by_path: UnappliedByPath::new(),
             read_back: VerifiedFiles::new(),
         })
     }
 
     /// Excludes attributes that could not be set from the comparison.
-    pub(crate) fn ignoring_unapplied(self, excuses: UnappliedByPath) -> Self {
-        Self { excuses, ..self }
+    pub(crate) fn ignoring_unapplied(self, unapplied_by_path: UnappliedByPath) -> Self {
+        Self { unapplied_by_path, ..self }
     }
 
     /// Trusts the earlier verification of files that this process cannot read.
@@ -76,10 +76,10 @@ impl<'k> TargetObserver<'k> {
         if path.is_empty() {
             let raw = rustix::fs::fstat(root.fd())?;
             let fd = root.directory(path)?;
-            let excuse = self.excuses.get(path).cloned().unwrap_or_default();
+            let unapplied = self.unapplied_by_path.get(path).cloned().unwrap_or_default();
             let found = stat(&raw);
-            let observed = self.directory(item, &found, Some(&fd), &excuse)?;
-            let ours = self.rights.owners || found.uid == rustix::process::geteuid().as_raw();
+            let observed = self.directory(item, &found, Some(&fd), &unapplied)?;
+            let ours = self.privileges.owners || found.uid == rustix::process::geteuid().as_raw();
             return Ok(match observed {
                 ObservedState::Attributes if ours && is_empty(&fd)? => ObservedState::EmptyTarget,
                 other => other,
@@ -109,16 +109,16 @@ impl<'k> TargetObserver<'k> {
             Err(error) => return Err(error.into()),
         };
         let found = stat(&raw);
-        let excuse = self.excuses.get(path).cloned().unwrap_or_default();
+        let unapplied = self.unapplied_by_path.get(path).cloned().unwrap_or_default();
         match (FileType::from_raw_mode(raw.st_mode), item.kind) {
             (FileType::RegularFile, ItemKind::File | ItemKind::Object) => {
-                self.file(item, &found, &directory, name, &excuse)
+                self.file(item, &found, &directory, name, &unapplied)
             }
             (FileType::Symlink, ItemKind::Symlink) => {
-                self.link(item, &found, &directory, name, &excuse)
+                self.link(item, &found, &directory, name, &unapplied)
             }
             (FileType::Directory, ItemKind::Directory) => {
-                self.directory(item, &found, open_for_listing(root, path)?.as_ref(), &excuse)
+                self.directory(item, &found, open_for_listing(root, path)?.as_ref(), &unapplied)
             }
             (FileType::Directory, _) => match open_for_listing(root, path)? {
                 Some(fd) if is_empty(&fd)? => Ok(ObservedState::Other),
@@ -137,7 +137,7 @@ impl<'k> TargetObserver<'k> {
         item: &Item,
     ) -> Result<Vec<String>, ObserveError> {
         let Some(root) = &self.root else { return Ok(Vec::new()) };
-        let (found, mut changes) = attribute_changes(root, path, item, self.rights)?;
+        let (found, mut changes) = attribute_changes(root, path, item, self.privileges)?;
         if !self.links_equal(item, &found) {
             changes.push("recreate the hard link".to_owned());
         }
@@ -150,12 +150,12 @@ impl<'k> TargetObserver<'k> {
         found: &FileStat,
         directory: &OwnedFd,
         name: &[u8],
-        excuse: &UnappliedAttributes,
+        unapplied: &UnappliedAttributes,
     ) -> Result<ObservedState, ObserveError> {
         if found.size != item.size {
             return Ok(ObservedState::Content);
         }
-        let linked = excuse.link || self.links_equal(item, found);
+        let linked = unapplied.link || self.links_equal(item, found);
         let file = match file_in(directory, name) {
             Ok(file) => Some(file),
             // The mode denies read access. The verification through the writing descriptor remains
@@ -171,11 +171,11 @@ impl<'k> TargetObserver<'k> {
             Some(file) if !content_equals(file, item, self.keyring)? => {
                 return Ok(ObservedState::Content);
             }
-            Some(file) => self.attributes_equal(item, mode, found, file, excuse)?,
-            None => mode && self.owner_equals(item, found, excuse),
+            Some(file) => self.attributes_equal(item, mode, found, file, unapplied)?,
+            None => mode && self.owner_equals(item, found, unapplied),
         };
         Ok(if linked && attributes {
-            compare_times(item, found, excuse)
+            compare_times(item, found, unapplied)
         } else {
             ObservedState::Attributes
         })
@@ -194,14 +194,14 @@ impl<'k> TargetObserver<'k> {
         found: &FileStat,
         directory: &OwnedFd,
         name: &[u8],
-        excuse: &UnappliedAttributes,
+        unapplied: &UnappliedAttributes,
     ) -> Result<ObservedState, ObserveError> {
         let target = rustix::fs::readlinkat(directory, name, Vec::new())?;
         if target.as_bytes() != item.link_target {
             return Ok(ObservedState::Content);
         }
-        let owner = self.owner_equals(item, found, excuse);
-        Ok(if owner { compare_times(item, found, excuse) } else { ObservedState::Attributes })
+        let owner = self.owner_equals(item, found, unapplied);
+        Ok(if owner { compare_times(item, found, unapplied) } else { ObservedState::Attributes })
     }
 
     fn directory(
@@ -209,7 +209,7 @@ impl<'k> TargetObserver<'k> {
         item: &Item,
         found: &FileStat,
         fd: Option<&OwnedFd>,
-        excuse: &UnappliedAttributes,
+        unapplied: &UnappliedAttributes,
     ) -> Result<ObservedState, ObserveError> {
         if item.kind != ItemKind::Directory {
             return Ok(ObservedState::Other);
@@ -217,20 +217,22 @@ impl<'k> TargetObserver<'k> {
         // An interrupted restore leaves directories writable by their owner.
         let mode = found.mode == item.mode || found.mode == item.mode | 0o700;
         let equal = match fd {
-            Some(fd) => self.attributes_equal(item, mode, found, fd, excuse)?,
+            Some(fd) => self.attributes_equal(item, mode, found, fd, unapplied)?,
             // Only root can read the extended attributes of an unreadable directory.
-            None => mode && self.owner_equals(item, found, excuse),
+            None => mode && self.owner_equals(item, found, unapplied),
         };
         if !equal {
             return Ok(ObservedState::Attributes);
         }
-        let is_final = found.mode == item.mode || excuse.is_open;
-        let same = is_final && compare_times(item, found, excuse) == ObservedState::Same;
+        let is_final = found.mode == item.mode || unapplied.is_open;
+        let same = is_final && compare_times(item, found, unapplied) == ObservedState::Same;
         Ok(if same { ObservedState::Same } else { ObservedState::Times })
     }
 
-    fn owner_equals(&self, item: &Item, found: &FileStat, excuse: &UnappliedAttributes) -> bool {
-        excuse.owner || !self.rights.owners || (found.uid == item.uid && found.gid == item.gid)
+    fn owner_equals(&self, item: &Item, found: &FileStat, unapplied: &UnappliedAttributes) -> bool {
+        unapplied.owner
+            || !self.privileges.owners
+            || (found.uid == item.uid && found.gid == item.gid)
     }
 
     fn attributes_equal(
@@ -239,12 +241,12 @@ impl<'k> TargetObserver<'k> {
         mode_equals: bool,
         found: &FileStat,
         fd: impl AsFd,
-        excuse: &UnappliedAttributes,
+        unapplied: &UnappliedAttributes,
     ) -> Result<bool, ObserveError> {
-        if !mode_equals || !self.owner_equals(item, found, excuse) {
+        if !mode_equals || !self.owner_equals(item, found, unapplied) {
             return Ok(false);
         }
-        xattrs::are_equal(item, fd, excuse, self.rights)
+        xattrs::are_equal(item, fd, unapplied, self.privileges)
     }
 }
 
@@ -254,7 +256,7 @@ pub(crate) fn attribute_changes(
     root: &ConfinedRoot,
     path: &[u8],
     item: &Item,
-    rights: ProcessPrivileges,
+    privileges: ProcessPrivileges,
 ) -> Result<(FileStat, Vec<String>), ObserveError> {
     let raw = if path.is_empty() {
         rustix::fs::fstat(root.fd())?
@@ -267,7 +269,7 @@ pub(crate) fn attribute_changes(
     if found.mode != item.mode && item.kind != ItemKind::Symlink {
         changes.push(format!("mode {:04o} -> {:04o}", found.mode, item.mode));
     }
-    if rights.owners && (found.uid, found.gid) != (item.uid, item.gid) {
+    if privileges.owners && (found.uid, found.gid) != (item.uid, item.gid) {
         changes.push(format!("owner {}:{} -> {}:{}", found.uid, found.gid, item.uid, item.gid));
     }
     let (now, then) = (found.modified, item.modified);
@@ -286,15 +288,15 @@ pub(crate) fn attribute_changes(
         ItemKind::Directory => root.directory(path).ok().and_then(|fd| attributes_of(fd).ok()),
         ItemKind::Symlink | ItemKind::Record | ItemKind::Other(_) => None,
     };
-    changes.extend(there.iter().flat_map(|there| xattrs::changes(there, item, rights)));
+    changes.extend(there.iter().flat_map(|there| xattrs::changes(there, item, privileges)));
     Ok((found, changes))
 }
 
 /// Compares the modification time of an entry that otherwise matches.
-fn compare_times(item: &Item, found: &FileStat, excuse: &UnappliedAttributes) -> ObservedState {
+fn compare_times(item: &Item, found: &FileStat, unapplied: &UnappliedAttributes) -> ObservedState {
     let (there, wanted) = (found.modified, item.modified);
     if (there.seconds, there.nanoseconds) == (wanted.seconds, wanted.nanos)
-        || excuse.modified == Some(there)
+        || unapplied.modified == Some(there)
     {
         ObservedState::Same
     } else if is_rounded(item, there) {
@@ -411,11 +413,11 @@ mod tests {
             let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
             file.set_modified(time).unwrap();
         };
-        let observe = |excuse: Option<i64>| {
-            let mut excuses = UnappliedByPath::new();
-            if let Some(seconds) = excuse {
+        let observe = |unapplied: Option<i64>| {
+            let mut unapplied_by_path = UnappliedByPath::new();
+            if let Some(seconds) = unapplied {
                 let modified = Some(StatTimestamp { seconds, nanoseconds: 0 });
-                excuses.insert(
+                unapplied_by_path.insert(
                     b"file".to_vec(),
                     UnappliedAttributes { modified, ..UnappliedAttributes::default() },
                 );
@@ -423,7 +425,7 @@ mod tests {
             let observer =
                 TargetObserver::new(temp.path(), &keyring, ProcessPrivileges { owners: false })
                     .unwrap();
-            observer.ignoring_unapplied(excuses).observe(b"file", &item).unwrap()
+            observer.ignoring_unapplied(unapplied_by_path).observe(b"file", &item).unwrap()
         };
         at(1_000_000_000);
         assert_eq!(observe(None), ObservedState::RoundedTime);

@@ -20,19 +20,19 @@ pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
 
 /// Creates the report before the comparison. `owners` is whether ownership was restored, which
 /// requires root.
-pub(super) fn initial_report(excuses: &UnappliedByPath, owners: bool) -> TargetReport {
+pub(super) fn initial_report(unapplied_by_path: &UnappliedByPath, owners: bool) -> TargetReport {
     let (mut not_set, mut notes) = (Vec::new(), Vec::new());
     let (mut times_rounded, mut attributes_not_set) = (0, 0);
     if !owners {
         notes.push("file ownership was not restored: only root can change it".to_owned());
     }
-    for (path, excuse) in excuses {
-        times_rounded += u64::from(excuse.modified.is_some());
-        attributes_not_set += excuse.attributes.len() as u64;
+    for (path, unapplied) in unapplied_by_path {
+        times_rounded += u64::from(unapplied.modified.is_some());
+        attributes_not_set += unapplied.attributes.len() as u64;
         for (what, is_so) in [
-            ("owner", excuse.owner),
-            ("hard link, now a copy", excuse.link),
-            ("extended attributes", !excuse.attributes.is_empty()),
+            ("owner", unapplied.owner),
+            ("hard link, now a copy", unapplied.link),
+            ("extended attributes", !unapplied.attributes.is_empty()),
         ] {
             if is_so {
                 let path = String::from_utf8_lossy(path);
@@ -72,14 +72,14 @@ mod tests {
     fn what_was_not_applied_is_reported_with_escaping() {
         let evil = "a\u{1b}]0;title\u{7}\nrestored b@1 to /";
         let modified = Some(StatTimestamp { seconds: 2, nanoseconds: 0 });
-        let excuses = UnappliedByPath::from([
+        let unapplied_by_path = UnappliedByPath::from([
             (
                 evil.as_bytes().to_vec(),
                 UnappliedAttributes { owner: true, modified, ..UnappliedAttributes::default() },
             ),
             (b"b".to_vec(), UnappliedAttributes { modified, ..UnappliedAttributes::default() }),
         ]);
-        let report = initial_report(&excuses, true);
+        let report = initial_report(&unapplied_by_path, true);
         assert_eq!(
             report.notes,
             [

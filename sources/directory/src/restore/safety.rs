@@ -90,12 +90,12 @@ fn save_files(
     let output = file.seal(source.clone(), entries)?;
     // A file that cannot be saved must not be overwritten.
     let lost =
-        output.troubles.iter().flatten().find(|(t, _)| *t != SourceIssue::CHANGED_WHILE_READ);
+        output.source_issues.iter().flatten().find(|(t, _)| *t != SourceIssue::CHANGED_WHILE_READ);
     if let Some((_, path)) = lost {
         let why = std::io::Error::other("cannot create a safety copy of an unreadable file");
         return Err(unreadable(to, path, why).into());
     }
-    let items = || output.harvests.iter().flat_map(|harvest| &harvest.items);
+    let items = || output.collectors.iter().flat_map(|collector| &collector.items);
     // A file that vanished during the read may reappear before it is overwritten.
     let has = |path: &[u8]| items().any(|item| item.key.path == path);
     if items().count() != overwritten.len() {

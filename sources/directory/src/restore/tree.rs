@@ -41,13 +41,13 @@ pub(crate) fn full_path(to: &Path, path: &[u8]) -> PathBuf {
 pub(crate) struct TargetTree {
     to: PathBuf,
     root: ConfinedRoot,
-    rights: ProcessPrivileges,
+    privileges: ProcessPrivileges,
     /// Prefix of this run's temporary names.
     run: String,
     /// Directories and names of the temporary files that have not been renamed yet.
     begun: Mutex<BTreeSet<(Vec<u8>, Vec<u8>)>>,
     /// Attributes that the file system or user could not apply.
-    excuses: Mutex<UnappliedByPath>,
+    unapplied_by_path: Mutex<UnappliedByPath>,
     read_back: Mutex<VerifiedFiles>,
     /// Device and inode of the hard-linked files that only had their attributes set.
     adjusted: Mutex<BTreeSet<(u64, u64)>>,
@@ -62,7 +62,7 @@ impl TargetTree {
     /// concurrent restores.
     pub(crate) fn open(
         to: &Path,
-        rights: ProcessPrivileges,
+        privileges: ProcessPrivileges,
         random: &dyn Random,
     ) -> Result<Self, DirectoryError> {
         let write = |what, source| DirectoryError::Write { what, path: to.to_owned(), source };
@@ -78,10 +78,10 @@ impl TargetTree {
         Ok(Self {
             to: to.to_owned(),
             root,
-            rights,
+            privileges,
             run,
             begun: Mutex::default(),
-            excuses: Mutex::default(),
+            unapplied_by_path: Mutex::default(),
             read_back: Mutex::default(),
             adjusted: Mutex::default(),
             open: Mutex::default(),
@@ -96,12 +96,12 @@ impl TargetTree {
 
     /// Returns the attributes that could not be applied.
     pub(crate) fn unapplied(&self) -> UnappliedByPath {
-        self.excuses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.unapplied_by_path.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the unapplied attributes of one item.
     fn unapplied_for(&self, path: &[u8]) -> Option<UnappliedAttributes> {
-        self.excuses.lock().unwrap_or_else(PoisonError::into_inner).get(path).cloned()
+        self.unapplied_by_path.lock().unwrap_or_else(PoisonError::into_inner).get(path).cloned()
     }
 
     /// Returns the files that were verified while they were still readable.
@@ -110,8 +110,9 @@ impl TargetTree {
     }
 
     fn record_unapplied(&self, path: &[u8], note: impl FnOnce(&mut UnappliedAttributes)) {
-        let mut excuses = self.excuses.lock().unwrap_or_else(PoisonError::into_inner);
-        note(excuses.entry(path.to_vec()).or_default());
+        let mut unapplied_by_path =
+            self.unapplied_by_path.lock().unwrap_or_else(PoisonError::into_inner);
+        note(unapplied_by_path.entry(path.to_vec()).or_default());
     }
 
     /// Fails if the entry no longer matches the safety file. A missing entry passes, because
@@ -277,9 +278,9 @@ impl TargetTree {
         if item.mode & Mode::RUSR.bits() == 0 {
             let failed =
                 |source| DirectoryError::Observe { path: full_path(&self.to, path), source };
-            let excuse = self.unapplied_for(path).unwrap_or_default();
+            let unapplied = self.unapplied_for(path).unwrap_or_default();
             equal = content_equals(file, item, keyring).map_err(|e| failed(e.source))?
-                && xattrs::are_equal(item, file, &excuse, self.rights)
+                && xattrs::are_equal(item, file, &unapplied, self.privileges)
                     .map_err(|e| failed(e.source))?;
         }
         self.set_mode_and_times(file, path, item)?;
@@ -316,13 +317,13 @@ impl TargetTree {
             Ok(()) => {
                 self.track_temporary(path, &temporary);
                 // The link shares the file's unapplied attributes.
-                if let Some(excuse) = self.unapplied_for(leader) {
-                    self.record_unapplied(path, |own| *own = excuse);
+                if let Some(unapplied) = self.unapplied_for(leader) {
+                    self.record_unapplied(path, |own| *own = unapplied);
                 }
             }
             // Fall back to a copy if hard links are unsupported or the link limit is reached.
             Err(Errno::PERM | Errno::MLINK | Errno::NOTSUP) => {
-                self.record_unapplied(path, |excuse| excuse.link = true);
+                self.record_unapplied(path, |unapplied| unapplied.link = true);
                 let mut from = self.root.file(leader).map_err(&failed)?;
                 let mut copy = self.begin_file(path, 0)?;
                 std::io::copy(&mut from, &mut copy).map_err(|source| DirectoryError::Write {
@@ -422,7 +423,7 @@ impl TargetTree {
     /// Records a rounded timestamp, because reading it back has shown that this file system rounds.
     fn record_rounded_time(&self, path: &[u8], item: &Item, read_back: StatTimestamp) {
         if is_rounded(item, read_back) {
-            self.record_unapplied(path, |excuse| excuse.modified = Some(read_back));
+            self.record_unapplied(path, |unapplied| unapplied.modified = Some(read_back));
         }
     }
 
@@ -463,13 +464,13 @@ impl TargetTree {
         item: &Item,
     ) -> Result<(), DirectoryError> {
         let failed = self.failed("set the attributes of", path);
-        if self.rights.owners {
+        if self.privileges.owners {
             let (uid, gid) = (Uid::from_raw(item.uid), Gid::from_raw(item.gid));
             match rustix::fs::fchown(&fd, Some(uid), Some(gid)) {
                 Ok(()) => {}
                 // This is root in a user namespace, or the file system does not support ownership.
                 Err(Errno::PERM | Errno::INVAL) => {
-                    self.record_unapplied(path, |excuse| excuse.owner = true)
+                    self.record_unapplied(path, |unapplied| unapplied.owner = true)
                 }
                 Err(error) => return Err(failed(error)),
             }
@@ -485,13 +486,13 @@ impl TargetTree {
                     | Errno::NOSPC
                     | Errno::TOOBIG
                     | Errno::RANGE,
-                ) => self.record_unapplied(path, |excuse| {
-                    excuse.attributes.insert(attribute.name.to_vec());
+                ) => self.record_unapplied(path, |unapplied| {
+                    unapplied.attributes.insert(attribute.name.to_vec());
                 }),
                 Err(error) => return Err(failed(error)),
             }
         }
-        xattrs::remove_extra(&fd, item, self.rights).map_err(failed)
+        xattrs::remove_extra(&fd, item, self.privileges).map_err(failed)
     }
 
     fn link_attributes(
@@ -503,12 +504,12 @@ impl TargetTree {
     ) -> Result<(), DirectoryError> {
         let failed = self.failed("set the attributes of", path);
         let flags = AtFlags::SYMLINK_NOFOLLOW;
-        if self.rights.owners {
+        if self.privileges.owners {
             let (uid, gid) = (Uid::from_raw(item.uid), Gid::from_raw(item.gid));
             match rustix::fs::chownat(parent, name, Some(uid), Some(gid), flags) {
                 Ok(()) => {}
                 Err(Errno::PERM | Errno::INVAL) => {
-                    self.record_unapplied(path, |excuse| excuse.owner = true)
+                    self.record_unapplied(path, |unapplied| unapplied.owner = true)
                 }
                 Err(error) => return Err(failed(error)),
             }

@@ -114,19 +114,19 @@ fn concurrent_changes() -> Vec<ConcurrentChange> {
 fn invariant_p1_change_between_check_and_rename_is_preserved() {
     for (what, inject) in concurrent_changes() {
         for in_one_step in [true, false] {
-            let scene = ReplacementFixture::new();
-            inject(&scene.file());
+            let fixture = ReplacementFixture::new();
+            inject(&fixture.file());
             let describe = || {
-                let meta = std::fs::symlink_metadata(scene.file()).unwrap();
-                let read = std::fs::read(scene.file()).ok();
+                let meta = std::fs::symlink_metadata(fixture.file()).unwrap();
+                let read = std::fs::read(fixture.file()).ok();
                 (std::os::unix::fs::MetadataExt::ino(&meta), meta.modified().unwrap(), read)
             };
             let before = describe();
-            let done = if in_one_step { scene.exchange() } else { scene.remove_existing() };
+            let done = if in_one_step { fixture.exchange() } else { fixture.remove_existing() };
             let changed = matches!(done, Err(DirectoryError::TargetChanged { .. }));
             assert!(changed, "{what}, {in_one_step}: {done:?}");
             assert_eq!(describe(), before, "{what}, {in_one_step}");
-            assert_eq!(scene.remaining_names(), ["file"], "{what}, {in_one_step}");
+            assert_eq!(fixture.remaining_names(), ["file"], "{what}, {in_one_step}");
         }
     }
 }
@@ -134,32 +134,32 @@ fn invariant_p1_change_between_check_and_rename_is_preserved() {
 #[test]
 fn what_is_unchanged_or_missing_is_replaced() {
     for gone in [false, true] {
-        let scene = ReplacementFixture::new();
+        let fixture = ReplacementFixture::new();
         if gone {
-            std::fs::remove_file(scene.file()).unwrap();
+            std::fs::remove_file(fixture.file()).unwrap();
         }
-        scene.exchange().unwrap();
-        assert_eq!(std::fs::read(scene.file()).unwrap(), b"restored");
-        assert_eq!(scene.remaining_names(), ["file"]);
+        fixture.exchange().unwrap();
+        assert_eq!(std::fs::read(fixture.file()).unwrap(), b"restored");
+        assert_eq!(fixture.remaining_names(), ["file"]);
     }
-    let scene = ReplacementFixture::new();
-    scene.remove_existing().unwrap();
-    assert!(scene.remaining_names().is_empty());
+    let fixture = ReplacementFixture::new();
+    fixture.remove_existing().unwrap();
+    assert!(fixture.remaining_names().is_empty());
 }
 
 #[test]
 fn only_a_directory_is_replaced_without_a_safety_copy() {
-    let mut scene = ReplacementFixture::new();
-    scene.target.set_saved_files(HashMap::new());
-    let temporary = scene.target.temporary_name(b"file");
-    let refused = scene.target.rename(b"file", &temporary, true);
+    let mut fixture = ReplacementFixture::new();
+    fixture.target.set_saved_files(HashMap::new());
+    let temporary = fixture.target.temporary_name(b"file");
+    let refused = fixture.target.rename(b"file", &temporary, true);
     assert!(matches!(refused, Err(DirectoryError::TargetChanged { .. })), "{refused:?}");
-    assert_eq!(std::fs::read(scene.file()).unwrap(), b"kept");
-    std::fs::remove_file(scene.file()).unwrap();
-    std::fs::create_dir(scene.file()).unwrap();
-    scene.target.rename(b"file", &temporary, true).unwrap();
-    assert_eq!(std::fs::read(scene.file()).unwrap(), b"restored");
-    assert_eq!(scene.remaining_names(), ["file"]);
+    assert_eq!(std::fs::read(fixture.file()).unwrap(), b"kept");
+    std::fs::remove_file(fixture.file()).unwrap();
+    std::fs::create_dir(fixture.file()).unwrap();
+    fixture.target.rename(b"file", &temporary, true).unwrap();
+    assert_eq!(std::fs::read(fixture.file()).unwrap(), b"restored");
+    assert_eq!(fixture.remaining_names(), ["file"]);
 }
 
 #[test]
@@ -194,27 +194,27 @@ fn a_time_is_tolerated_only_if_read_back_rounded() {
         (seconds(999_999_998, 0), false),
         (seconds(315_532_800, 0), false),
     ] {
-        let scene = ReplacementFixture::new();
-        scene.target.record_rounded_time(b"file", &item, read_back);
-        let excuse =
+        let fixture = ReplacementFixture::new();
+        fixture.target.record_rounded_time(b"file", &item, read_back);
+        let unapplied =
             UnappliedAttributes { modified: Some(read_back), ..UnappliedAttributes::default() };
-        let expected = excused.then_some(excuse);
-        let found = scene.target.unapplied().remove(&b"file"[..]);
+        let expected = excused.then_some(unapplied);
+        let found = fixture.target.unapplied().remove(&b"file"[..]);
         assert_eq!(found, expected, "{read_back:?}");
     }
     // A hard link inherits the rounded time.
-    let scene = ReplacementFixture::new();
+    let fixture = ReplacementFixture::new();
     let random = &SystemRandom;
     let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
     let now = proto_types::LogTime::ZERO;
     let keyring = Keyring::create(1, &kek, &signing, now, random);
-    scene.target.record_rounded_time(b"file", &item, seconds(1_000_000_000, 0));
-    scene.target.hard_link(b"file", b"other", &item, &keyring, false).unwrap();
-    let excuses = scene.target.unapplied();
-    assert_eq!(excuses.get(&b"other"[..]), excuses.get(&b"file"[..]));
-    assert_eq!(excuses.len(), 2);
+    fixture.target.record_rounded_time(b"file", &item, seconds(1_000_000_000, 0));
+    fixture.target.hard_link(b"file", b"other", &item, &keyring, false).unwrap();
+    let unapplied_by_path = fixture.target.unapplied();
+    assert_eq!(unapplied_by_path.get(&b"other"[..]), unapplied_by_path.get(&b"file"[..]));
+    assert_eq!(unapplied_by_path.len(), 2);
     // A file system that does not round returns the exact time.
-    let scene = ReplacementFixture::new();
-    scene.target.set_times(b"file", &item).unwrap();
-    assert!(scene.target.unapplied().is_empty());
+    let fixture = ReplacementFixture::new();
+    fixture.target.set_times(b"file", &item).unwrap();
+    assert!(fixture.target.unapplied().is_empty());
 }

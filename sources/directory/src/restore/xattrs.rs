@@ -23,16 +23,16 @@ fn is_acl(name: &[u8]) -> bool {
 }
 
 /// Returns whether the attribute is portable and this process may set it.
-fn is_managed(name: &[u8], rights: ProcessPrivileges) -> bool {
-    name.starts_with(b"user.") || is_acl(name) || (rights.owners && name == CAPABILITIES)
+fn is_managed(name: &[u8], privileges: ProcessPrivileges) -> bool {
+    name.starts_with(b"user.") || is_acl(name) || (privileges.owners && name == CAPABILITIES)
 }
 
 /// Returns whether the extended attributes match, ignoring those that could not be set.
 pub(super) fn are_equal(
     item: &Item,
     fd: impl AsFd,
-    excuse: &UnappliedAttributes,
-    rights: ProcessPrivileges,
+    unapplied: &UnappliedAttributes,
+    privileges: ProcessPrivileges,
 ) -> Result<bool, ObserveError> {
     let there = attributes_of(&fd).map_err(|_| std::io::Error::other("attributes"))?;
     let has = |name: &[u8]| there.iter().any(|found| found.name == name);
@@ -43,22 +43,27 @@ pub(super) fn are_equal(
     let wanted = item.xattrs.iter().map(|x| (&x.name[..], &x.value[..]));
     let wanted = wanted.filter(|(name, _)| is_possible(name));
     let found = there.iter().map(|a: &Attribute| (&a.name[..], &a.value[..]));
-    let comparable =
-        |(name, _): &(&[u8], &[u8])| is_managed(name, rights) && !excuse.attributes.contains(*name);
+    let comparable = |(name, _): &(&[u8], &[u8])| {
+        is_managed(name, privileges) && !unapplied.attributes.contains(*name)
+    };
     Ok(wanted.filter(comparable).eq(found.filter(comparable)))
 }
 
 /// Describes the differences. Only names are shown, because values are content.
-pub(super) fn changes(there: &[Attribute], item: &Item, rights: ProcessPrivileges) -> Vec<String> {
+pub(super) fn changes(
+    there: &[Attribute],
+    item: &Item,
+    privileges: ProcessPrivileges,
+) -> Vec<String> {
     let mut changes = Vec::new();
-    for wanted in item.xattrs.iter().filter(|wanted| is_managed(&wanted.name, rights)) {
+    for wanted in item.xattrs.iter().filter(|wanted| is_managed(&wanted.name, privileges)) {
         let found = there.iter().find(|found| found.name == wanted.name[..]);
         if found.is_none_or(|found| found.value != wanted.value[..]) {
             let name = String::from_utf8_lossy(&wanted.name);
             changes.push(format!("set extended attribute {name}"));
         }
     }
-    for found in extra_attributes(there, item, rights) {
+    for found in extra_attributes(there, item, privileges) {
         let name = String::from_utf8_lossy(&found.name);
         changes.push(format!("remove extended attribute {name}"));
     }
@@ -69,9 +74,9 @@ pub(super) fn changes(there: &[Attribute], item: &Item, rights: ProcessPrivilege
 fn extra_attributes<'t>(
     there: &'t [Attribute],
     item: &Item,
-    rights: ProcessPrivileges,
+    privileges: ProcessPrivileges,
 ) -> impl Iterator<Item = &'t Attribute> {
-    let own = there.iter().filter(move |found| is_managed(&found.name, rights));
+    let own = there.iter().filter(move |found| is_managed(&found.name, privileges));
     own.filter(|found| item.xattrs.iter().all(|wanted| wanted.name[..] != found.name))
 }
 
@@ -80,10 +85,10 @@ fn extra_attributes<'t>(
 pub(super) fn remove_extra(
     fd: impl AsFd,
     item: &Item,
-    rights: ProcessPrivileges,
+    privileges: ProcessPrivileges,
 ) -> rustix::io::Result<()> {
     let Ok(there) = attributes_of(&fd) else { return Ok(()) };
-    for attribute in extra_attributes(&there, item, rights) {
+    for attribute in extra_attributes(&there, item, privileges) {
         rustix::fs::fremovexattr(&fd, &attribute.name[..])?;
     }
     Ok(())

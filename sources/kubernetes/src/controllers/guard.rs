@@ -416,8 +416,8 @@ impl ControllerGuard {
         self.failures = RestoreBackoff { last, pause_millis, again };
         // A conflict means that the controller has state again, which must not be overwritten.
         let is_own = self.place.own().is_some();
-        let goes_on = last.is_some_and(|(_, code)| !is_own || code != Code::Conflict);
-        self.unfinished = unfinished.or_else(|| before.filter(|_| goes_on));
+        let should_continue = last.is_some_and(|(_, code)| !is_own || code != Code::Conflict);
+        self.unfinished = unfinished.or_else(|| before.filter(|_| should_continue));
         match result {
             Ok(AutoRestoreSummary { objects, unlike, safety }) => {
                 let finding = match is_own {

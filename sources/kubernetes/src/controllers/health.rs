@@ -289,16 +289,16 @@ mod tests {
     type ScenarioStep = (u64, Option<(u64, u64)>, ObjectPresence, Option<ControllerIssue>);
 
     /// Replays a scenario in simulated time, and checks the reported problem after each step.
-    fn run_scenario(kept: PersistedHealth, story: &[ScenarioStep]) -> ControllerHealth {
+    fn run_scenario(kept: PersistedHealth, scenario: &[ScenarioStep]) -> ControllerHealth {
         let (mut memory, mut now) = (ControllerHealth::new(kept), 0);
-        for (place, (seconds, replicas, objects, expected)) in story.iter().enumerate() {
+        for (place, (seconds, replicas, objects, expected)) in scenario.iter().enumerate() {
             let mut said = None;
             for _ in 0..=*seconds {
                 said = memory
                     .observe(now, ControllerObservation { replicas: *replicas, objects: *objects });
                 now += 1000;
             }
-            assert_eq!(said, *expected, "chapter {place} of {story:?}");
+            assert_eq!(said, *expected, "chapter {place} of {scenario:?}");
         }
         memory
     }
@@ -342,13 +342,13 @@ mod tests {
                 OFF => None,
                 _ => Some(ControllerIssue::Stopped),
             };
-            let story = [
+            let scenario = [
                 (5, UP, Held, None),
                 (seconds, replicas, Empty, trouble),
                 (4, UP, Empty, None),
                 (0, UP, Empty, back),
             ];
-            run_scenario(state_with_point(7), &story);
+            run_scenario(state_with_point(7), &scenario);
         }
         // Unreadable objects are never considered empty.
         let unread =
@@ -370,8 +370,8 @@ mod tests {
 
     #[test]
     fn kubernetes_objects_deleted_from_running_controller_stay_deleted() {
-        let story = [(5, UP, Held, None), (59, UP, Empty, None)];
-        let memory = run_scenario(state_with_point(7), &story);
+        let scenario = [(5, UP, Held, None), (59, UP, Empty, None)];
+        let memory = run_scenario(state_with_point(7), &scenario);
         // The backup is not forgotten immediately, because the controller may be about to fail.
         assert_eq!(memory.persisted(), PersistedHealth { taken_away: true, ..state_with_point(7) });
         let mut memory =
@@ -393,16 +393,16 @@ mod tests {
             &[(70, UP, Empty, None)],
         );
         // It is also respected after a controller restart.
-        let story = [(5, UP, Held, None), (10, UP, Empty, None), (5, OFF, Empty, None)];
-        run_scenario(state_with_point(7), &[&story[..], &[(20, UP, Empty, None)]].concat());
+        let scenario = [(5, UP, Held, None), (10, UP, Empty, None), (5, OFF, Empty, None)];
+        run_scenario(state_with_point(7), &[&scenario[..], &[(20, UP, Empty, None)]].concat());
         // The objects disappeared shortly before the controller failed, so the loss was unintended.
-        let story = [
+        let scenario = [
             (5, UP, Held, None),
             (20, UP, Empty, None),
             (20, DOWN, Empty, Some(ControllerIssue::Stopped)),
             (6, UP, Empty, Some(ControllerIssue::Empty(point(7)))),
         ];
-        run_scenario(state_with_point(7), &story);
+        run_scenario(state_with_point(7), &scenario);
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(super) struct PreviousFindings {
     pub(super) is_unfinished: bool,
     /// When the controller last ran, in milliseconds since the Unix epoch. Older coordinators do
     /// not provide this.
-    fell_ms: Option<u64>,
+    down_since_ms: Option<u64>,
 }
 
 impl PreviousFindings {
@@ -52,14 +52,16 @@ impl PreviousFindings {
         Self {
             is_empty: find(&CONTROLLER_EMPTY).is_some(),
             is_unfinished: find(&CONTROLLER_RESTORE_FAILED).is_some(),
-            fell_ms: down.filter_map(|finding| finding.since_ms.checked_sub(STOPPED_MILLIS)).min(),
+            down_since_ms: down
+                .filter_map(|finding| finding.since_ms.checked_sub(STOPPED_MILLIS))
+                .min(),
         }
     }
 
     /// Returns whether objects that disappeared at `gone_ms` were lost in the controller's failure.
     fn lost_in_failure(self, gone_ms: u64) -> bool {
-        let is_soon = |fell_ms: u64| fell_ms.saturating_sub(gone_ms) < UNWANTED_MILLIS;
-        self.is_empty || self.is_unfinished || self.fell_ms.is_some_and(is_soon)
+        let is_soon = |down_since_ms: u64| down_since_ms.saturating_sub(gone_ms) < UNWANTED_MILLIS;
+        self.is_empty || self.is_unfinished || self.down_since_ms.is_some_and(is_soon)
     }
 }
 
@@ -112,7 +114,7 @@ impl ControllerHistorySearch {
         } else {
             // A count is final once it lasted a minute while the controller ran. A shorter period
             // was a step in the failure.
-            let until_ms = self.span_ms.1.min(self.told.fell_ms.unwrap_or(u64::MAX));
+            let until_ms = self.span_ms.1.min(self.told.down_since_ms.unwrap_or(u64::MAX));
             until_ms.saturating_sub(at_ms) >= UNWANTED_MILLIS
         };
         if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -207,8 +209,8 @@ mod tests {
 
     /// Runs a search and returns its result with the number of backups read. `points` holds the age
     /// in seconds and the object count of each backup, oldest first, numbered from 1.
-    fn recalled(told: PreviousFindings, points: &[(u64, u64)]) -> (HistoryVerdict, usize) {
-        let mut search = ControllerHistorySearch::new(told, NOW * 1000);
+    fn recalled(reported: PreviousFindings, points: &[(u64, u64)]) -> (HistoryVerdict, usize) {
+        let mut search = ControllerHistorySearch::new(reported, NOW * 1000);
         let mut read = 0;
         let _ = points.iter().enumerate().rev().try_for_each(|(at, (ago, objects))| {
             read += 1;
@@ -221,7 +223,8 @@ mod tests {
     fn kubernetes_objects_are_restored_only_if_lost_with_controller() {
         let (silent, point) = (PreviousFindings::default(), Sequence::new);
         let empty = PreviousFindings { is_empty: true, ..silent };
-        let fell = |ago: u64| PreviousFindings { fell_ms: Some((NOW - ago) * 1000), ..silent };
+        let fell =
+            |ago: u64| PreviousFindings { down_since_ms: Some((NOW - ago) * 1000), ..silent };
         let gone = [(9000, 4), (8000, 5), (3000, 0), (10, 0)];
         let long_gone = [(900_000, 5), (800_000, 0), (700_000, 0), (10, 0)];
         let one_by_one = [(9000, 500), (3002, 300), (3001, 7), (3000, 0)];

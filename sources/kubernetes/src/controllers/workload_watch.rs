@@ -118,7 +118,7 @@ async fn list_and_watch(
             });
         }
     };
-    let telling = async {
+    let notifier = async {
         loop {
             let mut found = None;
             let list = Lister::new(&api, kind, which.clone());
@@ -149,7 +149,7 @@ async fn list_and_watch(
         }
     };
     tokio::select! {
-        ended = telling => ended,
+        ended = notifier => ended,
         never = looking => never,
     }
 }

@@ -122,7 +122,7 @@ impl ObjectObservation {
     };
 
     pub(super) fn of(kind: &ServedKind, mut there: Value, wanted: &PlannedObject) -> Self {
-        if wanted.token_anew {
+        if wanted.needs_new_token {
             tokens::remove_generated_keys(&mut there);
         }
         let is_ending = there["metadata"]["deletionTimestamp"].is_string();

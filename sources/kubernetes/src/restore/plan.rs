@@ -83,7 +83,7 @@ pub struct PlannedObject {
     /// Whether the object is skipped although it could be restored.
     pub(super) is_left: bool,
     /// Whether this is a token Secret that the cluster regenerates.
-    pub(super) token_anew: bool,
+    pub(super) needs_new_token: bool,
     /// The storage system's handle for a volume snapshot.
     pub(super) snapshot_handle: Option<String>,
 }
@@ -591,7 +591,7 @@ async fn read(
                 .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. })),
             was_ending,
             is_left: false,
-            token_anew: false,
+            needs_new_token: false,
             snapshot_handle,
         });
     }

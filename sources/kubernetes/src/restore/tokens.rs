@@ -48,7 +48,7 @@ pub(super) async fn remove_invalid_tokens(
         if is_dead {
             remove_generated_keys(&mut secret);
             let object = &mut objects[place];
-            (object.bytes, object.token_anew) = (normalize::encode(&secret).into(), true);
+            (object.bytes, object.needs_new_token) = (normalize::encode(&secret).into(), true);
         }
     }
 }

@@ -122,14 +122,14 @@ pub(crate) fn merged(
     past: &[RuleListEntry],
     moved: &BTreeSet<u64>,
 ) -> Vec<RuleListEntry> {
-    let staying: Vec<&RuleListEntry> =
+    let retained: Vec<&RuleListEntry> =
         live.iter().filter(|head| !moved.contains(&head.id)).collect();
-    let places: HashMap<u64, usize> = staying.iter().map(|head| head.id).zip(0..).collect();
+    let places: HashMap<u64, usize> = retained.iter().map(|head| head.id).zip(0..).collect();
     // Rules without a predecessor go before their first remaining successor.
     let mut gap = past.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);
     let past_higher = [0, 1, 2]
-        .map(|rank| staying.iter().rposition(|head| head.rank() < rank).map_or(0, |at| at + 1));
-    let mut gaps: Vec<Vec<&RuleListEntry>> = vec![Vec::new(); staying.len() + 1];
+        .map(|rank| retained.iter().rposition(|head| head.rank() < rank).map_or(0, |at| at + 1));
+    let mut gaps: Vec<Vec<&RuleListEntry>> = vec![Vec::new(); retained.len() + 1];
     for head in past {
         match places.get(&head.id) {
             Some(place) => gap = place + 1,
@@ -139,9 +139,9 @@ pub(crate) fn merged(
             None => {}
         }
     }
-    let staying = staying.into_iter().map(Some).chain([None]);
+    let retained = retained.into_iter().map(Some).chain([None]);
     gaps.into_iter()
-        .zip(staying)
+        .zip(retained)
         .flat_map(|(gap, head)| gap.into_iter().chain(head))
         .cloned()
         .collect()

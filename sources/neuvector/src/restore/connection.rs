@@ -274,10 +274,10 @@ impl<'t> NeuVectorConnection<'t> {
     /// Returns a session, performing the first login if the controllers are waiting for it.
     pub(super) async fn open_session(
         &self,
-        door: ControllerLoginState,
+        login_state: ControllerLoginState,
     ) -> Result<ControllerSession, RestoreError> {
-        match door {
-            ControllerLoginState::Open(entrance) => Ok(entrance),
+        match login_state {
+            ControllerLoginState::Open(controller_session) => Ok(controller_session),
             ControllerLoginState::New(controller) => {
                 let by = match self.bootstrap().await? {
                     Some([first, changed]) => controller
@@ -295,13 +295,13 @@ impl<'t> NeuVectorConnection<'t> {
                     controller,
                 })
             }
-            door => Err(self.access_error(&door)),
+            login_state => Err(self.access_error(&login_state)),
         }
     }
 
     /// Returns the error for controllers that cannot be accessed.
-    pub(super) fn access_error(&self, door: &ControllerLoginState) -> RestoreError {
-        match door {
+    pub(super) fn access_error(&self, login_state: &ControllerLoginState) -> RestoreError {
+        match login_state {
             ControllerLoginState::Away => refusal(
                 Code::Unavailable,
                 self.cluster.no_ready_pod_message(),
@@ -332,30 +332,31 @@ impl<'t> NeuVectorConnection<'t> {
     /// that they may have.
     pub(super) async fn export(
         &self,
-        entrance: &ControllerSession,
+        controller_session: &ControllerSession,
         known: &Export,
     ) -> Result<(Export, ExportGaps), RestoreError> {
-        let (ControllerSession { controller, by }, slow) = (entrance, self.target.slow);
+        let (ControllerSession { controller, by }, slow) = (controller_session, self.target.slow);
         let known: BTreeSet<String> = known.pairs.keys().cloned().collect();
         let taking =
             NeuVectorExporter { controller, by, is_policy_only: false, known: &known, slow };
-        let (export, doubt) = SnapshotRetryPolicy::retry_briefly(async |_| taking.export().await)
-            .await
-            .map_err(with_remedy)?;
+        let (export, export_gaps) =
+            SnapshotRetryPolicy::retry_briefly(async |_| taking.export().await)
+                .await
+                .map_err(with_remedy)?;
         let header: &Header = &export.header;
         self.require_version(header.release(), header.has_own_key())?;
-        Ok((export, doubt))
+        Ok((export, export_gaps))
     }
 
     /// Logs in, exports the live configuration, and logs out.
     pub(super) async fn login_and_export(
         &self,
-        door: ControllerLoginState,
+        login_state: ControllerLoginState,
         known: &Export,
     ) -> Result<(Export, ExportGaps), RestoreError> {
-        let entrance = self.open_session(door).await?;
-        let export = self.export(&entrance, known).await;
-        entrance.close().await;
+        let controller_session = self.open_session(login_state).await?;
+        let export = self.export(&controller_session, known).await;
+        controller_session.close().await;
         export
     }
 }

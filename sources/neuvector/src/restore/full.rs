@@ -69,10 +69,11 @@ impl FullNeuVectorRestore<'_> {
 
     /// Inspects controllers that the plan could not inspect and assumed to be empty.
     async fn inspect_controllers(&mut self) -> Result<(), RestoreError> {
-        let door = self.reach.try_login(RequiredAccess::Write).await?;
-        let was_new = matches!(door, ControllerLoginState::New(_));
-        let (live, doubt) = self.reach.login_and_export(door, &self.past.backup.export).await?;
-        self.found = plan::classify_controllers(&self.past, &self.reach, live, &doubt)?;
+        let login_state = self.reach.try_login(RequiredAccess::Write).await?;
+        let was_new = matches!(login_state, ControllerLoginState::New(_));
+        let (live, export_gaps) =
+            self.reach.login_and_export(login_state, &self.past.backup.export).await?;
+        self.found = plan::classify_controllers(&self.past, &self.reach, live, &export_gaps)?;
         match &self.found {
             LiveControllerState::State(live) if !self.mismatches(live).await?.is_empty() => {
                 Err(plan::not_empty(was_new))
@@ -128,27 +129,32 @@ impl FullNeuVectorRestore<'_> {
             && live.header.exported_from_role.is_empty();
         let mut attempt = 1;
         loop {
-            let mut door = self.reach.try_login(RequiredAccess::Write).await?;
-            if attempt > 1 && !matches!(door, ControllerLoginState::Open(_)) {
+            let mut login_state = self.reach.try_login(RequiredAccess::Write).await?;
+            if attempt > 1 && !matches!(login_state, ControllerLoginState::Open(_)) {
                 // The import purged the users and API keys, and failed before writing the new ones.
                 if !was_empty {
                     return Err(locked_out_error(&notes));
                 }
                 self.reach.replace_pods(run).await?;
-                door = self.reach.try_login(RequiredAccess::Write).await?;
+                login_state = self.reach.try_login(RequiredAccess::Write).await?;
             }
-            let entrance = self.reach.open_session(door).await?;
+            let controller_session = self.reach.open_session(login_state).await?;
             run.check_fence().await?;
-            let ending =
-                import(&entrance.controller, &entrance.by, export, &self.reach.keys, as_standalone)
-                    .await;
-            entrance.close().await;
+            let ending = import(
+                &controller_session.controller,
+                &controller_session.by,
+                export,
+                &self.reach.keys,
+                as_standalone,
+            )
+            .await;
+            controller_session.close().await;
             let why = match (ending.map_err(with_remedy)?, attempt == IMPORTS_MAX) {
                 (ImportOutcome::Failed(why), false) => why,
                 (ending, is_last) => match self.reach.try_login(RequiredAccess::Read).await? {
-                    door @ ControllerLoginState::Open(_) => {
+                    login_state @ ControllerLoginState::Open(_) => {
                         let mut report = self
-                            .verify(&self.reach.login_and_export(door, export).await?.0)
+                            .verify(&self.reach.login_and_export(login_state, export).await?.0)
                             .await?;
                         let unequal = report.count(ItemOutcome::NotEqual);
                         if let ImportOutcome::Failed(why) = ending {
@@ -180,18 +186,25 @@ impl FullNeuVectorRestore<'_> {
     /// learns of them through its webhook, which restarts after an import, but it also reads all of
     /// them at the end of every import.
     async fn reload_custom_resources(&self) -> Result<(), RestoreError> {
-        let entrance =
+        let controller_session =
             self.reach.open_session(self.reach.try_login(RequiredAccess::Write).await?).await?;
         let ending = async {
-            let (mut nothing, _) = self.reach.export(&entrance, &self.past.backup.export).await?;
+            let (mut nothing, _) =
+                self.reach.export(&controller_session, &self.past.backup.export).await?;
             nothing.pairs.clear();
             nothing.header.sections.clear();
-            import(&entrance.controller, &entrance.by, &nothing, &self.reach.keys, false)
-                .await
-                .map_err(with_remedy)
+            import(
+                &controller_session.controller,
+                &controller_session.by,
+                &nothing,
+                &self.reach.keys,
+                false,
+            )
+            .await
+            .map_err(with_remedy)
         };
         let ending = ending.await;
-        entrance.close().await;
+        controller_session.close().await;
         match ending? {
             ImportOutcome::Failed(why) => {
                 Err(refusal(Code::Partial, why, "restart the controllers one at a time"))
@@ -336,8 +349,9 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
                 LiveControllerState::State(live)
                     if self.lines.iter().any(|line| line.action.writes()) =>
                 {
-                    let door = self.reach.try_login(RequiredAccess::Write).await?;
-                    *live = self.reach.login_and_export(door, &self.past.backup.export).await?.0;
+                    let login_state = self.reach.try_login(RequiredAccess::Write).await?;
+                    *live =
+                        self.reach.login_and_export(login_state, &self.past.backup.export).await?.0;
                 }
                 LiveControllerState::State(_) | LiveControllerState::Away => return Ok(None),
                 LiveControllerState::Empty(_) => {}

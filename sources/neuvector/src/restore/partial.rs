@@ -47,8 +47,8 @@ async fn authenticate(
     need: RequiredAccess,
 ) -> Result<ControllerSession, RestoreError> {
     match reach.try_login(need).await? {
-        ControllerLoginState::Open(entrance) => Ok(entrance),
-        door => Err(reach.access_error(&door)),
+        ControllerLoginState::Open(controller_session) => Ok(controller_session),
+        login_state => Err(reach.access_error(&login_state)),
     }
 }
 
@@ -56,11 +56,11 @@ async fn authenticate(
 /// wrongly missing from it would stop being enforced.
 pub(super) async fn reliable_export(
     reach: &NeuVectorConnection<'_>,
-    entrance: &ControllerSession,
+    controller_session: &ControllerSession,
     known: &Export,
 ) -> Result<Export, RestoreError> {
-    let (export, doubt) = reach.export(entrance, known).await?;
-    match doubt.describe() {
+    let (export, export_gaps) = reach.export(controller_session, known).await?;
+    match export_gaps.describe() {
         None => Ok(export),
         Some(why) => Err(refusal(
             Code::Unavailable,
@@ -75,9 +75,9 @@ async fn fetch_live_export(
     need: RequiredAccess,
     known: &Export,
 ) -> Result<Export, RestoreError> {
-    let entrance = authenticate(reach, need).await?;
-    let export = reliable_export(reach, &entrance, known).await;
-    entrance.close().await;
+    let controller_session = authenticate(reach, need).await?;
+    let export = reliable_export(reach, &controller_session, known).await;
+    controller_session.close().await;
     export
 }
 
@@ -207,11 +207,17 @@ impl PartialNeuVectorRestore<'_> {
         let mut report = TargetReport::default();
         for attempt in 1..=IMPORTS_MAX {
             let reduced = self.part.reduced(&self.written(), &live);
-            let entrance = authenticate(&self.reach, RequiredAccess::Write).await?;
+            let controller_session = authenticate(&self.reach, RequiredAccess::Write).await?;
             run.check_fence().await?;
-            let ending =
-                import(&entrance.controller, &entrance.by, &reduced, &self.reach.keys, false).await;
-            entrance.close().await;
+            let ending = import(
+                &controller_session.controller,
+                &controller_session.by,
+                &reduced,
+                &self.reach.keys,
+                false,
+            )
+            .await;
+            controller_session.close().await;
             let ending = ending.map_err(with_remedy)?;
             live = fetch_live_export(&self.reach, RequiredAccess::Read, &live).await?;
             report.items = self.verify(&live);
@@ -270,11 +276,11 @@ impl PartialNeuVectorRestore<'_> {
         if !self.reach.target.keeps_sessions {
             return self.by_import(live, run).await;
         }
-        let entrance = authenticate(&self.reach, RequiredAccess::Write).await?;
+        let controller_session = authenticate(&self.reach, RequiredAccess::Write).await?;
         let report = RestApiRestore { past: &self.past, part: &self.part }
-            .send(&self.reach, &entrance, &live, &self.lines)
+            .send(&self.reach, &controller_session, &live, &self.lines)
             .await;
-        entrance.close().await;
+        controller_session.close().await;
         report
     }
 }

@@ -150,7 +150,7 @@ impl RestApiRestore<'_> {
     pub(super) async fn send(
         &self,
         reach: &NeuVectorConnection<'_>,
-        entrance: &ControllerSession,
+        controller_session: &ControllerSession,
         before: &Export,
         lines: &[ServerPlanEntry],
     ) -> Result<TargetReport, RestoreError> {
@@ -173,11 +173,11 @@ impl RestApiRestore<'_> {
                 renamed.get(&format!("{folder}/{id}")).and_then(|key| id_of(key)).unwrap_or(id)
             });
             // A newly assigned ID may equal the old ID of a rule that is not restored yet.
-            match send(entrance, self.rest_requests(piece, before, after)).await {
+            match send(controller_session, self.rest_requests(piece, before, after)).await {
                 Err(why) => _ = failures.insert(&piece.target, why),
                 Ok(false) => {}
                 Ok(true) => {
-                    let found = reliable_export(reach, entrance, &live).await?;
+                    let found = reliable_export(reach, controller_session, &live).await?;
                     let mut new =
                         PartialRestore::new_keys_in_same_list(piece, &live, &found).into_iter();
                     let own = new.find(|key| self.check_restored(piece, &found, key).is_ok());
@@ -186,7 +186,7 @@ impl RestApiRestore<'_> {
                 }
             }
         }
-        let found = reliable_export(reach, entrance, &live).await?;
+        let found = reliable_export(reach, controller_session, &live).await?;
         let likeness = self.part.compare_entries(&found, &mut self.past.opener.borrow_mut());
         let ended = |((piece, line), likeness): (
             (&PartialRestoreEntry, &ServerPlanEntry),
@@ -222,7 +222,7 @@ impl RestApiRestore<'_> {
 
 /// Sends the requests for one key, and returns whether it was assigned a new ID.
 async fn send(
-    entrance: &ControllerSession,
+    controller_session: &ControllerSession,
     way: Result<RestCallPlan, &'static str>,
 ) -> Result<bool, String> {
     let way = way?;
@@ -230,9 +230,9 @@ async fn send(
         let method =
             Method::from_bytes(call.method.as_bytes()).map_err(|error| error.to_string())?;
         let once = async || {
-            entrance
+            controller_session
                 .controller
-                .call(method.clone(), &call.path, &entrance.by)
+                .call(method.clone(), &call.path, &controller_session.by)
                 .json(&call.body)
                 .send()
                 .await

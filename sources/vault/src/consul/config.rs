@@ -18,9 +18,9 @@ use super::{finding_kinds, source};
 pub const KIND: SourceKind = SourceKind {
     name: "consul",
     read,
-    troubles: &[source::NO_GOSSIP_KEY],
+    source_issues: &[source::NO_GOSSIP_KEY],
     items: Some(ITEMS),
-    telling: None,
+    diff_renderer: None,
     parts: None,
     identity: None,
     loss: super::keys::LOSS_RULES,
@@ -33,7 +33,7 @@ pub struct ConsulConfig {
     pub(super) addresses: Vec<String>,
     pub(super) tls: TlsFiles,
     pub(super) token_file: Option<PathBuf>,
-    pub(super) patience: SnapshotRetryPolicy,
+    pub(super) wait_limit: SnapshotRetryPolicy,
 }
 
 #[derive(Deserialize)]
@@ -71,16 +71,16 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         addresses,
         tls: TlsFiles { ca, certificate, key, server_name }.checked(table),
         token_file: token_file.map(|path| table.base.join(path)),
-        patience: SnapshotRetryPolicy::checked(wait_seconds, stall_seconds, table),
+        wait_limit: SnapshotRetryPolicy::checked(wait_seconds, stall_seconds, table),
     }))
 }
 
 impl SourceSettings for ConsulConfig {
-    fn fingerprint(&self, said: &mut SettingsFingerprint) {
-        let Self { addresses, tls, token_file, patience: _ } = self;
-        addresses.iter().for_each(|address| said.add("address", address));
-        tls.record_settings(said);
-        said.add("token_file", token_file.as_deref().unwrap_or("".as_ref()));
+    fn fingerprint(&self, settings_hash: &mut SettingsFingerprint) {
+        let Self { addresses, tls, token_file, wait_limit: _ } = self;
+        addresses.iter().for_each(|address| settings_hash.add("address", address));
+        tls.record_settings(settings_hash);
+        settings_hash.add("token_file", token_file.as_deref().unwrap_or("".as_ref()));
     }
 
     fn is_costly(&self) -> bool {

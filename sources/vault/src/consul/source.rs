@@ -31,11 +31,11 @@ pub(super) async fn take(
         config.addresses.iter().map(|at| endpoint.at(at)).collect();
     let attempt = async |_| {
         let server = snapshot::connect(&endpoints).await?;
-        let (directory, stall) = (opening.state_dir, config.patience.stall);
+        let (directory, stall) = (opening.state_dir, config.wait_limit.stall);
         Ok((snapshot::take_consistent(&server, token.as_ref(), directory, stall).await?, server))
     };
     let (snapshot, server) =
-        config.patience.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
+        config.wait_limit.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
     let gossip = gossip_keys(&server, token.as_ref()).await;
     let mut taken =
         items(name, endpoints, snapshot, gossip.as_ref().cloned().unwrap_or_default()).await?;

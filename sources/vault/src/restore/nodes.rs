@@ -111,7 +111,7 @@ async fn advance(
 pub(super) async fn wait_until_serving(
     nodes: &mut [VaultNode],
     keys: &[&KeyFile],
-    patience: Duration,
+    wait_limit: Duration,
 ) -> Result<(), RestoreError> {
     let (began, mut given, mut leader) = (Instant::now(), vec![None; nodes.len()], None);
     loop {
@@ -124,10 +124,10 @@ pub(super) async fn wait_until_serving(
         if missing.is_empty() {
             return Ok(());
         }
-        if began.elapsed() > patience {
+        if began.elapsed() > wait_limit {
             let words = format!(
                 "timed out after {} s waiting for all nodes to be ready: {}",
-                patience.as_secs(),
+                wait_limit.as_secs(),
                 missing.join("; ")
             );
             let remedy = "check the Vault logs, then run the same command again. See \

@@ -38,7 +38,7 @@ impl TargetTree {
 
     /// Returns whether the directory's final mode would deny this user access.
     pub(super) fn denies_access(&self, item: &Item) -> bool {
-        !self.rights.owners && item.mode & OWNER_READ_SEARCH != OWNER_READ_SEARCH
+        !self.privileges.owners && item.mode & OWNER_READ_SEARCH != OWNER_READ_SEARCH
     }
 
     /// Sets the directory's attributes, but defers its final mode.
@@ -49,7 +49,7 @@ impl TargetTree {
         item: &Item,
     ) -> Result<(), DirectoryError> {
         self.set_attributes(fd, path, &Item { mode: item.mode | 0o700, ..item.clone() })?;
-        self.record_unapplied(path, |excuse| excuse.is_open = true);
+        self.record_unapplied(path, |unapplied| unapplied.is_open = true);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.push((path.to_vec(), item.mode));
         Ok(())

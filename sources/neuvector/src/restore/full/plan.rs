@@ -39,12 +39,15 @@ pub(in super::super) async fn plan<'p>(
             LiveControllerState::Away
         }
         ControllerLoginState::New(_) => LiveControllerState::Unseen,
-        door => {
-            let (live, doubt) = reach.login_and_export(door, &past.backup.export).await?;
+        login_state => {
+            let (live, export_gaps) =
+                reach.login_and_export(login_state, &past.backup.export).await?;
             warnings.extend(
-                doubt.describe().map(|why| format!("the safety export may be incomplete: {why}")),
+                export_gaps
+                    .describe()
+                    .map(|why| format!("the safety export may be incomplete: {why}")),
             );
-            classify_controllers(&past, &reach, live, &doubt)?
+            classify_controllers(&past, &reach, live, &export_gaps)?
         }
     };
     let mut lines = Vec::new();
@@ -187,7 +190,7 @@ pub(super) fn classify_controllers(
     past: &NeuVectorRestoreInput<'_>,
     reach: &NeuVectorConnection<'_>,
     live: Export,
-    doubt: &ExportGaps,
+    export_gaps: &ExportGaps,
 ) -> Result<LiveControllerState, RestoreError> {
     let wanted = &past.backup.export;
     let [is, was] = [&live, wanted].map(|export| export.header.exported_from_role.as_str());
@@ -207,9 +210,9 @@ pub(super) fn classify_controllers(
     let own = reach.target.key.as_ref().map(neuvector_format::ApiKey::key);
     let made = live.user_created_keys(reach.did_first_login());
     let mut made = made.filter(|key| Some(*key) != own.as_ref()).peekable();
-    let is_seen = doubt.took.is_none()
-        && doubt.lost.is_empty()
-        && doubt.lacking.iter().all(|name| FIRST_START_DEFAULTS.contains(name));
+    let is_seen = export_gaps.took.is_none()
+        && export_gaps.lost.is_empty()
+        && export_gaps.lacking.iter().all(|name| FIRST_START_DEFAULTS.contains(name));
     let is_empty = is_seen && made.peek().is_none() && is.is_empty();
     let side = ExportPair { wanted, found: &live };
     let is_the_points = |key: &String| {
