@@ -62,7 +62,7 @@ async fn bucket_seen_by_one_coordinator_is_rejected() {
     };
     let refused = say(3).await.expect_err("the others have another one");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-    assert!(refused.to_string().contains("node 1 and node 2"), "{refused}");
+    assert!(refused.to_string().contains("coordinator 1 and coordinator 2"), "{refused}");
     assert!(!alone.objects("bundles").iter().any(|name| name.ends_with("strongroom.json")));
     say(1).await.expect("most have it");
 }
@@ -96,7 +96,7 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     assert_eq!(points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
     let finding = async || mismatch_finding(&fleet, 3).await;
     let message = until_with_timeout(Duration::from_secs(90), "a finding says so", finding).await;
-    assert!(message.contains("node 1 and node 2"), "{message}");
+    assert!(message.contains("coordinator 1 and coordinator 2"), "{message}");
     assert_eq!(mismatch_finding(&fleet, 1).await, None);
     assert_eq!(points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
 

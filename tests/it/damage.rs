@@ -198,7 +198,7 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
     // new.
     std::fs::remove_dir_all(&data).expect("removed");
     for start in ["the first start of a wiped node", "the second start of a wiped node"] {
-        let parts = ["node 3", "empty", "data_dir", rejoin];
+        let parts = ["coordinator 3", "empty", "data_dir", rejoin];
         check_start_refused(&fleet, &mut problems, start, Code::Damaged, &parts).await;
     }
     kept.restore();
@@ -333,7 +333,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     })
     .await;
     let is_of_it = |found: &serde_json::Value| {
-        tests::agent::text(found, "message").contains(&format!("node {old} "))
+        tests::agent::text(found, "message").contains(&format!("coordinator {old} "))
     };
     assert!(found.iter().all(is_of_it), "{found:?}");
     let points = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;

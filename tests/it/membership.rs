@@ -265,7 +265,7 @@ async fn membership_bad_input_is_rejected_with_advice() {
             Code::AlreadyExists,
             &["coordinator 1"],
         ),
-        (&["node", "abandon-change"], Code::Conflict, &["no matching"]),
+        (&["node", "abandon-change"], Code::Conflict, &["no such membership change"]),
         (&["node", "transfer-leader", "9"], Code::InvalidArgument, &["\"9\""]),
     ] {
         let done = cli.run(arguments).await;

@@ -530,7 +530,10 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
     .await;
     let [(kind, message)] = &told(&fleet).await[..] else { panic!("one finding") };
     assert_eq!(kind, "disk-filling");
-    assert!(["node 1 ", "full", " 3 days"].iter().all(|part| message.contains(part)), "{message}");
+    assert!(
+        ["coordinator 1 ", "full", " 3 days"].iter().all(|part| message.contains(part)),
+        "{message}"
+    );
     let status = Cli::finish(fleet.admin_cli().table_command(&["status"])).await.success().stdout;
     assert!(status.contains("the disk of coordinator 1 will be full in about "), "{status}");
     // The policy that the finding suggests can be used as printed.

@@ -115,7 +115,7 @@ mod tests {
         let (key, found) = state.findings().next().unwrap();
         assert_eq!((key.scope, &*key.kind), (FindingScope::Node(THIS), "snapshot-damaged"));
         assert_eq!(found.severity, Severity::Warning);
-        assert!(found.message.contains("node 1 "), "{}", found.message);
+        assert!(found.message.contains("coordinator 1 "), "{}", found.message);
         assert!(found.message.contains(&*newest.to_string_lossy()), "{}", found.message);
         assert!(found.remedy.contains("disk"), "{}", found.remedy);
 
