@@ -57,7 +57,7 @@ proto_types::finding_kinds! {
     /// named in this finding has the state from just before the restore. For NeuVector, that
     /// state is saved as a file in `state_dir` instead. A monitored controller is NeuVector's controller, or a
     /// workload listed under `[[sources.controllers]]` in `agent.toml`.
-    CONTROLLER_RESTORED = "controller-restored", Warning or Critical "if some objects could not be restored", ByPerson,
+    CONTROLLER_RESTORED = "controller-restored", Warning or Critical "if the agent cannot tell which objects it restored", ByPerson,
         "find out why the controller lost its objects, check that it works, then run `strongroom \
          finding clear`";
     /// The Deployment or StatefulSet of a monitored controller has been missing from the cluster
