@@ -25,12 +25,13 @@ proto_types::finding_kinds! {
         "edit operator.toml to keep only one address, and run `strongroom backup list`. Repeat \
          for each coordinator and compare the results. If one is compromised, see \
          docs/operations/authority.md. Then run `strongroom finding clear`";
-    /// An agent cannot decrypt earlier backups with its keys, so it created new keys and took a
+    /// An agent no longer had the keys of its earlier backups, so it created new keys and took a
     /// full backup. To decrypt the earlier backups, you need the recovery key or the old cluster
     /// key.
     KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical, ByPerson,
         "if you have the old cluster key (kek.key), keep it: it decrypts backups from before this \
-         finding. Check that the recovery key decrypts one of those backups with `strongroom key verify`, then run `strongroom \
+         finding. Run `strongroom key verify` to check that the recovery key decrypts one of \
+         those backups. Then run `strongroom \
          finding clear`";
     /// A cluster's latest complete backup is older than the agent's `stale_after_hours` (two days by
     /// default). Newer backups may exist, but they are incomplete or did not read every source.

@@ -57,8 +57,8 @@ proto_types::finding_kinds! {
          restore the held backup with `strongroom restore --point ID`. When you no longer need \
          that backup, run `strongroom finding clear`";
     /// Many of a source's items were overwritten with unrelated content, at once or over several
-    /// days. Ransomware can cause this. The last backup before the loss is held (protected from pruning)
-    /// until you clear the finding.
+    /// days. Ransomware can cause this. strongroom does not prune the last backup from before
+    /// the overwrite until you clear the finding.
     MASS_OVERWRITE = "source-mass-overwrite", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the change was not intended, \
          restore the held backup with `strongroom restore --point ID`. When you no longer need \
@@ -110,7 +110,7 @@ proto_types::finding_kinds! {
     EMPTY = "source-empty", Warning, Either,
         "check for an unmounted volume, and check `path` and the patterns in agent.toml. If the \
          source should be empty, run `strongroom finding clear`";
-    /// Files changed each time they were read. Their latest copies may be inconsistent, and the backup is
+    /// Some files were modified while the agent was reading them, on every attempt. Their latest copies may be inconsistent, and the backup is
     /// incomplete.
     CHANGED_WHILE_READ = "source-changed-while-read", Warning, ByItself,
         "back up when the files are not being written, or exclude them. skipped.txt in the \

@@ -80,7 +80,7 @@ pub(crate) fn run(verb: NeuVectorCommand, context: &Context) -> Result<()> {
 #[derive(Debug, Args)]
 struct KeyArgs {
     /// NeuVector's encryption keys (neuvector-store-secret), as YAML, JSON or a mounted
-    /// directory; repeatable [default: if you pass a restored backup directory, the keys in it]
+    /// directory; repeatable. Not needed if the export is a restored backup that includes them
     #[arg(long, value_name = "FILE")]
     keys: Vec<PathBuf>,
 }

@@ -57,9 +57,10 @@ pub enum OperatorCommand {
 pub enum RoleArg {
     /// Can read everything, and restore if they have the cluster key or recovery key
     Viewer,
-    /// Can also protect backups from deletion, clear findings and save coordinator snapshots
+    /// Can also protect backups from deletion, dismiss reported problems and save coordinator
+    /// snapshots
     Operator,
-    /// Can also change the fleet
+    /// Can also manage users, clusters, coordinators, keys and retention
     Admin,
 }
 
@@ -99,8 +100,8 @@ pub struct EnrollArgs {
 pub struct RevokeArgs {
     /// Name of the user
     pub name: String,
-    /// Revoke the name even if `operator list` does not show it, such as the first admin of a
-    /// fleet that an early release initialized
+    /// Revoke the user even if `operator list` does not show them. Early releases did not record
+    /// the first admin
     #[arg(long)]
     pub unlisted: bool,
 }

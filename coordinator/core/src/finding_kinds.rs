@@ -174,7 +174,8 @@ proto_types::finding_kinds! {
         "ask every share holder to run `strongroom key attest SHARE --recovery-pub FILE` with the \
          recovery.pub that came with the shares. If shares were lost, run `strongroom key rotate` \
          while enough remain to reconstruct the key (three by default)";
-    /// A destructive change is waiting for a second admin's approval or for its delay to pass.
+    /// A destructive change is pending: it still needs a second admin's approval, or its delay
+    /// has not passed yet.
     /// Examples are deleting a cluster with all of its backups, and changing a policy or label so
     /// that fewer backups are kept.
     ACT_WAITS = "act-waits", Warning, ByItself,

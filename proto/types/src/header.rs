@@ -181,7 +181,7 @@ pub enum HeaderError {
         need: u64,
     },
     /// The magic bytes at the start or end are wrong.
-    #[error("not a strongroom bundle: its {place} bytes are not the expected file signature")]
+    #[error("not a strongroom bundle: its {place} bytes do not match the file format")]
     NotABundle {
         /// "first" or "last".
         place: &'static str,

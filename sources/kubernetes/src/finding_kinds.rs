@@ -8,19 +8,20 @@ proto_types::finding_kinds! {
         "grant the missing permissions with `strongroom agent rbac --config agent.toml \
          --kubeconfig ADMIN | kubectl apply -f -`, where ADMIN is a cluster admin's kubeconfig. \
          skipped.txt in the agent's state_dir lists each verb and resource";
-    /// The server behind a Kubernetes API does not answer, usually an aggregated API server or a conversion webhook.
-    /// New backups are marked incomplete. For that API, they contain the objects as they were
-    /// last read.
+    /// An aggregated API server or a conversion webhook does not respond, so some objects cannot
+    /// be listed. New backups keep the last known version of those objects, and are marked
+    /// incomplete.
     API_UNAVAILABLE = "source-api-unavailable", Critical, ByItself,
         "`kubectl get apiservices` shows which API is unavailable, and skipped.txt in the agent's state_dir names the group and \
          the cause. Repair its server or webhook, delete the APIService if it is obsolete, or add the group to `exclude` in \
          agent.toml";
     /// A resource kind that was in the previous backup is no longer backed up. An entry in
-    /// `exclude` in `agent.toml` can name a namespace or a kind. If no namespace has the name,
-    /// the agent treats it as a kind. For example, once the namespace `ingress` is deleted, the
+    /// `exclude` in `agent.toml` can name a namespace or a kind. An entry that matches no
+    /// namespace is treated as a kind. For example, once the namespace `ingress` is deleted, the
     /// entry `ingress` excludes all Ingress objects.
     KIND_EXCLUDED = "source-kind-excluded", Warning, ByPerson,
-        "the agent's log names the `exclude` entry and the kind. If you meant a namespace, write `*/*/NAME/**` instead. Then run \
+        "the agent's log names the `exclude` entry and the kind. To exclude only the namespace \
+         NAME, write `*/*/NAME/**` instead. Then run \
          `strongroom finding clear`";
     /// A monitored controller has had no ready pods for at least 15 seconds. Scaling to zero counts as maintenance and raises no finding. A
     /// monitored controller is NeuVector's controller, or a workload listed under

@@ -46,8 +46,9 @@ proto_types::finding_kinds! {
         "the data fields of neuvector-store-secret are named 1, 2 and so on, and the highest is \
          the current key. Remove that field, or add a field with the next number and 32 random \
          bytes as its value";
-    /// Encrypted NeuVector fields are damaged. They were modified, or NeuVector ran with the
-    /// wrong encryption key and encrypted them a second time. NeuVector still uses the damaged values as passwords.
+    /// Encrypted NeuVector fields are damaged. Either their stored values were edited, or
+    /// NeuVector ran with the wrong key, took the encrypted values for plain text, and encrypted
+    /// them again. NeuVector still uses the damaged values as passwords.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
         "re-enter the values, or restore the affected settings from the last complete backup with \
          `strongroom restore --to-neuvector --include PATH`. The damaged fields are listed in \

@@ -20,7 +20,8 @@ proto_types::finding_kinds! {
         "in agent.toml, add a `command` source that dumps Vault's database. To back up the unseal \
          keys too, add their Secret to the `keys` setting of the Kubernetes source. Alternatively, migrate to Raft with `vault operator migrate`";
     /// This agent does not back up a Vault, because that Vault runs in another cluster. The
-    /// source's KubeVault AppBinding only relays to it (`RemoteRelay`).
+    /// source's KubeVault AppBinding is of type `RemoteRelay`: it only forwards requests to the
+    /// other cluster.
     RELAY = "source-vault-relay", Warning, ByItself,
         "remove the source from this agent.toml, and add it to the agent in the cluster that \
          runs the Vault";
@@ -43,8 +44,8 @@ proto_types::finding_kinds! {
         "set terminationPolicy to DoNotTerminate or Halt, and give the agent access to the \
          unseal keys";
     /// The token that takes Vault snapshots lacks permission to restore them. KubeVault's sample
-    /// policy has this limitation. A restore needs another token, or the root token if the backup
-    /// contains it.
+    /// policy has this limitation. To restore, use a token that has this permission. If the
+    /// backup contains Vault's root token, you can use that one.
     CANNOT_RESTORE = "source-vault-cannot-restore", Warning, ByItself,
         "add `update` on sys/storage/raft/snapshot and sys/storage/raft/snapshot-force to the \
          token's policy; see docs/vault.md";

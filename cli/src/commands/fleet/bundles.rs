@@ -26,7 +26,7 @@ pub struct BundlesArgs {
 /// Storage locations for bundles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BundleLocationArg {
-    /// The coordinators' disks, with a copy on more than half of them
+    /// The coordinators' disks. More than half of the coordinators store each backup
     Disks,
     /// The bucket in the [bucket] section of the coordinators' config
     Bucket,

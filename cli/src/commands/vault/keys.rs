@@ -25,8 +25,8 @@ pub(super) struct KeyArgs {
     /// Secret, or a plain list of keys; repeatable [default: prompt for the keys]
     #[arg(long, value_name = "FILE")]
     pub(super) keys: Vec<PathBuf>,
-    /// If Vault uses Consul storage, the file can be a Consul snapshot. If several Vaults share
-    /// that Consul, pass the `path` from your Vault's storage config
+    /// The Vault to read, in a Consul snapshot that stores several Vaults: the `path` in its
+    /// storage config
     #[arg(long, value_name = "FOLDER")]
     consul_path: Option<String>,
 }

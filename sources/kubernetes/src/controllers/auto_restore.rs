@@ -67,7 +67,7 @@ pub(crate) enum AutoRestoreError {
     Note(#[from] HomeError),
     /// An object exists that a fresh installation does not create. Nothing was changed.
     #[error(
-        "cannot restore the Kubernetes controller's objects automatically, because {example} \
+        "cannot restore the monitored workload's objects automatically, because {example} \
          already exists. An automatic restore runs only into a fresh installation"
     )]
     NotEmpty {
