@@ -66,14 +66,15 @@ async fn guard_loop(
     while service.cluster().is_none() {
         tokio::time::sleep(GUARD_POLL_INTERVAL).await;
     }
-    let mut told: ReportedFindings = notes.reported().map(|key| (key, None)).collect();
+    let mut reported: ReportedFindings = notes.reported().map(|key| (key, None)).collect();
     if notes.known().since_ms.is_none() {
         // An earlier agent with another state directory may have raised any of these findings.
         for guard in &guards {
             let key = |kind: &&FindingKind| ((kind.name.to_owned(), guard.label()), None);
-            told.extend(guard.kinds().iter().map(key));
+            reported.extend(guard.kinds().iter().map(key));
         }
-        told.extend(AGENT_FINDING_KINDS.map(|kind| ((kind.name.to_owned(), String::new()), None)));
+        reported
+            .extend(AGENT_FINDING_KINDS.map(|kind| ((kind.name.to_owned(), String::new()), None)));
     }
     let since = notes.known().since_ms.map_or_else(|| env.clock.now(), LogTime::from_millis);
     let host: Arc<dyn GuardHost> = Arc::new(service.clone());
@@ -89,26 +90,28 @@ async fn guard_loop(
             guards.any(|guard| guard.label() == *subject && guard.is_unsure(now, kind))
         };
         // Findings that cannot be evaluated now stay open as reported.
-        let unsure: ReportedFindings =
-            told.extract_if(.., |key, _| !findings.contains_key(key) && may_stand(key)).collect();
-        let changes = changes(&told, &findings);
+        let unsure: ReportedFindings = reported
+            .extract_if(.., |key, _| !findings.contains_key(key) && may_stand(key))
+            .collect();
+        let changes = changes(&reported, &findings);
         if !changes.0.is_empty() || !changes.1.is_empty() {
             let mut all: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
             match poll_guards_during(&mut all, env, service.send_findings(changes)).await {
                 Ok(()) => {
-                    told = findings.into_iter().map(|(key, found)| (key, Some(found))).collect();
+                    reported =
+                        findings.into_iter().map(|(key, found)| (key, Some(found))).collect();
                 }
                 Err(error) if error.code() == Code::StaleEpoch => return Err(error.into()),
                 Err(error) => tracing::warn!(%error, "cannot report findings"),
             }
         }
-        told.extend(unsure);
+        reported.extend(unsure);
         let known = SavedGuardState {
             controllers: guards
                 .iter()
                 .map(|guard| (guard.label(), guard.persistent_state()))
                 .collect(),
-            told: told.keys().cloned().collect(),
+            told: reported.keys().cloned().collect(),
             proved_ms: proved.map(LogTime::as_millis),
             since_ms: Some(since.as_millis()),
             ..SavedGuardState::default()

@@ -99,8 +99,8 @@ impl AgentHeartbeatSender {
         let fleet = RetryLog::new("fleet", self.env.clock.clone());
         loop {
             tokio::time::sleep(delay).await;
-            let said = self.send_heartbeat(false).await;
-            match &said {
+            let result = self.send_heartbeat(false).await;
+            match &result {
                 Ok(()) | Err(BackupError::Held(_)) => fleet.succeeded(),
                 // Before the first confirmation, the code that opens the session reports the error.
                 Err(error) if self.with(|now| now.let_act_ms.is_some()) => {
@@ -108,7 +108,7 @@ impl AgentHeartbeatSender {
                 }
                 Err(_) => {}
             }
-            delay = match said {
+            delay = match result {
                 Err(error) if !error.code().is_retryable() => {
                     delays.next().unwrap_or(REJECTED_BACKOFF_MAX)
                 }

@@ -356,7 +356,7 @@ impl LocalAgent for LocalAgentService {
         let progress = Arc::new(ProgressForwarder {
             events,
             env: self.env.clone(),
-            told: Mutex::new((0, Phase::Done)),
+            last_sent: Mutex::new((0, Phase::Done)),
         });
         let local = self.clone();
         // Use a separate task, so that the backup continues if the client disconnects.
@@ -398,8 +398,12 @@ impl LocalAgent for LocalAgentService {
             let _ = last.send(message);
         });
         self.env.spawn.task("backup", backup);
-        let events =
-            BackupProgressStream { listener, client: self.client.clone(), last: None, told: None };
+        let events = BackupProgressStream {
+            listener,
+            client: self.client.clone(),
+            last: None,
+            last_error: None,
+        };
         let events = stream::unfold(events, |mut events| async move {
             events.next().await.map(|event| (Ok(event), events))
         });
@@ -438,7 +442,7 @@ struct BackupProgressStream {
     client: Arc<FleetClient>,
     last: Option<v1::BackupProgress>,
     /// The coordinator error last sent to the client.
-    told: Option<(Code, String)>,
+    last_error: Option<(Code, String)>,
 }
 
 impl BackupProgressStream {
@@ -448,13 +452,15 @@ impl BackupProgressStream {
             let event = tokio::time::timeout(STALL_REPORT_DELAY, self.listener.recv()).await;
             let trouble = self.client.current_error();
             let is_reported =
-                trouble.as_ref().map(ApiError::code) == self.told.as_ref().map(|t| t.0);
+                trouble.as_ref().map(ApiError::code) == self.last_error.as_ref().map(|t| t.0);
             if !is_reported {
                 // Do not report momentary errors.
                 let is_news = event.is_err() || trouble.is_none();
-                self.told = trouble.filter(|_| is_news).map(|why| (why.code(), why.to_string()));
+                self.last_error =
+                    trouble.filter(|_| is_news).map(|why| (why.code(), why.to_string()));
             }
-            let waits_for = self.told.as_ref().map(|told| told.1.clone()).unwrap_or_default();
+            let waits_for =
+                self.last_error.as_ref().map(|last_error| last_error.1.clone()).unwrap_or_default();
             match event {
                 Ok(event) => {
                     let mut event = event?;
@@ -480,7 +486,7 @@ impl BackupProgressStream {
 struct ProgressForwarder {
     events: mpsc::Sender<v1::BackupProgress>,
     env: Env,
-    told: Mutex<(u64, Phase)>,
+    last_sent: Mutex<(u64, Phase)>,
 }
 
 impl Progress for ProgressForwarder {
@@ -491,12 +497,13 @@ impl Progress for ProgressForwarder {
 
     fn on(&self, event: ProgressEvent) {
         {
-            let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last_sent = self.last_sent.lock().unwrap_or_else(PoisonError::into_inner);
             let now = self.env.clock.elapsed_millis();
-            if told.1 == event.phase && now.saturating_sub(told.0) < EVENT_INTERVAL_MILLIS {
+            if last_sent.1 == event.phase && now.saturating_sub(last_sent.0) < EVENT_INTERVAL_MILLIS
+            {
                 return;
             }
-            *told = (now, event.phase);
+            *last_sent = (now, event.phase);
         }
         // A slow client misses some events.
         let _ = self.events.try_send(v1::BackupProgress {

@@ -78,8 +78,8 @@ pub(crate) async fn update_process_metrics(env: &Env, tls: &TlsMaterial) {
     loop {
         let labels = [cluster_label(), ("party", "agent".to_owned())];
         gauge!(CERTIFICATE_EXPIRY.name, &labels).set(seconds(tls.certificate_metadata().ends));
-        let told = env.blocking("read-process", move || proto::metric::process(began)).await;
-        for (metric, value) in told.unwrap_or_default() {
+        let samples = env.blocking("read-process", move || proto::metric::process(began)).await;
+        for (metric, value) in samples.unwrap_or_default() {
             match metric.kind {
                 MetricKind::Counter => counter!(metric.name).absolute(value),
                 MetricKind::Gauge | MetricKind::Histogram => gauge!(metric.name).set(as_f64(value)),

@@ -45,9 +45,9 @@ async fn memory_of_a_restore_stays_under_128_mebibytes() {
         .env(WORK_DIR_ENV, story.temp.path())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&done.stdout);
-    assert!(done.status.success() && said.contains("1 passed"), "{said}");
-    print!("{said}");
+    let stdout = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.success() && stdout.contains("1 passed"), "{stdout}");
+    print!("{stdout}");
     tree::assert_equal(&story.source(), &story.path("to"));
 }
 

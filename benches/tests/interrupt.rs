@@ -64,6 +64,6 @@ fn interrupt_leaves_no_process_and_no_directory() {
     assert!(!status.success());
     assert!(!child.exists());
     assert_eq!(std::fs::read_dir(&work).unwrap().count(), 0);
-    let said = std::io::read_to_string(benches.0.stderr.take().unwrap()).unwrap();
-    assert!(said.contains("interrupted"), "{said}");
+    let stderr = std::io::read_to_string(benches.0.stderr.take().unwrap()).unwrap();
+    assert!(stderr.contains("interrupted"), "{stderr}");
 }

@@ -138,8 +138,9 @@ impl Decoder {
             ZSTD => {
                 // Allocate only the declared size, because the whole buffer is zeroized. A frame
                 // that understates its size fails to decompress.
-                let said = get_frame_content_size(data).ok().flatten();
-                let room = said.map_or(limit, |bytes| usize::try_from(bytes).unwrap_or(limit));
+                let declared_size = get_frame_content_size(data).ok().flatten();
+                let room =
+                    declared_size.map_or(limit, |bytes| usize::try_from(bytes).unwrap_or(limit));
                 let mut plain = Zeroizing::new(Vec::with_capacity(room.min(limit)));
                 self.zstd.decompress_to_buffer(data, &mut *plain).ok()?;
                 // The allocator may have provided more capacity than requested.

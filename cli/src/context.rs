@@ -69,7 +69,7 @@ impl Context {
     ) -> Result<TimeArgument> {
         let moment = datetime::parse_time(text, time_usage, &self.now);
         let moment = moment.map_err(|error| Error::usage(format!("{option}: {error}")))?;
-        self.screen.note(&format!("{option} is {}", moment.said));
+        self.screen.note(&format!("{option} is {}", moment.description));
         Ok(moment)
     }
 

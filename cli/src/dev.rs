@@ -73,19 +73,19 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
     };
     let interrupted = signals::interrupted()?;
     let mut demo = Demo::open(&arguments.data, !arguments.once, context)?;
-    let told = tokio::select! {
+    let result = tokio::select! {
         // Poll the demo first, so that an interrupt after it has finished counts as success.
         biased;
-        told = run_demo(&job, &mut demo, &interrupted) => told,
+        result = run_demo(&job, &mut demo, &interrupted) => result,
         () = interrupted.cancelled() => Err(Error::new(
             proto_types::Code::Unavailable,
             "interrupted",
         )
         .with_remedy("run it again with the same --data directory to continue with a new example cluster")),
     };
-    let told = demo.add_error_context(told);
+    let result = demo.add_error_context(result);
     let stopped = demo.stop_all().await;
-    told?;
+    result?;
     stopped?;
     if arguments.clean {
         demo.remove()?;

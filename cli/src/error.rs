@@ -117,7 +117,7 @@ mod tests {
         let shown = "a\\u{1b}[2Jb\\u{9b}1m\\nerror[NONE]: c";
         let gone = || io::Error::from(io::ErrorKind::NotFound);
         let in_directory = |error: DirectoryError| Error::from(RestoreError::from(error));
-        for (error, said) in [
+        for (error, expected) in [
             (in_directory(DirectoryError::Observe { path: path(), source: gone() }), shown),
             (
                 in_directory(DirectoryError::Write { what: "make", path: path(), source: gone() }),
@@ -142,7 +142,7 @@ mod tests {
         ] {
             let error: Error = error;
             let text = error.render(Format::Table).unwrap();
-            assert!(text.contains(said), "{text:?}");
+            assert!(text.contains(expected), "{text:?}");
             let lines = text.lines().count();
             assert!(lines == 1 || (lines == 2 && text.contains("\n  help: ")), "{text:?}");
             assert!(!text.chars().any(|c| c.is_control() && c != '\n'), "{text:?}");

@@ -28,7 +28,7 @@ pub enum ReopenOutcome {
     /// The file has not been rotated.
     Same,
     /// A new file was opened.
-    Anew,
+    Reopened,
 }
 
 /// Records the path of standard error. Call this before anything is logged.
@@ -65,7 +65,7 @@ impl LogFile {
         let mut options = OpenOptions::new();
         options.create(true).append(true).mode(first.mode() & 0o777);
         *newer = Some(options.open(&self.path)?);
-        Ok(ReopenOutcome::Anew)
+        Ok(ReopenOutcome::Reopened)
     }
 }
 
@@ -101,13 +101,13 @@ mod tests {
         assert_eq!(log.reopen(&first).unwrap(), ReopenOutcome::Same);
         for round in ["log.1", "log.2"] {
             std::fs::rename(&path, directory.path().join(round)).unwrap();
-            assert_eq!(log.reopen(&first).unwrap(), ReopenOutcome::Anew);
+            assert_eq!(log.reopen(&first).unwrap(), ReopenOutcome::Reopened);
             assert_eq!(log.reopen(&first).unwrap(), ReopenOutcome::Same);
             log.newer.read().unwrap().as_ref().unwrap().write_all(round.as_bytes()).unwrap();
             assert_eq!(std::fs::read_to_string(&path).unwrap(), round);
         }
         // The log is deleted instead of renamed.
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(log.reopen(&first).unwrap(), ReopenOutcome::Anew);
+        assert_eq!(log.reopen(&first).unwrap(), ReopenOutcome::Reopened);
     }
 }

@@ -22,7 +22,7 @@ pub fn handler(
     let begun_with = read();
     move || {
         match log_file::reopen() {
-            Ok(ReopenOutcome::Anew) => {
+            Ok(ReopenOutcome::Reopened) => {
                 tracing::info!(event = "log_reopened", "reopened the log file")
             }
             Ok(ReopenOutcome::Same | ReopenOutcome::NoFile) => {}

@@ -84,7 +84,7 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<Sh
     let mut heard = subscribe(&SIGNAL_ACTIONS)?;
     let ending =
         ShutdownSignal { in_order: CancellationToken::new(), at_once: CancellationToken::new() };
-    let told = ending.clone();
+    let shutdown = ending.clone();
     tokio::spawn(async move {
         let mut asked: Option<Instant> = None;
         let stdin_ended = stdin_ended(with_stdin);
@@ -99,7 +99,7 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<Sh
                 (SignalAction::End, None) => {
                     tracing::info!(reason = signal, "shutting down");
                     asked = Some(Instant::now());
-                    told.in_order.cancel();
+                    shutdown.in_order.cancel();
                 }
                 (SignalAction::End, Some(at)) if at.elapsed() < DEBOUNCE_WINDOW => {}
                 (SignalAction::End, Some(_)) => {
@@ -107,7 +107,7 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<Sh
                         reason = signal,
                         "received a second shutdown signal; exiting immediately, acknowledged data is safe"
                     );
-                    return told.at_once.cancel();
+                    return shutdown.at_once.cancel();
                 }
                 (SignalAction::Reread, _) => {
                     tracing::info!(

@@ -134,7 +134,9 @@ mod tests {
                 (Ok(filter), Ok(expected)) => {
                     assert_eq!(filter.to_string(), same(expected), "{text}");
                 }
-                (Err(error), Err(said)) => assert!(error.contains(said), "{text}: {error}"),
+                (Err(error), Err(expected_text)) => {
+                    assert!(error.contains(expected_text), "{text}: {error}");
+                }
                 (read, _) => panic!("{text}: {read:?}"),
             }
         }

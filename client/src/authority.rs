@@ -43,8 +43,8 @@ pub struct AuthorityRotatedView {
 }
 
 async fn get_authority(client: &Client) -> Result<v1::GetAuthorityResponse> {
-    let said = client.authority().await?;
-    if said.root.is_empty() {
+    let ca_history = client.authority().await?;
+    if ca_history.root.is_empty() {
         return Err(Error::new(
             Code::InvalidConfig,
             "strongroom does not manage this fleet's CA: the certificates are issued by an \
@@ -52,7 +52,7 @@ async fn get_authority(client: &Client) -> Result<v1::GetAuthorityResponse> {
         )
         .with_remedy("rotate them with the tool that issued them"));
     }
-    Ok(said)
+    Ok(ca_history)
 }
 
 fn digest(der: &[u8]) -> String {
@@ -62,9 +62,9 @@ fn digest(der: &[u8]) -> String {
 impl Client {
     /// Returns the current CA and the clients that still depend on the previous one.
     pub async fn authority_status(&self) -> Result<AuthorityStatusView> {
-        let said = get_authority(self).await?;
-        let last = said.former.last();
-        let left = said.left.iter().map(|party| {
+        let ca_history = get_authority(self).await?;
+        let last = ca_history.former.last();
+        let left = ca_history.left.iter().map(|party| {
             let name = if party.name.is_empty() {
                 hex::encode(&party.cluster_id)
             } else {
@@ -73,14 +73,14 @@ impl Client {
             PreviousCaClientView { kind: party.kind.clone(), name }
         });
         let view = AuthorityStatusView {
-            number: said.number,
-            root: digest(&said.root),
-            ends: format_millis(said.ends_ms),
+            number: ca_history.number,
+            root: digest(&ca_history.root),
+            ends: format_millis(ca_history.ends_ms),
             overlaps: last.is_some_and(|former| !former.ended),
             since: last.map(|former| format_millis(former.since_ms)),
             left: left.collect(),
         };
-        let ends = LogTime::from_millis(said.ends_ms);
+        let ends = LogTime::from_millis(ca_history.ends_ms);
         if ends.millis_since(self.env().clock.now()) < EXPIRY_WARNING_MS {
             self.observer().warn(
                 "the CA expires within a year: run `strongroom fleet authority rotate --keep-root`",
@@ -96,8 +96,8 @@ impl Client {
         keep_root: bool,
     ) -> Result<AuthorityRotatedView> {
         let known = self.key_status(false).await?;
-        let said = get_authority(self).await?;
-        if said.former.last().is_some_and(|former| !former.ended) {
+        let ca_history = get_authority(self).await?;
+        if ca_history.former.last().is_some_and(|former| !former.ended) {
             return Err(Error::new(
                 Code::Conflict,
                 "cannot rotate the CA: the previous CA is still trusted",
@@ -124,7 +124,7 @@ impl Client {
         let key = open_authority(sealed, fleet, certificate, recovery.secret())
             .map_err(|error| Error::new(error.code(), error.to_string()))?;
         let present = RootCa::reopen(certificate, &key)?;
-        let number = said.number + 1;
+        let number = ca_history.number + 1;
 
         let before = self.config().chain_above()?;
         let (next, link, sealed) = if keep_root {

@@ -88,19 +88,20 @@ impl EnrollTokenIssuer {
         let status = client.brief_status(false).await?;
         let fleet = FleetId::from_slice(&status.fleet_id)
             .map_err(|_| Error::new(Code::Internal, "the coordinator's status has no fleet ID"))?;
-        let said = KeyFingerprint::from_slice(&status.recovery_key_fingerprint).map_err(|_| {
-            // A coordinator serves requests shortly before the fleet is initialized.
-            Error::new(Code::Unavailable, "the coordinators are still initializing the fleet")
-                .with_remedy("retry in a few seconds")
-        })?;
+        let reported =
+            KeyFingerprint::from_slice(&status.recovery_key_fingerprint).map_err(|_| {
+                // A coordinator serves requests shortly before the fleet is initialized.
+                Error::new(Code::Unavailable, "the coordinators are still initializing the fleet")
+                    .with_remedy("retry in a few seconds")
+            })?;
         match pinned {
             Some((path, key)) => {
                 let trusted = key.fingerprint();
-                if trusted != said {
+                if trusted != reported {
                     return Err(Error::new(
                         Code::WrongKey,
                         format!(
-                            "the coordinators report recovery key {said}, but {} contains \
+                            "the coordinators report recovery key {reported}, but {} contains \
                              {trusted}",
                             point::escape::path(path)
                         ),
@@ -112,7 +113,7 @@ impl EnrollTokenIssuer {
                 }
             }
             None => client.observer().warn(&format!(
-                "the token pins the recovery key that the coordinators reported ({said}); verify \
+                "the token pins the recovery key that the coordinators reported ({reported}); verify \
                  this fingerprint, or pass recovery.pub with --recovery-key"
             )),
         }
@@ -121,7 +122,7 @@ impl EnrollTokenIssuer {
         let coordinators =
             voters.into_iter().chain(learners).map(|node| node.address.clone()).collect();
         let root = client.root_pin().await?;
-        Ok(Self { client, root, fleet, recovery: said, coordinators })
+        Ok(Self { client, root, fleet, recovery: reported, coordinators })
     }
 
     /// Issues one token. Returns `WRONG_FLEET` if the fleet's root CA is not the one that the user

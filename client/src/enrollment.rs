@@ -319,7 +319,7 @@ struct EnrollmentAttempt<'a> {
 impl EnrollmentAttempt<'_> {
     async fn until_approved(&self, note: &impl Fn(&str)) -> Result<v1::EnrolResponse> {
         let began = self.env.clock.elapsed_millis();
-        let mut said = false;
+        let mut is_announced = false;
         loop {
             let answer = self.send_request().await?;
             if !answer.pending {
@@ -337,9 +337,9 @@ impl EnrollmentAttempt<'_> {
                      again"
                 )));
             }
-            if !said {
+            if !is_announced {
                 note(&format!("waiting for an admin to run `strongroom cluster approve {id}`"));
-                said = true;
+                is_announced = true;
             }
             tokio::time::sleep(APPROVAL_POLL_INTERVAL.min(self.new.wait)).await;
         }
@@ -370,13 +370,13 @@ impl EnrollmentAttempt<'_> {
             })
             .await;
         asked.map_err(|error| {
-            let said = Error::from(error);
-            match said.code() {
-                Code::Unavailable => said.with_remedy(format!(
+            let converted = Error::from(error);
+            match converted.code() {
+                Code::Unavailable => converted.with_remedy(format!(
                     "check that this host can reach {}",
                     token.coordinators.join(", ")
                 )),
-                _ => said,
+                _ => converted,
             }
         })
     }

@@ -105,8 +105,8 @@ impl Error {
 
     /// Suggests the closest valid key if the message reports an unknown config key.
     pub(crate) fn with_key_suggestion(self) -> Self {
-        let Some((_, said)) = self.message.split_once("unknown field ") else { return self };
-        let mut quoted = said.split('`').skip(1).step_by(2);
+        let Some((_, details)) = self.message.split_once("unknown field ") else { return self };
+        let mut quoted = details.split('`').skip(1).step_by(2);
         let meant = quoted.next().and_then(|key| point::closest_match(key, quoted));
         match meant.map(|meant| format!("did you mean `{meant}`?")) {
             Some(remedy) => self.with_remedy(remedy),
@@ -165,12 +165,12 @@ impl From<ApiError> for Error {
 
 impl From<PointError> for Error {
     fn from(error: PointError) -> Self {
-        let said = Self::new(error.code(), format_chain(&error));
+        let converted = Self::new(error.code(), format_chain(&error));
         match error {
             // These errors concern local files.
-            PointError::Heads(_) => said,
-            PointError::Store(error) if matches!(*error, StoreError::Export(_)) => said,
-            _ => said.found_in_fleet(),
+            PointError::Heads(_) => converted,
+            PointError::Store(error) if matches!(*error, StoreError::Export(_)) => converted,
+            _ => converted.found_in_fleet(),
         }
     }
 }
@@ -209,33 +209,33 @@ impl From<coordinator::config::ConfigError> for Error {
 
 impl From<source_kubernetes::ApiFailure> for Error {
     fn from(error: source_kubernetes::ApiFailure) -> Self {
-        let said = Self::new(error.code(), format_chain(&error));
+        let converted = Self::new(error.code(), format_chain(&error));
         match error.remedy() {
-            Some(remedy) => said.with_remedy(remedy),
-            None => said,
+            Some(remedy) => converted.with_remedy(remedy),
+            None => converted,
         }
     }
 }
 
 impl From<FileError> for Error {
     fn from(error: FileError) -> Self {
-        let told = Self::new(error.code(), error.to_string());
+        let converted = Self::new(error.code(), error.to_string());
         match error {
-            FileError::Flawed { flaw, .. } => told.with_remedy(flaw.remedy()),
-            FileError::Unreadable { .. } | FileError::NoCredential { .. } => told,
+            FileError::Flawed { flaw, .. } => converted.with_remedy(flaw.remedy()),
+            FileError::Unreadable { .. } | FileError::NoCredential { .. } => converted,
         }
     }
 }
 
 impl From<RestoreError> for Error {
     fn from(error: RestoreError) -> Self {
-        let said = Self::new(error.code(), format_chain(&error)).found_in_fleet();
-        match (error.remedy(), said.code) {
-            (Some(remedy), _) => said.with_remedy(remedy),
+        let converted = Self::new(error.code(), format_chain(&error)).found_in_fleet();
+        match (error.remedy(), converted.code) {
+            (Some(remedy), _) => converted.with_remedy(remedy),
             (None, Code::NoSpace) => {
-                said.with_remedy("free up space at the target, then run the restore again")
+                converted.with_remedy("free up space at the target, then run the restore again")
             }
-            (None, _) => said,
+            (None, _) => converted,
         }
     }
 }
@@ -258,7 +258,7 @@ fn format_chain(error: &dyn std::error::Error) -> String {
 /// Returns the default remedy for codes whose messages originate in lower layers, which cannot know
 /// the user's options. Other errors include the remedy in the message.
 const fn default_remedy(code: Code) -> Option<&'static str> {
-    let is_told = matches!(
+    let has_remedy = matches!(
         code,
         Code::Internal
             | Code::Unavailable
@@ -272,5 +272,5 @@ const fn default_remedy(code: Code) -> Option<&'static str> {
             | Code::Rollback
             | Code::NoSpace
     );
-    if is_told { Some(code.remedy()) } else { None }
+    if has_remedy { Some(code.remedy()) } else { None }
 }

@@ -205,17 +205,17 @@ async fn redeem(
         })
         .await;
     joined.map_err(|error| {
-        let said = Error::from(error);
-        match said.code() {
-            Code::WrongFleet => said.with_remedy(
+        let converted = Error::from(error);
+        match converted.code() {
+            Code::WrongFleet => converted.with_remedy(
                 "the server at the token's addresses belongs to a different fleet: check what is \
                  listening there, and create a new token with `strongroom node token`",
             ),
-            Code::Unavailable => said.with_remedy(format!(
+            Code::Unavailable => converted.with_remedy(format!(
                 "check that this host can reach {}",
                 token.coordinators.join(", ")
             )),
-            _ => said,
+            _ => converted,
         }
     })
 }

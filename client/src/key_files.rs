@@ -55,20 +55,19 @@ pub fn share(path: &Path) -> Result<RecoveryShare> {
 
 /// Converts a share parse error. `place` identifies where the share came from.
 pub fn damaged_share(place: &str, error: &ShareError) -> Error {
-    let said = Error::new(error.code(), format!("{place}: {error}"));
+    let converted = Error::new(error.code(), format!("{place}: {error}"));
     match error {
-        ShareError::Version(_) => said,
+        ShareError::Version(_) => converted,
         ShareError::Missing | ShareError::NotAShare => {
-            said.with_remedy("pass a share created by `strongroom key init`")
+            converted.with_remedy("pass a share created by `strongroom key init`")
         }
         ShareError::Character { .. }
         | ShareError::TooShort { .. }
         | ShareError::TooLong
         | ShareError::OneCharacter { .. }
         | ShareError::Checksum
-        | ShareError::Contents { .. } => {
-            said.with_remedy("copy it again from its holder's paper or file, or use another share")
-        }
+        | ShareError::Contents { .. } => converted
+            .with_remedy("copy it again from its holder's paper or file, or use another share"),
     }
 }
 

@@ -134,7 +134,9 @@ impl Session {
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(ActiveCredentials { files, tls, client }) = used else { return Ok(false) };
         match renewal::fetch_authorities(&client).await? {
-            Some(said) => Ok(renewal::follow_authority(&self.env, &files, &tls, &said).await?),
+            Some(ca_history) => {
+                Ok(renewal::follow_authority(&self.env, &files, &tls, &ca_history).await?)
+            }
             None => Ok(false),
         }
     }

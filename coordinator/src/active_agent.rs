@@ -65,11 +65,11 @@ impl AgentHeartbeatRegistry {
     pub(crate) fn agents_of(&self, cluster: ClusterId, now_ms: u64) -> Vec<HeardAgent> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let heard = all.get(&cluster).into_iter().flatten();
-        let told = heard.map(|known| {
+        let agents = heard.map(|known| {
             let silent_ms = now_ms.saturating_sub(known.at_ms);
             HeardAgent { silent_ms, ..known.agent.clone() }
         });
-        told.collect()
+        agents.collect()
     }
 
     /// Returns whether the other coordinators must be queried before this agent gets a response.

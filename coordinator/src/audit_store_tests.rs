@@ -110,14 +110,14 @@ fn audit_tampering_is_detected_and_repair_is_verified() {
         assert_eq!(problem.segment, segment);
         assert!(matches!(problem.lack, AuditSegmentFault::Damaged(_)), "{problem}");
         // No entry from the damaged segment or an earlier one is returned.
-        let mut told = 0;
+        let mut visited = 0;
         let listed = audit_store.visit_backward(log, u64::MAX, 9, |(entry, _)| {
             assert!(entry.number > last_entry_number(segment));
-            told += 1;
+            visited += 1;
             true
         });
         assert_eq!(listed.unwrap_err().segment, segment);
-        assert_eq!(told, log.head().number - last_entry_number(segment));
+        assert_eq!(visited, log.head().number - last_entry_number(segment));
         assert_eq!(audit_store.check(log, last_entry_number(segment) - 1).compared, None);
         // A modified copy from another node is also rejected.
         audit_store.quarantine(segment, "changed").unwrap();

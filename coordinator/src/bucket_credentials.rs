@@ -31,7 +31,7 @@ pub(crate) async fn watch_credentials(env: &Env, bucket: Option<(BucketConfig, B
             })
             .await;
         let read = read.map_err(|error| ApiError::new(Code::Internal, error.to_string()));
-        match read.flatten().and_then(|said| known.observe(said)) {
+        match read.flatten().and_then(|credentials| known.observe(credentials)) {
             Ok(Some(now)) => bucket.use_credentials_of(&now),
             Ok(None) => {}
             Err(error) => known.warn_once(&error),

@@ -108,9 +108,9 @@ async fn certify_own(
 
 /// Returns the commands that raise or clear expiry findings for agent and user certificates.
 pub(crate) fn expiry_finding_commands(state: &State, now: LogTime) -> Vec<Command> {
-    let told =
+    let principals =
         state.principals().filter(|(party, _)| !matches!(party, PrincipalId::Coordinator(_)));
-    let owed = told.filter_map(|(party, row)| {
+    let owed = principals.filter_map(|(party, row)| {
         let PrincipalRow { since, ends, .. } = *row;
         finding(state, party, since, ends, now)
     });

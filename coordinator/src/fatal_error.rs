@@ -13,12 +13,12 @@ pub(crate) fn fatal(reason: &str) -> ApiError {
         reason,
         "cannot write durably to disk; stopping this coordinator"
     );
-    let (code, mend) = os_error_remedy(reason).unwrap_or((Code::Internal, "check its log"));
+    let (code, remedy) = os_error_remedy(reason).unwrap_or((Code::Internal, "check its log"));
     ApiError::new(
         code,
         format!(
             "this coordinator stopped because it can no longer store data safely: {reason}. The \
-             other coordinators keep running. To recover, {mend}, then start it again"
+             other coordinators keep running. To recover, {remedy}, then start it again"
         ),
     )
 }
@@ -26,7 +26,7 @@ pub(crate) fn fatal(reason: &str) -> ApiError {
 /// Returns the error code and suggested fix for the OS error number in `reason`.
 fn os_error_remedy(reason: &str) -> Option<(Code, &'static str)> {
     let number = reason.rsplit_once("(os error ")?.1.split(')').next()?;
-    let mend = match number.parse::<i32>().ok()? {
+    let remedy = match number.parse::<i32>().ok()? {
         28 | 122 => {
             return Some((
                 Code::NoSpace,
@@ -45,7 +45,7 @@ fn os_error_remedy(reason: &str) -> Option<(Code, &'static str)> {
         }
         _ => "fix the operating system error",
     };
-    Some((Code::LocalIo, mend))
+    Some((Code::LocalIo, remedy))
 }
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn what_os_errors_report_includes_a_remedy() {
-        for (number, code, said) in [
+        for (number, code, expected) in [
             (28, Code::NoSpace, "df -h"),
             (24, Code::LocalIo, "LimitNOFILE"),
             (5, Code::LocalIo, "dmesg"),
@@ -63,7 +63,7 @@ mod tests {
             let cause = std::io::Error::from_raw_os_error(number);
             let error = fatal(&format!("cannot write x: {cause}: the log's thread has ended"));
             assert_eq!(error.code(), code);
-            assert!(error.message().contains(said), "{}", error.message());
+            assert!(error.message().contains(expected), "{}", error.message());
             assert!(error.message().ends_with("again"), "{}", error.message());
         }
         assert_eq!(fatal("the state machine has ended").code(), Code::Internal);

@@ -70,8 +70,9 @@ async fn refresh_node(shared: &ServiceContext, tls: &TlsMaterial) {
 async fn refresh_process(shared: &ServiceContext) {
     let began = shared.env.clock.now();
     loop {
-        let told = shared.env.blocking("read-process", move || proto::metric::process(began)).await;
-        telemetry::process(&told.unwrap_or_default());
+        let samples =
+            shared.env.blocking("read-process", move || proto::metric::process(began)).await;
+        telemetry::process(&samples.unwrap_or_default());
         tokio::time::sleep(proto::metric::PROCESS_METRICS_INTERVAL).await;
     }
 }
@@ -142,7 +143,7 @@ impl GaugeTracker {
             *stored.entry(row.facts.cluster).or_default() += row.facts.bytes;
         }
         let before = std::mem::take(&mut self.clusters);
-        let mut told: BTreeMap<_, _> = before.into_iter().map(|name| (name, None)).collect();
+        let mut by_cluster: BTreeMap<_, _> = before.into_iter().map(|name| (name, None)).collect();
         for cluster in state.clusters() {
             let id = cluster.id;
             let findings = |severity| {
@@ -161,16 +162,16 @@ impl GaugeTracker {
                 certificate_ends: party.map(|party| party.ends).filter(|at| *at > LogTime::ZERO),
             };
             self.clusters.insert(cluster.name.clone());
-            told.insert(cluster.name.clone(), Some(figures));
+            by_cluster.insert(cluster.name.clone(), Some(figures));
         }
-        told
+        by_cluster
     }
 
     /// Returns the number of open findings per series. A series is returned once with 0 after its
     /// last finding clears.
     fn findings(&mut self, state: &State) -> BTreeMap<FindingSeries, u64> {
         let before = std::mem::take(&mut self.standing);
-        let mut told: BTreeMap<_, _> = before.into_iter().map(|which| (which, 0)).collect();
+        let mut counts: BTreeMap<_, _> = before.into_iter().map(|which| (which, 0)).collect();
         for (key, finding) in state.findings() {
             let whose = match key.scope {
                 FindingScope::Fleet => FindingScopeLabel::Fleet,
@@ -188,9 +189,9 @@ impl GaugeTracker {
             let kind = kinds.get(&key.kind).map_or(OTHER, String::as_str).to_owned();
             let which = FindingSeries { whose, kind, severity: finding.severity };
             self.standing.insert(which.clone());
-            *told.entry(which).or_default() += 1;
+            *counts.entry(which).or_default() += 1;
         }
-        told
+        counts
     }
 }
 
@@ -211,14 +212,17 @@ mod tests {
     #[test]
     fn metrics_report_cluster_until_it_is_deleted() {
         let (state, mut overview) = (fleet(), GaugeTracker::default());
-        let told = overview.clusters(&state, |_| None).remove("c1").flatten().unwrap();
+        let figures = overview.clusters(&state, |_| None).remove("c1").flatten().unwrap();
         let newest = Some(LogTime::from_millis(1_000_000));
-        assert_eq!((told.proved, Some(told.registered), told.agent_seen), (None, newest, newest));
+        assert_eq!(
+            (figures.proved, Some(figures.registered), figures.agent_seen),
+            (None, newest, newest)
+        );
         let bytes: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
-        assert_eq!((told.points, told.stored_bytes), (state.status()[0].points, bytes));
+        assert_eq!((figures.points, figures.stored_bytes), (state.status()[0].points, bytes));
         let later = Some(LogTime::from_millis(2_000_000));
-        let told = overview.clusters(&state, |_| later).remove("c1").flatten().unwrap();
-        assert_eq!((told.proved, told.agent_seen), (None, later));
+        let figures = overview.clusters(&state, |_| later).remove("c1").flatten().unwrap();
+        assert_eq!((figures.proved, figures.agent_seen), (None, later));
 
         let gone = overview.clusters(&State::default(), |_| None);
         assert_eq!(gone, [("c1".to_owned(), None)].into());
@@ -243,8 +247,8 @@ mod tests {
             };
             run_at(&mut state, now, Command::RaiseFinding(raise));
             let is_it = |which: &FindingSeries| which.kind == key.kind || which.kind == OTHER;
-            let told = overview.findings(&state).into_iter().find(|(which, _)| is_it(which));
-            let (which, count) = told.unwrap();
+            let entry = overview.findings(&state).into_iter().find(|(which, _)| is_it(which));
+            let (which, count) = entry.unwrap();
             assert_eq!((&which.whose, count), (&FindingScopeLabel::Cluster("c1".to_owned()), 1));
             run_at(&mut state, now, Command::ClearFinding(ClearFinding { key }));
             assert_eq!(overview.findings(&state)[&which], 0);

@@ -204,13 +204,18 @@ impl PeerHeartbeatLoop<'_> {
         self.away.retain_members(&members.keys().copied().collect());
         for (node, member) in members {
             let reason = silent.get(node);
-            let said = reason.map_or("", String::as_str);
+            let reason_text = reason.map_or("", String::as_str);
             match self.away.record(*node, reason.is_none(), now_ms) {
                 Some(ReachabilityEvent::Gone) => {
-                    telemetry::coordinator_unreachable(*node, member, said)
+                    telemetry::coordinator_unreachable(*node, member, reason_text)
                 }
                 Some(ReachabilityEvent::StillGone { away_ms }) => {
-                    telemetry::coordinator_still_unreachable(*node, member, said, away_ms / 1000);
+                    telemetry::coordinator_still_unreachable(
+                        *node,
+                        member,
+                        reason_text,
+                        away_ms / 1000,
+                    );
                 }
                 Some(ReachabilityEvent::Back { away_ms }) => {
                     telemetry::coordinator_reachable(*node, member, away_ms / 1000);

@@ -101,8 +101,8 @@ pub(crate) fn check_peer_identity(
 
 /// Returns the feature levels that the caller supports.
 pub(crate) fn levels_of(metadata: &MetadataMap) -> FeatureLevelRange {
-    let said = metadata.get(LEVELS).and_then(|value| value.to_str().ok()).unwrap_or("");
-    let numbers = said
+    let advertised = metadata.get(LEVELS).and_then(|value| value.to_str().ok()).unwrap_or("");
+    let numbers = advertised
         .split_once('-')
         .and_then(|(min, max)| Some((min.parse::<u32>().ok()?, max.parse::<u32>().ok()?)));
     let (min, max) = numbers.unwrap_or_default();
@@ -172,9 +172,9 @@ impl Peers {
 
     /// Sets the supported feature levels that every call advertises.
     pub(crate) fn advertise_levels(&self, levels: FeatureLevelRange) {
-        if let Ok(said) = MetadataValue::try_from(format!("{}-{}", levels.min, levels.max)) {
+        if let Ok(value) = MetadataValue::try_from(format!("{}-{}", levels.min, levels.max)) {
             // This is set only once, at startup.
-            let _ = self.inner.levels.set(said);
+            let _ = self.inner.levels.set(value);
         }
     }
 

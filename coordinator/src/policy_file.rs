@@ -70,12 +70,13 @@ fn refusal(file: &str, mut problems: Vec<PolicyFileProblem>) -> ApiError {
     problems.sort();
     // A problem in a YAML anchor is reported once for every use.
     problems.dedup();
-    let told = problems.iter().take(PROBLEMS_MAX);
-    let mut told: Vec<_> = told.map(|p| format!("{file} line {}: {}", p.line, p.what)).collect();
+    let listed = problems.iter().take(PROBLEMS_MAX);
+    let mut listed: Vec<_> =
+        listed.map(|p| format!("{file} line {}: {}", p.line, p.what)).collect();
     if problems.len() > PROBLEMS_MAX {
-        told.push(format!("and {} more", problems.len() - PROBLEMS_MAX));
+        listed.push(format!("and {} more", problems.len() - PROBLEMS_MAX));
     }
-    ApiError::new(Code::InvalidConfig, told.join("; "))
+    ApiError::new(Code::InvalidConfig, listed.join("; "))
 }
 
 #[cfg(test)]

@@ -100,8 +100,8 @@ impl RenderedChange {
 
     /// Computes the fingerprint, then truncates the lines unless `is_full` is set.
     pub fn finished(mut self, is_full: bool) -> Self {
-        let is_telling = |line: &&String| !line.starts_with(' ') && !line.starts_with("@@");
-        self.mark = fingerprint_lines(&[], self.lines.iter().filter(is_telling));
+        let is_changed_line = |line: &&String| !line.starts_with(' ') && !line.starts_with("@@");
+        self.mark = fingerprint_lines(&[], self.lines.iter().filter(is_changed_line));
         if !is_full {
             self.more_lines = self.lines.len().saturating_sub(LINES_MAX);
             self.lines.truncate(LINES_MAX);
@@ -189,7 +189,7 @@ pub struct DiffRenderer {
     pub beside: &'static [&'static str],
     /// Renders each of the given items of one source, using context from the older and the newer
     /// backup.
-    pub tell: fn(&[DifferingItem], &[DiffContext; 2]) -> Vec<RenderedChange>,
+    pub render: fn(&[DifferingItem], &[DiffContext; 2]) -> Vec<RenderedChange>,
     /// Returns an item's group. The content argument is empty unless `home_reads` is set.
     pub home: fn(&Item, &[u8]) -> ItemGrouping,
     pub home_reads: bool,
@@ -199,7 +199,7 @@ pub struct DiffRenderer {
 pub static FILE_RENDERER: DiffRenderer = DiffRenderer {
     knows: |_, _| true,
     beside: &[],
-    tell: |all, _| all.iter().map(render_file_diff).collect(),
+    render: |all, _| all.iter().map(render_file_diff).collect(),
     home: |item, _| in_folder(item, 1),
     home_reads: false,
 };
@@ -288,12 +288,12 @@ mod tests {
             render_change(b"a", b"a\n", false).lines[1..],
             ["- a [no newline at end of file]", "+ a"]
         );
-        for (told, note) in [
+        for (rendered, note) in [
             (render_change(b"soup\n", b"stew\n", true), HIDDEN),
             (render_change(b"soup\n", b"\0", false), "binary content differs, 5 B -> 1 B"),
             (render_change(b"\xff", b"\xfe", false), "binary content differs, same size, 1 B"),
         ] {
-            assert_eq!((told.lines.len(), told.note.as_deref()), (0, Some(note)));
+            assert_eq!((rendered.lines.len(), rendered.note.as_deref()), (0, Some(note)));
         }
     }
 

@@ -246,7 +246,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         // Pieces that hold part of a fixed-key value, which was detected only across the piece
         // boundary.
         let mut cut = BTreeSet::new();
-        let mut is_told = false;
+        let mut is_reported = false;
         for reading in 1..=READS_MAX {
             let mut content = match source.read(entry) {
                 Ok(content) => content,
@@ -284,7 +284,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                 let place = if fixed { StorageClass::KeyBundle } else { entry.place };
                 let is_hole = matches!(data, PieceData::Hole(_));
                 let (parts, is_beyond) = self.split_to_fit(data, place, is_in_key_bundle);
-                if is_beyond && !std::mem::replace(&mut is_told, true) {
+                if is_beyond && !std::mem::replace(&mut is_reported, true) {
                     self.record_issue(source_index, SourceIssue::KEYS_TOO_LARGE, entry);
                 }
                 is_in_key_bundle |= place == StorageClass::KeyBundle && !is_hole;

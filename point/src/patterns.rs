@@ -164,7 +164,7 @@ impl Patterns {
     fn compile(
         globs: Vec<String>,
         aliases: Vec<(usize, String)>,
-        tells_directories: bool,
+        detects_directories: bool,
         counts: impl Fn(usize, PatternMode) -> bool,
     ) -> Result<Self, PatternError> {
         let (mut set, mut directories) = (GlobSetBuilder::new(), GlobSetBuilder::new());
@@ -181,7 +181,7 @@ impl Patterns {
                 {
                     continue;
                 }
-                let is_directory = tells_directories
+                let is_directory = detects_directories
                     && reading == PatternMode::Glob
                     && glob.ends_with('/')
                     && has_wildcard(&place.text);
@@ -226,7 +226,7 @@ impl Patterns {
         };
         let set = set.build().map_err(error)?;
         let directories =
-            tells_directories.then(|| directories.build().map(Box::new).map_err(error));
+            detects_directories.then(|| directories.build().map(Box::new).map_err(error));
         let directories = directories.transpose()?;
         Ok(Self { globs, set, readings, shown, directories, directory_patterns, aliases })
     }

@@ -70,9 +70,9 @@ impl RetryLog {
     pub fn record_failure(&self, code: Code) -> Option<u64> {
         let now_ms = self.clock.elapsed_millis();
         let mut wait = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        let (next, is_told) = OngoingFailure::next(*wait, code, now_ms);
+        let (next, should_log) = OngoingFailure::next(*wait, code, now_ms);
         *wait = Some(next);
-        is_told.then(|| now_ms.saturating_sub(next.since_ms) / 1000)
+        should_log.then(|| now_ms.saturating_sub(next.since_ms) / 1000)
     }
 
     /// Records a failure that will be retried, and logs it unless it is throttled.
@@ -129,15 +129,15 @@ mod tests {
     fn waiting_is_logged_with_backoff_and_on_new_cause() {
         let minute = 60_000;
         let mut wait = None;
-        let mut told = Vec::new();
+        let mut logged_minutes = Vec::new();
         for second in 0..4 * 3600 {
-            let (next, is_told) = OngoingFailure::next(wait, Code::Unavailable, second * 1000);
+            let (next, should_log) = OngoingFailure::next(wait, Code::Unavailable, second * 1000);
             wait = Some(next);
-            told.extend(is_told.then_some(second * 1000 / minute));
+            logged_minutes.extend(should_log.then_some(second * 1000 / minute));
         }
-        assert_eq!(told, [0, 1, 3, 7, 15, 31, 63, 123, 183]);
-        let (other, is_told) = OngoingFailure::next(wait, Code::NoSpace, 240 * minute);
-        assert!(is_told && other.since_ms == 0, "{other:?}");
+        assert_eq!(logged_minutes, [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+        let (other, should_log) = OngoingFailure::next(wait, Code::NoSpace, 240 * minute);
+        assert!(should_log && other.since_ms == 0, "{other:?}");
         assert!(!OngoingFailure::next(Some(other), Code::NoSpace, 240 * minute + 1).1);
     }
 

@@ -135,12 +135,12 @@ impl UnknownPaths {
 
     /// Returns whether the path is in an unknown subtree. The nearest recorded ancestor decides.
     pub fn covers(&self, path: &[u8]) -> bool {
-        let says = |path: &[u8]| match (self.paths.contains(path), self.listed.contains(path)) {
+        let coverage = |path: &[u8]| match (self.paths.contains(path), self.listed.contains(path)) {
             (true, _) => Some(true),
             (false, true) => Some(false),
             (false, false) => None,
         };
-        std::iter::once(path).chain(ancestors(path)).find_map(says).unwrap_or(false)
+        std::iter::once(path).chain(ancestors(path)).find_map(coverage).unwrap_or(false)
     }
 
     pub fn add(&mut self, path: Vec<u8>) {

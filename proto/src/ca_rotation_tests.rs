@@ -37,30 +37,30 @@ fn former(certificate: &RootCa, link: Vec<u8>, ended: bool) -> FormerRoot {
 fn invariant_k3_new_root_needs_link_from_trusted_root() {
     let [first, second, third] = [0, 1, 2].map(root);
     let stranger = root(1);
-    let said = |link: Vec<u8>, newest: &RootCa, ended| CaHistory {
+    let history = |link: Vec<u8>, newest: &RootCa, ended| CaHistory {
         number: 1,
         root: der(newest),
         former: vec![former(&first, link, ended)],
     };
     let trusted = [der(&first)];
     // Both roots are trusted during the overlap, and only the new one afterwards.
-    let overlaps = resolve_trusted_roots(&trusted, &said(link(&first, &second), &second, false));
+    let overlaps = resolve_trusted_roots(&trusted, &history(link(&first, &second), &second, false));
     assert_eq!(overlaps.unwrap(), [der(&second), der(&first)]);
-    let ended = resolve_trusted_roots(&trusted, &said(link(&first, &second), &second, true));
+    let ended = resolve_trusted_roots(&trusted, &history(link(&first, &second), &second, true));
     assert_eq!(ended.unwrap(), [der(&second)]);
     for (what, forged) in [
-        ("of its own, without a word", said(Vec::new(), &stranger, false)),
-        ("signed by itself", said(link(&stranger, &stranger), &stranger, false)),
-        ("with the word for another", said(link(&first, &second), &stranger, false)),
-        ("with the root itself as a word", said(der(&first), &stranger, false)),
-        ("with bytes", said(b"link".to_vec(), &stranger, false)),
+        ("of its own, without a word", history(Vec::new(), &stranger, false)),
+        ("signed by itself", history(link(&stranger, &stranger), &stranger, false)),
+        ("with the word for another", history(link(&first, &second), &stranger, false)),
+        ("with the root itself as a word", history(der(&first), &stranger, false)),
+        ("with bytes", history(b"link".to_vec(), &stranger, false)),
         ("alone", CaHistory { number: 0, root: der(&stranger), former: Vec::new() }),
     ] {
         let refused = resolve_trusted_roots(&trusted, &forged).unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated, "{what}");
     }
     // A link with the right name and key, but signed by an untrusted root.
-    let impostor = said(link(&stranger, &second), &second, false);
+    let impostor = history(link(&stranger, &second), &second, false);
     assert!(resolve_trusted_roots(&trusted, &impostor).is_err());
 
     // A client that missed one rotation follows both links.

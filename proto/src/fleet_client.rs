@@ -322,22 +322,22 @@ impl FleetClient {
     /// generation seen.
     async fn require_newest(
         &self,
-        said: Option<Generation>,
+        reported: Option<Generation>,
         address: &str,
     ) -> Result<(), ApiError> {
-        let Some(said) = said else { return Ok(()) };
+        let Some(reported) = reported else { return Ok(()) };
         {
             let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-            if said.is_before(*newest) {
-                return Err(self.superseded_fleet_error(address, said, *newest));
+            if reported.is_before(*newest) {
+                return Err(self.superseded_fleet_error(address, reported, *newest));
             }
-            if !newest.is_before(said) {
+            if !newest.is_before(reported) {
                 return Ok(());
             }
-            *newest = said;
+            *newest = reported;
         }
         let Some(path) = self.generation_file.clone() else { return Ok(()) };
-        let written = self.env.blocking("remember-generation", move || said.write(&path)).await;
+        let written = self.env.blocking("remember-generation", move || reported.write(&path)).await;
         // On failure, the generation remains in memory until the process exits.
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot save the fleet generation");
@@ -348,7 +348,7 @@ impl FleetClient {
     fn superseded_fleet_error(
         &self,
         address: &str,
-        said: Generation,
+        reported: Generation,
         newest: Generation,
     ) -> ApiError {
         let kept = match &self.generation_file {
@@ -364,7 +364,7 @@ impl FleetClient {
                 "the coordinator at {address} belongs to an old fleet (generation {}) that was \
                  lost and replaced by a newer one (generation {}). Shut down the old \
                  coordinators, and configure the addresses of the current ones{kept}",
-                said.number, newest.number
+                reported.number, newest.number
             ),
         )
     }
@@ -374,9 +374,9 @@ impl FleetClient {
     pub fn convert_status(&self, status: Status, address: &str) -> ApiError {
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         match Generation::of(status.metadata()) {
-            Some(said) if said.is_before(newest) => ApiError::new(
+            Some(reported) if reported.is_before(newest) => ApiError::new(
                 Code::Unavailable,
-                self.superseded_fleet_error(address, said, newest).message(),
+                self.superseded_fleet_error(address, reported, newest).message(),
             ),
             _ => convert_status(status),
         }
@@ -440,8 +440,8 @@ impl FleetClient {
             let tried = tokio::time::timeout(self.policy.call_timeout, call(channel)).await;
             let (error, is_stranger) = match tried {
                 Ok(Ok(response)) => {
-                    let said = Generation::of(response.metadata());
-                    match self.require_newest(said, &address).await {
+                    let reported = Generation::of(response.metadata());
+                    match self.require_newest(reported, &address).await {
                         Ok(()) => {
                             self.set_current_error(what, None);
                             return Ok((response.into_inner(), address));
@@ -450,10 +450,10 @@ impl FleetClient {
                     }
                 }
                 Ok(Err(status)) => {
-                    let said = Generation::of(status.metadata());
+                    let reported = Generation::of(status.metadata());
                     let is_of_tls = tls_error(&status).is_some();
                     let error = convert_status(status);
-                    match self.require_newest(said, &address).await {
+                    match self.require_newest(reported, &address).await {
                         Ok(()) if is_of_tls || error.code() == Code::WrongFleet => (error, true),
                         Ok(()) => (error, false),
                         Err(error) => (error, true),

@@ -14,7 +14,7 @@ pub struct LogThrottle<K = ()>(Mutex<BTreeMap<K, ThrottleState>>);
 
 #[derive(Debug, Default)]
 struct ThrottleState {
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
     since: u64,
 }
 
@@ -39,10 +39,10 @@ impl<K: Ord> LogThrottle<K> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let counted = all.entry(of).or_default();
         counted.since += 1;
-        if counted.said.is_some_and(|at| now.duration_since(at) < LOG_INTERVAL) {
+        if counted.logged_at.is_some_and(|at| now.duration_since(at) < LOG_INTERVAL) {
             return None;
         }
-        counted.said = Some(now);
+        counted.logged_at = Some(now);
         Some(std::mem::take(&mut counted.since))
     }
 }
@@ -55,8 +55,8 @@ mod tests {
     fn a_message_is_logged_first_then_every_minute() {
         let (seldom, begin) = (LogThrottle::new(), Instant::now());
         let due = |of, seconds| seldom.due_at(of, begin + Duration::from_secs(seconds));
-        let said: Vec<u64> = (0..180).filter_map(|seconds| due("a", seconds)).collect();
-        assert_eq!(said, [1, 60, 60]);
+        let counts: Vec<u64> = (0..180).filter_map(|seconds| due("a", seconds)).collect();
+        assert_eq!(counts, [1, 60, 60]);
         assert_eq!(due("b", 180), Some(1));
     }
 }

@@ -99,10 +99,11 @@ pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
     let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     // Do not count the descriptor used to list the directory.
     let open = std::fs::read_dir("/proc/self/fd").map(|all| all.count().saturating_sub(1) as u64);
-    let told = parse_proc_files(&read("stat"), &read("status"), &read("limits")).into_iter();
-    let told = told.chain([(OPEN_FILES, open.ok()), (STARTED, Some(began.as_millis() / 1000))]);
+    let samples = parse_proc_files(&read("stat"), &read("status"), &read("limits")).into_iter();
+    let samples =
+        samples.chain([(OPEN_FILES, open.ok()), (STARTED, Some(began.as_millis() / 1000))]);
     let metric = |name| COMMON.iter().copied().find(|metric| metric.name == name);
-    told.filter_map(|(name, value)| metric(name).zip(value)).collect()
+    samples.filter_map(|(name, value)| metric(name).zip(value)).collect()
 }
 
 /// Parses the contents of the `/proc/self` files as described in proc(5).
@@ -136,8 +137,8 @@ mod tests {
         let status = "VmHWM:\t 9 kB\nVmRSS:\t     916 kB\n";
         let limits =
             "Max processes 5 6 processes\nMax open files            1024    4096   files\n";
-        let told = parse_proc_files(stat, status, limits).map(|(_, value)| value);
-        assert_eq!(told, [4, 916 * 1024, 2_654_208, 12, 1024].map(Some));
+        let values = parse_proc_files(stat, status, limits).map(|(_, value)| value);
+        assert_eq!(values, [4, 916 * 1024, 2_654_208, 12, 1024].map(Some));
         assert_eq!(parse_proc_files("", "", "").map(|(_, value)| value), [None; 5]);
         assert_eq!(process(LogTime::ZERO).len(), 7);
     }

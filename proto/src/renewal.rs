@@ -59,7 +59,7 @@ pub async fn run_renewal_loop<F, Fut, L, Look>(
     let mut delays = delays();
     loop {
         let is_behind = match look().await {
-            Ok(Some(said)) => match follow_authority(env, files, tls, &said).await {
+            Ok(Some(ca_history)) => match follow_authority(env, files, tls, &ca_history).await {
                 Ok(is_behind) => is_behind,
                 Err(error) => {
                     tracing::warn!(code = %error.code(), %error, "cannot switch to the fleet's new CA");
@@ -148,14 +148,14 @@ pub async fn follow_authority(
 
 /// Fetches the fleet's CAs. Returns `None` if the fleet uses an external CA.
 pub async fn fetch_authorities(client: &FleetClient) -> Result<Option<CaHistory>, ApiError> {
-    let said = client
+    let response = client
         .call("fetching the CA", |channel| async move {
             // The list of principals that still use the previous CA is not needed here.
             let request = v1::GetAuthorityRequest { page_size: 1, ..Default::default() };
             EnrolmentClient::new(channel).get_authority(request).await
         })
         .await?;
-    Ok((!said.root.is_empty()).then(|| said.into()))
+    Ok((!response.root.is_empty()).then(|| response.into()))
 }
 
 /// Requests a certificate for a new key under the client's current identity.

@@ -59,9 +59,9 @@ impl Schedule {
     pub fn format_upcoming(&self, now: LogTime) -> String {
         let times =
             std::iter::successors(self.next(now), |time| self.next(*time)).take(UPCOMING_COUNT);
-        let told = times.filter_map(|time| self.zoned(time));
-        let told = told.map(|time| time.strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string());
-        told.collect::<Vec<_>>().join(", ")
+        let upcoming = times.filter_map(|time| self.zoned(time));
+        let upcoming = upcoming.map(|time| time.strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string());
+        upcoming.collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the last scheduled time at or before `now`, if any.
@@ -143,9 +143,9 @@ mod tests {
         }
         let weekly = Schedule::parse("0 4 * * SUN", "UTC").unwrap();
         assert_eq!(weekly.last(at("2026-11-21T14:05:00Z")), Some(at("2026-11-15T04:00:00Z")));
-        let told = zoned.format_upcoming(at("2026-12-24T12:00:00Z"));
+        let upcoming = zoned.format_upcoming(at("2026-12-24T12:00:00Z"));
         let expected = "Fri 2026-12-25 02:30:00 +01:00, Sat 2026-12-26 02:30:00 +01:00, Sun";
-        assert!(told.starts_with(expected), "{told}");
+        assert!(upcoming.starts_with(expected), "{upcoming}");
         for (pattern, zone, key) in [
             ("every day", "UTC", "schedule: "),
             ("61 * * * *", "UTC", "schedule: "),
@@ -180,7 +180,7 @@ mod tests {
         ] {
             assert_eq!(often(pattern), Ok(seconds), "{pattern}");
         }
-        for (pattern, said) in [
+        for (pattern, expected) in [
             ("30 2 * * * *", &["too many"][..]),
             ("0 3 * * * *", &["too many"]),
             ("0 */6 * * * *", &["too many"]),
@@ -204,7 +204,8 @@ mod tests {
         ] {
             let refused = often(pattern).unwrap_err();
             assert!(
-                said.iter().all(|part| refused.contains(part)) && refused.ends_with(SYNTAX_HINT),
+                expected.iter().all(|part| refused.contains(part))
+                    && refused.ends_with(SYNTAX_HINT),
                 "{refused}"
             );
         }

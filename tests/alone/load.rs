@@ -18,7 +18,7 @@ fn load_from_hostile_clients_spares_commits_and_memory() {
     }
     let _turn = crate::exclusive_lock();
     let lasts = Duration::from_secs(10);
-    let report = load::run(LoadTestOptions { lasts, crowd: 600, tell: false });
+    let report = load::run(LoadTestOptions { lasts, crowd: 600, verbose: false });
     assert!(report.failed.is_empty(), "{:#?}", report.failed);
     assert!(
         report.commits > 20,

@@ -110,15 +110,15 @@ async fn advice_on_interrupted_backup_names_the_agent() {
         until_true("the source is read", async || begun.exists()).await;
         child
     };
-    let said = async |child: tokio::process::Child| {
+    let stderr_of = async |child: tokio::process::Child| {
         String::from_utf8(child.wait_with_output().await.expect("it ends").stderr).expect("UTF-8")
     };
 
     let child = begin().await;
     let id = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("it runs");
     kill_process(id, Signal::TERM).expect("an own process gets signals");
-    let told = said(child).await;
-    assert!(told.contains("strongroom backup list"), "{told}");
+    let stderr = stderr_of(child).await;
+    assert!(stderr.contains("strongroom backup list"), "{stderr}");
     std::fs::write(&go, "").expect("written");
     let list = ["backup", "list", "--cluster", fleet.cluster()];
     until_true("as was said", async || cli.json(&list).await[0]["sequence"] == 1).await;
@@ -130,7 +130,7 @@ async fn advice_on_interrupted_backup_names_the_agent() {
     let child = begin().await;
     agent.kill();
     std::fs::remove_file(&begun).expect("removed");
-    let told = said(child).await;
-    assert!(told.starts_with("error[UNAVAILABLE]") && told.contains("agent"), "{told}");
-    assert!(!told.contains("coordinator"), "{told}");
+    let stderr = stderr_of(child).await;
+    assert!(stderr.starts_with("error[UNAVAILABLE]") && stderr.contains("agent"), "{stderr}");
+    assert!(!stderr.contains("coordinator"), "{stderr}");
 }

@@ -27,8 +27,8 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
     let fleet = SharedFleet::fleet().await;
     let [first, second] = ["first", "second"].map(|name| fleet.scratch(name));
     std::fs::write(first.join("conf"), "a = 1\n").expect("a file");
-    let unsaid = "[backups]\nstale_after_hours = 30\n";
-    let tables = unsaid.to_owned() + &source("first", &first, "");
+    let without_schedule = "[backups]\nstale_after_hours = 30\n";
+    let tables = without_schedule.to_owned() + &source("first", &first, "");
     let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &first, &tables).await;
     until_true("a point that nobody asked for", async || points(&agent).await.len() == 1).await;
     until_true("a finding says so", async || has_finding(&agent, KIND).await).await;
@@ -37,7 +37,7 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
     // A new source is backed up without a request, and adding a schedule clears the finding.
     agent.kill();
     let config = std::fs::read_to_string(agent.config()).expect("a config");
-    let scheduled = config.replace(unsaid, "[backups]\nschedule = \"0 0 1 1 *\"\n");
+    let scheduled = config.replace(without_schedule, "[backups]\nschedule = \"0 0 1 1 *\"\n");
     let both = scheduled + &source("second", &second, "");
     std::fs::write(agent.config(), both).expect("written");
     agent.start().await;

@@ -146,7 +146,7 @@ async fn operations_all_lost_runbook_works() {
     page.run_in(&hosts[0], &variables).await;
     let log = agent.directory.join("log.json");
     until_true("the agent hears that the fleet is empty", async || {
-        std::fs::read_to_string(&log).is_ok_and(|said| said.contains("no clusters"))
+        std::fs::read_to_string(&log).is_ok_and(|contents| contents.contains("no clusters"))
     })
     .await;
     let restored = page.run_in(&hosts[0], &variables).await;
@@ -193,8 +193,9 @@ async fn operations_all_lost_runbook_works() {
     agent.start().await;
     assert_eq!(agent.backup().await, first_new + 1);
     let file = operator.join("operator.toml");
-    let said = std::fs::read_to_string(&file).expect("read");
-    std::fs::write(&file, said.replace(&addresses[0], fleet.hosts[0].address())).expect("written");
+    let contents = std::fs::read_to_string(&file).expect("read");
+    std::fs::write(&file, contents.replace(&addresses[0], fleet.hosts[0].address()))
+        .expect("written");
     let status = ["--operator-dir", text(&operator), "status"];
     assert_eq!(Cli::without_operator().run(&status).await.success().json()["generation"], 1);
 }

@@ -235,9 +235,9 @@ async fn check_filters(fleet: &Fleet, all: &[Value]) {
     assert!(!until.is_empty() && until.iter().all(is_before));
     assert!(!since.is_empty() && since.iter().all(|e| e["time"].as_str() >= Some(cut)));
     let slips = ["audit", "list", "--act", "commit-piont", "--actor", "agent"];
-    let told = Cli::finish(cli.table_command(&slips)).await.success().stderr;
-    assert!(told.contains("--act \"commit-piont\""), "{told}");
-    assert!(!told.contains("--actor"), "{told}");
+    let stderr = Cli::finish(cli.table_command(&slips)).await.success().stderr;
+    assert!(stderr.contains("--act \"commit-piont\""), "{stderr}");
+    assert!(!stderr.contains("--actor"), "{stderr}");
     let refused = cli.run(&["audit", "list", "--cluster", "nowhere"]).await;
     refused.assert_refused("no such cluster", Code::ClusterNotFound, &["nowhere"]);
 }

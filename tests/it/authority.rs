@@ -52,9 +52,9 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     // With two-minute certificates, agents check for renewal every ten seconds.
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
-    let said = std::fs::read_to_string(&config).expect("coordinator.toml");
+    let contents = std::fs::read_to_string(&config).expect("coordinator.toml");
     let lives = "\n[certificates]\nagent_seconds = 120\n";
-    std::fs::write(&config, said + lives).expect("coordinator.toml");
+    std::fs::write(&config, contents + lives).expect("coordinator.toml");
     fleet.hosts[0].start();
     fleet.wait_until_serving().await;
     let mut agents = ["harbour", "quay"].map(|name| EnrolledAgent::in_directory(&fleet, name));
@@ -89,8 +89,8 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
         ("CLUSTER", "quay"),
     ];
     let before = std::fs::read(&harbour.tls().ca).expect("ca.pem");
-    let said = page.run_in(&host, &variables).await;
-    assert!(said.contains("rotated to number 1"), "{said}");
+    let contents = page.run_in(&host, &variables).await;
+    assert!(contents.contains("rotated to number 1"), "{contents}");
     until_true("all that runs has moved on", async || {
         let _ = harbour.backup().await.success();
         old_ca_users(&status(&fleet).await) == ["agent quay", "operator ann"]
@@ -141,9 +141,9 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     .await;
     let done = fleet.json(0, &["fleet", "authority", "end", "--leave-behind"]).await;
     assert_eq!(done["ended"], true);
-    let said = page.run_in(&host, &variables).await;
+    let contents = page.run_in(&host, &variables).await;
     page.finish();
-    let token = said.split_whitespace().find(|word| word.starts_with("strongroom-enroll-"));
+    let token = contents.split_whitespace().find(|word| word.starts_with("strongroom-enroll-"));
     assert_eq!(quay.enroll(token.expect("a token"), &[]).await.success().json()["again"], true);
     quay.start().await;
     for agent in [&quay, &harbour] {

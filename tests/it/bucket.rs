@@ -423,8 +423,8 @@ async fn bucket_corrupted_object_raises_finding() {
     assert_eq!(refused.code(), Code::BundleNotFound, "{refused}");
     let status = until("a finding says so", async || {
         let status = fleet.status(1).await;
-        let is_told = status.findings.iter().any(|finding| finding.kind == "bundles-absent");
-        is_told.then_some(status)
+        let is_reported = status.findings.iter().any(|finding| finding.kind == "bundles-absent");
+        is_reported.then_some(status)
     })
     .await;
     assert!(status.findings.iter().all(|finding| !finding.remedy.is_empty()));
@@ -490,17 +490,17 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     assert_eq!(agent.backup().await, 2, "a full one, though nothing has changed");
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
     assert_eq!(points().await, [point(2, whole), point(1, lacks_one)]);
-    let told = async || {
+    let finding_message = async || {
         let findings = fleet.status(1).await.findings.into_iter();
         findings.filter(|f| f.kind == "bundles-absent").map(|f| f.message).next()
     };
-    let message = until("a finding names the points", told).await;
+    let message = until("a finding names the points", finding_message).await;
     assert!(message.ends_with(": harbour@1"), "{message}");
 
     // The object is accepted again once it is put back.
     s3.put(&name, &content);
     until_true("it is taken back", async || {
-        points().await == [point(2, whole), point(1, whole)] && told().await.is_none()
+        points().await == [point(2, whole), point(1, whole)] && finding_message().await.is_none()
     })
     .await;
 

@@ -154,7 +154,7 @@ async fn bucket_of_minio_object_lock_retains_deleted_objects() {
     };
     assert_documented_permissions_suffice(&s3).await;
     let runtime = tokio::runtime::Handle::current();
-    let judged = tokio::task::spawn_blocking(move || {
+    let verification = tokio::task::spawn_blocking(move || {
         let open =
             |prefix: &str| Bucket::open(&s3.settings(prefix), runtime.clone()).expect("open");
         let next = std::cell::Cell::new(0);
@@ -180,7 +180,7 @@ async fn bucket_of_minio_object_lock_retains_deleted_objects() {
         let lock = s3.minio_client(&["retention", "info", &name]);
         assert!(lock.contains("COMPLIANCE"), "{lock}");
     });
-    judged.await.expect("MinIO agrees");
+    verification.await.expect("MinIO agrees");
 }
 
 #[test]
@@ -354,8 +354,8 @@ async fn bucket_without_root_certificates_names_the_package() {
     let mut command = fleet.node(1).command();
     command.env("SSL_CERT_DIR", none).env("SSL_CERT_FILE", empty);
     let ended = Cli::finish(command).await;
-    let said = format!("{}{}", ended.stdout, ended.stderr);
-    assert!(ended.exit == 2 && said.contains("ca-certificates"), "{ended:?}");
+    let output = format!("{}{}", ended.stdout, ended.stderr);
+    assert!(ended.exit == 2 && output.contains("ca-certificates"), "{ended:?}");
     let image = std::fs::read_to_string(workspace().join("deploy/Containerfile")).expect("there");
     assert!(
         image.lines().any(|line| line.contains(" install ") && line.contains("ca-certificates"))
@@ -407,16 +407,20 @@ async fn bucket_errors_cause_backoff_and_throttled_logs() {
             })
         };
         until("the agent logs the retry", async || is_logged().then_some(())).await;
-        let (told, asked) = (lines(), s3.rules().asked.len());
+        let (lines_before, asked) = (lines(), s3.rules().asked.len());
         // This sleep is the measurement window. Without backoff, several hundred attempts fit in
         // it.
         tokio::time::sleep(Duration::from_secs(3)).await;
         let puts = s3.rules().asked[asked..].iter().filter(|ask| **ask == S3Operation::Put).count();
-        assert!(puts < 40 && lines() < told + 8, "{puts} puts: {}", agent.log().tail());
+        assert!(puts < 40 && lines() < lines_before + 8, "{puts} puts: {}", agent.log().tail());
         s3.rules().full_disk_for = None;
     };
     let (done, ()) = tokio::join!(now, outage);
-    let said = done.success().stderr;
-    assert!(said.contains(WAITS) && said.contains("quota"), "{said}");
-    assert_eq!(said.matches("QuotaExceeded").count(), 1, "the store's words are told once: {said}");
+    let stderr = done.success().stderr;
+    assert!(stderr.contains(WAITS) && stderr.contains("quota"), "{stderr}");
+    assert_eq!(
+        stderr.matches("QuotaExceeded").count(),
+        1,
+        "the store's words are told once: {stderr}"
+    );
 }

@@ -7,7 +7,7 @@ use tests::canary::{self, CanaryOptions};
 async fn invariant_s1_canary_five_snapshots_under_writes() {
     let seed = fastrand::u64(..1 << 48);
     let options =
-        CanaryOptions { snapshots: 5, seed, only: None, filler_bytes: 16 << 20, tell: false };
+        CanaryOptions { snapshots: 5, seed, only: None, filler_bytes: 16 << 20, verbose: false };
     let report = canary::run(options).await;
     assert!(report.wrong.is_empty(), "seed {seed}: {:#?}", report.wrong);
     // The leader is killed during the third snapshot and partitioned during the fifth. The command

@@ -174,11 +174,11 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
     let each = |list: &Value, key: &str| -> Value {
         list.as_array().expect("a list").iter().map(|one| one[key].clone()).collect()
     };
-    let told = |of: &Value| {
+    let summarize = |of: &Value| {
         json!([of["within"], each(&of["clusters"], "old_point"), each(&of["changes"], "change")])
     };
     assert_eq!(
-        groups.iter().map(told).collect::<Value>(),
+        groups.iter().map(summarize).collect::<Value>(),
         json!([["till", ["dock@2"], ["deleted"]], ["web", ["quay@2", "dock@1"], ["changed"]]])
     );
     assert_eq!(groups[1]["changes"][0]["lines"][4], "+ port = 2");
@@ -196,13 +196,13 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
     // Without one cluster's key, the others are still reported, and the unreadable one is named.
     let part = run_human_output(&[dock, lab], &["changes", "--since", &times[0]]).await;
     assert_eq!(part.exit, i32::from(Code::Partial.exit_code()));
-    for said in [
+    for expected in [
         "web  in 2 clusters\n",
         "      + port = 2\n",
         "2 of 3 clusters read",
         "quay: NOT READ: WRONG_KEY",
     ] {
-        assert!(part.stdout.contains(said), "{said}");
+        assert!(part.stdout.contains(expected), "{expected}");
     }
     let recovery = fleet.recovery_files().with_file_name("recovery.key");
     let whole = dock.cli.json(&["changes", "--recovery-key", text(&recovery)]).await;
@@ -213,7 +213,7 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
         each(&entry(&whole["groups"], "/within", "web")["clusters"], "cluster"),
         json!(["quay", "lab", "dock"])
     );
-    for (arguments, code, said) in [
+    for (arguments, code, expected) in [
         (&["--cluster", "quay"][..], Code::WrongKey, "quay"),
         (&["--cluster", "dock,mole"], Code::ClusterNotFound, "mole"),
         (&["--selector", "env=prd"], Code::NothingMatches, "env=prd"),
@@ -224,7 +224,7 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
         let (found, message) =
             run_with_kek(dock, &[&["changes"], arguments].concat()).await.error();
         assert!(
-            found == code.as_str() && message.contains(said),
+            found == code.as_str() && message.contains(expected),
             "{arguments:?}: {found} {message}"
         );
     }

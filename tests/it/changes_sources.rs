@@ -20,15 +20,15 @@ async fn states(agent: &Agent, name: &str) -> Value {
 /// Returns the combined text and JSON output of `backup diff`, `backup history` and `changes` for
 /// two backups.
 async fn combined_output(agent: &Agent, points: [u64; 2]) -> String {
-    let ([old, new], mut said) = (points.map(|number| point(agent, number)), String::new());
+    let ([old, new], mut output) = (points.map(|number| point(agent, number)), String::new());
     let history = ["backup", "history", "**", "--cluster", &agent.cluster];
     let changes = ["changes", "--all", "--cluster", &agent.cluster];
     for verb in [&["backup", "diff", &old, &new][..], &history, &changes] {
         let arguments = [verb, &["--full"]].concat();
-        said += &run_human_output(&[agent], &arguments).await.success().stdout;
-        said += &run_json_output(&[agent], &arguments).await.to_string();
+        output += &run_human_output(&[agent], &arguments).await.success().stdout;
+        output += &run_json_output(&[agent], &arguments).await.to_string();
     }
-    said
+    output
 }
 
 #[tokio::test]
@@ -92,8 +92,8 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
         (&web["changes"][0]["lines"], changes["groups"].as_array().map(Vec::len)),
         (&lines, Some(2))
     );
-    let said = combined_output(&agent, [first, second]).await;
-    assert!(!said.contains("hunter") && !said.contains("aHVudGVy"));
+    let output = combined_output(&agent, [first, second]).await;
+    assert!(!output.contains("hunter") && !output.contains("aHVudGVy"));
 
     // Another cluster with the same objects differs only in its encryption keys.
     let name = format!("{}-twin", fleet.cluster());
@@ -142,8 +142,8 @@ async fn vault_changes_name_fields_and_suggest_working_restore() {
     );
     assert!(!changes["groups"].to_string().contains("vault.snap"));
     assert_eq!(changes["clusters"][0]["late_sources"], json!(["vault"]));
-    let said = combined_output(&agent, [first, last]).await;
-    assert!(!said.contains("hunter") && !said.contains(&vault.keys[0]));
+    let output = combined_output(&agent, [first, last]).await;
+    assert!(!output.contains("hunter") && !output.contains(&vault.keys[0]));
 
     let safety = fleet.scratch("safety");
     let command = states[0]["command"].as_str().expect("a command").split(' ').skip(1);
@@ -168,8 +168,8 @@ async fn consul_changes_name_the_key_and_never_its_value() {
 
     let states = states(&agent, "kv/app/password").await;
     assert_eq!(states[0]["note"], "value differs (hidden)");
-    let said = combined_output(&agent, [first, last]).await;
-    assert!(!said.contains("hunter") && !said.contains("aHVudGVy"), "{said}");
+    let output = combined_output(&agent, [first, last]).await;
+    assert!(!output.contains("hunter") && !output.contains("aHVudGVy"), "{output}");
 
     let safety = fleet.scratch("safety");
     let command = states[1]["command"].as_str().expect("a command").split(' ').skip(1);

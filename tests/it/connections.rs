@@ -15,7 +15,7 @@ async fn connections_near_limit_raise_finding_until_released() {
     fleet.node(3).edit_config("[limits]", &limit);
     fleet.start_all();
     fleet.ready().await;
-    let is_told = async || {
+    let is_reported = async || {
         let findings = fleet.status(1).await.findings;
         findings.iter().any(|f| f.kind == "connections-scarce" && f.node_id == 3)
     };
@@ -29,7 +29,7 @@ async fn connections_near_limit_raise_finding_until_released() {
         asked.expect("there is a place left");
         held.push(client);
     }
-    until_true("people hear of it", is_told).await;
+    until_true("people hear of it", is_reported).await;
     drop(held);
-    until_true("it is over by itself", async || !is_told().await).await;
+    until_true("it is over by itself", async || !is_reported().await).await;
 }

@@ -65,8 +65,8 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
     assert!(finding.message.contains("coordinator-3 (ID 3"), "{}", finding.message);
     let gone = log.wait_for("coordinator_gone", |_| true).await;
     assert_eq!((gone.field("peer"), gone.field("name")), ("3".into(), "coordinator-3".into()));
-    let said: Vec<String> = log.events()[before..].iter().map(|event| event.line()).collect();
-    assert!(said.len() < 8, "{}", said.join("\n"));
+    let lines: Vec<String> = log.events()[before..].iter().map(|event| event.line()).collect();
+    assert!(lines.len() < 8, "{}", lines.join("\n"));
 
     fleet.start_node(3).await;
     log.wait_for("coordinator_back", |event| event.field("peer") == "3").await;

@@ -298,9 +298,9 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     set_back(&mut fleet);
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_for_exit().await.success());
-    let told = fleet.node(old).log().tail();
-    assert!(told.contains("disks-rolled-back.md") && told.contains("rejoin"), "{told}");
-    assert!(!told.contains("node scrub"), "{told}");
+    let log_text = fleet.node(old).log().tail();
+    assert!(log_text.contains("disks-rolled-back.md") && log_text.contains("rejoin"), "{log_text}");
+    assert!(!log_text.contains("node scrub"), "{log_text}");
 
     // Any leader detects the rollback, even after all nodes restart.
     fleet.stop_all().await;
@@ -311,8 +311,8 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     }
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_for_exit().await.success());
-    let told = fleet.node(old).log().tail();
-    assert!(told.contains("disks-rolled-back.md"), "{told}");
+    let log_text = fleet.node(old).log().tail();
+    assert!(log_text.contains("disks-rolled-back.md"), "{log_text}");
 
     // If the node starts before the peers that know, the quorum's log wins. The node catches up,
     // and a finding is raised.

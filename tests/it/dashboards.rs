@@ -161,7 +161,7 @@ fn dashboards_promtool_accepts_config_and_rule_tests() {
         let done =
             Command::new("promtool").args(words).current_dir(prometheus::directory()).output();
         let done = done.expect("promtool runs");
-        let said = [done.stdout, done.stderr].concat();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&said));
+        let output = [done.stdout, done.stderr].concat();
+        assert!(done.status.success(), "{}", String::from_utf8_lossy(&output));
     }
 }

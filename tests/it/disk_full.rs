@@ -82,15 +82,16 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     .await;
 
     // There is one finding for the full disk, not one for each bundle that does not fit.
-    let told = async |fleet: &Fleet| {
+    let finding_kinds = async |fleet: &Fleet| {
         let findings = fleet.status(1).await.findings;
         findings.into_iter().map(|finding| finding.kind).collect::<Vec<_>>()
     };
-    until_true("the disk is a finding", async || told(&fleet).await == ["disk-full"]).await;
+    until_true("the disk is a finding", async || finding_kinds(&fleet).await == ["disk-full"])
+        .await;
 
     // Once space is freed, the node accepts bundles again and fetches those that it missed.
     std::fs::remove_file(&ballast).expect("removed");
-    until_true("nobody has to do anything", async || told(&fleet).await.is_empty()).await;
+    until_true("nobody has to do anything", async || finding_kinds(&fleet).await.is_empty()).await;
     for bundle in bundles_of(&point) {
         let path = fleet.node(3).bundle_path(bundle);
         until_true("node 3 has fetched what it missed", async || path.is_file()).await;
@@ -169,9 +170,9 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
         Some(9),
         "a node that cannot keep its word fails, and says that it is for this"
     );
-    let said = fleet.node(3).log().text();
-    assert!(said.contains("No space left on device"), "{}", fleet.node(3).log().tail());
-    assert!(said.contains("`df -h`"), "{}", fleet.node(3).log().tail());
+    let log_text = fleet.node(3).log().text();
+    assert!(log_text.contains("No space left on device"), "{}", fleet.node(3).log().tail());
+    assert!(log_text.contains("`df -h`"), "{}", fleet.node(3).log().tail());
     fleet.node_mut(3).kill();
     let point =
         cluster.backup(&fleet.address(2), &[TestFileContent::file("a", b"by the others")]).await;
@@ -331,7 +332,7 @@ async fn bad_input_no_space_under_an_agent_raises_finding() {
     change(1);
     let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
-    let is_told = async || {
+    let is_reported = async || {
         let findings = fleet.status(1).await.findings;
         findings.iter().any(|f| f.kind == "agent-disk-full" && f.cluster_name == "harbour")
     };
@@ -340,13 +341,13 @@ async fn bad_input_no_space_under_an_agent_raises_finding() {
         change(seed);
         let refused = agent.try_backup().await;
         refused.assert_refused("a full disk", Code::NoSpace, &["state_dir"]);
-        until_true("the fleet hears of it", is_told).await;
+        until_true("the fleet hears of it", is_reported).await;
         std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
         if point == 3 {
             assert_eq!(agent.backup().await, 2, "nothing of the others was kept");
         }
         // The finding also clears without another backup.
-        until_true("it is over by itself", async || !is_told().await).await;
+        until_true("it is over by itself", async || !is_reported().await).await;
     }
     drop(agent);
     drop(fleet);

@@ -66,22 +66,23 @@ impl EnrolledAgent {
     /// Disables the backup schedule, adds a source and starts the agent.
     pub(crate) async fn start(&mut self) {
         let config = self.directory.join("agent.toml");
-        let said = std::fs::read_to_string(&config).expect("agent.toml");
-        let said = said.replace("schedule = \"30 2 * * *\"", "schedule = \"never\"");
-        std::fs::write(&config, said).expect("agent.toml");
+        let config_text = std::fs::read_to_string(&config).expect("agent.toml");
+        let config_text = config_text.replace("schedule = \"30 2 * * *\"", "schedule = \"never\"");
+        std::fs::write(&config, config_text).expect("agent.toml");
         self.start_with_generated_config().await;
     }
 
     /// Adds a source if the generated config has none, and starts the agent.
     async fn start_with_generated_config(&mut self) {
         let config = self.directory.join("agent.toml");
-        let mut said = std::fs::read_to_string(&config).expect("agent.toml");
-        if !said.contains("\n[[sources]]") {
+        let mut config_text = std::fs::read_to_string(&config).expect("agent.toml");
+        if !config_text.contains("\n[[sources]]") {
             let source = self.directory.with_extension("source");
             std::fs::create_dir_all(&source).expect("a source");
             std::fs::write(source.join("file"), "content").expect("a file");
-            said += &format!("\n[[sources]]\nkind = \"directory\"\npath = {:?}\n", text(&source));
-            std::fs::write(&config, said).expect("agent.toml");
+            config_text +=
+                &format!("\n[[sources]]\nkind = \"directory\"\npath = {:?}\n", text(&source));
+            std::fs::write(&config, config_text).expect("agent.toml");
         }
         let mut command = Command::new(strongroom());
         command.args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"]);
@@ -355,8 +356,11 @@ async fn agent_of_an_unknown_cluster(fleet: &BootstrappedFleet, address: &str) {
     let found = fleet.json(0, &["finding", "list"]).await;
     let found = found.as_array().expect("a list").iter();
     let mut found = found.filter(|finding| finding["kind"] == "cluster-unknown");
-    let said = found.next().expect("people are told").to_string();
-    assert!(said.contains("late-host (127.0.0.1") && said.contains("cluster enroll"), "{said}");
+    let message = found.next().expect("people are told").to_string();
+    assert!(
+        message.contains("late-host (127.0.0.1") && message.contains("cluster enroll"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -479,8 +483,8 @@ async fn upload_and_hold(agent: &TestPrincipal, address: &str) -> Result<(), Api
 async fn enroll_from_a_list_creates_each_token_once() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let list = fleet.directory().join("clusters.yaml");
-    let said = "clusters:\n- name: harbour\n  labels: {env: prod}\n- name: quay\n";
-    std::fs::write(&list, said).expect("written");
+    let contents = "clusters:\n- name: harbour\n  labels: {env: prod}\n- name: quay\n";
+    std::fs::write(&list, contents).expect("written");
     let out = fleet.directory().join("tokens");
     let arguments = ["cluster", "enroll", "--file", text(&list), "--out", text(&out)];
     let states = async || {
@@ -535,10 +539,10 @@ async fn renewal_of_all_certificates_needs_no_restart() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(2)).await;
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
-    let said = std::fs::read_to_string(&config).expect("coordinator.toml");
+    let config_text = std::fs::read_to_string(&config).expect("coordinator.toml");
     let lives = "\n[certificates]\nagent_seconds = 24\noperator_seconds = 24\n\
                  coordinator_seconds = 24\n";
-    std::fs::write(&config, said + lives).expect("coordinator.toml");
+    std::fs::write(&config, config_text + lives).expect("coordinator.toml");
     fleet.hosts[0].start();
     fleet.wait_until_serving().await;
     let token = cluster_token(&fleet, &["harbour"]).await;
@@ -695,8 +699,8 @@ async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
     let listed = operate(&ann, &["pending", "list"]).await.success().json();
     assert_eq!(listed["delay_ms"], 72 * 3_600_000);
     let waits = &listed["acts"][0];
-    let said = [&waits["what"], &waits["cluster"], &waits["requested_by"], &waits["approved_by"]];
-    assert_eq!(said, ["delete-cluster", "harbour", "admin", "bob"]);
+    let actual = [&waits["what"], &waits["cluster"], &waits["requested_by"], &waits["approved_by"]];
+    assert_eq!(actual, ["delete-cluster", "harbour", "admin", "bob"]);
     let findings = fleet.json(0, &["finding", "list"]).await;
     let findings = findings.as_array().expect("a list").clone();
     assert!(findings.iter().any(|f| f["kind"] == "act-waits" && f["cluster"] == "harbour"));

@@ -125,8 +125,9 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
         inside.log_time(1).await;
         inside.status_when("the cluster is gone", |status| status.clusters.len() == 1).await;
     }
-    let told = |status: &v1::GetStatusResponse| has_active_finding(status, "keys-not-erased", 0);
-    inside.status_when("people are told", told).await;
+    let is_reported =
+        |status: &v1::GetStatusResponse| has_active_finding(status, "keys-not-erased", 0);
+    inside.status_when("people are told", is_reported).await;
     inside.start_only(&[3]);
     let address = inside.fleet.address(1);
     let erased =
@@ -138,7 +139,7 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
             row.nodes.iter().all(|node| node.acknowledged_ms > 0).then_some(row)
         })
         .await;
-    inside.status_when("nothing is left to do", |status| !told(status)).await;
+    inside.status_when("nothing is left to do", |status| !is_reported(status)).await;
     assert_eq!((erased.cluster.as_str(), erased.nodes.len()), ("harbour", 3));
     assert_eq!((erased.requested_by.as_str(), erased.approved_by.as_str()), ("test", "second"));
     for node in NODES {

@@ -294,8 +294,8 @@ async fn assert_invalid_tokens_rejected(fleet: &mut BootstrappedFleet, used: &st
     // A removed node cannot rejoin under its old identity, even with a new token.
     fleet.hosts[0].start();
     fleet.json(1, &["node", "remove", "coordinator-3"]).await;
-    let anew = fleet.token(2, &[]).await;
-    let done = fleet.join(2, &anew).await;
+    let new_token = fleet.token(2, &[]).await;
+    let done = fleet.join(2, &new_token).await;
     let parts = ["coordinator 3 ", "data_dir", "node token"];
     done.assert_refused("a removed one", Code::PermissionDenied, &parts);
 }

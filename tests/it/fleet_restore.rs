@@ -191,8 +191,11 @@ async fn snapshot_restore_recovers_fleet_and_agents_resume() {
     for kind in ["restored", "head-rolled-back"] {
         assert!(findings.iter().any(|found| found == kind), "{kind} in {findings:?}");
     }
-    let told = before.agent.cli.json(&["finding", "list"]).await.to_string();
-    assert!(told.contains("from a snapshot of 20") && !told.contains("log time 1"), "{told}");
+    let findings_json = before.agent.cli.json(&["finding", "list"]).await.to_string();
+    assert!(
+        findings_json.contains("from a snapshot of 20") && !findings_json.contains("log time 1"),
+        "{findings_json}"
+    );
     let second = Tree::read(&before.source);
     for (at, tree) in [("1", &before.first), ("1000001", &second)] {
         let out = before.fleet.scratch("out").join(at);
@@ -309,15 +312,19 @@ async fn snapshot_restore_recovers_missing_bundles_from_old_disks() {
     let mut bytes = std::fs::read(&before.snapshot).expect("the file");
     let whole = bytes.clone();
     let middle = bytes.len() / 2;
-    for (damage, said) in [(1, "nothing was lost from its 2 backups"), (3 << 20, "harbour@1000001")]
+    for (damage, expected_text) in
+        [(1, "nothing was lost from its 2 backups"), (3 << 20, "harbour@1000001")]
     {
         bytes[middle..middle + damage].iter_mut().for_each(|byte| *byte = !*byte);
         std::fs::write(&before.snapshot, &bytes).expect("written");
         let refused = before.agent.cli.run(&before.restore(&key)).await;
         let parts = ["lacking.snapshot"];
         refused.assert_refused("without a word of a person", Code::Damaged, &parts);
-        let told = &refused.stderr;
-        assert!(told.contains("--partial") && told.contains(said), "{said}: {told}");
+        let stderr = &refused.stderr;
+        assert!(
+            stderr.contains("--partial") && stderr.contains(expected_text),
+            "{expected_text}: {stderr}"
+        );
     }
     let arguments = [&before.restore(&key)[..], &["--partial"]].concat();
     let done = before.agent.cli.run(&arguments).await;

@@ -51,9 +51,9 @@ async fn invariant_k1_coordinators_hold_no_secrets() {
     for (host, port) in ports.iter().enumerate() {
         assert!(fleet.hosts[host].stop().await.success());
         let config = fleet.hosts[host].directory().join("coordinator.toml");
-        let said = std::fs::read_to_string(&config).expect("coordinator.toml");
-        let said = format!("metrics_listen = {:?}\n{said}", port.address());
-        std::fs::write(&config, said).expect("coordinator.toml");
+        let config_text = std::fs::read_to_string(&config).expect("coordinator.toml");
+        let config_text = format!("metrics_listen = {:?}\n{config_text}", port.address());
+        std::fs::write(&config, config_text).expect("coordinator.toml");
         fleet.hosts[host].start();
         fleet.wait_until_serving().await;
     }
@@ -87,9 +87,9 @@ async fn invariant_k1_coordinators_hold_no_secrets() {
         note(word);
     }
     let config = agent.directory.join("agent.toml");
-    let said = std::fs::read_to_string(&config).expect("agent.toml");
+    let config_text = std::fs::read_to_string(&config).expect("agent.toml");
     let sources = format!(
-        "{said}\n[[sources]]\nkind = \"directory\"\npath = {:?}\nkeys = [\"keys/**\"]\n",
+        "{config_text}\n[[sources]]\nkind = \"directory\"\npath = {:?}\nkeys = [\"keys/**\"]\n",
         text(&source)
     );
     std::fs::write(&config, sources).expect("agent.toml");

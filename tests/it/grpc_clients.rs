@@ -35,8 +35,9 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
-    let said = std::fs::read_to_string(&config).expect("coordinator.toml");
-    std::fs::write(&config, said + "\n[certificates]\noperator_seconds = 24\n").expect("written");
+    let config_text = std::fs::read_to_string(&config).expect("coordinator.toml");
+    std::fs::write(&config, config_text + "\n[certificates]\noperator_seconds = 24\n")
+        .expect("written");
     fleet.hosts[0].start();
     fleet.wait_until_serving().await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
@@ -55,8 +56,11 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     let address = address.to_owned();
     let mut asking = Command::new(&python);
     asking.args(["-c", REFLECTION, id, text(&dashboard), &address]);
-    let told = Cli::finish(asking).await.success().stdout;
-    assert!(told.contains("strongroom.v1.Updates") && told.contains("v1/updates.proto"), "{told}");
+    let stdout = Cli::finish(asking).await.success().stdout;
+    assert!(
+        stdout.contains("strongroom.v1.Updates") && stdout.contains("v1/updates.proto"),
+        "{stdout}"
+    );
 
     let mut in_python = tied_to_stdin(&python);
     in_python.arg(workspace().join("deploy/examples/python/client.py"));

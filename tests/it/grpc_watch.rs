@@ -105,18 +105,19 @@ async fn grpc_watch_resumes_from_list_on_any_coordinator() {
         v1::WatchRequest { selector: vec![prod], ..after(listed) },
         v1::WatchRequest { cluster: quay.id.to_string(), ..after(listed) },
     ];
-    let told = NODES.into_iter().zip(asked).map(async |(node, request)| {
+    let resumed = NODES.into_iter().zip(asked).map(async |(node, request)| {
         collect_updates(watch(&viewer, &fleet.address(node), request).await.expect("a watch"), end)
             .await
     });
-    let (told, live) = tokio::join!(futures::future::join_all(told), collect_updates(live, end));
+    let (resumed, live) =
+        tokio::join!(futures::future::join_all(resumed), collect_updates(live, end));
     let of_clusters = |words: &[String]| -> Vec<String> {
         words.iter().filter(|word| !word.starts_with(' ')).cloned().collect()
     };
     assert_eq!(of_clusters(&live), all);
-    assert_eq!(of_clusters(&told[0]), all);
-    assert_eq!(told[1], [3, 4, 6, 7].map(|at| all[at]));
-    assert_eq!(told[2], [5, 9, 10].map(|at| all[at]));
+    assert_eq!(of_clusters(&resumed[0]), all);
+    assert_eq!(resumed[1], [3, 4, 6, 7].map(|at| all[at]));
+    assert_eq!(resumed[2], [5, 9, 10].map(|at| all[at]));
 
     let read = listed.expect("a place");
     let nobody = v1::WatchRequest { cluster: "nobody".into(), ..after(listed) };
@@ -235,19 +236,19 @@ async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
         })
         .await
     };
-    let mut told = WatchProgress { read: fleet.status(1).await.read, clusters: Vec::new() };
+    let mut progress = WatchProgress { read: fleet.status(1).await.read, clusters: Vec::new() };
     for first in (0..KILLS * WRITES).step_by(WRITES) {
         let leader = fleet.leader().await;
-        let mut answers = told.resume(&admin, &fleet.address(leader)).await;
+        let mut answers = progress.resume(&admin, &fleet.address(leader)).await;
         let writing = async {
             for n in first..first + WRITES {
                 register(n).await;
             }
         };
         let killing = async {
-            told.listen(&mut answers, first + 1).await;
+            progress.listen(&mut answers, first + 1).await;
             fleet.node_mut(leader).kill();
-            told.listen(&mut answers, usize::MAX).await;
+            progress.listen(&mut answers, usize::MAX).await;
             fleet.node_mut(leader).start();
             fleet.wait_until_serving(&admin, leader).await;
         };
@@ -255,11 +256,11 @@ async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
     }
     register(KILLS * WRITES).await;
     until_true("the last one is told", async || {
-        let mut answers = told.resume(&admin, &fleet.address(1)).await;
-        told.listen(&mut answers, KILLS * WRITES + 1).await;
-        told.clusters.len() > KILLS * WRITES
+        let mut answers = progress.resume(&admin, &fleet.address(1)).await;
+        progress.listen(&mut answers, KILLS * WRITES + 1).await;
+        progress.clusters.len() > KILLS * WRITES
     })
     .await;
-    assert_eq!(told.clusters.len(), KILLS * WRITES + 1);
-    assert!(told.clusters.is_sorted_by(|one, next| one < next));
+    assert_eq!(progress.clusters.len(), KILLS * WRITES + 1);
+    assert!(progress.clusters.is_sorted_by(|one, next| one < next));
 }

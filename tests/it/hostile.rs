@@ -170,10 +170,10 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     let forged = forge(&fleet, &agent, &second);
     liar.forge(&forged.all());
     let forged = forged_catalog_entry(&second, &forged);
-    let told = forged.clone();
+    let served = forged.clone();
     liar.rewrite_responses(move |path, message| {
         let mut answer = v1::GetPointResponse::decode(message).ok()?;
-        answer.point = Some(told.clone());
+        answer.point = Some(served.clone());
         (path == GET_POINT).then(|| answer.encode_to_vec())
     });
     let (to, recovery) = (fleet.scratch("out").join("forged"), fleet.recovery_files());
@@ -216,7 +216,7 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     let file = fleet.scratch("noticed").join("recovery-key.json");
     let process = Process::start("agent", &mut agent.run_command(), &file);
     until_true("the agent notices a recovery key that it does not pin", async || {
-        std::fs::read_to_string(&file).is_ok_and(|said| said.contains("`recovery_key`"))
+        std::fs::read_to_string(&file).is_ok_and(|contents| contents.contains("`recovery_key`"))
     })
     .await;
     process.kill();
@@ -238,8 +238,8 @@ async fn invariant_k3_clients_detect_tampered_responses() {
         let process = Process::start("agent", &mut agent.run_command(), &file);
         // The agent may exit or retry, as long as it reports the problem and commits nothing.
         until_true(&format!("the agent notices {what}"), async || {
-            let said = std::fs::read_to_string(&file).unwrap_or_default();
-            said.contains("\"code\":\"")
+            let contents = std::fs::read_to_string(&file).unwrap_or_default();
+            contents.contains("\"code\":\"")
         })
         .await;
         process.kill();
@@ -313,9 +313,9 @@ async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
         let to = fleet.scratch("out").join(round.to_string());
         let _ = agent.restore(&["--point", &point], &to).await.success();
         assert!(std::fs::read(to.join("conf")).expect("restored") == content, "{round}");
-        let told = dispute(&agent).await.expect("a finding");
-        assert!(told.contains(&liar.address()), "{told}");
-        assert!(has_logged_dispute(&agent, "by", &liar.address()), "{told}");
+        let message = dispute(&agent).await.expect("a finding");
+        assert!(message.contains(&liar.address()), "{message}");
+        assert!(has_logged_dispute(&agent, "by", &liar.address()), "{message}");
         agent.kill();
     }
 }
@@ -351,15 +351,15 @@ async fn invariant_k3_failed_confirmation_never_blocks_backups() {
     });
     start_with(&mut agent, &[fleet.address(1), liar.address(), fleet.address(3)]).await;
     // Retry, because the third coordinator may respond before the proxy.
-    let told = tests::until("the lie is told", async || {
+    let finding_text = tests::until("the lie is told", async || {
         let _ = agent.try_backup().await.success();
-        let told = dispute(&agent).await;
+        let finding_text = dispute(&agent).await;
         agent.kill();
         agent.start().await;
-        told
+        finding_text
     })
     .await;
-    assert!(told.contains(&liar.address()), "{told}");
-    assert!(has_logged_dispute(&agent, "against", &liar.address()), "{told}");
-    assert!(told.contains("confirmed"), "{told}");
+    assert!(finding_text.contains(&liar.address()), "{finding_text}");
+    assert!(has_logged_dispute(&agent, "against", &liar.address()), "{finding_text}");
+    assert!(finding_text.contains("confirmed"), "{finding_text}");
 }

@@ -28,14 +28,15 @@ async fn incomplete_backup_restore_suggests_latest_complete_backup() {
     assert_eq!(std::fs::read_to_string(out.join("whole/conf/a")).expect("restored"), "third");
     // A dry run and a partial restore also report it, but exit with code 0.
     for more in [&["--dry-run"][..], &["--include", "b"]] {
-        let told = agent.restore(&[more, &["--source", "data"]].concat(), &out.join("part")).await;
-        let told = told.success().json();
+        let report =
+            agent.restore(&[more, &["--source", "data"]].concat(), &out.join("part")).await;
+        let report = report.success().json();
         assert_eq!(
-            (&told["not_proved"][0]["source"], &told["newest_proved"]["point"]),
+            (&report["not_proved"][0]["source"], &report["newest_proved"]["point"]),
             (&"data".into(), &proved.as_str().into())
         );
     }
     // No other backup is suggested if the selected source is complete in this one.
-    let told = agent.restore(&["--source", "conf"], &out.join("conf")).await.success().json();
-    assert_eq!(told["newest_proved"], Value::Null);
+    let report = agent.restore(&["--source", "conf"], &out.join("conf")).await.success().json();
+    assert_eq!(report["newest_proved"], Value::Null);
 }

@@ -14,8 +14,8 @@ use crate::enroll::text;
 
 /// Starts a restore and sends `signal` once the first files appear.
 async fn restore_and_signal(mut command: Command, to: &Path, signal: Signal) -> ExitStatus {
-    let said = std::fs::File::create(to.with_extension("said")).expect("made");
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(said);
+    let stderr_file = std::fs::File::create(to.with_extension("said")).expect("made");
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr_file);
     let mut child: Child = command.spawn().expect("it starts");
     let has_begun =
         || std::fs::read_dir(to.join("many")).is_ok_and(|mut files| files.next().is_some());
@@ -55,8 +55,8 @@ async fn an_interrupted_restore_releases_lease_and_reraises_signal() {
 
     let to = fleet.scratch("targets").join("ended");
     let ended = restore_and_signal(restore(&to), &to, Signal::TERM).await;
-    let said = std::fs::read_to_string(to.with_extension("said")).expect("written");
-    assert!(said.contains("resume"), "{said}");
+    let stderr = std::fs::read_to_string(to.with_extension("said")).expect("written");
+    assert!(stderr.contains("resume"), "{stderr}");
     assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()), "as shells expect: {ended}");
     assert_eq!(reads("after").await, 0, "nobody waits for it");
 

@@ -137,10 +137,10 @@ async fn kek_changes_keep_backups_readable_and_raise_findings() {
     agent.kill();
     std::fs::write(agent.kek(), kek_text()).expect("written");
     agent.start().await;
-    let anew = agent.backup().await;
-    assert!(uploaded(&agent, anew).await > 400_000, "everything is sealed anew");
+    let after_rotation = agent.backup().await;
+    assert!(uploaded(&agent, after_rotation).await > 400_000, "everything is sealed anew");
     assert!(findings(&agent).await.contains(&"key-lineage-begun".to_owned()));
-    assert_restores_with_kek(&agent, &fleet, anew, "after the hand\n").await;
+    assert_restores_with_kek(&agent, &fleet, after_rotation, "after the hand\n").await;
     let to = fleet.scratch("old-by-recovery");
     let key = fleet.recovery_files();
     drop(

@@ -119,22 +119,23 @@ async fn invariant_e1_a_controller_is_restored_once() {
     }
     assert!(finding_message(&agent, "controller-stopped").await.is_none());
     // The other agent now stops renewing.
-    let told = until_with_timeout(DEADLINE, "the objects are back, and that is told", async || {
-        finding_message(&agent, "controller-restored").await
-    })
-    .await;
+    let message =
+        until_with_timeout(DEADLINE, "the objects are back, and that is told", async || {
+            finding_message(&agent, "controller-restored").await
+        })
+        .await;
     for number in 1..=3 {
         let rule = server.get(&format!("{MAPS}/rule-{number}")).await;
         assert_eq!(rule["data"]["deny"], "all");
     }
     assert_eq!(server.get(&format!("{SECRETS}/store")).await["data"]["key"], "b2xk");
-    assert!(told.contains("restored 4 "), "{told}");
+    assert!(message.contains("restored 4 "), "{message}");
     let lease = server.get(&path).await;
     assert!(lease["spec"]["holderIdentity"].as_str().unwrap_or_default().is_empty(), "{lease}");
 
     // The backup named in the finding has the state from before the restore, and the restore ran
     // only once.
-    let safety = told.rsplit(' ').next().expect("a number").to_owned();
+    let safety = message.rsplit(' ').next().expect("a number").to_owned();
     let held = agent.cli.json(&["backup", "holds"]).await;
     let point = format!("{}@{safety}", agent.cluster);
     let mut held = held.as_array().expect("a list").iter();
@@ -388,13 +389,13 @@ async fn kubernetes_points_too_old_finding_raises_and_clears() {
     );
     let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &files, &tables).await;
     assert_eq!(agent.backup().await, 1);
-    let is_told = async |agent: &Agent| finding_message(agent, "points-too-old").await;
+    let too_old_finding = async |agent: &Agent| finding_message(agent, "points-too-old").await;
     for (hours_ahead, expected) in [(31, true), (29, false)] {
         agent.kill();
         agent.set_clock_ahead(hours_ahead);
         agent.start().await;
         until_with_timeout(DEADLINE, "what is told fits the clock", async || {
-            (is_told(&agent).await.is_some() == expected).then_some(())
+            (too_old_finding(&agent).await.is_some() == expected).then_some(())
         })
         .await;
     }
@@ -456,11 +457,11 @@ async fn kubernetes_an_agent_without_state_restores_only_outages() {
     server.delete(&format!("{ACCOUNTS}/robot")).await;
     lose_the_volume(&mut agent).await;
     agent.start().await;
-    let told = until_with_timeout(DEADLINE, "a person is asked", async || {
+    let message = until_with_timeout(DEADLINE, "a person is asked", async || {
         finding_message(&agent, "controller-in-doubt").await
     })
     .await;
-    assert!(told.contains("newer backups"), "{told}");
+    assert!(message.contains("newer backups"), "{message}");
     // The agent has no backup selected for an automatic restore.
     let notes = agent.directory().join("controllers.json");
     let noted = until("it takes notes", async || {

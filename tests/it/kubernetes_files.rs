@@ -41,13 +41,13 @@ async fn kubernetes_objects_and_files_restore_together() {
     let out = agent.directory().join("out");
     let refused = restore_both(&agent, &server, &out, &[]).await;
     refused.assert_refused("a conflict", Code::Conflict, &["core/ConfigMap/shop/app"]);
-    for (more, code, said) in [
+    for (more, code, expected) in [
         (&["--on-conflict", "recreate"][..], Code::InvalidArgument, "recreate"),
         (&["--kind", "ConfigMap"], Code::NothingMatches, "directory"),
         (&["--source", "machine"], Code::NothingMatches, "kubernetes"),
     ] {
         let refused = restore_both(&agent, &server, &out, more).await;
-        refused.assert_refused(&format!("{more:?}"), code, &[said]);
+        refused.assert_refused(&format!("{more:?}"), code, &[expected]);
     }
     assert!(!out.exists());
 

@@ -80,8 +80,10 @@ async fn kubernetes_agent_manifest_commands_enroll_and_back_up() {
     for (_, place) in &places[..3] {
         std::fs::create_dir(place).expect("a directory can be made");
     }
-    let here = |said: &str| {
-        places.iter().fold(said.to_owned(), |said, (path, place)| said.replace(path, place))
+    let here = |original: &str| {
+        places
+            .iter()
+            .fold(original.to_owned(), |original, (path, place)| original.replace(path, place))
     };
     let metrics = Port::reserve();
     let kubeconfig = format!("kubeconfig = {:?}", server.kubeconfig("admin"));

@@ -77,9 +77,13 @@ async fn kubernetes_dependents_survive_owner_recreation() {
     let arguments = ["--include", "core/ConfigMap/shop/owner", "--on-conflict", "recreate"];
     let report = restore(&agent, &server, &arguments).await.success().json();
     assert_eq!(outcome(&report, "core/ConfigMap/shop/owner"), "recreated");
-    let (precious, anew) = (format!("{secrets}/precious"), uid(&server, &path("owner")).await);
+    let (precious, recreated_uid) =
+        (format!("{secrets}/precious"), uid(&server, &path("owner")).await);
     let owners = server.get(&precious).await["metadata"]["ownerReferences"].clone();
-    assert_eq!((&owners[0]["uid"], &owners[1], anew == new), (&anew, &Value::Null, false));
+    assert_eq!(
+        (&owners[0]["uid"], &owners[1], recreated_uid == new),
+        (&recreated_uid, &Value::Null, false)
+    );
     // Dependents that are in the backup are linked to the recreated owner.
     let both = ["-n", "shop", "--on-conflict", "recreate"];
     server.delete(&path("parent?propagationPolicy=Orphan")).await;

@@ -105,12 +105,12 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
         assert_eq!(files.collect::<Vec<_>>(), [written.as_bytes()], "{more:?}: {done}");
     }
     let out = agent.directory().join("nothing");
-    for (more, said) in [
+    for (more, expected) in [
         (&["--kind", "Secret", "--label", "foo=bar"][..], &["matches"][..]),
         (&["--source", "nosuch"], &["nosuch", "kubernetes"]),
     ] {
         let done = agent.restore(more, &out).await;
-        done.assert_refused(&format!("{more:?}"), Code::NothingMatches, said);
+        done.assert_refused(&format!("{more:?}"), Code::NothingMatches, expected);
         assert!(!out.exists(), "{more:?}");
     }
     // `--kind all` is rejected: the user may mean everything, but in `kubectl` it covers only a few
@@ -343,9 +343,9 @@ async fn kubernetes_status_is_restored_on_created_objects() {
     // An existing status is newer and is kept. An empty one indicates an interrupted restore and is
     // filled in.
     let newer = json!({"phase": "Ashore"});
-    for (said, expected) in [(&newer, &newer), (&json!({}), &kept)] {
+    for (current, expected) in [(&newer, &newer), (&json!({}), &kept)] {
         let mut boat = server.get(&paths[0]).await;
-        boat["status"] = said.clone();
+        boat["status"] = current.clone();
         server
             .request("PUT", &format!("{}/status", paths[0]), Some(&boat))
             .await

@@ -61,12 +61,12 @@ async fn kubernetes_a_bound_volume_keeps_its_size_and_its_data() {
         "spec": {"capacity": {"storage": "4Gi"}, "persistentVolumeReclaimPolicy": "Retain"}});
     server.apply(&disk, &grown).await;
     let report = restore(&agent, &server, &["--on-conflict", "overwrite"]).await.success().json();
-    for (path, of, told) in [
+    for (path, of, expected) in [
         (&disk, "core/PersistentVolume/disk", "Retain"),
         (&data, "core/PersistentVolumeClaim/shop/data", "4Gi"),
     ] {
         assert_eq!(outcome(&report, of), "overwritten", "{}", note(&report, of));
-        assert!(note(&report, of).contains(told), "{}", note(&report, of));
+        assert!(note(&report, of).contains(expected), "{}", note(&report, of));
         assert_eq!(server.get(path).await["metadata"]["labels"], Value::Null);
     }
     let spec = server.get(&disk).await["spec"].clone();

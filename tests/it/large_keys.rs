@@ -11,13 +11,13 @@ async fn keys_over_size_limit_are_backed_up_as_secrets() {
     let large = LINE.repeat(32 << 16);
     std::fs::write(source.join("a.key"), &large).expect("a file");
     let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &["*.key"]).await;
-    let is_told = async || agent.findings().await.to_string().contains("source-keys-too-large");
+    let is_reported = async || agent.findings().await.to_string().contains("source-keys-too-large");
     std::fs::write(source.join("b.key"), &large).expect("a file");
     agent.backup().await;
-    assert!(!is_told().await, "there is room for exactly so much");
+    assert!(!is_reported().await, "there is room for exactly so much");
     std::fs::write(source.join("c.key"), "hunter2\n").expect("a file");
     agent.backup().await;
-    assert!(is_told().await);
+    assert!(is_reported().await);
     // Read all keys in one run, as after an upgrade.
     let config = agent.config();
     agent.cli.json(&["backup", "now", "--full", "--config", config.to_str().expect("UTF-8")]).await;
@@ -31,5 +31,5 @@ async fn keys_over_size_limit_are_backed_up_as_secrets() {
 
     std::fs::remove_file(source.join("b.key")).expect("removed");
     agent.backup().await;
-    assert!(!is_told().await, "it has room again");
+    assert!(!is_reported().await, "it has room again");
 }

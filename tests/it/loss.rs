@@ -49,13 +49,13 @@ impl RunningAgent {
         let config = directory.join("agent.toml");
         let made = std::fs::read_to_string(&config).expect("agent.toml");
         // Disable the schedule, because the tests count the backups that they request.
-        let mut said = made.replace("schedule = \"30 2 * * *\"", "schedule = \"never\"");
-        assert_ne!(said, made);
-        said += &format!(
+        let mut config_text = made.replace("schedule = \"30 2 * * *\"", "schedule = \"never\"");
+        assert_ne!(config_text, made);
+        config_text += &format!(
             "\n[[sources]]\nkind = \"directory\"\npath = {:?}\nkeys = [\"keys/**\"]\n",
             text(source)
         );
-        std::fs::write(&config, said).expect("agent.toml");
+        std::fs::write(&config, config_text).expect("agent.toml");
         let mut command = Command::new(strongroom());
         command.args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"]);
         command.arg(&config);
@@ -239,8 +239,8 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let mut page = Runbook::for_new_hosts(&root.join("majority"), "majority-lost.md");
     let variables = [("STRONGROOM_OPERATOR_DIR", text(&operator)), ("NODE", &*name)];
     page.run_in(&left, &variables).await;
-    let told = page.run_in(&left, &variables).await;
-    assert!(told.contains("recovered-by-force") && told.contains("harbour@2"), "{told}");
+    let output = page.run_in(&left, &variables).await;
+    assert!(output.contains("recovered-by-force") && output.contains("harbour@2"), "{output}");
     let mut twice = page.split(3);
     for (name, address) in ["five", "six"].into_iter().zip(&addresses[1..]) {
         joins(&mut twice, name, address).await;

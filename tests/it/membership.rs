@@ -114,12 +114,12 @@ async fn membership_below_three_voters_raises_finding_with_remedy() {
         findings.filter(|finding| finding.kind == "few-voters").map(|found| found.remedy).next()
     };
     assert_eq!(fleet.admin_cli().json(&["node", "remove", "3"]).await["done"], true);
-    let said = until("people hear of it", async || remedy(&fleet).await).await;
-    assert!(said.contains("strongroom node token"), "{said}");
+    let advice = until("people hear of it", async || remedy(&fleet).await).await;
+    assert!(advice.contains("strongroom node token"), "{advice}");
     wait_for_exit(&mut fleet, 3).await;
     assert_eq!(fleet.add_node().await, 4);
     until_true("they hear who waits to vote", async || {
-        remedy(&fleet).await.is_some_and(|said| said.contains("node promote coordinator-4`"))
+        remedy(&fleet).await.is_some_and(|advice| advice.contains("node promote coordinator-4`"))
     })
     .await;
     assert_eq!(fleet.admin_cli().json(&["node", "promote", "4"]).await["done"], true);

@@ -133,9 +133,9 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     let advice = ["neuvector-secret-alert", "neuvector-no-resources"];
     assert_findings(&agent, &advice).await;
     for weak in ["controller-no-volume", "controller-not-spread", "controller-no-init-config"] {
-        let told =
+        let weak_finding =
             until("the vendor's advice is told", async || find_finding(&agent, weak).await).await;
-        assert_eq!(told["subject"], "neuvector/controller");
+        assert_eq!(weak_finding["subject"], "neuvector/controller");
     }
     let shown = show(&agent, point).await;
     for (path, is_key) in [
@@ -176,8 +176,8 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     ] {
         let before = export_count(&neuvector).await;
         neuvector.controller().await.fault(fault.clone());
-        let (point, said) = back_up(&agent).await;
-        assert!(said.starts_with(proof), "{fault:?}: {said}");
+        let (point, backup_status) = back_up(&agent).await;
+        assert!(backup_status.starts_with(proof), "{fault:?}: {backup_status}");
         assert_eq!(export_count(&neuvector).await - before, taken, "{fault:?}");
         assert_findings(&agent, &[&advice[..], finding.as_slice()].concat()).await;
         // Keys that are missing from an incomplete export are not treated as deleted.
@@ -235,21 +235,21 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     neuvector.server.delete(STORE_SECRET).await;
     let tables = format!("{}kubeconfig = {:?}\n", table(&neuvector).await, neuvector.admin());
     let (fleet, agent) = enroll_agent(&tables).await;
-    let told = async |proof: &str, findings: &[&str]| {
-        let (point, said) = back_up(&agent).await;
-        assert!(said.starts_with(proof), "{findings:?}: {said}");
+    let expect_backup = async |proof: &str, findings: &[&str]| {
+        let (point, backup_status) = back_up(&agent).await;
+        assert!(backup_status.starts_with(proof), "{findings:?}: {backup_status}");
         let all = ["resources-not-kept", "no-resources"].iter().chain(findings);
         let all: Vec<String> = all.map(|kind| format!("neuvector-{kind}")).collect();
         assert_findings(&agent, &all.iter().map(String::as_str).collect::<Vec<_>>()).await;
         point
     };
-    told("unproved the store Secret does not exist", &["secret-missing"]).await;
+    expect_backup("unproved the store Secret does not exist", &["secret-missing"]).await;
     until("it was never kept", async || {
         find_finding(&agent, "controller-key-secret-not-kept").await
     })
     .await;
     neuvector.put_keys(&first).await;
-    told("proved", &[]).await;
+    expect_backup("proved", &[]).await;
     let with =
         |number: u32, key: Vec<u8>| first.clone().into_iter().chain([(number, key)]).collect();
     let rotated = with(2, vec![2; 32]);
@@ -257,21 +257,27 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     let field = neuvector.controller().await.seal("under two");
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = field.clone().into())
         .await;
-    told("proved", &["secret-rotated"]).await;
+    expect_backup("proved", &["secret-rotated"]).await;
     neuvector
         .put_keys(&rotated.clone().into_iter().chain([(3, b"short".to_vec())]).collect())
         .await;
-    told("unproved the store Secret key is too short", &["secret-short", "secret-rotated"]).await;
+    expect_backup(
+        "unproved the store Secret key is too short",
+        &["secret-short", "secret-rotated"],
+    )
+    .await;
     neuvector.put_keys(&rotated).await;
-    told("proved", &[]).await;
+    expect_backup("proved", &[]).await;
 
     // The Secret is deleted and recreated. Backups keep the version that decrypts their fields.
     neuvector.server.delete(STORE_SECRET).await;
-    told("unproved the store Secret was deleted", &["secret-deleted"]).await;
+    expect_backup("unproved the store Secret was deleted", &["secret-deleted"]).await;
     neuvector.put_keys(&with(1, vec![9; 32])).await;
-    let point =
-        told("failed the store Secret does not decrypt", &["secret-replaced", "secret-wrong"])
-            .await;
+    let point = expect_backup(
+        "failed the store Secret does not decrypt",
+        &["secret-replaced", "secret-wrong"],
+    )
+    .await;
     let files = fleet.scratch("secret");
     restore(&agent, point, &["--to", text(&files), "--include", "store-secret.json"])
         .await
@@ -282,13 +288,14 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     neuvector.server.request("PUT", STORE_SECRET, Some(&kept)).await.expect("it is a Secret");
     assert_eq!(neuvector.keys().await, rotated);
     neuvector.put_keys(&rotated).await;
-    told("proved", &["secret-replaced"]).await;
+    expect_backup("proved", &["secret-replaced"]).await;
     let history = ["backup", "history", "store-secret.json", "--cluster", &agent.cluster];
     assert!(run_with_kek(&agent, &history).await.success().stdout.contains("strongroom restore"));
 
     let twice = neuvector.controller().await.seal(&field);
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
-    let point = told("failed encrypted fields are damaged", &["secret-replaced", "damaged"]).await;
+    let point =
+        expect_backup("failed encrypted fields are damaged", &["secret-replaced", "damaged"]).await;
     restore_to_neuvector(&neuvector, &agent, point, &[]).await.assert_refused(
         "damaged",
         Code::Damaged,
@@ -301,9 +308,9 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
         (key["expiration_type"], key["expiration_timestamp"]) = ("oneday".into(), soon)
     })
     .await;
-    told("proved", &["secret-replaced", "admin-key-ends"]).await;
+    expect_backup("proved", &["secret-replaced", "admin-key-ends"]).await;
     change(&neuvector, "apikey/admin", |key| *key = Value::Null).await;
-    let point = told("proved", &["secret-replaced", "no-admin-key"]).await;
+    let point = expect_backup("proved", &["secret-replaced", "no-admin-key"]).await;
     assert!(item(&show(&agent, point).await, "admin-key").is_null());
 }
 

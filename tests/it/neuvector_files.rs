@@ -85,13 +85,13 @@ async fn neuvector_files_of_real_controllers_verify_and_decrypt() {
             format!(" --keys {set}/store-secret.json")
         };
         let done = run(&data, &format!("verify {set}/full.conf.gz{keys}")).await;
-        let said = done.json();
+        let actual = done.json();
         assert_eq!(
-            (&said["verdict"], &said["opened_fields"]),
+            (&actual["verdict"], &actual["opened_fields"]),
             (&json!(verdict), &json!(opened)),
             "{set}"
         );
-        assert_eq!(said["advisory"].as_str(), (set == "legacy").then_some("GHSA-h773-7gf7-9m2x"));
+        assert_eq!(actual["advisory"].as_str(), (set == "legacy").then_some("GHSA-h773-7gf7-9m2x"));
         assert_eq!(done.exit, code.map_or(0, |code| code.exit_code().into()), "{set}");
         let Some(expected) =
             plain[format!("{set}/full.conf.gz")].as_object().filter(|_| verdict == "whole")
@@ -226,17 +226,17 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
         ("of an older version", gzip(older.as_bytes()), ""),
     ] {
         let here = fixture_dir_with(&[("file", &bytes)]);
-        let said = run(here.path(), "verify file --keys keys").await.success().json();
+        let actual = run(here.path(), "verify file --keys keys").await.success().json();
         assert_eq!(
-            (&said["verdict"], &said["opened_fields"]),
+            (&actual["verdict"], &actual["opened_fields"]),
             (&json!("whole"), &json!(2)),
             "{what}"
         );
         assert!(
-            said["remarks"][0]
+            actual["remarks"][0]
                 .as_str()
                 .map_or(remark.is_empty(), |words| !remark.is_empty() && words.contains(remark)),
-            "{what}: {said}"
+            "{what}: {actual}"
         );
         run(here.path(), "join file --to anew.gz").await.success();
         assert!(what.contains("older") || unpacked(&here.path().join("anew.gz")) == conf, "{what}");
@@ -275,8 +275,8 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
     ] {
         let done =
             run(fixture_dir_with(&[("file", bytes)]).path(), "verify file --keys keys").await;
-        let (said, message) = done.error();
-        assert!(said == code.as_str() && message.contains(words), "{words}: {said} {message}");
+        let (actual, message) = done.error();
+        assert!(actual == code.as_str() && message.contains(words), "{words}: {actual} {message}");
     }
     run(fixture_dir_with(&[]).path(), "verify nv.gz --keys nv.gz").await.assert_refused(
         "no Secret",

@@ -214,12 +214,12 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
     // The first import purges all users and then fails.
     neuvector.configure_next_start(|next| next.faults = vec![Fault::ImportFailsAfter { pairs: 1 }]);
     neuvector.controller().await.fault(Fault::EulaBroken(false));
-    let told = until_with_timeout(DEADLINE, "the restore is told", async || {
+    let finding = until_with_timeout(DEADLINE, "the restore is told", async || {
         find_finding(&agent, "controller-restored").await
     })
     .await;
-    assert!(told["severity"] == "warning", "{told}");
-    assert!(told["message"].to_string().contains(&format!("backup {point}")), "{told}");
+    assert!(finding["severity"] == "warning", "{finding}");
+    assert!(finding["message"].to_string().contains(&format!("backup {point}")), "{finding}");
     assert_eq!(state(&neuvector).await, then);
     assert_eq!((neuvector.keys().await, neuvector.starts()), (keys, 4));
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");

@@ -90,9 +90,9 @@ async fn invariant_a1_one_data_directory_restores_its_backups() {
         ("SHARE_3", text(&three)),
     ];
     let mut page = Runbook::open(&fleet, "one-directory-left.md", &[]);
-    let told = page.run_on(fleet.node(2), &variables).await;
-    assert!(told.contains("exported harbour@2"), "{told}");
-    assert!(told.contains("freshness: unverified"), "{told}");
+    let output = page.run_on(fleet.node(2), &variables).await;
+    assert!(output.contains("exported harbour@2"), "{output}");
+    assert!(output.contains("freshness: unverified"), "{output}");
     page.run_on(fleet.node(2), &variables).await;
     page.run_on(fleet.node(2), &variables).await;
     page.finish();
@@ -286,9 +286,9 @@ async fn recover_from_one_node_excludes_the_lost_nodes() {
     let mut page = Runbook::open(&fleet, "majority-lost.md", &[fleet.address(1)]);
     page.start(fleet.node(1)).await;
     page.run_on(fleet.node(1), &[]).await;
-    let told = page.run(&[]).await;
-    assert!(told.contains("recovered-by-force"), "{told}");
-    assert!(told.contains("harbour@1"), "{told}");
+    let output = page.run(&[]).await;
+    assert!(output.contains("recovered-by-force"), "{output}");
+    assert!(output.contains("harbour@1"), "{output}");
     let status = fleet.status(1).await;
     let finding = &status.findings[0];
     assert_eq!(finding.severity(), v1::Severity::Critical);
@@ -520,15 +520,15 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
     write_filling_disk_samples(&data);
     let mut page = Runbook::open(&fleet, "disk-full.md", &fleet.addresses());
     page.start(fleet.node(1)).await;
-    let told = async |fleet: &Fleet| {
+    let output = async |fleet: &Fleet| {
         let found = fleet.status(2).await.findings.into_iter();
         found.map(|finding| (finding.kind, finding.message)).collect::<Vec<_>>()
     };
     until_true("the finding comes before the disk is full", async || {
-        !told(&fleet).await.is_empty()
+        !output(&fleet).await.is_empty()
     })
     .await;
-    let [(kind, message)] = &told(&fleet).await[..] else { panic!("one finding") };
+    let [(kind, message)] = &output(&fleet).await[..] else { panic!("one finding") };
     assert_eq!(kind, "disk-filling");
     assert!(
         ["coordinator 1 ", "full", " 3 days"].iter().all(|part| message.contains(part)),
@@ -552,9 +552,9 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
     std::fs::remove_file(larger.join("SPACE")).expect("it was copied with the rest");
     page.run_on(fleet.node(1), &[]).await;
     fleet.wait_until_serving(&fleet.operator(Role::Admin), 1).await;
-    until_true("it is over", async || told(&fleet).await.is_empty()).await;
-    let told = page.run(&[]).await;
-    assert!(told.contains("coordinator-1"), "{told}");
+    until_true("it is over", async || output(&fleet).await.is_empty()).await;
+    let output = page.run(&[]).await;
+    assert!(output.contains("coordinator-1"), "{output}");
     page.finish();
 }
 

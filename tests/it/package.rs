@@ -10,9 +10,9 @@ use tests::skip::{shells, skip};
 /// Runs a command, asserts that it succeeds, and returns its stdout and stderr.
 fn run(command: &mut Command) -> (String, String) {
     let done = command.output().expect("it runs");
-    let said = String::from_utf8_lossy(&done.stderr).into_owned();
-    assert!(done.status.success(), "{command:?}: {said}");
-    (String::from_utf8(done.stdout).expect("UTF-8"), said)
+    let stderr = String::from_utf8_lossy(&done.stderr).into_owned();
+    assert!(done.status.success(), "{command:?}: {stderr}");
+    (String::from_utf8(done.stdout).expect("UTF-8"), stderr)
 }
 
 /// Asserts that `program` is installed and runs, and that `files` are world-readable.
@@ -42,7 +42,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
     let directory = tempfile::tempdir().expect("a directory");
     let [made, from_tarball, from_package] =
         ["made", "tarball", "package"].map(|name| directory.path().join(name));
-    let (names, said) = run(Command::new(workspace().join("deploy/package"))
+    let (names, stderr) = run(Command::new(workspace().join("deploy/package"))
         .args(["--fast", "--to"])
         .args([&made, &strongroom()]));
     let mut names = names.lines().map(PathBuf::from);
@@ -77,7 +77,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
     }
 
     let Some(package) = names.next() else {
-        skip("package_*: Debian package", said.trim());
+        skip("package_*: Debian package", stderr.trim());
         return;
     };
     run(Command::new("dpkg-deb").arg("--raw-extract").args([&package, &from_package]));

@@ -62,9 +62,10 @@ async fn skipping_conflicts_reports_differences() {
     assert!(restore_output(&agent, &to, &["--on-conflict", "skip"]).await.contains(SAME));
     std::fs::write(to.join("top"), "mine").expect("written");
     for more in [&[][..], &["--dry-run"], &["--diff"]] {
-        let told = restore_output(&agent, &to, &[&["--on-conflict", "skip"], more].concat()).await;
-        assert!(!told.contains(SAME) && !told.contains("all equal"), "{more:?}: {told}");
-        assert!(told.contains("1 item is different"), "{more:?}: {told}");
+        let output =
+            restore_output(&agent, &to, &[&["--on-conflict", "skip"], more].concat()).await;
+        assert!(!output.contains(SAME) && !output.contains("all equal"), "{more:?}: {output}");
+        assert!(output.contains("1 item is different"), "{more:?}: {output}");
     }
     assert_eq!(std::fs::read(to.join("top")).expect("read"), b"mine");
 }

@@ -172,9 +172,12 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     let narrow = Cli::finish(agent.cli.table_command(&history)).await.success().stdout;
     assert!(narrow.contains("-o wide") && !narrow.contains("strongroom restore"), "{narrow}");
     let history = [&history[..], &["-o", "wide"]].concat();
-    let told = Cli::finish(agent.cli.table_command(&history)).await.success().stdout;
-    assert!(told.contains("between") && told.contains("or earlier"), "times across gaps: {told}");
-    assert_eq!(told.matches("strongroom restore --point").count(), 3, "{told}");
+    let stdout = Cli::finish(agent.cli.table_command(&history)).await.success().stdout;
+    assert!(
+        stdout.contains("between") && stdout.contains("or earlier"),
+        "times across gaps: {stdout}"
+    );
+    assert_eq!(stdout.matches("strongroom restore --point").count(), 3, "{stdout}");
     let to = fleet.scratch("never");
     let gone = agent.restore(&["--point", "3"], &to).await;
     gone.assert_refused("a point that went", Code::PointNotFound, &["strongroom audit list"]);

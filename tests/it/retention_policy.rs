@@ -39,8 +39,8 @@ fn operator(fleet: &Fleet, name: &str, role: Role) -> Cli {
 }
 
 async fn text_output(cli: &Cli, arguments: &[&str]) -> String {
-    let said = Cli::finish(cli.table_command(arguments)).await.success().stdout;
-    said.split_whitespace().collect::<Vec<_>>().join(" ")
+    let stdout = Cli::finish(cli.table_command(arguments)).await.success().stdout;
+    stdout.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,8 +98,8 @@ async fn first_policy_after(old: &Path) {
     assert!(text_output(&ann, &["policy", "show"]).await.starts_with("no retention policy"));
 
     let failed = ann.run(&["policy", "apply", file]).await;
-    let said = ["fleet.yaml line 11: test failed: harbour has last: 1, expected 2"];
-    failed.assert_refused("a label is missing", Code::InvalidConfig, &said);
+    let expected = ["fleet.yaml line 11: test failed: harbour has last: 1, expected 2"];
+    failed.assert_refused("a label is missing", Code::InvalidConfig, &expected);
     let other = operator(&fleet, "otto", Role::Operator);
     other.run(&label).await.assert_refused("no admin", Code::PermissionDenied, &[]);
     assert_eq!(ann.json(&label).await["counts"], true);

@@ -80,12 +80,13 @@ async fn retention_keeps_the_same_backups_as_restic() {
             rules.iter().map(|(rule, n)| format!("--keep-{rule}={n}")).collect();
         let mut arguments = vec!["forget", "--dry-run", "--json"];
         arguments.extend(flags.iter().map(String::as_str));
-        let said: Value = serde_json::from_str(&restic(directory, &arguments).await).expect("JSON");
+        let groups: Value =
+            serde_json::from_str(&restic(directory, &arguments).await).expect("JSON");
         let place = |kept: &Value| {
             let time: Timestamp = kept["time"].as_str()?.parse().ok()?;
             moments.iter().position(|moment| *moment == time)
         };
-        let kept = said[0]["keep"].as_array().expect("a list").iter();
+        let kept = groups[0]["keep"].as_array().expect("a list").iter();
         let mut theirs: BTreeSet<usize> =
             kept.map(|kept| place(kept).expect("one of ours")).collect();
 

@@ -36,10 +36,10 @@ fn units_are_accepted_by_systemd_and_hardened() {
                 .arg(&path)
                 .output()
                 .expect("systemd-analyze runs");
-            let said = String::from_utf8_lossy(&done.stderr);
-            assert!(done.status.success(), "{name}: {arguments:?}: {said}");
+            let stderr = String::from_utf8_lossy(&done.stderr);
+            assert!(done.status.success(), "{name}: {arguments:?}: {stderr}");
             // `verify` only warns about unknown settings, so require empty stderr.
-            assert_eq!(said, "", "{name}: {arguments:?}");
+            assert_eq!(stderr, "", "{name}: {arguments:?}");
         }
     }
 }

@@ -149,10 +149,10 @@ async fn invariant_t1_downtime_over_one_day_freezes_time() {
     let finding = status.findings.iter().find(|f| f.kind == "clock-jumped").expect("it stands");
     // If the first leader failed before it raised the finding, the second one measures the jump
     // from the time that the first one set.
-    let is_told = ["every coordinator was stopped", "relative to elapsed time"]
+    let is_reported = ["every coordinator was stopped", "relative to elapsed time"]
         .iter()
         .any(|since| finding.message.contains(since));
-    assert!(is_told && finding.message.contains(" ahead "), "{}", finding.message);
+    assert!(is_reported && finding.message.contains(" ahead "), "{}", finding.message);
     assert_near(log_time_offset_ms(&inside, 2).await, 23 * HOUR);
 
     // Clocks that move backward do not count as a jump. Log time stops advancing and a finding

@@ -189,10 +189,10 @@ async fn vault_backups_of_each_version_are_complete_and_restorable() {
                 .stdout
                 .contains("--include secret/shop/db --to-vault --on-conflict overwrite")
         );
-        let told = agent.log().text() + &shown.to_string();
+        let output = agent.log().text() + &shown.to_string();
         assert!(
-            !told.contains("hunter")
-                && !told.contains(&vault.keys[0])
+            !output.contains("hunter")
+                && !output.contains(&vault.keys[0])
                 && !agent.log().text().contains("shop/db")
         );
 
@@ -269,10 +269,11 @@ async fn vault_errors_raise_findings_that_clear_when_fixed() {
 
     vault.call("POST", "sys/seal", Value::Null).await;
     let config = agent.config();
-    let told = Cli::finish(agent.cli.table_command(&["backup", "now", "--config", text(&config)]))
-        .await
-        .stderr;
-    assert!(told.contains("is waiting") && told.matches("is sealed").count() == 2, "{told}");
+    let output =
+        Cli::finish(agent.cli.table_command(&["backup", "now", "--config", text(&config)]))
+            .await
+            .stderr;
+    assert!(output.contains("is waiting") && output.matches("is sealed").count() == 2, "{output}");
     assert_findings(&agent, &["not-ready", "out-of-reach"]).await;
     assert!(has_waited_for_source(&agent));
     vault.unseal(0).await;

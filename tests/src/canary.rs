@@ -36,7 +36,7 @@ pub struct CanaryOptions {
     /// Bytes of encrypted data to store up front, which the rate-limited save has to download.
     pub filler_bytes: usize,
     /// Whether to report each round on standard error.
-    pub tell: bool,
+    pub verbose: bool,
 }
 
 /// Results of a canary run.
@@ -79,7 +79,7 @@ pub async fn run(options: CanaryOptions) -> CanaryReport {
         let range =
             CanaryRoundSetup { directory: fleet.scratch("canary"), filler: options.filler_bytes };
         let ended = round::run(&mut fleet, &writers, plan, &range).await;
-        if options.tell {
+        if options.verbose {
             eprintln!("round {round}: {plan:?}: {ended} ({:.1} s)", began.elapsed().as_secs_f64());
         }
         let wrong = ended.wrong.iter().map(|what| format!("round {round}, {plan:?}: {what}"));

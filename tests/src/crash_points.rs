@@ -88,8 +88,8 @@ async fn at_each_step(
                 check(Some(&step)).await;
             }
             TracedExit::Alone(status) => {
-                let told = std::fs::read_to_string(log).unwrap_or_default();
-                assert!(status.success(), "{program} ended with {status}: {told}");
+                let log_text = std::fs::read_to_string(log).unwrap_or_default();
+                assert!(status.success(), "{program} ended with {status}: {log_text}");
                 tally.steps = seen;
                 check(None).await;
                 return tally;
@@ -321,8 +321,8 @@ pub async fn coordinator(steps: &[(&str, usize)]) -> CrashPointTally {
         match killing.await.expect("it is watched") {
             TracedExit::Before(step) => *tally.killed.entry(step.name()).or_default() += 1,
             TracedExit::Alone(status) => {
-                let told = std::fs::read_to_string(&log).unwrap_or_default();
-                panic!("node 3 ended with {status} before {name:?}: {told}")
+                let log_text = std::fs::read_to_string(&log).unwrap_or_default();
+                panic!("node 3 ended with {status} before {name:?}: {log_text}")
             }
         }
         fleet.start_node(3).await;

@@ -200,8 +200,8 @@ impl KubeProxyState {
         }
         match fault {
             None => self.client.send(buffer_request(request).await?.map(Body::from)).await,
-            Some(KubeProxyFault::Held(told)) => {
-                told.notified().await;
+            Some(KubeProxyFault::Held(release)) => {
+                release.notified().await;
                 self.client.send(buffer_request(request).await?.map(Body::from)).await
             }
             Some(KubeProxyFault::Refuse(code, Value::String(text))) => Ok(json_answer(code, &text)),

@@ -62,7 +62,7 @@ pub struct LoadTestOptions {
     /// Number of connections that only send permitted requests.
     pub crowd: usize,
     /// Whether to print each sample on standard error.
-    pub tell: bool,
+    pub verbose: bool,
 }
 
 /// Results of a load test.
@@ -173,7 +173,7 @@ async fn run_with(
             let holds = ProcessResourceUsage::sample(fleet.node(id).process_id());
             report.nodes[node_index(id)].looks.push(holds);
         }
-        if options.tell {
+        if options.verbose {
             let nodes = report.nodes.each_ref().map(|node| node.looks.last().copied());
             let words = nodes.iter().flatten();
             let words = words.map(|held| format!("{} MiB {} files", held.memory >> 20, held.files));

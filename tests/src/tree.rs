@@ -81,12 +81,12 @@ impl Tree {
     /// Describes the differences, one per line. Returns an empty string if the trees are equal.
     pub fn differences(&self, other: &Self) -> String {
         let mut text = String::new();
-        let mut say = |path: &[u8], what: &str| {
+        let mut report = |path: &[u8], what: &str| {
             let _ = writeln!(text, "{}: {what}", String::from_utf8_lossy(path));
         };
         for (path, ours) in &self.0 {
             let Some(theirs) = other.0.get(path) else {
-                say(path, "is missing");
+                report(path, "is missing");
                 continue;
             };
             for (what, same) in [
@@ -102,12 +102,12 @@ impl Tree {
                 ("extended attributes", ours.attributes == theirs.attributes),
             ] {
                 if !same {
-                    say(path, &format!("another {what}"));
+                    report(path, &format!("another {what}"));
                 }
             }
         }
         for path in other.0.keys().filter(|path| !self.0.contains_key(*path)) {
-            say(path, "is too many");
+            report(path, "is too many");
         }
         text
     }

@@ -109,34 +109,38 @@ fn emptied_finding_is_raised_until_content_returns() {
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     let cluster = [&others[..], &SHOP].concat();
     let empty_shop = [&others[..], &SHOP[5..]].concat();
-    let say = |text: &str| vec![text.to_owned()];
+    let one_message = |text: &str| vec![text.to_owned()];
     for (points, expected) in [
         (
             vec![vec!["x", "y"], vec![]],
-            say("the source had 2 items and now has 0; last full point: 1"),
+            one_message("the source had 2 items and now has 0; last full point: 1"),
         ),
         (vec![vec!["x", "y"], vec![], vec!["x", "y"]], vec![]),
         (vec![vec!["x", "y"], vec!["x"]], vec![]),
         (
             vec![both.clone(), vec!["a/", "b/", "a/0"]],
-            say("the source had 18 items and now has 1; last full point: 1"),
+            one_message("the source had 18 items and now has 1; last full point: 1"),
         ),
         // A volume below the source's root, or a namespace, that exists but is empty.
         (
             vec![both.clone(), one],
-            say("1 directory or namespace is now empty; it had 9 items; last full point: 1; \
-                 see the agent's log for names"),
+            one_message(
+                "1 directory or namespace is now empty; it had 9 items; last full point: 1; \
+                 see the agent's log for names",
+            ),
         ),
         (
             vec![cluster.clone(), empty_shop.clone()],
-            say("1 directory or namespace is now empty; it had 5 items; last full point: 1; \
-                 see the agent's log for names"),
+            one_message(
+                "1 directory or namespace is now empty; it had 5 items; last full point: 1; \
+                 see the agent's log for names",
+            ),
         ),
         // The namespace was deleted on purpose.
         (vec![cluster.clone(), empty_shop, others.clone()], vec![]),
         (
             vec![cluster, SHOP.to_vec()],
-            say("the source had 26 items and now has 6; last full point: 1"),
+            one_message("the source had 26 items and now has 6; last full point: 1"),
         ),
     ] {
         let messages: Vec<String> =
@@ -151,15 +155,15 @@ fn emptied_is_not_reported_for_replaced_cluster() {
     let others = (0..20).map(|n| format!("core/ConfigMap/other/{n}")).collect::<Vec<_>>();
     let first: Vec<&str> = others.iter().map(String::as_str).chain([one]).collect();
     let second = vec!["core/ConfigMap/shop/a", two];
-    let told = |points: &[Vec<&str>]| {
+    let reported = |points: &[Vec<&str>]| {
         findings_after(points).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>()
     };
     const OTHER: &str = "source-other-cluster";
-    assert_eq!(told(&[first.clone(), second.clone()]), [OTHER]);
+    assert_eq!(reported(&[first.clone(), second.clone()]), [OTHER]);
     // The finding stays open while the other cluster is in place, and is resolved when the first
     // returns.
-    assert_eq!(told(&[first.clone(), second.clone(), second.clone()]), [OTHER]);
-    assert!(told(&[first.clone(), second.clone(), first.clone()]).is_empty());
+    assert_eq!(reported(&[first.clone(), second.clone(), second.clone()]), [OTHER]);
+    assert!(reported(&[first.clone(), second.clone(), first.clone()]).is_empty());
     // Clearing the finding accepts the new cluster.
     let mut watch = cluster_detector();
     let look = |watch: &mut EmptiedSourceDetector, number: u8, paths: &[&str]| {
@@ -278,20 +282,20 @@ fn emptied_reports_dropped_source_until_it_returns() {
     let mut look = |number: u8, source: &str, paths: &[&str]| {
         let point = manifest(number.into(), source, paths);
         watch.observe(Sequence::new(number.into()), BundleId::of(&[number]), &point, 0);
-        let told = watch.unreported_findings().into_iter();
-        told.map(|told| (told.kind, told.subject, told.message)).collect::<Vec<_>>()
+        let finding = watch.unreported_findings().into_iter();
+        finding.map(|finding| (finding.kind, finding.subject, finding.message)).collect::<Vec<_>>()
     };
-    let told = |name: &str, held: &str, point: usize| {
+    let finding = |name: &str, held: &str, point: usize| {
         let message = format!(
             "the source was removed from agent.toml; it had {held}; last point with that: {point}"
         );
         vec![("source-dropped".to_owned(), name.to_owned(), message)]
     };
     assert_eq!(look(1, "old", &["x", "y"]), []);
-    assert_eq!(look(2, "new", &["x"]), told("old", "2 items", 1));
-    assert_eq!(look(3, "new", &["x"]), told("old", "2 items", 1));
-    assert_eq!(look(4, "old", &["x", "y"]), told("new", "1 item", 3));
+    assert_eq!(look(2, "new", &["x"]), finding("old", "2 items", 1));
+    assert_eq!(look(3, "new", &["x"]), finding("old", "2 items", 1));
+    assert_eq!(look(4, "old", &["x", "y"]), finding("new", "1 item", 3));
     // The volume disappears before the source is removed from the config.
     assert_eq!(look(5, "old", &[]).len(), 2);
-    assert_eq!(look(6, "new", &["x"]), told("old", "2 items", 4));
+    assert_eq!(look(6, "new", &["x"]), finding("old", "2 items", 4));
 }

@@ -85,11 +85,11 @@ async fn command_is_killed_on_interrupt_and_leaves_no_plaintext() {
     story.tables = SLOW;
     story.start_agent();
     let running = story.path("running");
-    let said = tokio::select! {
+    let contents = tokio::select! {
         ended = story.try_backup(false) => panic!("{ended:?}"),
-        said = until("it runs", || std::fs::read_to_string(&running).ok()) => said,
+        contents = until("it runs", || std::fs::read_to_string(&running).ok()) => contents,
     };
-    let (process, output) = said.trim().split_once(' ').unwrap();
+    let (process, output) = contents.trim().split_once(' ').unwrap();
     assert!(!Path::new(output).exists());
     until("what it began has ended", || {
         let state = std::fs::read_to_string(format!("/proc/{process}/stat"));

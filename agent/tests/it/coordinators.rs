@@ -33,8 +33,9 @@ async fn coordinators_of_older_generation_are_skipped_after_restart() {
             .unwrap()
     };
     let of = |number| Generation { number, restored: None };
-    let say = |all: [Generation; 3]| fleet.lock().generations = (1..).zip(all).collect();
-    say([of(0), of(0), of(1)]);
+    let set_generations =
+        |all: [Generation; 3]| fleet.lock().generations = (1..).zip(all).collect();
+    set_generations([of(0), of(0), of(1)]);
     assert_eq!(
         request_missing_backup(&client()).await.code(),
         Code::PointNotFound,
@@ -48,7 +49,7 @@ async fn coordinators_of_older_generation_are_skipped_after_restart() {
     assert_eq!(request_missing_backup(&next).await.code(), Code::PointNotFound);
     assert_eq!(*next.channel().1, *fleet.addresses[2]);
     // Only old coordinators remain.
-    say([of(0); 3]);
+    set_generations([of(0); 3]);
     let refused = request_missing_backup(&client()).await;
     assert_eq!(refused.code(), Code::Rollback);
     let kept = directory.path().join("generation.met");

@@ -109,7 +109,7 @@ async fn export_cut_short_at_any_block_is_refused() {
             }
         }
     }
-    for (begin, said) in [
+    for (begin, expected) in [
         (&b""[..], "empty"),
         (b"\x1f\x8b\x08\x00", "gunzip"),
         (b"\x28\xb5\x2f\xfd\x04", "unzstd"),
@@ -118,7 +118,7 @@ async fn export_cut_short_at_any_block_is_refused() {
         std::fs::write(&cut, begin).unwrap();
         let foreign = ExportPointStore::open(&cut, &story.env).await.err().unwrap();
         assert!(
-            matches!(&foreign, ExportError::NotAnExport { what, .. } if what.contains(said)),
+            matches!(&foreign, ExportError::NotAnExport { what, .. } if what.contains(expected)),
             "{foreign}"
         );
         let partial = ExportPointStore::open_partial(&cut, &story.env).await.err().unwrap();
@@ -136,7 +136,7 @@ async fn export_with_flipped_bit_is_rejected_or_unaffected() {
     exported(&story, &file).await;
     let whole = std::fs::read(&file).unwrap();
     let point = ExportPointStore::open(&file, &story.env).await.unwrap();
-    let said = point::point_store::PointStore::point(&point).clone();
+    let original = point::point_store::PointStore::point(&point).clone();
     let bad = story.path("bad");
     // Every seventh byte covers all fields and keeps the test fast.
     for at in (0..whole.len()).step_by(7) {
@@ -152,7 +152,7 @@ async fn export_with_flipped_bit_is_rejected_or_unaffected() {
             }
             // Tar padding and file modes are ignored.
             Ok(store) => {
-                assert_eq!(*point::point_store::PointStore::point(&store), said, "byte {at}");
+                assert_eq!(*point::point_store::PointStore::point(&store), original, "byte {at}");
             }
         }
     }

@@ -241,23 +241,23 @@ async fn local_backup_now_reports_why_it_waits() {
     story.fleet.lock().faults.refuse_uploads = vec![Code::NoSpace; 10_000];
     let request = v1::BackupNowRequest::default();
     let mut stream = client.backup_now(request).await.unwrap().into_inner();
-    let mut told = Vec::new();
+    let mut reasons = Vec::new();
     let mut point = None;
     while let Some(message) = stream.message().await.unwrap() {
         if message.waits_for.contains("refused by the test") {
             story.fleet.lock().faults.refuse_uploads.clear();
         }
-        told.push(message.waits_for);
+        reasons.push(message.waits_for);
         point = message.point;
     }
-    told.dedup();
+    reasons.dedup();
     assert_eq!(point.unwrap().sequence, 1);
     assert_eq!(
-        told.iter().map(|why| why.contains("refused by the test")).max(),
+        reasons.iter().map(|why| why.contains("refused by the test")).max(),
         Some(true),
-        "{told:?}"
+        "{reasons:?}"
     );
-    assert_eq!(told.last().map(String::as_str), Some(""), "{told:?}");
+    assert_eq!(reasons.last().map(String::as_str), Some(""), "{reasons:?}");
     stop.cancel();
     running.await.unwrap().unwrap();
 }

@@ -74,8 +74,8 @@ async fn files_without_read_permission_are_compared_without_root() {
         .current_dir("/")
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&done.stdout);
-    assert!(done.status.success() && said.contains("1 passed"), "{said}");
+    let stdout = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.success() && stdout.contains("1 passed"), "{stdout}");
     // Verify the restored files as root.
     let within = RESTRICTED_DIRECTORIES.map(|(path, _)| format!("{path}/within"));
     for path in

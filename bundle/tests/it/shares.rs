@@ -324,7 +324,7 @@ fn share_errors_have_actionable_messages() {
     let (set, other_set) = (one[0].set().to_string(), other[0].set().to_string());
     let key = secret(1).public().fingerprint().to_string();
     assert!(set.ends_with(&format!(" {}", &key[..8])), "{set}");
-    for (error, code, said) in [
+    for (error, code, expected) in [
         (
             combine_error(&[&one[0]]),
             Code::KeyMissing,
@@ -346,7 +346,7 @@ fn share_errors_have_actionable_messages() {
             format!("share 1 was provided twice (set {set}): each share counts only once"),
         ),
     ] {
-        assert_eq!((error.code(), error.to_string()), (code, said));
+        assert_eq!((error.code(), error.to_string()), (code, expected));
     }
 }
 
@@ -365,8 +365,8 @@ fn share_errors_do_not_leak_share_content() {
         String::from_utf8(swapped).unwrap(),
     ] {
         let error = RecoveryShare::from_text(&bad).err().unwrap();
-        let said = format!("{error} {error:?}");
-        assert!(hidden.iter().all(|part| !said.contains(part)), "{said}");
+        let message = format!("{error} {error:?}");
+        assert!(hidden.iter().all(|part| !message.contains(part)), "{message}");
     }
 }
 

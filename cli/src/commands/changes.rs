@@ -154,15 +154,17 @@ fn describe_group(view: &GroupView, most: usize) -> String {
         }
     };
     let has_several = view.changes.iter().any(|of| of.point != view.changes[0].point);
-    for ChangeView { path, change, said, told, .. } in view.changes.iter().take(most) {
+    for ChangeView { path, change, said: time_range, told: rendered, .. } in
+        view.changes.iter().take(most)
+    {
         let sign = match change {
             ItemChangeKind::Added => '+',
             ItemChangeKind::Deleted => '-',
             ItemChangeKind::Changed | ItemChangeKind::Attributes => '~',
             ItemChangeKind::Sealed => '?',
         };
-        let at = if has_several { format!("  ({said})") } else { String::new() };
-        text.push_str(&format!("  {sign} {}{at}\n{}", plain(path), indented_diff(told, 6)));
+        let at = if has_several { format!("  ({time_range})") } else { String::new() };
+        text.push_str(&format!("  {sign} {}{at}\n{}", plain(path), indented_diff(rendered, 6)));
     }
     if let Some(rest) = view.changes.get(most..).filter(|rest| !rest.is_empty()) {
         let number = |change| rest.iter().filter(|of| of.change == change).count();

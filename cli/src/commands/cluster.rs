@@ -222,13 +222,13 @@ mod tests {
             assert_eq!(read(&[text]).unwrap(), zone, "{text}");
         }
         assert_eq!(read(&["a=", "b=1=2"]).unwrap()["b"], "1=2");
-        for (texts, said) in [
+        for (texts, expected) in [
             (&["env=a", "env=b"][..], "\"a\" and \"b\""),
             (&["env"], "KEY=VALUE"),
             (&[" =x"], "KEY=VALUE"),
         ] {
             let refused = read(texts).unwrap_err();
-            assert!(refused.message().contains(said), "{refused}");
+            assert!(refused.message().contains(expected), "{refused}");
         }
     }
 }

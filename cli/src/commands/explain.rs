@@ -222,14 +222,14 @@ mod tests {
 
     #[test]
     fn explained_unknown_name_gets_a_suggestion() {
-        for (word, said) in [
+        for (word, expected) in [
             ("source-unreadible", "`strongroom explain source-unreadable`"),
             ("NO_SPAC", "`strongroom explain no-space`"),
             ("xyz", "`strongroom explain`"),
         ] {
             let error = ExplainView::all().filter_by_name(word).err().unwrap();
             let text = error.render(crate::global_args::Format::Table).unwrap();
-            assert!(text.contains(said), "{text}");
+            assert!(text.contains(expected), "{text}");
         }
     }
 }

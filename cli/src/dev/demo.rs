@@ -80,8 +80,8 @@ impl<'a> Demo<'a> {
     }
 
     /// Adds the current step and the log location to an error.
-    pub(super) fn add_error_context(&self, told: Result<()>) -> Result<()> {
-        told.map_err(|error| {
+    pub(super) fn add_error_context(&self, result: Result<()>) -> Result<()> {
+        result.map_err(|error| {
             let remedy = format!(
                 "the logs of all processes are in {}",
                 point::escape::path(self.state.path("logs"))

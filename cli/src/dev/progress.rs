@@ -23,7 +23,7 @@ pub(super) struct DemoReporter<'a> {
     context: &'a Context,
     started_millis: u64,
     step: String,
-    told: Vec<DemoStepRecord>,
+    records: Vec<DemoStepRecord>,
     /// Whether this is the tour, which prints only the main events, numbered.
     is_tour: bool,
     printed: usize,
@@ -37,7 +37,7 @@ impl<'a> DemoReporter<'a> {
             context,
             started_millis,
             step: "starting".to_owned(),
-            told: Vec::new(),
+            records: Vec::new(),
             is_tour,
             printed: 0,
         }
@@ -81,7 +81,11 @@ impl<'a> DemoReporter<'a> {
         // An `f64` is exact for any realistic duration.
         #[allow(clippy::cast_precision_loss)]
         let seconds = millis as f64 / 1000.0;
-        self.told.push(DemoStepRecord { seconds, step: self.step.clone(), text: text.to_owned() });
+        self.records.push(DemoStepRecord {
+            seconds,
+            step: self.step.clone(),
+            text: text.to_owned(),
+        });
         if self.is_tour || self.context.screen.is_json() {
             return Ok(());
         }
@@ -90,6 +94,6 @@ impl<'a> DemoReporter<'a> {
 
     /// Returns all recorded steps.
     pub(super) fn records(&self) -> &[DemoStepRecord] {
-        &self.told
+        &self.records
     }
 }

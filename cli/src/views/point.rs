@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn times_far_apart_produce_a_warning() {
-        for (offset_ms, said) in [
+        for (offset_ms, expected) in [
             (0, None),
             (-10 * MINUTE_MS, None),
             (10 * MINUTE_MS, None),
@@ -153,11 +153,13 @@ mod tests {
             (-180 * MINUTE_MS, Some("taken 3h before it was committed")),
             (3 * 1440 * MINUTE_MS, Some("taken 3d after it was committed")),
         ] {
-            let told = time_skew_warning(taken(offset_ms), LogTime::from_millis(COMMITTED_MS));
-            match (&told, said) {
+            let warning = time_skew_warning(taken(offset_ms), LogTime::from_millis(COMMITTED_MS));
+            match (&warning, expected) {
                 (None, None) => {}
-                (Some(told), Some(said)) => assert!(told.starts_with(said), "{told}"),
-                (told, said) => panic!("{offset_ms}: {told:?}, not {said:?}"),
+                (Some(warning), Some(expected)) => {
+                    assert!(warning.starts_with(expected), "{warning}");
+                }
+                (warning, expected) => panic!("{offset_ms}: {warning:?}, not {expected:?}"),
             }
         }
     }

@@ -112,17 +112,17 @@ const fn outcome_word(outcome: ItemOutcome) -> &'static str {
 pub(crate) fn end_lines(
     point: &str,
     plan: &RestorePlan<'_>,
-    told: &[RestoreTargetOutput],
+    outputs: &[RestoreTargetOutput],
     asked: RestoreOutputOptions,
 ) -> String {
     let mut text = String::new();
-    for (part, told) in plan.parts().zip(told) {
-        text.extend(told.differences.iter().flatten().map(difference_lines));
+    for (part, output) in plan.parts().zip(outputs) {
+        text.extend(output.differences.iter().flatten().map(difference_lines));
         let skipped = match asked.on_conflict {
             ConflictPolicy::Skip => part.planned().filter(is_left_different).count() as u64,
             ConflictPolicy::Overwrite | ConflictPolicy::Recreate | ConflictPolicy::Fail => 0,
         };
-        if let Some(report) = &told.report {
+        if let Some(report) = &output.report {
             text.push_str(&item_lines(part, report, asked));
             if !asked.is_dry_run {
                 text.push_str(&report_lines(point, &destination(part), report, skipped));

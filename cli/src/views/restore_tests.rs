@@ -46,7 +46,7 @@ fn equal_is_reported_only_for_compared_items() {
 #[test]
 fn a_plan_lists_attribute_changes() {
     let changes = ["mode 0755 -> 0700".to_owned(), "extended attribute user.\n is set".to_owned()];
-    for (action, reason, changes, said) in [
+    for (action, reason, changes, expected) in [
         (
             RestoreAction::Adjust,
             "attributes differ",
@@ -81,7 +81,7 @@ fn a_plan_lists_attribute_changes() {
             left_out: None,
             wave: 0,
         };
-        assert_eq!(reason_text(&planned), said);
+        assert_eq!(reason_text(&planned), expected);
     }
 }
 
@@ -137,7 +137,7 @@ impl TargetRestore for SingleItemTarget {
 /// Scripts have parsed this JSON since the first release. Fields may be added but never removed.
 #[test]
 fn json_of_a_restore_keeps_its_form() {
-    let told = || {
+    let outputs = || {
         let item = ItemReport {
             path: "x".to_owned(),
             outcome: ItemOutcome::NotEqual,
@@ -161,8 +161,8 @@ fn json_of_a_restore_keeps_its_form() {
     let view = |kinds: &[&'static str], has_directory| {
         let part = |kind: &&'static str| Box::new(SingleItemTarget(kind)) as Box<dyn TargetRestore>;
         let plan = RestorePlan::of(kinds.iter().map(part).collect());
-        let told: Vec<RestoreTargetOutput> = kinds.iter().map(|_| told()).collect();
-        serde_json::to_value(TargetsView::of(&plan, &told, asked, has_directory)).unwrap()
+        let outputs: Vec<RestoreTargetOutput> = kinds.iter().map(|_| outputs()).collect();
+        serde_json::to_value(TargetsView::of(&plan, &outputs, asked, has_directory)).unwrap()
     };
     let totals = json!({"create": 1, "overwrite": 0, "adjust": 0, "unchanged": 0, "skip": 0,
         "conflict": 0, "refused": 0, "bytes": 3});

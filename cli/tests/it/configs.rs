@@ -33,7 +33,7 @@ fn config_errors_name_file_line_key_and_remedy() {
     let operator = |text: &str| {
         run_with_config(directory.path(), "operator.toml", text, &["--operator-dir", ".", "status"])
     };
-    for (ran, said) in [
+    for (ran, expected) in [
         (agent(&AGENT.replace("path =", "pathh =")), &["agent.toml", "11", "pathh", "path"][..]),
         (agent(&AGENT.replace("state_dir", "statedir")), &["agent.toml", "3", "statedir"]),
         (agent("cluster = \"a\"\n"), &["agent.toml", "`coordinators`"]),
@@ -51,7 +51,7 @@ fn config_errors_name_file_line_key_and_remedy() {
     ] {
         assert_eq!(ran.code, 2, "{}", ran.stderr);
         assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
-        for words in said {
+        for words in expected {
             assert!(ran.stderr.contains(words), "{words}: {}", ran.stderr);
         }
     }

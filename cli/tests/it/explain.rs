@@ -21,10 +21,10 @@ fn root() -> PathBuf {
 fn explain_works_offline_and_suggests_fixes() {
     let ran = run(["explain", "source-unreadable"]);
     assert_eq!((ran.code, &*ran.stderr), (0, ""));
-    for said in
+    for expected in
         ["source-unreadable (finding): critical\n", "skipped.txt", "journalctl -u strongroom-agent"]
     {
-        assert!(ran.stdout.contains(said), "{said}: {}", ran.stdout);
+        assert!(ran.stdout.contains(expected), "{expected}: {}", ran.stdout);
     }
     let ran = run(["explain", "error[TIME_FROZEN]:"]);
     assert!(ran.stdout.contains("`strongroom fleet confirm-time`"), "{}", ran.stdout);

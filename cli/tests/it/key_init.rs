@@ -50,8 +50,8 @@ fn key_init_writes_share_files_but_no_private_key() {
         (&3.into(), &5.into())
     );
     let status = run_in(directory.path(), ["key", "status", "--recovery-pub", "keys/recovery.pub"]);
-    let said = format!("5 in set {}; any 3 of them reconstruct the key", shares[0].set().id());
-    assert!(status.stdout.contains(&said), "{}", status.stdout);
+    let expected = format!("5 in set {}; any 3 of them reconstruct the key", shares[0].set().id());
+    assert!(status.stdout.contains(&expected), "{}", status.stdout);
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn a_signing_key_must_be_hex_or_a_file() {
     assert_eq!(run_in(directory.path(), init).code, 0);
     let register =
         |key: &str| run_in(directory.path(), ["cluster", "register", "a", "--signing-key", key]);
-    for (key, code, said) in [
+    for (key, code, expected) in [
         ("12ab", 2, "\"12ab\""),
         ("garbage", 7, "unrecognized"),
         ("keys/recovery.key", 7, "private recovery key"),
@@ -93,7 +93,7 @@ fn a_signing_key_must_be_hex_or_a_file() {
     ] {
         let ran = register(key);
         assert_eq!(ran.code, code, "{key}: {}", ran.stderr);
-        assert!(ran.stderr.contains(said), "{key}: {}", ran.stderr);
+        assert!(ran.stderr.contains(expected), "{key}: {}", ran.stderr);
     }
 }
 

@@ -22,7 +22,7 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         all.extend(words);
         run_in(directory.path(), all)
     };
-    for (words, said) in [
+    for (words, expected) in [
         (&[][..], "--from FILE"),
         (&["--at", "14:05"], "--from FILE"),
         (&["--cluster", "a", "--at", "tomorrow"], "\"tomorrow\""),
@@ -52,7 +52,7 @@ fn restore_rejects_missing_or_conflicting_selectors() {
     ] {
         let ran = restore(words);
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
-        assert!(ran.stderr.contains(said), "{words:?}: {}", ran.stderr);
+        assert!(ran.stderr.contains(expected), "{words:?}: {}", ran.stderr);
     }
 }
 
@@ -62,8 +62,8 @@ fn what_kubernetes_variables_set_is_ignored_for_directories() {
     command.env("KUBECONFIG", "nowhere").env("STRONGROOM_SOCKET", "nowhere");
     let words = ["restore", "--from", "none.srx", "--to", "out", "--kek", "none.key"];
     let ran = command.args(words).output().unwrap();
-    let said = String::from_utf8(ran.stderr).unwrap();
-    assert!(said.starts_with("error[KEY_MISSING]"), "{said}");
+    let stderr = String::from_utf8(ran.stderr).unwrap();
+    assert!(stderr.starts_with("error[KEY_MISSING]"), "{stderr}");
 }
 
 #[test]
@@ -77,8 +77,8 @@ fn empty_variables_are_treated_as_unset() {
         let mut command = strongroom();
         command.envs(VARIABLES.map(|name| (name, "")));
         let ran = command.args(words).output().unwrap();
-        let said = String::from_utf8(ran.stderr).unwrap();
-        assert!(said.contains(expected), "{words:?}: {said}");
+        let stderr = String::from_utf8(ran.stderr).unwrap();
+        assert!(stderr.contains(expected), "{words:?}: {stderr}");
     }
 }
 
@@ -111,7 +111,7 @@ fn dev_rejects_unsafe_data_and_target_directories() {
     std::fs::write(at("source/config.yaml"), "replicas: 3").unwrap();
     std::fs::create_dir_all(at("mine")).unwrap();
     std::fs::write(at("mine/thesis"), "precious").unwrap();
-    for (out, data, code, said) in [
+    for (out, data, code, expected) in [
         ("mine", "state", 8, "mine"),
         ("out", "mine", 4, "thesis"),
         ("source/out", "state", 2, "source/out"),
@@ -121,7 +121,7 @@ fn dev_rejects_unsafe_data_and_target_directories() {
             ["dev", "--once", "--source", "source", "--restore-to", out, "--data", data],
         );
         assert_eq!(ran.code, code, "{}", ran.stderr);
-        assert!(ran.stderr.contains(said), "{}", ran.stderr);
+        assert!(ran.stderr.contains(expected), "{}", ran.stderr);
     }
     assert_eq!(std::fs::read_to_string(at("mine/thesis")).unwrap(), "precious");
     assert!(!at("state").exists());
@@ -162,9 +162,9 @@ fn every_time_flag_prints_the_parsed_time() {
         String::from_utf8(ran.stderr).unwrap()
     };
     for (words, option) in [(&restore[..], "--at"), (&export, "--at")] {
-        let said = run(words, "24.12.2020 00:50");
+        let stderr = run(words, "24.12.2020 00:50");
         let understood = format!("{option} is 2020-12-24 00:50:00 +01:00 (");
-        assert!(said.starts_with(&understood), "{words:?}: {said}");
+        assert!(stderr.starts_with(&understood), "{words:?}: {stderr}");
     }
     for (words, option, day) in [
         (&restore[..], "--at", "23:59:59"),
@@ -172,8 +172,8 @@ fn every_time_flag_prints_the_parsed_time() {
         (&["audit", "list", "--since"], "--since", "00:00:00"),
         (&["audit", "list", "--until"], "--until", "23:59:59"),
     ] {
-        let said = run(words, "2020-12-24");
-        assert!(said.starts_with(&format!("{option} is 2020-12-24 {day} +01:00 (")), "{said}");
+        let stderr = run(words, "2020-12-24");
+        assert!(stderr.starts_with(&format!("{option} is 2020-12-24 {day} +01:00 (")), "{stderr}");
         let refused = run(words, "12/24/2020");
         assert!(refused.starts_with("error[INVALID_ARGUMENT]: "), "{refused}");
         let parts = [option, "\"12/24/2020\"", "ambiguous"];

@@ -275,7 +275,7 @@ fn shares_with_different_faults_give_distinct_errors() {
             vec!["fingerprint".into(), "recovery.pub".into()],
         ),
     ];
-    for (what, shares, exit, code, said) in rows {
+    for (what, shares, exit, code, expected) in rows {
         let mut arguments =
             vec!["--output", "json", "restore", "--from", "point.srx", "--to", "out"];
         arguments.extend(shares.iter().flat_map(|share| ["--share", share]));
@@ -288,8 +288,8 @@ fn shares_with_different_faults_give_distinct_errors() {
         );
         let error = ran.error();
         let message = format!("{} {}", error["message"].as_str().unwrap(), error["remedy"]);
-        for said in said {
-            assert!(message.contains(&said), "{what}: {said:?} in {message}");
+        for expected in expected {
+            assert!(message.contains(&expected), "{what}: {expected:?} in {message}");
         }
         for secret in groups.iter().skip(4) {
             assert!(!message.contains(secret), "{what}: {message}");
@@ -336,8 +336,8 @@ fn a_share_argument_is_rejected_and_not_echoed() {
             let ran = holders.run(&verb.iter().chain(share).copied().collect::<Vec<_>>());
             assert_eq!(ran.code, 2, "{}", ran.stderr);
             assert!(ran.stderr.contains("command line"), "{}", ran.stderr);
-            let said = ran.stderr.to_lowercase();
-            assert!(words[1..].iter().all(|word| !said.contains(word)), "{said}");
+            let stderr = ran.stderr.to_lowercase();
+            assert!(words[1..].iter().all(|word| !stderr.contains(word)), "{stderr}");
         }
     }
 }
@@ -365,7 +365,7 @@ fn key_attest_checks_one_share_alone() {
     holders.write("other", &others.text(2));
     holders.write("forged", &forged(&holders.text(2)));
     holders.write("short", &holders.text(2)[..40]);
-    for (file, public, code, said) in [
+    for (file, public, code, expected) in [
         ("other", "recovery.pub", "WRONG_KEY", "other: share 2 "),
         ("forged", "recovery.pub", "DAMAGED", "forged: share 2 "),
         ("short", "recovery.pub", "KEY_TOO_SHORT", "short: "),
@@ -375,7 +375,7 @@ fn key_attest_checks_one_share_alone() {
     ] {
         let ran = attest(file, public);
         assert_eq!(ran.error()["code"], code, "{file}: {}", ran.stderr);
-        assert!(ran.error()["message"].as_str().unwrap().contains(said), "{}", ran.stderr);
+        assert!(ran.error()["message"].as_str().unwrap().contains(expected), "{}", ran.stderr);
     }
     let status = holders.run(&["key", "status", "--recovery-pub", "recovery-v1.pub"]);
     assert!(status.stdout.contains("none recorded"), "{}", status.stdout);
@@ -410,7 +410,7 @@ fn key_verify_decrypts_files_without_writing() {
         (&true.into(), &2.into(), &Value::Null)
     );
     assert_eq!(found["cluster_id"], "22".repeat(16));
-    for (holders, more, code, said) in [
+    for (holders, more, code, expected) in [
         (&holders, &bundle[..], "WRONG_KEY", "wraps.bundle"),
         (&others, &bundle[..2], "INVALID_ARGUMENT", "key.bundle"),
         (
@@ -432,7 +432,7 @@ fn key_verify_decrypts_files_without_writing() {
     ] {
         let ran = holders.run(&with(&verify, more));
         assert_eq!(ran.error()["code"], code, "{more:?}: {}", ran.stderr);
-        assert!(ran.error()["message"].as_str().unwrap().contains(said), "{}", ran.stderr);
+        assert!(ran.error()["message"].as_str().unwrap().contains(expected), "{}", ran.stderr);
     }
     let copied: Vec<String> =
         names(holders.directory.path()).into_iter().filter(|n| !n.ends_with(".bundle")).collect();

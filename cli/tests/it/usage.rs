@@ -54,7 +54,7 @@ fn usage_errors_keep_their_line_breaks() {
 
 #[test]
 fn usage_errors_exit_2_with_a_one_line_message() {
-    for (words, said) in [
+    for (words, expected) in [
         (&[][..], "command"),
         (&["frobnicate"], "'frobnicate'"),
         (&["status", "--loud"], "'--loud'"),
@@ -76,7 +76,7 @@ fn usage_errors_exit_2_with_a_one_line_message() {
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
         assert!(ran.stderr.starts_with("error[INVALID_ARGUMENT]: "), "{words:?}: {}", ran.stderr);
         let first = ran.stderr.lines().next().unwrap();
-        assert!(first.contains(said), "{words:?}: {first}");
+        assert!(first.contains(expected), "{words:?}: {first}");
         assert_eq!(ran.stdout, "", "{words:?}");
     }
 }

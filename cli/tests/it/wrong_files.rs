@@ -54,9 +54,15 @@ fn a_wrong_file_type_is_identified_in_the_error() {
         let is_taken = |file: &str| words == "audit verify" && file == "fleet.snap";
         for (file, is) in files.iter().filter(|(file, is)| *is != wanted && !is_taken(file)) {
             let ran = run_in(directory.path(), words.split(' ').chain([*file]));
-            let (said, help) = ran.stderr.split_once('\n').unwrap();
-            assert!(said.starts_with(&format!("error[{code}")), "{words} {file}: {said}");
-            assert!(said.ends_with(&format!("{file} is {is}, not {wanted}")), "{words}: {said}");
+            let (first_line, help) = ran.stderr.split_once('\n').unwrap();
+            assert!(
+                first_line.starts_with(&format!("error[{code}")),
+                "{words} {file}: {first_line}"
+            );
+            assert!(
+                first_line.ends_with(&format!("{file} is {is}, not {wanted}")),
+                "{words}: {first_line}"
+            );
             assert!(help.starts_with("  help: pass ") && !help.contains("copy"), "{words}: {help}");
         }
     }
@@ -87,8 +93,11 @@ fn what_is_corrupt_locally_is_damaged_without_scrub_hint() {
         "snapshot inspect fleet.snap",
         "audit verify fleet.snap",
     ] {
-        let said = run_in(directory.path(), words.split(' ')).stderr;
-        assert!(said.starts_with("error[DAMAGED]") && !said.contains("scrub"), "{words}: {said}");
+        let stderr = run_in(directory.path(), words.split(' ')).stderr;
+        assert!(
+            stderr.starts_with("error[DAMAGED]") && !stderr.contains("scrub"),
+            "{words}: {stderr}"
+        );
     }
 }
 
@@ -96,8 +105,8 @@ fn what_is_corrupt_locally_is_damaged_without_scrub_hint() {
 fn a_malformed_cluster_list_is_not_echoed() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("notes"), "root hunter2\n").unwrap();
-    let said = run_in(directory.path(), ["cluster", "enroll", "--file", "notes"]).stderr;
-    assert!(said.contains("line 1") && !said.contains("hunter2"), "{said}");
+    let stderr = run_in(directory.path(), ["cluster", "enroll", "--file", "notes"]).stderr;
+    assert!(stderr.contains("line 1") && !stderr.contains("hunter2"), "{stderr}");
 }
 
 #[test]
@@ -108,7 +117,7 @@ fn a_mistyped_config_key_gets_a_suggestion() {
         ("operator.toml", "coordinator = []", "cluster list --operator-dir .", "coordinators"),
     ] {
         std::fs::write(directory.path().join(file), text).unwrap();
-        let said = run_in(directory.path(), words.split(' ')).stderr;
-        assert!(said.ends_with(&format!("`{meant}`?\n")), "{said}");
+        let stderr = run_in(directory.path(), words.split(' ')).stderr;
+        assert!(stderr.ends_with(&format!("`{meant}`?\n")), "{stderr}");
     }
 }

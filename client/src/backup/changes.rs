@@ -59,7 +59,7 @@ struct ClusterChanges {
     /// Contains only the steps in the requested time range.
     timeline: Timeline,
     /// The diff of each pair in each timeline step.
-    told: Vec<Vec<RenderedChange>>,
+    rendered: Vec<Vec<RenderedChange>>,
     /// Commit time of the cluster's latest backup.
     newest: LogTime,
     unread: UnreadBackups,
@@ -179,9 +179,9 @@ impl ChangesQuery<'_> {
             BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
         });
         let detail = DiffDetail { is_full: self.is_full, assigns_groups: true };
-        let told =
+        let rendered =
             sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
-        unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));
+        unread.extend(rendered.iter().flatten().filter_map(|rendered| rendered.unread.clone()));
         unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
         unread.dedup_by_key(|(sequence, _)| *sequence);
         let roots = past.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
@@ -192,7 +192,7 @@ impl ChangesQuery<'_> {
         let (newest, removed) = (past.points[0].committed_ms, Vec::new());
         Ok(ClusterChanges {
             timeline,
-            told,
+            rendered,
             newest,
             unread,
             removed,

@@ -157,7 +157,7 @@ struct HistorySearchResult {
     files: Vec<PathBuf>,
     timeline: Timeline,
     /// The diff of each pair in each timeline step. Empty with `--brief`.
-    told: Vec<Vec<RenderedChange>>,
+    rendered: Vec<Vec<RenderedChange>>,
     /// Backups and files that could not be read.
     unread: Vec<UnreadView>,
     /// The path of an item with a similar name, to suggest.
@@ -220,13 +220,13 @@ async fn search_fleet(
         let versions = versions.filter(|version| version.change != ItemChangeKind::Deleted);
         let versions = versions.map(|version| (&timeline.points[version.first].info, version.item));
         labels.read(&reader, versions, session).await?;
-        let told = compute_diffs(&timeline, |_| &reader, &options.lines).await?;
-        Ok::<_, Error>((timeline, told, unread, kinds))
+        let rendered = compute_diffs(&timeline, |_| &reader, &options.lines).await?;
+        Ok::<_, Error>((timeline, rendered, unread, kinds))
     };
     let read = read.await;
     bar.finish();
     past.opened.store().end().await;
-    let (timeline, told, mut unread, kinds) = read?;
+    let (timeline, rendered, mut unread, kinds) = read?;
     let removed = fleet.take_removed(&cluster, &mut unread).await?.into_iter();
     let removed = removed.map(|sequence| (sequence, "it was pruned during the search".to_owned()));
     let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
@@ -234,7 +234,7 @@ async fn search_fleet(
     let is_unknown = timeline.steps.is_empty();
     let items = &past.opened.manifest().items;
     let alike = is_unknown.then(|| sources::history::nearest(text, items)).flatten().map(path_of);
-    Ok(HistorySearchResult { cluster, files: Vec::new(), timeline, told, unread, alike, kinds })
+    Ok(HistorySearchResult { cluster, files: Vec::new(), timeline, rendered, unread, alike, kinds })
 }
 
 async fn only_cluster(fleet: &Client) -> Result<String> {
@@ -295,12 +295,12 @@ async fn search_files(
         .iter()
         .for_each(|point| timeline.add_older(BackupView::of(point, &history::everything())));
     let readers: Vec<HistoryReader<'_>> = points.iter().map(HistoryReader::of).collect();
-    let told = compute_diffs(&timeline, |place| &readers[place], &options.lines).await?;
+    let rendered = compute_diffs(&timeline, |place| &readers[place], &options.lines).await?;
     Ok(HistorySearchResult {
         cluster: first.cluster_name,
         files,
         timeline,
-        told,
+        rendered,
         unread,
         alike,
         kinds,
@@ -319,10 +319,10 @@ struct VersionViewBuilder<'a> {
 impl VersionViewBuilder<'_> {
     /// Builds the view of `version_run`. `newest` is the latest version of the same item.
     fn of(&self, version_run: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
-        let HistorySearchResult { cluster, timeline, told, .. } = self.searched;
+        let HistorySearchResult { cluster, timeline, rendered, .. } = self.searched;
         let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
-        let told = version_run.pair.and_then(|(step, pair)| told.get(step)?.get(pair));
-        let change = match (version_run.change, told.map(|told| told.likeness)) {
+        let rendered = version_run.pair.and_then(|(step, pair)| rendered.get(step)?.get(pair));
+        let change = match (version_run.change, rendered.map(|rendered| rendered.likeness)) {
             (ItemChangeKind::Sealed, Some(ContentComparison::Differs)) => ItemChangeKind::Changed,
             (change, _) => change,
         };
@@ -351,7 +351,7 @@ impl VersionViewBuilder<'_> {
             size: is_there.then_some(version_run.item.size),
             command,
             caveat,
-            told: told.cloned().unwrap_or_default(),
+            told: rendered.cloned().unwrap_or_default(),
         }
     }
 

@@ -64,7 +64,7 @@ pub(crate) fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeAr
     match at {
         Some(at) if error.code() == Code::PointNotFound => Error::new(
             Code::PointNotFound,
-            format!("cluster {cluster} has no backup at or before {}", at.said),
+            format!("cluster {cluster} has no backup at or before {}", at.description),
         ),
         _ => error,
     }

@@ -37,7 +37,7 @@ pub struct TimeArgument {
     /// The absolute timestamp.
     pub time: LogTime,
     /// The display form, including the UTC offset.
-    pub said: String,
+    pub description: String,
     /// Whether the input included a time of day.
     has_clock: bool,
 }
@@ -63,7 +63,7 @@ pub fn parse_time(
         TimeArgumentUsage::Since => first,
         TimeArgumentUsage::AsOf | TimeArgumentUsage::Until(_) | TimeArgumentUsage::Deadline => last,
     };
-    let said = describe_time(time, now);
+    let description = describe_time(time, now);
     let present = now.timestamp().as_millisecond();
     let refused = match time_usage {
         TimeArgumentUsage::AsOf | TimeArgumentUsage::Since => {
@@ -75,12 +75,12 @@ pub fn parse_time(
     if let Some(place) = refused {
         let here = now.strftime("%Y-%m-%d %H:%M:%S %:z");
         return Err(format!(
-            "invalid time {text:?}: {said} is in {place}; the current time is {here}"
+            "invalid time {text:?}: {description} is in {place}; the current time is {here}"
         ));
     }
     let millis = u64::try_from(time.as_millisecond());
     let time = millis.map_err(|_| format!("invalid time {text:?}: it is before 1970"))?;
-    Ok(TimeArgument { time: LogTime::from_millis(time), said, has_clock })
+    Ok(TimeArgument { time: LogTime::from_millis(time), description, has_clock })
 }
 
 /// Parses `now`, a relative time in the past or future, or a Unix timestamp.

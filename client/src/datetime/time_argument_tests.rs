@@ -117,7 +117,7 @@ fn moments_parse_in_common_formats() {
 
 #[test]
 fn what_is_invalid_or_ambiguous_fails_with_a_reason() {
-    for (text, said) in [
+    for (text, expected) in [
         ("", "no date"),
         ("soon", "word \"soon\""),
         ("12/24/2026", "ambiguous"),
@@ -157,7 +157,7 @@ fn what_is_invalid_or_ambiguous_fails_with_a_reason() {
     ] {
         let refused = parse_to_rfc3339(text, TimeArgumentUsage::AsOf, &now()).expect_err(text);
         assert!(refused.contains(&format!("{text:?}")), "{refused}");
-        assert!(refused.contains(said), "{text}: {refused}");
+        assert!(refused.contains(expected), "{text}: {refused}");
     }
 }
 

@@ -169,14 +169,14 @@ mod tests {
     #[test]
     fn unchanged_restore_from_latest_backup_suggests_history() {
         let at = RecencyClaim::At(LogTime::from_millis(1));
-        for (offered, is_idle, is_told) in [
+        for (offered, is_idle, expects_hint) in [
             (RecencyClaim::Newest, true, true),
             (RecencyClaim::Newest, false, false),
             (at, true, false),
             (RecencyClaim::Exactly, true, false),
         ] {
             let words = unchanged_hint(offered, is_idle, "4s");
-            assert_eq!(words.is_some_and(|words| words.contains("backup history")), is_told);
+            assert_eq!(words.is_some_and(|words| words.contains("backup history")), expects_hint);
         }
     }
 }

@@ -171,18 +171,18 @@ impl TargetsView {
     /// Builds the view. `has_directory` indicates whether one of the targets is a directory.
     pub fn of(
         plan: &RestorePlan<'_>,
-        told: &[RestoreTargetOutput],
+        output: &[RestoreTargetOutput],
         asked: RestoreOutputOptions,
         has_directory: bool,
     ) -> Self {
         let is_directory = has_directory && plan.parts().len() == 1;
-        let view = |(part, told): (&dyn TargetRestore, &RestoreTargetOutput)| {
-            TargetView::of(part, told, asked, is_directory)
+        let view = |(part, output): (&dyn TargetRestore, &RestoreTargetOutput)| {
+            TargetView::of(part, output, asked, is_directory)
         };
-        let mut targets: Vec<TargetView> = plan.parts().zip(told).map(view).collect();
-        match (targets.pop(), targets.is_empty(), told.first()) {
-            (Some(one), true, Some(told)) if is_directory => {
-                Self::Directory(one.into_directory_view(told))
+        let mut targets: Vec<TargetView> = plan.parts().zip(output).map(view).collect();
+        match (targets.pop(), targets.is_empty(), output.first()) {
+            (Some(one), true, Some(output)) if is_directory => {
+                Self::Directory(one.into_directory_view(output))
             }
             (Some(one), true, _) => Self::One(one),
             (last, ..) => {

@@ -52,8 +52,8 @@ pub(super) async fn require_compatible_fleet(
         if let Some(fleet) = found.state.fleet() {
             let key =
                 KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
-            let said = &status.recovery_key_fingerprint;
-            if !said.is_empty() && said[..] != key.as_bytes()[..] {
+            let reported = &status.recovery_key_fingerprint;
+            if !reported.is_empty() && reported[..] != key.as_bytes()[..] {
                 return Err(Error::new(
                     Code::WrongFleet,
                     "the snapshot's recovery key differs from this fleet's",

@@ -219,7 +219,7 @@ impl HealthSummary {
             (need.severity != "critical", need.severity != "warning", need.place)
         });
 
-        let said = sentence(
+        let description = sentence(
             counted.len(),
             &clusters_behind,
             &clusters_with_loss,
@@ -235,9 +235,9 @@ impl HealthSummary {
         } else if status.restoring {
             "a coordinator snapshot is being restored; its clusters appear when the restore finishes".to_owned()
         } else if status.stale {
-            format!("according to one coordinator (possibly out of date), {said}")
+            format!("according to one coordinator (possibly out of date), {description}")
         } else {
-            said
+            description
         };
         Self { summary, clusters_behind, clusters_with_loss, needs }
     }

@@ -148,26 +148,28 @@ impl BundleManager {
         let this = self.inner.this;
         let topic = FindingHandle::of_node(&DISK_FILLING, this);
         let local = self.inner.raft.local();
-        let told = topic.open_finding(&local.state);
-        let horizon_ms = if told.is_some() { CLEAR_HORIZON_MS } else { WARN_HORIZON_MS };
+        let open_finding = topic.open_finding(&local.state);
+        let horizon_ms = if open_finding.is_some() { CLEAR_HORIZON_MS } else { WARN_HORIZON_MS };
         let outlook =
             self.blocking("look-ahead", move |inner| Ok(inner.sample_and_forecast(space))).await?;
         *lock(&self.inner.outlook) = outlook;
-        let command = match (outlook.and_then(|outlook| outlook.first_exhausted(horizon_ms)), told)
-        {
-            (Some((what, in_ms)), told) => {
-                let finding = disk_filling_finding(&topic, this.get(), what, in_ms, &local.state);
-                let was_reported = |told: &Finding| {
-                    (&told.message, &told.remedy) == (&finding.message, &finding.remedy)
-                };
-                if told.is_some_and(was_reported) {
-                    return Ok(());
+        let command =
+            match (outlook.and_then(|outlook| outlook.first_exhausted(horizon_ms)), open_finding) {
+                (Some((what, in_ms)), open_finding) => {
+                    let finding =
+                        disk_filling_finding(&topic, this.get(), what, in_ms, &local.state);
+                    let was_reported = |open_finding: &Finding| {
+                        (&open_finding.message, &open_finding.remedy)
+                            == (&finding.message, &finding.remedy)
+                    };
+                    if open_finding.is_some_and(was_reported) {
+                        return Ok(());
+                    }
+                    finding.into()
                 }
-                finding.into()
-            }
-            (None, Some(_)) => topic.clear(),
-            (None, None) => return Ok(()),
-        };
+                (None, Some(_)) => topic.clear(),
+                (None, None) => return Ok(()),
+            };
         self.record_finding(command).await;
         Ok(())
     }
@@ -365,7 +367,7 @@ mod tests {
 
     #[test]
     fn people_see_rounded_forecast_times() {
-        let told = |what, hours: u64| {
+        let forecast_message = |what, hours: u64| {
             disk_filling_finding(
                 &FindingHandle::of_fleet(&DISK_FILLING),
                 2,
@@ -375,11 +377,21 @@ mod tests {
             )
             .message
         };
-        assert!(told(DiskResource::Bytes, 24 * 6).contains("will be full in about 5 days"));
-        assert_eq!(told(DiskResource::Bytes, 24 * 6), told(DiskResource::Bytes, 24 * 5));
-        assert!(told(DiskResource::Files, 30).contains("run out of inodes in a day or two"));
-        assert!(told(DiskResource::Files, 3).contains("within a day"));
-        assert!(told(DiskResource::Bytes, 24 * 27).contains("will be full in about 3 weeks"));
+        assert!(
+            forecast_message(DiskResource::Bytes, 24 * 6).contains("will be full in about 5 days")
+        );
+        assert_eq!(
+            forecast_message(DiskResource::Bytes, 24 * 6),
+            forecast_message(DiskResource::Bytes, 24 * 5)
+        );
+        assert!(
+            forecast_message(DiskResource::Files, 30).contains("run out of inodes in a day or two")
+        );
+        assert!(forecast_message(DiskResource::Files, 3).contains("within a day"));
+        assert!(
+            forecast_message(DiskResource::Bytes, 24 * 27)
+                .contains("will be full in about 3 weeks")
+        );
     }
 
     #[test]
@@ -388,8 +400,9 @@ mod tests {
         let topic = FindingHandle::of_fleet(&DISK_FILLING);
         let remedy = disk_filling_finding(&topic, 2, DiskResource::Files, 0, &State::new()).remedy;
         assert!(remedy.contains("`strongroom policy show`"), "without clusters nothing is kept");
-        let told = format!("{{version: 1, policies: [{POLICY}]}}");
-        let [told, default] = [&told, DEFAULT].map(|text| PolicyFile::parse("f", text).unwrap());
-        assert!(told.policies.is_equivalent_to(&default.policies));
+        let suggested = format!("{{version: 1, policies: [{POLICY}]}}");
+        let [suggested, default] =
+            [&suggested, DEFAULT].map(|text| PolicyFile::parse("f", text).unwrap());
+        assert!(suggested.policies.is_equivalent_to(&default.policies));
     }
 }

@@ -144,16 +144,16 @@ impl BundleManager {
     /// Clears the damage findings of bundles that this node no longer needs, for example because
     /// their cluster was deleted or they moved to the bucket.
     async fn clear_obsolete_damage_findings(&self, state: &State) {
-        let told = state.findings_of(FindingScope::Node(self.inner.this)).map(|(key, _)| key);
-        let mut told: Vec<&FindingKey> =
-            told.filter(|key| key.kind == BUNDLE_DAMAGED.name).collect();
-        if told.is_empty() {
+        let reported = state.findings_of(FindingScope::Node(self.inner.this)).map(|(key, _)| key);
+        let mut reported: Vec<&FindingKey> =
+            reported.filter(|key| key.kind == BUNDLE_DAMAGED.name).collect();
+        if reported.is_empty() {
             return;
         }
         let needed = state.bundles().filter(|(_, row)| self.is_holder(state, row));
         let needed: BTreeSet<String> = needed.map(|(id, _)| id.short()).collect();
-        told.retain(|key| !needed.contains(&key.subject));
-        for key in told {
+        reported.retain(|key| !needed.contains(&key.subject));
+        for key in reported {
             self.record_finding(Command::ClearFinding(ClearFinding { key: key.clone() })).await;
         }
     }

@@ -70,16 +70,16 @@ impl LogHighWaterMarks {
 
     /// Returns the marks of these nodes, to be sent to the peers.
     pub(crate) fn to_messages(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<v1::Acknowledged> {
-        let told = |node: NodeId| {
+        let to_message = |node: NodeId| {
             let AcknowledgedMark { start_id, log_index } = self.of(node);
             v1::Acknowledged { node_id: node.get(), start_id, log_index }
         };
-        nodes.map(told).collect()
+        nodes.map(to_message).collect()
     }
 
     /// Merges the marks from the leader.
-    pub(super) fn merge(&self, told: &[v1::Acknowledged]) {
-        for &v1::Acknowledged { node_id, start_id, log_index } in told {
+    pub(super) fn merge(&self, marks: &[v1::Acknowledged]) {
+        for &v1::Acknowledged { node_id, start_id, log_index } in marks {
             self.advance(NodeId::new(node_id), AcknowledgedMark { start_id, log_index });
         }
     }

@@ -139,12 +139,12 @@ fn invariant_t1_new_leader_uses_existing_estimates() {
     assert_eq!(verdict, ClockRoundResult::Median { behind_ms: 0 });
     // A node that just started learns from a peer that almost no time has passed.
     let mut clock = LogClock::default();
-    let told = ClockRoundInput { known_elsewhere: &[known(0)], ..round(&voters, &heard, AT) };
-    assert!(matches!(clock.round(&told), ClockRoundResult::Jumped(jump) if jump.by_ms == HOUR));
+    let input = ClockRoundInput { known_elsewhere: &[known(0)], ..round(&voters, &heard, AT) };
+    assert!(matches!(clock.round(&input), ClockRoundResult::Jumped(jump) if jump.by_ms == HOUR));
     // A node's own estimate takes precedence over its peers'.
     let mut clock = clock_at_noon();
-    let told = ClockRoundInput { known_elsewhere: &[known(HOUR)], ..round(&voters, &heard, AT) };
-    assert!(matches!(clock.round(&told), ClockRoundResult::Jumped(_)));
+    let input = ClockRoundInput { known_elsewhere: &[known(HOUR)], ..round(&voters, &heard, AT) };
+    assert!(matches!(clock.round(&input), ClockRoundResult::Jumped(_)));
     assert_eq!(LogClock::default().now(AT), None);
 }
 
@@ -201,15 +201,15 @@ fn invariant_t1_confirmation_discards_older_estimates() {
         // The next leader and a third node both still have the old time.
         let others = [known(0)];
         for mut clock in [clock_at_noon(), LogClock::default()] {
-            let told = ClockRoundInput { known_elsewhere: &others, ..set };
-            assert_eq!(clock.round(&told), ClockRoundResult::Median { behind_ms }, "{offset}");
+            let input = ClockRoundInput { known_elsewhere: &others, ..set };
+            assert_eq!(clock.round(&input), ClockRoundResult::Median { behind_ms }, "{offset}");
             assert_eq!(clock.now(AT), Some(LogTimeEstimate { time: noon(offset), ..last }));
         }
         // An estimate based on that entry is valid.
         let others = [LogTimeEstimate { as_of: last.as_of, ..known(offset + HOUR) }];
-        let told = ClockRoundInput { known_elsewhere: &others, ..set };
+        let input = ClockRoundInput { known_elsewhere: &others, ..set };
         assert!(
-            matches!(clock_at_noon().round(&told), ClockRoundResult::Jumped(jump) if jump.by_ms == -HOUR)
+            matches!(clock_at_noon().round(&input), ClockRoundResult::Jumped(jump) if jump.by_ms == -HOUR)
         );
     }
 }

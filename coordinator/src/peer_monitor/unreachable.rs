@@ -21,7 +21,7 @@ pub(super) enum ReachabilityEvent {
 #[derive(Debug, Clone, Copy)]
 struct PeerOutage {
     since_ms: u64,
-    said_ms: Option<u64>,
+    logged_ms: Option<u64>,
 }
 
 /// The unresponsive nodes. Times are elapsed milliseconds.
@@ -41,19 +41,19 @@ impl UnreachablePeers {
         if answers {
             let silence = self.silent.remove(&node)?;
             let away_ms = now_ms.saturating_sub(silence.since_ms);
-            return silence.said_ms.map(|_| ReachabilityEvent::Back { away_ms });
+            return silence.logged_ms.map(|_| ReachabilityEvent::Back { away_ms });
         }
         let silence =
-            self.silent.entry(node).or_insert(PeerOutage { since_ms: now_ms, said_ms: None });
+            self.silent.entry(node).or_insert(PeerOutage { since_ms: now_ms, logged_ms: None });
         let away_ms = now_ms.saturating_sub(silence.since_ms);
-        let word = match silence.said_ms {
+        let word = match silence.logged_ms {
             None if away_ms >= UNREACHABLE_AFTER_MS => ReachabilityEvent::Gone,
-            Some(said) if now_ms >= said.saturating_add(LOG_INTERVAL_MS) => {
+            Some(logged_at) if now_ms >= logged_at.saturating_add(LOG_INTERVAL_MS) => {
                 ReachabilityEvent::StillGone { away_ms }
             }
             _ => return None,
         };
-        silence.said_ms = Some(now_ms);
+        silence.logged_ms = Some(now_ms);
         Some(word)
     }
 
@@ -75,18 +75,18 @@ mod tests {
     #[test]
     fn a_peer_outage_logs_start_reminders_and_end() {
         let (mut away, node) = (UnreachablePeers::default(), NodeId::new(2));
-        let mut said = Vec::new();
+        let mut logged = Vec::new();
         // The node is briefly busy, then unreachable for 25 minutes.
         for second in 0..1600 {
             let answers = !(10..13).contains(&second) && !(20..1520).contains(&second);
             if let Some(word) = away.record(node, answers, second * 1000) {
-                said.push((second, word));
+                logged.push((second, word));
             }
         }
         let still = |seconds: u64| ReachabilityEvent::StillGone { away_ms: seconds * 1000 };
         let back = ReachabilityEvent::Back { away_ms: 1_500_000 };
         assert_eq!(
-            said,
+            logged,
             [(25, ReachabilityEvent::Gone), (625, still(605)), (1225, still(1205)), (1520, back)]
         );
     }

@@ -101,7 +101,7 @@ fn labels_keep_their_source_text() {
 fn what_fails_validation_reports_its_line() {
     let keep = |keep| one("{}", keep);
     let test = |test| format!("{}tests:\n  - {test}\n", keep("{daily: 1}"));
-    for (text, said) in [
+    for (text, expected) in [
         (String::new(), &["line 1:", "map"][..]),
         ("policies: []".into(), &["line 1:", "missing version"]),
         ("version: 2\npolicies: []".into(), &["line 1:", "unsupported"]),
@@ -142,7 +142,7 @@ fn what_fails_validation_reports_its_line() {
     ] {
         let refused = parse(&text).err().unwrap_or_else(|| panic!("taken: {text}"));
         assert!(
-            refused.starts_with("f.yaml ") && said.iter().all(|part| refused.contains(part)),
+            refused.starts_with("f.yaml ") && expected.iter().all(|part| refused.contains(part)),
             "{text:.400}: {refused}"
         );
         assert!(!refused.to_lowercase().contains("options"), "{refused}");

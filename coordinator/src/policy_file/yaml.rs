@@ -30,17 +30,17 @@ pub(super) fn parse(text: &str) -> Result<YamlNode, PolicyFileProblem> {
     let options = serde_saphyr::options! { reject_unsupported_tags: true };
     let parsed: Spanned<RawYamlValue> = serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| {
-            let said = error.without_snippet().to_string();
-            let said = said.split(" at line ").next().unwrap_or_default();
+            let message = error.without_snippet().to_string();
+            let message = message.split(" at line ").next().unwrap_or_default();
             // Drop the parts of the message that are advice for programmers.
-            let said = said
+            let message = message
                 .split([',', ';'])
                 .filter(|part| !part.contains("Options") && !part.contains("_options"));
-            let said = said.collect::<Vec<_>>().join(",");
-            let said: String = said.chars().filter(|c| !c.is_control()).take(200).collect();
+            let message = message.collect::<Vec<_>>().join(",");
+            let message: String = message.chars().filter(|c| !c.is_control()).take(200).collect();
             PolicyFileProblem {
                 line: error.location().map_or(1, line),
-                what: format!("invalid YAML: {said}"),
+                what: format!("invalid YAML: {message}"),
             }
         })?;
     Ok(node(parsed, text))

@@ -168,9 +168,9 @@ fn holds_page(
 }
 
 fn erased_keys_message(state: &State, act: LogIndex, row: &Erasure) -> v1::ErasedKeys {
-    let nodes = row.nodes.iter().map(|(node, said)| v1::ErasedOnNode {
+    let nodes = row.nodes.iter().map(|(node, acknowledged_at)| v1::ErasedOnNode {
         node_id: node.get(),
-        acknowledged_ms: said.map_or(0, LogTime::as_millis),
+        acknowledged_ms: acknowledged_at.map_or(0, LogTime::as_millis),
         removed: state.was_removed(*node),
     });
     let left = |object: &&(LogIndex, proto_types::BundleId)| state.has_object(object.0, &object.1);

@@ -126,8 +126,8 @@ impl ServiceContext {
             sender.send(Ok(head)).await.ok()?;
             for cluster in clusters {
                 let (state, change) = (view.state.clone(), change.clone());
-                let judge = move || change.evaluate(&state, &cluster, now, message.points);
-                let Ok(answers) = env.blocking("judge-points", judge).await else {
+                let evaluate = move || change.evaluate(&state, &cluster, now, message.points);
+                let Ok(answers) = env.blocking("judge-points", evaluate).await else {
                     let error = ApiError::new(
                         Code::Internal,
                         "cannot evaluate the retention policy: the task that evaluates it stopped \

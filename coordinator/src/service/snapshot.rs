@@ -140,8 +140,8 @@ impl ServiceContext {
                 if let Err(error) = streamed {
                     tracing::warn!(event = "snapshot_not_saved", %error, "a snapshot failed");
                     // Sending fails only if the client has stopped reading.
-                    let telling = sender.send(Err(error.into()));
-                    let _ = tokio::time::timeout(CLIENT_READ_TIMEOUT, telling).await;
+                    let send_error = sender.send(Err(error.into()));
+                    let _ = tokio::time::timeout(CLIENT_READ_TIMEOUT, send_error).await;
                 }
             }),
         );

@@ -108,10 +108,11 @@ pub fn inspect(file: impl Read) -> Result<SnapshotInspection, SnapshotFileError>
     inspect_with_checksums(file, |_| {})
 }
 
-/// Like [`inspect`], but calls `tell` with each entry's `SHA256SUMS` line after the entry is read.
+/// Like [`inspect`], but calls `on_checksum` with each entry's `SHA256SUMS` line after the entry
+/// is read.
 pub(super) fn inspect_with_checksums(
     file: impl Read,
-    mut tell: impl FnMut(&str),
+    mut on_checksum: impl FnMut(&str),
 ) -> Result<SnapshotInspection, SnapshotFileError> {
     let stranger = |what: &str| SnapshotFileError::NotASnapshot { what: what.to_owned() };
     let unpacked =
@@ -131,10 +132,10 @@ pub(super) fn inspect_with_checksums(
         if entry.header().entry_type() != tar::EntryType::Regular {
             return Err(damaged(&name.escape_debug().to_string(), "is not a regular file"));
         }
-        let (bytes, told) = (entry.size(), check.sums.text().len());
+        let (bytes, previous_len) = (entry.size(), check.sums.text().len());
         check.entry(&name, bytes, &mut entry)?;
-        if check.sums.text().len() > told {
-            tell(&check.sums.text()[told..]);
+        if check.sums.text().len() > previous_len {
+            on_checksum(&check.sums.text()[previous_len..]);
         }
     }
     // The decoder verifies the last frame's checksum only when it is read to the end.

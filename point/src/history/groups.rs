@@ -29,7 +29,7 @@ pub struct ChangeEvent<'e> {
     /// The changed item.
     pub pair: &'e ItemPair,
     /// The rendered change.
-    pub told: &'e RenderedChange,
+    pub rendered: &'e RenderedChange,
 }
 
 /// Changes to one application or folder in one cluster at about the same time, newest first. Never
@@ -40,7 +40,7 @@ type ChangeLocation<'e> = (&'e str, &'e ItemGrouping);
 
 impl<'e> ChangeEvent<'e> {
     fn place(&self) -> ChangeLocation<'e> {
-        (&self.pair.item.key.source, &self.told.home)
+        (&self.pair.item.key.source, &self.rendered.home)
     }
 }
 
@@ -75,7 +75,7 @@ pub fn groups(mut events: Vec<ChangeEvent<'_>>) -> Vec<Vec<ChangeBurst<'_>>> {
     for burst in bursts {
         // Ignore which backup has each change, but preserve the order of changes to one item.
         let mut reads: Vec<_> =
-            burst.iter().map(|of| (&of.pair.item.key.path, of.change, of.told.mark)).collect();
+            burst.iter().map(|of| (&of.pair.item.key.path, of.change, of.rendered.mark)).collect();
         reads.sort_by_key(|(path, ..)| *path);
         let candidates = alike.entry((burst[0].place(), reads)).or_default();
         let is_near = |place: &usize| {
@@ -109,20 +109,21 @@ mod tests {
         let parts = changes.iter().map(|(_, _, app, path, mark)| {
             let item = item("prod", path, ItemKind::File, 1);
             let home = ItemGrouping { within: None, app: Some((*app).to_owned()) };
-            let told = RenderedChange { home, mark: [*mark; 32], ..RenderedChange::default() };
-            (ItemPair { item, before: None, change: ItemChangeKind::Changed }, told)
+            let rendered = RenderedChange { home, mark: [*mark; 32], ..RenderedChange::default() };
+            (ItemPair { item, before: None, change: ItemChangeKind::Changed }, rendered)
         });
         let parts: Vec<(ItemPair, RenderedChange)> = parts.collect();
-        let events =
-            changes.iter().zip(&parts).map(|((cluster, second, ..), (pair, told))| ChangeEvent {
+        let events = changes.iter().zip(&parts).map(|((cluster, second, ..), (pair, rendered))| {
+            ChangeEvent {
                 cluster,
                 points: [second - 1, *second].map(Sequence::new),
                 at: LogTime::from_millis(second * 1000),
                 after: None,
                 change: pair.change,
                 pair,
-                told,
-            });
+                rendered,
+            }
+        });
         let burst = |burst: &ChangeBurst<'_>| {
             let paths = burst.iter().map(|of| String::from_utf8_lossy(&of.pair.item.key.path));
             format!("{}:{}", burst[0].cluster, paths.collect::<String>())

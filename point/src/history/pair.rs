@@ -75,7 +75,7 @@ impl ItemPair {
     /// Describes the differences other than content and time, one per line.
     pub fn attribute_lines(&self) -> Vec<String> {
         let (Some(old), new) = (&self.before, &self.item) else { return Vec::new() };
-        let said = |item: &Item| {
+        let attributes = |item: &Item| {
             [
                 ("kind", crate::inspect::item_kind_name(item.kind).to_owned()),
                 ("mode", format!("{:04o}", item.mode)),
@@ -88,7 +88,8 @@ impl ItemPair {
                 ),
             ]
         };
-        let differing = said(old).into_iter().zip(said(new)).filter(|(old, new)| old != new);
+        let differing =
+            attributes(old).into_iter().zip(attributes(new)).filter(|(old, new)| old != new);
         let mut lines: Vec<String> =
             differing.map(|((name, old), (_, new))| format!("~ {name}: {old} -> {new}")).collect();
         // A record's extended attributes are its content.

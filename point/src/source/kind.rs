@@ -226,7 +226,7 @@ impl Debug for PreopenedSource {
 }
 
 impl SourceSettings for PreopenedSource {
-    fn fingerprint(&self, _said: &mut SettingsFingerprint) {}
+    fn fingerprint(&self, _fingerprint: &mut SettingsFingerprint) {}
 
     fn open(
         &self,

@@ -95,8 +95,8 @@ mod tests {
             ("ann@one.example:7401", "HOST:PORT"),
             ("", "missing"),
         ] {
-            let said = check_advertised(bad).unwrap_err().to_string();
-            assert!(said.contains(why) && said.contains("HOST:PORT"), "{bad}: {said}");
+            let message = check_advertised(bad).unwrap_err().to_string();
+            assert!(message.contains(why) && message.contains("HOST:PORT"), "{bad}: {message}");
         }
         for listen in ["0.0.0.0:7401", "[::]:0", "127.0.0.1:0"] {
             assert!(split_address(listen).is_ok(), "{listen}");

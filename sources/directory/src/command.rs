@@ -82,12 +82,12 @@ impl Source for CommandSource {
 impl CommandSource {
     /// Records and logs a failure with the program's standard error, which must stay on this
     /// machine (invariant K1).
-    fn failed(&self, problem: impl Display, said: &str) -> ReadError {
+    fn failed(&self, problem: impl Display, stderr: &str) -> ReadError {
         // A command that the agent killed has not failed.
         if !self.traces.is_closed() {
-            self.failure.get_or_init(|| describe_failure(&problem, said));
-            let said = point::escape::plain(said);
-            tracing::warn!(source = self.name, %problem, said, "source command failed");
+            self.failure.get_or_init(|| describe_failure(&problem, stderr));
+            let stderr = point::escape::plain(stderr);
+            tracing::warn!(source = self.name, %problem, said = stderr, "source command failed");
         }
         INCOMPLETE
     }

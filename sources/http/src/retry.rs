@@ -119,7 +119,7 @@ impl SnapshotRetryPolicy {
         progress: &dyn Progress,
         mut take: impl AsyncFnMut(bool) -> Result<T, SnapshotAttemptError>,
     ) -> Result<T, SnapshotAttemptError> {
-        let (mut since, mut attempts, mut told) = (Instant::now(), 1, String::new());
+        let (mut since, mut attempts, mut last_reason) = (Instant::now(), 1, String::new());
         loop {
             let miss = match take(attempts == ATTEMPTS_MAX).await {
                 Ok(taken) => return Ok(taken),
@@ -135,13 +135,13 @@ impl SnapshotRetryPolicy {
                     if miss.code() == Code::Unavailable && since.elapsed() < self.wait =>
                 {
                     let why = miss.to_string();
-                    if why != told {
+                    if why != last_reason {
                         let seconds = self.wait.as_secs();
                         progress
                             .on_wait(&format!("for source {source} (timeout {seconds} s): {why}"));
                         tracing::warn!(source, why, seconds, "source is not ready; waiting");
                     }
-                    told = why;
+                    last_reason = why;
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 _ => return Err(miss),

@@ -132,10 +132,10 @@ mod tests {
         definitions.put(&definition("True", false));
         assert_eq!(unserved(&definitions), ["example.com/Boat"]);
         assert!(!definitions.was_deleted(&boat));
-        let listed_anew = CrdTracker::default().after(definitions.clone());
+        let relisted = CrdTracker::default().after(definitions.clone());
         definitions.remove(&definition("True", true));
         assert!(unserved(&definitions).is_empty());
-        assert!(definitions.was_deleted(&boat) && listed_anew.was_deleted(&boat));
+        assert!(definitions.was_deleted(&boat) && relisted.was_deleted(&boat));
         definitions.put(&definition("True", true));
         assert!(!definitions.was_deleted(&boat));
     }

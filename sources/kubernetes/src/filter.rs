@@ -88,23 +88,25 @@ mod tests {
     fn what_matches_nothing_is_reported_by_flag() {
         let paths = ["core/ConfigMap/shop/app", "core/Secret/lab/db"];
         let point = point(&paths.map(|path| ("kubernetes", path, ItemKind::Object)));
-        let told = |kinds: &[&str], namespaces: &[&str], include: &[&str], exclude: &[&str]| {
-            let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-            let (kinds, namespaces) = (owned(kinds), owned(namespaces));
-            let filter = ObjectFilter { kinds, namespaces, ..ObjectFilter::default() };
-            let choice = RestoreItemSelection {
-                sources: None,
-                include: Patterns::new(include).unwrap(),
-                exclude: Patterns::for_exclusion(exclude).unwrap(),
-                filter: (!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn RestoreFilter>),
+        let unmatched =
+            |kinds: &[&str], namespaces: &[&str], include: &[&str], exclude: &[&str]| {
+                let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
+                let (kinds, namespaces) = (owned(kinds), owned(namespaces));
+                let filter = ObjectFilter { kinds, namespaces, ..ObjectFilter::default() };
+                let choice = RestoreItemSelection {
+                    sources: None,
+                    include: Patterns::new(include).unwrap(),
+                    exclude: Patterns::for_exclusion(exclude).unwrap(),
+                    filter: (!filter.is_empty())
+                        .then(|| Arc::new(filter) as Arc<dyn RestoreFilter>),
+                };
+                choice.unmatched_flags_among(
+                    point.items.iter().filter(|item| choice.matches_name(item)).collect(),
+                    &point,
+                )
             };
-            choice.unmatched_flags_among(
-                point.items.iter().filter(|item| choice.matches_name(item)).collect(),
-                &point,
-            )
-        };
         let unmet = |kinds: &[&str], namespaces: &[&str], include: &[&str]| {
-            told(kinds, namespaces, include, &[])
+            unmatched(kinds, namespaces, include, &[])
         };
         assert!(unmet(&["ConfigMap", "Secret"], &["shop", "lab"], &["app", "db"]).is_empty());
         assert_eq!(unmet(&[], &[], &["app", "slip"]), ["--include slip"]);
@@ -116,7 +118,7 @@ mod tests {
         );
         // An exclude pattern is checked against all items, regardless of the other flags.
         assert_eq!(
-            told(&[], &["shop"], &[], &["db", "APP", "*.bak"]),
+            unmatched(&[], &["shop"], &[], &["db", "APP", "*.bak"]),
             ["--exclude APP", "--exclude *.bak"]
         );
         assert_eq!(unmet(&["cm", "secret"], &[], &["app"]), ["--kind secret"]);

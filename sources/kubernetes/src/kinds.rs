@@ -330,9 +330,9 @@ mod tests {
             let groups = json!([{"metadata": {"name": "example.com"}, "versions": versions}]);
             let kinds = ServedKinds::of(serde_json::from_value(groups).unwrap());
             let name = KindName::new("example.com", "Boat");
-            let says: Vec<bool> =
+            let actual: Vec<bool> =
                 kinds.versions(&name).map(ServedKind::may_have_status_as_content).collect();
-            assert_eq!(says, expected, "{doors:?}");
+            assert_eq!(actual, expected, "{doors:?}");
             assert_eq!(kinds.get(&name), kinds.versions(&name).next());
         }
     }

@@ -447,8 +447,8 @@ mod tests {
             (r#"{"items":[]}"#, &None, 0),
             (r#"{"metadata":{},"items":[]}}"#, &None, 0),
         ] {
-            let (found, told) = read(page);
-            assert_eq!((&found, told.len()), (expected, objects), "{page}");
+            let (found, items) = read(page);
+            assert_eq!((&found, items.len()), (expected, objects), "{page}");
         }
     }
 

@@ -172,9 +172,9 @@ impl ClusterMirror {
             state.kinds = kinds;
             let before = state.standing.len();
             state.standing.retain(|kind, standing| {
-                let is_told =
+                let has_issue =
                     matches!(standing, KindWatchState::Troubled(..) | KindWatchState::Unwatched(_));
-                followed.contains(kind) || !is_told
+                followed.contains(kind) || !has_issue
             });
             // Clearing a kind's issue also counts as a change, so that it is reported.
             if state.standing.len() < before {

@@ -42,9 +42,9 @@ pub(crate) fn rewrite_namespaces(
     object: &mut Value,
     names: &NamespaceMap,
 ) -> NamespaceMappingNotes {
-    let mut told = NamespaceMappingNotes::default();
+    let mut notes = NamespaceMappingNotes::default();
     if names.is_empty() {
-        return told;
+        return notes;
     }
     let is_helms = kind.is("", "Secret") && object["type"] == HELM_RELEASE_TYPE;
     // Handle Secret data separately, because it is base64-encoded.
@@ -52,7 +52,7 @@ pub(crate) fn rewrite_namespaces(
         true => object.as_object_mut().and_then(|object| object.remove("data")),
         false => None,
     };
-    let mut walk = NamespaceRewriter { kind, names, told: &mut told };
+    let mut walk = NamespaceRewriter { kind, names, notes: &mut notes };
     walk.value(object, "", &mut String::new());
     if let Some(mut data) = data {
         let secrets = data.as_object_mut().into_iter().flatten();
@@ -70,15 +70,15 @@ pub(crate) fn rewrite_namespaces(
         object["data"] = data;
     }
     if is_helms {
-        told.left.push("data.release (Helm's release record)".to_owned());
+        notes.left.push("data.release (Helm's release record)".to_owned());
     }
-    told
+    notes
 }
 
 struct NamespaceRewriter<'a> {
     kind: &'a KindName,
     names: &'a NamespaceMap,
-    told: &'a mut NamespaceMappingNotes,
+    notes: &'a mut NamespaceMappingNotes,
 }
 
 impl NamespaceRewriter<'_> {
@@ -163,7 +163,7 @@ impl NamespaceRewriter<'_> {
             return;
         }
         if has_certificate_for(text, self.names) {
-            self.told.left.push(format!("{path} (a certificate that must be reissued)"));
+            self.notes.left.push(format!("{path} (a certificate that must be reissued)"));
         }
         let is_name = self.is_name(key, path) && is_list(text);
         let may_be_name = self.may_be_name(key, path);
@@ -185,10 +185,10 @@ impl NamespaceRewriter<'_> {
         let is_variable = path.ends_with(".value");
         let is_of_people = path.starts_with("data.") || is_variable;
         if is_name && end > 0 && is_of_people && is_namespace_key(key) {
-            push_unique(&mut self.told.by_key, if is_variable { key } else { path });
+            push_unique(&mut self.notes.by_key, if is_variable { key } else { path });
         }
         if may_be {
-            push_unique(&mut self.told.left, path);
+            push_unique(&mut self.notes.left, path);
         }
         if end > 0 {
             moved.push_str(&text[end..]);
@@ -221,8 +221,8 @@ mod tests {
             // Swap two namespaces to check that no name is mapped twice.
             ("lab".to_owned(), "shop".to_owned()),
         ]);
-        let told = rewrite_namespaces(&KindName::new(kind.0, kind.1), &mut object, &names);
-        (object, told.left)
+        let notes = rewrite_namespaces(&KindName::new(kind.0, kind.1), &mut object, &names);
+        (object, notes.left)
     }
 
     #[test]
@@ -327,14 +327,14 @@ mod tests {
         // Ambiguous references are reported.
         let object = json!({"metadata": {"labels": {"team": "shop"}}, "namespaceSelector": {"matchLabels":
             {"team": "shop"}}, "args": ["-n", "shop"], "env": [{"name": "PLACE", "value": "shop"}]});
-        let told = ["args[1]", "env[0].value", "namespaceSelector.matchLabels.team"];
+        let expected_notes = ["args[1]", "env[0].value", "namespaceSelector.matchLabels.team"];
         assert_eq!(
             moved(("apps", "Deployment"), object.clone()),
-            (object, told.map(str::to_owned).to_vec())
+            (object, expected_notes.map(str::to_owned).to_vec())
         );
         let object = json!({"metadata": {"labels": {"team": "shop"}}});
-        let told = vec!["metadata.labels.team".to_owned()];
-        assert_eq!(moved(("", "Namespace"), object.clone()), (object, told));
+        let expected_notes = vec!["metadata.labels.team".to_owned()];
+        assert_eq!(moved(("", "Namespace"), object.clone()), (object, expected_notes));
     }
 
     #[test]
@@ -351,8 +351,8 @@ mod tests {
                 "TEMPORAL_NAMESPACE",
             ),
         ] {
-            let told = rewrite_namespaces(&KindName::new("", kind), &mut object, &names);
-            assert_eq!(told.by_key, [expected], "{object}");
+            let notes = rewrite_namespaces(&KindName::new("", kind), &mut object, &names);
+            assert_eq!(notes.by_key, [expected], "{object}");
         }
     }
 
@@ -383,7 +383,7 @@ mod tests {
 
     #[test]
     fn kubernetes_what_is_ambiguous_is_kept_and_reported() {
-        for (text, is_told) in [
+        for (text, is_reported) in [
             ("http://db.shop:5432", true),
             ("namespace: shop", true),
             ("sum(up{namespace=\"shop\"})", true),
@@ -400,7 +400,7 @@ mod tests {
             ("https://shop.example.com/", false),
         ] {
             let object = json!({"data": {"text": text}});
-            let expected = if is_told { vec!["data.text".to_owned()] } else { vec![] };
+            let expected = if is_reported { vec!["data.text".to_owned()] } else { vec![] };
             assert_eq!(moved(("", "ConfigMap"), object.clone()), (object, expected), "{text}");
         }
         let release = json!({"type": HELM_RELEASE_TYPE, "data": {"release": "SDRz"}});

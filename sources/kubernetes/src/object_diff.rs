@@ -14,7 +14,7 @@ use super::name::ObjectName;
 pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
     knows: |item, _| item.kind == ItemKind::Object,
     beside: &[],
-    tell: |all, _| all.iter().map(render_diff).collect(),
+    render: |all, _| all.iter().map(render_diff).collect(),
     home: application_of,
     home_reads: true,
 };

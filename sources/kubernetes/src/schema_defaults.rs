@@ -111,7 +111,7 @@ mod tests {
             {"name": "v2", "schema": {"openAPIV3Schema": {"properties": {"spec": {"type": "object"}}}}}]}});
         assert_eq!((schema(&definition, "v2"), schema(&definition, "v3")), (None, None));
         let schema = schema(&definition, "v1").unwrap();
-        for (said, expected) in [
+        for (given_spec, expected) in [
             (json!({}), json!({"rig": "sloop", "crew": {"size": 2}, "flag": "white"})),
             (
                 json!({"rig": "ketch", "crew": {"size": 7}, "flag": null}),
@@ -123,9 +123,9 @@ mod tests {
                     "more": {}, "crew": {"size": 2}, "flag": "white"}),
             ),
         ] {
-            let mut object = json!({ "spec": said });
+            let mut object = json!({ "spec": given_spec });
             fill(&schema, &mut object);
-            assert_eq!(object, json!({ "spec": expected }), "{said}");
+            assert_eq!(object, json!({ "spec": expected }), "{given_spec}");
         }
         let there = json!({"metadata": {"name": "a"}, "spec": {"a": 1, "b": [{"c": 2, "d": 3}]}});
         for (wanted, expected) in [

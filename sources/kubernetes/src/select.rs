@@ -93,9 +93,9 @@ impl KubeSelectionPolicy {
     pub(super) fn list_selector(&self, kind: &KindName) -> ListSelector {
         let is_wanted = || self.selection.include.expanded().any(|glob| names_kind(glob, kind));
         // Services identify generated Endpoints more reliably than the label does.
-        let is_told = || kind.is("", "Endpoints") && self.lists(&KindName::new("", "Service"));
+        let has_services = || kind.is("", "Endpoints") && self.lists(&KindName::new("", "Service"));
         let without = generated::unmanaged_selector(kind);
-        let without = without.filter(|_| !self.everything && !is_wanted() && !is_told());
+        let without = without.filter(|_| !self.everything && !is_wanted() && !has_services());
         let labels = Some(self.labels.clone()).filter(|labels| !labels.is_empty());
         let labels: Vec<String> = labels.into_iter().chain(without).collect();
         ListSelector::with_labels(&labels.join(","))

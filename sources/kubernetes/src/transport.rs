@@ -186,8 +186,8 @@ pub(super) async fn request_bytes(
     if !code.is_client_error() && !code.is_server_error() {
         return Ok(bytes);
     }
-    let (mut status, told) = refusal(&bytes, code.as_u16());
-    if let Some(after) = after.or(told) {
+    let (mut status, body_delay) = refusal(&bytes, code.as_u16());
+    if let Some(after) = after.or(body_delay) {
         // A throttled response may carry the delay only in the header.
         let details = status.details.get_or_insert_with(|| StatusDetails {
             name: String::new(),
@@ -244,8 +244,8 @@ mod tests {
         }
         client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
         // From here on, act as the API server.
-        let told = asked.len();
-        while asked.len() == told || !asked.ends_with(b"\r\n\r\n") {
+        let connect_len = asked.len();
+        while asked.len() == connect_len || !asked.ends_with(b"\r\n\r\n") {
             asked.push(client.read_u8().await.unwrap());
         }
         let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";

@@ -221,7 +221,7 @@ impl ClusterWatcher {
                 env.spawn.task("watch a kind", Box::pin(task));
             }
             let changed = self.mirror.kinds_changed.notified();
-            let is_told = if hears_of_kinds && unserved.is_empty() {
+            let was_notified = if hears_of_kinds && unserved.is_empty() {
                 changed.await;
                 true
             } else {
@@ -229,7 +229,7 @@ impl ClusterWatcher {
                 let pause = look_again.unwrap_or(PAUSE_LONG);
                 tokio::time::timeout(pause, changed).await.is_ok()
             };
-            if is_told {
+            if was_notified {
                 stored.invalidate();
             }
             tokio::time::sleep(KINDS_PAUSE).await;
@@ -355,8 +355,8 @@ impl ClusterWatcher {
                     return;
                 }
                 Err(failure) => {
-                    let tells_nothing = liveness.responded_since(begun) && *version == before;
-                    stuck = if tells_nothing { stuck + 1 } else { 0 };
+                    let made_no_progress = liveness.responded_since(begun) && *version == before;
+                    stuck = if made_no_progress { stuck + 1 } else { 0 };
                     if stuck >= STUCK_MAX && !failure.is_connection_failure() {
                         // The watch fails on the same event every time and would never get past it.
                         self.mirror.mark_relisting(&kind.name);
@@ -542,8 +542,8 @@ impl ClusterWatcher {
         liveness: &KindLiveness<'_>,
     ) -> Result<(), ApiFailure> {
         let which = self.mirror.policy().list_selector(&kind.name);
-        let each = |told| {
-            match told {
+        let each = |update| {
+            match update {
                 WatchUpdate::Something => {
                     self.mirror.mark_watched(&kind.name);
                     return liveness.record_response();

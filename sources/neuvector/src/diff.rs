@@ -16,7 +16,7 @@ use super::items::{NeuVectorInstallation, SECRET, is_key, key_of};
 pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
     knows: |item, root| is_key(item) && root.and_then(NeuVectorInstallation::of).is_some(),
     beside: &[SECRET],
-    tell: render_diffs,
+    render: render_diffs,
     // A rule, its groups and its position in the list change together.
     home: |item, _| {
         let section = key_of(item).and_then(|key| endpoint::of_key(&key)).map(|of| of.section);

@@ -71,20 +71,27 @@ pub async fn diff(
         beside: &beside[side],
     });
     let detail = DiffDetail { is_full, assigns_groups: false };
-    let told = render_changes(&[BackupComparison { sides, pairs: &pairs }], detail).await?;
+    let rendered = render_changes(&[BackupComparison { sides, pairs: &pairs }], detail).await?;
     let mut diff = PointDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
-    for (pair, told) in pairs.iter().zip(told.into_iter().flatten()) {
+    for (pair, rendered) in pairs.iter().zip(rendered.into_iter().flatten()) {
         match pair.sides() {
             [Some(old), Some(new)] => {
-                let content = told.likeness != ContentComparison::Same;
+                let content = rendered.likeness != ContentComparison::Same;
                 let metadata = match is_one_cluster {
                     true => !old.same_metadata(new),
-                    false => told.has_other_attributes,
+                    false => rendered.has_other_attributes,
                 };
                 if content || metadata {
-                    let compared = told.likeness != ContentComparison::Unknown;
+                    let compared = rendered.likeness != ContentComparison::Unknown;
                     let (old, new) = (ItemListing::of(old), ItemListing::of(new));
-                    diff.changed.push(ChangedItem { old, new, content, metadata, compared, told });
+                    diff.changed.push(ChangedItem {
+                        old,
+                        new,
+                        content,
+                        metadata,
+                        compared,
+                        told: rendered,
+                    });
                 }
             }
             [Some(old), None] => diff.removed.push(ItemListing::of(old)),

@@ -134,9 +134,9 @@ pub async fn render_changes(
     // An item that is a key in any of these backups is treated as a key in all of them.
     let items = all.iter().flat_map(|of| of.pairs).flat_map(ItemPair::sides).flatten();
     let keys: HashSet<&ItemKey> = items.filter(|item| is_key(item)).map(|item| &item.key).collect();
-    let (mut told, mut jobs) = (Vec::new(), Vec::new());
+    let (mut rendered, mut jobs) = (Vec::new(), Vec::new());
     for (number, comparison) in all.iter().enumerate() {
-        told.push(plan(number, comparison, (&keys, detail), &mut jobs));
+        rendered.push(plan(number, comparison, (&keys, detail), &mut jobs));
     }
     let (mut batch, mut bytes, mut left) = (Vec::new(), 0, ALL_BYTES_MAX);
     for job in jobs {
@@ -144,24 +144,24 @@ pub async fn render_changes(
             let limit = ByteCount::new(ALL_BYTES_MAX);
             for task in job.tasks.iter().filter(|task| task.is_compared) {
                 let note = format!("not compared: more than {limit} changed; select fewer items");
-                told[job.number][task.place].note = Some(note);
+                rendered[job.number][task.place].note = Some(note);
             }
             continue;
         };
         (left, bytes) = (rest, bytes + job.all_bytes());
         batch.push(job);
         if bytes >= BATCH_BYTES {
-            run(&std::mem::take(&mut batch), detail, &mut told).await?;
+            run(&std::mem::take(&mut batch), detail, &mut rendered).await?;
             bytes = 0;
         }
     }
-    run(&batch, detail, &mut told).await?;
-    for (comparison, told) in all.iter().zip(&mut told) {
-        for (pair, told) in comparison.pairs.iter().zip(told) {
-            told.add_attributes(pair.attribute_lines());
+    run(&batch, detail, &mut rendered).await?;
+    for (comparison, rendered) in all.iter().zip(&mut rendered) {
+        for (pair, rendered) in comparison.pairs.iter().zip(rendered) {
+            rendered.add_attributes(pair.attribute_lines());
         }
     }
-    Ok(told)
+    Ok(rendered)
 }
 
 /// Renders each pair from the manifests alone, and adds jobs for the pairs whose content is needed.
@@ -192,11 +192,11 @@ fn plan<'a>(
             // another kind is also treated as a key.
             || diff_renderer.is_none()
                 && (root.is_some() || pair.sides().iter().flatten().any(|item| has_renderer(item, root)));
-        let (mut told, is_compared) =
+        let (mut rendered, is_compared) =
             render_from_manifest(pair, diff_renderer.is_some(), is_key, root.is_some());
         let diff_renderer = diff_renderer.unwrap_or(&FILE_RENDERER);
         if detail.assigns_groups {
-            told.home = (diff_renderer.home)(&pair.item, &[]);
+            rendered.home = (diff_renderer.home)(&pair.item, &[]);
         }
         let mut beside = Vec::new();
         for (side, name) in
@@ -209,7 +209,7 @@ fn plan<'a>(
         let reads_home =
             detail.assigns_groups && diff_renderer.home_reads && pair.item.size <= TEXT_BYTES_MAX;
         if let Some((_, name, item)) = large {
-            told.note =
+            rendered.note =
                 Some(format!("{name} is too large to compare ({})", ByteCount::new(item.size)));
         } else if is_compared || reads_home {
             let task = DiffTask { place, pair, is_key, is_compared };
@@ -230,7 +230,7 @@ fn plan<'a>(
                 jobs.push(DiffJob { number, sides, diff_renderer, roots, beside, tasks, bytes });
             }
         }
-        all.push(told);
+        all.push(rendered);
     }
     all
 }
@@ -241,15 +241,15 @@ fn has_renderer(item: &Item, root: Option<&Item>) -> bool {
 
 /// Renders a pair without reading its content, and returns whether to read it.
 ///
-/// `is_told` means that the source kind has a renderer for the item. `is_of_server` means that the
-/// source has a root record.
+/// `has_renderer` means that the source kind has a renderer for the item. `is_of_server` means
+/// that the source has a root record.
 fn render_from_manifest(
     pair: &ItemPair,
-    is_told: bool,
+    has_renderer: bool,
     is_key: bool,
     is_of_server: bool,
 ) -> (RenderedChange, bool) {
-    let said = |likeness, note: &str| (RenderedChange::with_note(likeness, note), false);
+    let note_only = |likeness, note: &str| (RenderedChange::with_note(likeness, note), false);
     let bare = |likeness| RenderedChange { likeness, ..RenderedChange::default() };
     let (Some(old), new) = (&pair.before, &pair.item) else {
         return (RenderedChange::default(), false);
@@ -259,19 +259,19 @@ fn render_from_manifest(
     match new.kind {
         _ if pair.change == ItemChangeKind::Attributes => (bare(ContentComparison::Same), false),
         ItemKind::Record if old.kind != new.kind => (RenderedChange::default(), false),
-        ItemKind::Record if is_told => (RenderedChange::default(), true),
+        ItemKind::Record if has_renderer => (RenderedChange::default(), true),
         ItemKind::Record if new.key.path.is_empty() => (bare(ContentComparison::Restless), false),
-        ItemKind::Record => said(ContentComparison::Differs, "value differs (hidden)"),
+        ItemKind::Record => note_only(ContentComparison::Differs, "value differs (hidden)"),
         _ if !old.kind.is_bytes() || !new.kind.is_bytes() => (RenderedChange::default(), false),
         _ if is_of_server && is_snapshot(new) => {
-            said(ContentComparison::Restless, "snapshot file, which differs in every backup")
+            note_only(ContentComparison::Restless, "snapshot file, which differs in every backup")
         }
-        _ if is_sealed && largest > COMPARED_BYTES_MAX => said(
+        _ if is_sealed && largest > COMPARED_BYTES_MAX => note_only(
             ContentComparison::Unknown,
             &format!("not compared: large, and encrypted with different keys; {sizes}"),
         ),
         _ if is_sealed => (bare(ContentComparison::Unknown), true),
-        _ if is_key && !is_told => said(ContentComparison::Differs, HIDDEN),
+        _ if is_key && !has_renderer => note_only(ContentComparison::Differs, HIDDEN),
         _ if largest > TEXT_BYTES_MAX => (too_large(old.size, new.size), false),
         _ => (RenderedChange::default(), true),
     }
@@ -363,13 +363,14 @@ async fn run(
         }
     }
     let Some(first) = jobs.first() else { return Ok(()) };
-    let said = first.sides[0].reader.through.env().blocking("format changes", move || {
-        let said = works.iter().flat_map(|(of, differing, beside)| (of.tell)(differing, beside));
-        said.map(|rendered| rendered.finished(detail.is_full)).collect::<Vec<_>>()
+    let results = first.sides[0].reader.through.env().blocking("format changes", move || {
+        let results =
+            works.iter().flat_map(|(of, differing, beside)| (of.render)(differing, beside));
+        results.map(|rendered| rendered.finished(detail.is_full)).collect::<Vec<_>>()
     });
-    for ((number, place), said) in places.into_iter().zip(said.await?) {
+    for ((number, place), result) in places.into_iter().zip(results.await?) {
         let rendered = &mut all[number][place];
-        *rendered = RenderedChange { home: std::mem::take(&mut rendered.home), ..said };
+        *rendered = RenderedChange { home: std::mem::take(&mut rendered.home), ..result };
     }
     Ok(())
 }

@@ -51,10 +51,10 @@ fn history_reports_item_creation_changes_and_deletion() {
     let found: Vec<_> = timeline.version_runs().into_values().collect();
     assert_eq!((found.len(), found[0][0].item.key.path.as_slice()), (1, &b"menu"[..]));
     let number = |place: usize| timeline.points[place].info.sequence.get();
-    let told: Vec<(ItemChangeKind, u64, u64)> =
+    let actual: Vec<(ItemChangeKind, u64, u64)> =
         found[0].iter().map(|s| (s.change, number(s.first), number(s.last))).collect();
     assert_eq!(
-        told,
+        actual,
         [
             (ItemChangeKind::Sealed, 8, 8),
             (ItemChangeKind::Added, 7, 7),

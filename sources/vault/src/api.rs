@@ -85,7 +85,7 @@ pub(super) struct VaultNode {
 /// The active (leader) node.
 pub(super) struct ActiveVaultNode {
     pub(super) server: ServerClient,
-    said: VaultLeaderStatus,
+    leader_status: VaultLeaderStatus,
 }
 
 impl VaultNode {
@@ -179,26 +179,28 @@ impl VaultEndpoints {
     /// requests.
     pub(super) async fn active(&self) -> Result<ActiveVaultNode, SnapshotAttemptError> {
         self.first(async |endpoint| {
-            let ActiveVaultNode { server, said } = self.ask_leader(endpoint).await?;
-            if said.is_self {
-                return Ok(ActiveVaultNode { server, said });
+            let ActiveVaultNode { server, leader_status } = self.ask_leader(endpoint).await?;
+            if leader_status.is_self {
+                return Ok(ActiveVaultNode { server, leader_status });
             }
-            if said.leader_address.is_empty() {
+            if leader_status.leader_address.is_empty() {
                 return Err(SnapshotAttemptError::NotReady(format!(
                     "{} has no leader",
                     endpoint.address
                 )));
             }
-            let named = self.addresses_of(&said, endpoint).into_iter().map(|at| endpoint.at(&at));
+            let named =
+                self.addresses_of(&leader_status, endpoint).into_iter().map(|at| endpoint.at(&at));
             for other in named.chain(std::iter::repeat_n(endpoint.clone(), CONNECTION_ATTEMPTS_MAX))
             {
                 if let Some(active) =
-                    self.ask_leader(&other).await.ok().filter(|of| of.said.is_self)
+                    self.ask_leader(&other).await.ok().filter(|of| of.leader_status.is_self)
                 {
                     return Ok(active);
                 }
             }
-            let (standby, leader) = (&endpoint.address, point::escape::plain(&said.leader_address));
+            let (standby, leader) =
+                (&endpoint.address, point::escape::plain(&leader_status.leader_address));
             Err(SnapshotAttemptError::NotReady(format!(
                 "{standby} is a standby node, and the active node is unreachable at {leader}"
             )))
@@ -217,8 +219,8 @@ impl VaultEndpoints {
                 format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
             return Err(SnapshotAttemptError::Never(super::issues::BACKEND, words));
         }
-        let said = server.probe("sys/leader").await?.json()?;
-        Ok(ActiveVaultNode { server, said })
+        let leader_status = server.probe("sys/leader").await?.json()?;
+        Ok(ActiveVaultNode { server, leader_status })
     }
 
     /// Returns candidate addresses for the leader: its advertised address and, in Kubernetes, its
@@ -251,8 +253,8 @@ impl ActiveVaultNode {
             let now: VaultLeaderStatus = self.server.probe("sys/leader").await?.json()?;
             // A response from a standby behind the same address is inconclusive if it names the
             // same leader.
-            if now.is_self || now.leader_address != self.said.leader_address {
-                return Ok(now.is_self && now.active_time == self.said.active_time);
+            if now.is_self || now.leader_address != self.leader_status.leader_address {
+                return Ok(now.is_self && now.active_time == self.leader_status.active_time);
             }
         }
         Ok(false)

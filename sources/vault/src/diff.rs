@@ -21,7 +21,7 @@ const SNAPSHOTS: [&str; 2] = [file_of(Product::Vault), file_of(Product::Consul)]
 pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
     knows: |item, _| is_secret(item),
     beside: &[SNAPSHOTS[0], SNAPSHOTS[1], KEYS],
-    tell: render_diffs,
+    render: render_diffs,
     // Group by the mount and its first folder.
     home: |item, _| in_folder(item, 2),
     home_reads: false,

@@ -104,9 +104,9 @@ impl BucketSettings {
     pub(super) fn wants_checksums(&self) -> Result<bool, BucketSettingsError> {
         let is_named =
             self.recognized_options().any(|(key, _)| matches!(key, AmazonS3ConfigKey::Checksum));
-        let said =
+        let setting =
             self.options.iter().find(|(name, _)| name.eq_ignore_ascii_case(CHECKSUM_VARIABLE));
-        match said.map(|(_, value)| value.to_ascii_lowercase()).as_deref() {
+        match setting.map(|(_, value)| value.to_ascii_lowercase()).as_deref() {
             None | Some("when_supported") => Ok(!is_named),
             Some("when_required") => Ok(false),
             Some(_) => Err(settings_error(format!(
@@ -125,14 +125,14 @@ impl BucketSettings {
             Scheme::Azure => (self.names_azure_account(), "AZURE_STORAGE_ACCOUNT_KEY"),
             Scheme::File => return Ok(()),
         };
-        let is_told = |name: &&String| {
+        let is_unrecognized = |name: &&String| {
             if has_account {
                 !is_recognized_by_any_store(name)
             } else {
                 !is_effective(scheme, name) || (scheme == Scheme::S3 && is_partial_credential(name))
             }
         };
-        let names = display_names(self.options.keys().filter(is_told));
+        let names = display_names(self.options.keys().filter(is_unrecognized));
         if names.is_empty() {
             return Ok(());
         }
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn options_falling_back_to_default_credentials_are_rejected() {
-        for (url, names, told) in [
+        for (url, names, expected) in [
             ("s3://b", "AWS_PROFILE AWS_REGION", ": AWS_PROFILE;"),
             (
                 "s3://b",
@@ -308,7 +308,7 @@ mod tests {
             ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_KEY", ": AZURE_STORAGE_KEY;"),
         ] {
             let error = validate(url, named(names).collect()).unwrap_err();
-            assert!(error.contains(told) && !error.contains("hunter2"), "{names}: {error}");
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{names}: {error}");
         }
         for (url, names) in [
             ("s3://b", ""),
@@ -359,13 +359,13 @@ mod tests {
         }
         let options = BucketSettings::read_options("AWS_SECRET_ACCESS_KEY=a#b'c\"").unwrap();
         assert_eq!(options["AWS_SECRET_ACCESS_KEY"], "a#b'c\"", "read verbatim");
-        for (text, said) in [
+        for (text, expected) in [
             ("AWS_ACCESS_KEY_ID='hunter2", "line 1"),
             ("AWS_ACCESS_KEY_ID='me'hunter2", "line 1"),
             ("AWS_ACESS_KEY_ID=hunter2", "AWS_ACESS_KEY_ID"),
         ] {
             let error = BucketSettings::read_options(text).unwrap_err().to_string();
-            assert!(error.contains(said) && !error.contains("hunter2"), "{error}");
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }
         let error = BucketSettings::read_options("ok=1\nhunter2").unwrap_err().to_string();
         assert!(error.contains("line 2") && !error.contains("hunter2"), "{error}");

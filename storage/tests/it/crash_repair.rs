@@ -61,7 +61,7 @@ fn unpurged_log() -> LogBounds {
 impl Scenario for RepairScenario {
     type Acknowledged = AcknowledgedRepairs;
 
-    fn run(&self, disk: &SimDisk, told: &mut AcknowledgedRepairs) -> Result<(), String> {
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedRepairs) -> Result<(), String> {
         let dir = home(disk).map_err(|e| error_text(&e))?;
         let store = bundles(&dir)?;
 
@@ -71,17 +71,17 @@ impl Scenario for RepairScenario {
         store.begin(&id, 900).map_err(|e| error_text(&e))?;
         store.write(&id, 0, &[9; 800]).map_err(|e| error_text(&e))?;
         upload(&store, &first)?;
-        told.held.push(first.clone());
+        acknowledged.held.push(first.clone());
         // Quarantine a damaged copy and upload it again.
-        told.held.clear();
+        acknowledged.held.clear();
         store.quarantine(&id).map_err(|e| error_text(&e))?;
         upload(&store, &first)?;
-        told.held.push(first);
+        acknowledged.held.push(first);
         // A bundle carried inline in the log is durable only after the sync.
         let carried = vec![3_u8; 200];
         store.put(&BundleId::of(&carried), &carried).map_err(|e| error_text(&e))?;
         store.sync().map_err(|e| error_text(&e))?;
-        told.held.push(carried);
+        acknowledged.held.push(carried);
         // A dead process left a temporary file, which the next startup removes.
         let left = Path::new("/home/bundles/partial/left.put");
         disk.create(left).and_then(|file| file.write_at(0, b"half")).map_err(|e| error_text(&e))?;
@@ -95,19 +95,19 @@ impl Scenario for RepairScenario {
         for number in [0, 1] {
             let bytes = vec![number as u8 + 1; 700];
             audit.put(number, &bytes).map_err(|e| error_text(&e))?;
-            told.audit.insert(number, bytes);
+            acknowledged.audit.insert(number, bytes);
         }
-        told.audit.remove(&0);
+        acknowledged.audit.remove(&0);
         audit.quarantine(0).map_err(|e| error_text(&e))?;
         audit.put(0, &[1; 700]).map_err(|e| error_text(&e))?;
-        told.audit.insert(0, vec![1; 700]);
+        acknowledged.audit.insert(0, vec![1; 700]);
 
         let open = |dir| SnapshotStore::open(dir, unpurged_log()).map_err(|e| error_text(&e));
         let (snapshots, _) = open(&dir)?;
         for index in [10, 20] {
             let built = build(&snapshots, index).map_err(|e| error_text(&e))?;
             snapshots.publish(&built).map_err(|e| error_text(&e))?;
-            told.snapshot = Some(index);
+            acknowledged.snapshot = Some(index);
         }
         // Drop a snapshot without publishing it.
         drop(build(&snapshots, 30).map_err(|e| error_text(&e))?);
@@ -115,7 +115,7 @@ impl Scenario for RepairScenario {
         // Corrupt the newest snapshot. The previous one and the log together replace it.
         let newest =
             disk.files().into_iter().rfind(|path| path.extension().is_some_and(|e| e == "snap"));
-        told.snapshot = Some(10);
+        acknowledged.snapshot = Some(10);
         disk.flip_bit(&newest.ok_or("there is no snapshot")?, 90, 1).map_err(|e| error_text(&e))?;
         let (snapshots, damaged) = open(&dir)?;
         for damaged in damaged {
@@ -124,17 +124,17 @@ impl Scenario for RepairScenario {
         Ok(())
     }
 
-    fn check(&self, disk: &SimDisk, told: &AcknowledgedRepairs) -> Result<(), String> {
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedRepairs) -> Result<(), String> {
         let dir = home(disk).map_err(|e| error_text(&e))?;
         let store = bundles(&dir)?;
-        for content in &told.held {
+        for content in &acknowledged.held {
             let found = store.read(&BundleId::of(content)).map_err(|e| error_text(&e))?;
             if found != *content {
                 return Err("a bundle differs".to_owned());
             }
         }
         let audit = AuditFiles::new(dir.clone());
-        for (number, bytes) in &told.audit {
+        for (number, bytes) in &acknowledged.audit {
             if audit.read(*number).map_err(|e| error_text(&e))?.as_ref() != Some(bytes) {
                 return Err(format!("segment {number} of the audit log is gone or another"));
             }
@@ -149,8 +149,11 @@ impl Scenario for RepairScenario {
             SnapshotStore::open(&dir, unpurged_log()).map_err(|e| error_text(&e))?;
         let newest = snapshots.newest();
         let index = newest.as_ref().and_then(storage::snapshots::StoredSnapshot::last_index);
-        if index < told.snapshot {
-            return Err(format!("expected a snapshot of {:?}, found {index:?}", told.snapshot));
+        if index < acknowledged.snapshot {
+            return Err(format!(
+                "expected a snapshot of {:?}, found {index:?}",
+                acknowledged.snapshot
+            ));
         }
         if let (Some(newest), Some(index)) = (newest, index)
             && newest.read(0, usize::MAX).map_err(|e| error_text(&e))? != snapshot_content(index)

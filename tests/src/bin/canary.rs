@@ -35,7 +35,7 @@ async fn main() -> ExitCode {
         seed,
         only: arguments.only,
         filler_bytes: arguments.filler << 20,
-        tell: true,
+        verbose: true,
     };
     let report = canary::run(options).await;
     println!(

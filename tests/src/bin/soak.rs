@@ -23,7 +23,7 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let lasts = Duration::from_secs(arguments.minutes * 60);
-    let report = load::run(LoadTestOptions { lasts, crowd: arguments.crowd, tell: true });
+    let report = load::run(LoadTestOptions { lasts, crowd: arguments.crowd, verbose: true });
     println!("{} commits, the longest took {:?}", report.commits, report.longest);
     report.failed.iter().take(5).for_each(|what| println!("failed: {what}"));
     let mut good = report.failed.is_empty() && report.longest < COMMIT_MAX;

@@ -47,22 +47,22 @@ pub fn check(file: &SnapshotCanaries, save: &SaveInterval, canaries: &[Canary]) 
         let highest = tried.entry(*cluster).or_default();
         *highest = (*highest).max(*sequence);
         let is_there = file.heads.get(cluster).is_some_and(|head| head >= sequence);
-        let mut say = |what: &str| {
+        let mut report = |what: &str| {
             wrong.push(format!("point {sequence} of {cluster} {what}"));
         };
         if canary.begun > save.ended && is_there {
-            say("was begun after the save had ended, and is in the file");
+            report("was begun after the save had ended, and is in the file");
         }
         let Some((at, index)) = canary.acknowledged else { continue };
         if at < save.began && !is_there {
-            say("was acknowledged before the save began, and is not in the file");
+            report("was acknowledged before the save began, and is not in the file");
         }
         match (index <= file.index, is_there) {
-            (true, false) => say(&format!(
+            (true, false) => report(&format!(
                 "stands at {index}, and is not in the file, which goes up to {}",
                 file.index
             )),
-            (false, true) => say(&format!(
+            (false, true) => report(&format!(
                 "stands at {index}, and is in the file, which goes up to {}",
                 file.index
             )),

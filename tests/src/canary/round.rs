@@ -40,7 +40,7 @@ pub(super) struct CanaryRoundOutcome {
     /// Number of times that the save restarted.
     pub(super) retries: u64,
     /// Last line of standard error, reported if the save failed.
-    pub(super) said: String,
+    pub(super) last_stderr_line: String,
     /// The valid snapshot file, if any.
     pub(super) found: Option<(SnapshotCanaries, SaveInterval)>,
     /// Violations found.
@@ -52,7 +52,7 @@ impl fmt::Display for CanaryRoundOutcome {
         match (&self.exit, &self.found) {
             (Some(0), _) if self.retries == 0 => f.write_str("good")?,
             (Some(0), _) => write!(f, "good after {} new beginnings", self.retries)?,
-            (Some(code), _) => write!(f, "no snapshot, exit {code}: {}", self.said)?,
+            (Some(code), _) => write!(f, "no snapshot, exit {code}: {}", self.last_stderr_line)?,
             (None, Some(_)) => f.write_str("killed when it was good already")?,
             (None, None) => f.write_str("killed, no good file")?,
         }
@@ -102,7 +102,11 @@ pub(super) async fn run(
     let mut result = CanaryRoundOutcome {
         exit: output.status.code(),
         retries: answer["retries"].as_u64().unwrap_or_default(),
-        said: String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("").to_owned(),
+        last_stderr_line: String::from_utf8_lossy(&output.stderr)
+            .lines()
+            .last()
+            .unwrap_or("")
+            .to_owned(),
         found: None,
         wrong: Vec::new(),
     };

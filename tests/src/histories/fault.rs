@@ -149,15 +149,15 @@ impl HistoryFaultInjector {
 async fn leader(fleet: &Fleet) -> u64 {
     let viewer: TestPrincipal = fleet.operator(Role::Viewer);
     until("two nodes agree on a leader", async || {
-        let mut said = Vec::new();
+        let mut leaders = Vec::new();
         for id in NODES {
             let request = v1::GetStatusRequest { stale: true, brief: false };
             let mut node = viewer.fleet(&fleet.address(id));
             if let Ok(status) = node.get_status(request).await.answer() {
-                if status.leader_id > 0 && said.contains(&status.leader_id) {
+                if status.leader_id > 0 && leaders.contains(&status.leader_id) {
                     return Some(status.leader_id);
                 }
-                said.push(status.leader_id);
+                leaders.push(status.leader_id);
             }
         }
         None

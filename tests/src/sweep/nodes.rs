@@ -103,10 +103,10 @@ async fn start(fleet: &mut Fleet, id: u64) -> CorruptionOutcome {
     })
     .await;
     if refused {
-        let told = fleet.node(id).log().tail();
+        let log_text = fleet.node(id).log().tail();
         assert!(
-            told.contains("DAMAGED") || told.contains("damaged"),
-            "it ended in other words: {told}"
+            log_text.contains("DAMAGED") || log_text.contains("damaged"),
+            "it ended in other words: {log_text}"
         );
         return CorruptionOutcome::Refused;
     }

@@ -55,7 +55,7 @@ pub fn fixed_snapshot(bytes: Vec<u8>) -> StubSnapshotWriter {
 
 fn answer(behavior: &mut VaultStubBehavior, path: &str) -> StreamedHttpResponse {
     let term = if behavior.is_reelected { behavior.asked } else { 0 };
-    let said = match path {
+    let body = match path {
         "/v1/sys/seal-status" => {
             json!({"initialized": true, "sealed": false, "storage_type": "raft"})
         }
@@ -78,7 +78,7 @@ fn answer(behavior: &mut VaultStubBehavior, path: &str) -> StreamedHttpResponse 
         _ if path.starts_with("/v1/cubbyhole/") && behavior.takes_canaries => json!({}),
         _ => return web::complete_response(403, r#"{"errors":["permission denied"]}"#),
     };
-    web::complete_response(200, said.to_string())
+    web::complete_response(200, body.to_string())
 }
 
 impl VaultStub {

@@ -296,7 +296,7 @@ mod tests {
     /// Uppercase letters are configured addresses. `y` has the backup, and `n` lacks it.
     #[test]
     fn second_opinion_prefers_configured_over_advertised_addresses() {
-        for (said, expected) in [
+        for (responses, expected) in [
             ("Y", Unconfirmed),
             ("YY", Confirmed),
             ("YN", Denied),
@@ -316,9 +316,9 @@ mod tests {
                 has_it: letter.eq_ignore_ascii_case(&'y'),
             };
             assert_eq!(
-                evaluate_responses(&said.chars().map(word).collect::<Vec<_>>()),
+                evaluate_responses(&responses.chars().map(word).collect::<Vec<_>>()),
                 expected,
-                "{said}"
+                "{responses}"
             );
         }
     }

@@ -148,14 +148,14 @@ impl Engine {
             kek,
             dek,
         };
-        let told = self
+        let result = self
             .client
             .call("reporting a key change", |channel| {
                 let request = request.clone();
                 async move { KeysClient::new(channel).record_keys(request).await }
             })
             .await;
-        match told {
+        match result {
             Ok(_) => {
                 tracing::info!(kek, dek, "keys_changed");
                 self.with_key_requests(|wanted| {

@@ -28,14 +28,14 @@ impl Engine {
             Some(_) => Ok(None),
             None => self.findings().list_open().await,
         };
-        let told = match asked {
+        let result = match asked {
             Ok(standing) => {
                 clear.extend(findings::orphaned_findings(standing.unwrap_or_default(), &sources));
                 self.findings().send(raise, clear).await
             }
             Err(error) => Err(error),
         };
-        match told {
+        match result {
             Ok(()) => {
                 self.home.clear_notices();
                 self.reported = Some((now.0, None));

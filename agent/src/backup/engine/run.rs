@@ -181,8 +181,8 @@ impl BackupRun<'_> {
 
     /// Copies the previously reported issues of a source that is carried over.
     fn carry_over_issues(&self, source_issues: &mut SourceIssueCounts, source: &str) {
-        let told = self.engine.reported.iter().flat_map(|(told, _)| told);
-        let of_source = told.filter(|((of, _), _)| of == source);
+        let reported = self.engine.reported.iter().flat_map(|(reported, _)| reported);
+        let of_source = reported.filter(|((of, _), _)| of == source);
         source_issues.extend(of_source.map(|(trouble, count)| (trouble.clone(), *count)));
     }
 

@@ -88,7 +88,7 @@ mod tests {
     fn lists_of_clusters_are_parsed_and_validated() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("clusters.yaml");
-        let said = |text: &str| {
+        let parse_list = |text: &str| {
             std::fs::write(&path, text).unwrap();
             read(&path).map(|entries| {
                 entries.into_iter().map(|entry| (entry.name, entry.labels)).collect::<Vec<_>>()
@@ -99,14 +99,14 @@ mod tests {
         let labels: BTreeMap<String, String> =
             [("env".into(), "prod".into()), ("tier".into(), "1".into())].into();
         let expected = vec![("harbour".to_owned(), labels), ("quay".to_owned(), BTreeMap::new())];
-        assert_eq!(said(good).unwrap(), expected);
+        assert_eq!(parse_list(good).unwrap(), expected);
         for (text, part) in [
             ("clusters:\n  - name: No!\n", "No!"),
             ("clusters:\n  - name: a\n  - name: a\n", "twice"),
             ("clusters:\n  - name: a\n    label: {}\n", "label"),
             ("clusters: [", "clusters.yaml"),
         ] {
-            let error = said(text).unwrap_err();
+            let error = parse_list(text).unwrap_err();
             assert_eq!(error.code(), Code::InvalidConfig, "{text:?}");
             assert!(error.to_string().contains(part), "{text:?}: {error}");
         }

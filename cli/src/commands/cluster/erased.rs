@@ -75,7 +75,7 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
         plain(&view.approved_by)
     );
     for node in &view.nodes {
-        let said = match (node.state, &node.since) {
+        let description = match (node.state, &node.since) {
             (_, Some(since)) => format!("erasure confirmed at {since}"),
             ("removed", _) => {
                 "removed from the fleet before it confirmed the erasure; destroy its disk"
@@ -83,7 +83,7 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
             }
             _ => "erasure not confirmed yet".to_owned(),
         };
-        text.push_str(&format!("node {:<8}{said}\n", node.node_id));
+        text.push_str(&format!("node {:<8}{description}\n", node.node_id));
     }
     if view.objects_left > 0 {
         text.push_str(&format!(

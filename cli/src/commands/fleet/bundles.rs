@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn bundles_status_distinguishes_moving_from_verifying() {
-        let told = |on_disks| {
+        let status_text = |on_disks| {
             let status = v1::BundleHomeStatus { bundles: 664, on_disks, ..Default::default() };
             describe(&status.into())
         };
-        assert!(told(600).contains("600 stored there, the rest are being moved"));
-        assert!(told(664).contains("664 stored there; the move finishes when"));
+        assert!(status_text(600).contains("600 stored there, the rest are being moved"));
+        assert!(status_text(664).contains("664 stored there; the move finishes when"));
     }
 }

@@ -162,9 +162,9 @@ fn describe(view: &NeuVectorVerifyView<'_>, export: &Export) -> String {
     rows.extend(view.advisory.map(|advisory| {
         ("advisory", format!("{advisory}: upgrade to 5.4.7 or later before you restore"))
     }));
-    let told = view.unopened.iter().take(FIELDS_LISTED_MAX);
+    let listed = view.unopened.iter().take(FIELDS_LISTED_MAX);
     rows.extend(
-        told.map(|FieldView { key, field, why }| {
+        listed.map(|FieldView { key, field, why }| {
             ("cannot decrypt", format!("{key} {field}: {why}"))
         }),
     );

@@ -63,12 +63,18 @@ fn describe(view: &NeuVectorWriteView) -> String {
     text
 }
 
-pub(super) fn split(SplitArgs { file, to, judged }: &SplitArgs, context: &Context) -> Result<()> {
-    let view = convert::split(file, to, &judged.keys.keys, judged.as_it_is)?;
+pub(super) fn split(
+    SplitArgs { file, to, judged: checks }: &SplitArgs,
+    context: &Context,
+) -> Result<()> {
+    let view = convert::split(file, to, &checks.keys.keys, checks.as_it_is)?;
     context.screen.show(&view, describe)
 }
 
-pub(super) fn join(JoinArgs { file, to, judged }: &JoinArgs, context: &Context) -> Result<()> {
-    let view = convert::join(file, to, &judged.keys.keys, judged.as_it_is)?;
+pub(super) fn join(
+    JoinArgs { file, to, judged: checks }: &JoinArgs,
+    context: &Context,
+) -> Result<()> {
+    let view = convert::join(file, to, &checks.keys.keys, checks.as_it_is)?;
     context.screen.show(&view, describe)
 }

@@ -114,7 +114,7 @@ impl ChangesView {
             all.extend(answer.iter().flatten().flat_map(|answer| events(cluster, answer)));
         }
         let found = all.len();
-        all.retain(|event| options.all || event.told.is_significant());
+        all.retain(|event| options.all || event.rendered.is_significant());
         let left_out = found - all.len();
         let group =
             |bursts: Vec<ChangeBurst<'_>>| GroupView::of(&bursts, options.lines.brief, zone);
@@ -136,13 +136,13 @@ fn events<'e>(
     answer: &'e ClusterChanges,
 ) -> impl Iterator<Item = ChangeEvent<'e>> {
     let timeline = &answer.timeline;
-    timeline.steps.iter().zip(&answer.told).flat_map(move |(step, told)| {
+    timeline.steps.iter().zip(&answer.rendered).flat_map(move |(step, rendered)| {
         let points = [step.newer + 1, step.newer].map(|place| timeline.points[place].info.sequence);
         let (after, at) = timeline.time_of(step.newer);
-        step.pairs.iter().zip(told).filter_map(move |(pair, told)| {
+        step.pairs.iter().zip(rendered).filter_map(move |(pair, rendered)| {
             let is_as_before =
                 pair.before.as_ref().is_some_and(|old| old.same_metadata(&pair.item));
-            let change = match (pair.change, told.likeness) {
+            let change = match (pair.change, rendered.likeness) {
                 (ItemChangeKind::Sealed, ContentComparison::Same) if is_as_before => return None,
                 (ItemChangeKind::Sealed, ContentComparison::Same) => ItemChangeKind::Attributes,
                 (
@@ -151,7 +151,7 @@ fn events<'e>(
                 ) => ItemChangeKind::Changed,
                 (change, _) => change,
             };
-            Some(ChangeEvent { cluster, points, at, after, change, pair, told })
+            Some(ChangeEvent { cluster, points, at, after, change, pair, rendered })
         })
     })
 }
@@ -194,12 +194,12 @@ impl GroupView {
             at: datetime::rfc3339(event.at),
             after: event.after.map(datetime::rfc3339),
             said: format_time_range(event.after, event.at, zone),
-            told: if is_brief { RenderedChange::default() } else { event.told.clone() },
+            told: if is_brief { RenderedChange::default() } else { event.rendered.clone() },
         };
         let newest = &bursts[0][0];
         Self {
             source: newest.pair.item.key.source.clone(),
-            home: newest.told.home.clone(),
+            home: newest.rendered.home.clone(),
             clusters: bursts.iter().map(burst).collect(),
             changes: bursts[0].iter().map(change).collect(),
         }

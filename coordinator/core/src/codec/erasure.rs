@@ -76,9 +76,9 @@ pub(super) struct WireErasure {
 }
 
 pub(super) fn put_erasure(act: LogIndex, row: &Erasure) -> WireErasure {
-    let node = |(node, said): (&NodeId, &Option<LogTime>)| WireErasureNode {
+    let node = |(node, acknowledged_at): (&NodeId, &Option<LogTime>)| WireErasureNode {
         node: node.get(),
-        said_ms: said.map(LogTime::as_millis),
+        said_ms: acknowledged_at.map(LogTime::as_millis),
     };
     let object = |(generation, bundle): &(LogIndex, BundleId)| WireErasureObject {
         generation: generation.get(),

@@ -87,14 +87,14 @@ pub(crate) fn end(state: &mut State, context: &mut ApplyContext<'_>, act: LogInd
 /// be trusted.
 pub(crate) fn restart_delays(state: &mut State, now: LogTime) {
     let delay_ms = state.act_delay.delay_ms;
-    let anew = state.acts.iter().map(|(act, row)| {
+    let restarted = state.acts.iter().map(|(act, row)| {
         let mut row = row.as_ref().clone();
         if row.approved_by.is_some() || row.what.affects_retention() {
             row.due = now.plus_millis(delay_ms);
         }
         (*act, Arc::new(row))
     });
-    state.acts = anew.collect();
+    state.acts = restarted.collect();
 }
 
 /// Ends a pending change without executing it.

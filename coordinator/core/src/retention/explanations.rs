@@ -29,13 +29,13 @@ impl<'a> RetentionVerdicts<'a> {
             }
         }
         let speaker = VerdictExplainer { keep, zone, chosen };
-        let told = self.all().map(|(point, reasons)| match reasons {
+        let explained = self.all().map(|(point, reasons)| match reasons {
             [] => (point, false, vec![speaker.explain_pruned(point)]),
             _ => {
                 (point, true, reasons.iter().map(|why| speaker.explain_kept(point, *why)).collect())
             }
         });
-        told.collect()
+        explained.collect()
     }
 }
 

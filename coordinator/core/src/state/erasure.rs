@@ -31,7 +31,7 @@ impl State {
         &'a self,
         erasure: &'a Erasure,
     ) -> impl Iterator<Item = NodeId> + 'a {
-        let silent = erasure.nodes.iter().filter(|(_, said)| said.is_none());
+        let silent = erasure.nodes.iter().filter(|(_, acknowledged_at)| acknowledged_at.is_none());
         silent.map(|(node, _)| *node).filter(|node| !self.was_removed(*node))
     }
 }

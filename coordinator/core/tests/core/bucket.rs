@@ -107,9 +107,9 @@ fn invariant_b2_objects_are_released_only_with_their_upload() {
     let mut world = migrating_world();
     let upload = world.open(1);
     let at = world.state.upload(&upload).unwrap().index;
-    let said = Ok(Outcome::ObjectAnnounced { generation: at });
+    let announced = Ok(Outcome::ObjectAnnounced { generation: at });
     world.ok(announce(upload, "c2", 9));
-    check(&world, announce(upload, "c2", 9), said);
+    check(&world, announce(upload, "c2", 9), announced);
     assert_eq!(objects_to_delete(&world), []);
     // A reported deletion is ignored while an upload still holds the object.
     let at = at.get();

@@ -158,11 +158,11 @@ fn erasure_tracks_acknowledgment_from_every_coordinator() {
     assert!(row.nodes.values().all(Option::is_none), "no node has confirmed yet");
 
     assert_eq!(world.ok(acknowledge(act, 2)), Outcome::KeysNoted { new: true });
-    let said = LogTime::from_millis(world.now_ms);
+    let acknowledged_at = LogTime::from_millis(world.now_ms);
     world.now_ms += 5;
     assert_eq!(world.ok(acknowledge(act, 2)), Outcome::KeysNoted { new: false });
     let (_, row) = world.state.erasures().next().unwrap();
-    assert_eq!(row.nodes[&NodeId::new(2)], Some(said), "the first confirmation is kept");
+    assert_eq!(row.nodes[&NodeId::new(2)], Some(acknowledged_at), "the first confirmation is kept");
     assert_eq!(world.state.unacknowledged_erasures(NodeId::new(2)).count(), 0);
     assert_eq!(world.state.unacknowledged_erasures(NodeId::new(3)).count(), 1);
     assert_eq!(world.refused(acknowledge(act, 9)).code(), Code::InvalidArgument);

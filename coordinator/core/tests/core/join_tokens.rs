@@ -84,9 +84,9 @@ fn join_token_admits_one_node_once_for_one_key() {
     // A removed node cannot rejoin with its old token, and its ID is not reused.
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
     assert_eq!(world.refused(redeem(4, KEY)), Refusal::JoinTokenRefused);
-    let mut anew = token(6);
-    anew.name = "joins-4".to_owned();
-    world.ok(Command::CreateJoinToken(anew));
+    let mut replacement = token(6);
+    replacement.name = "joins-4".to_owned();
+    world.ok(Command::CreateJoinToken(replacement));
     assert_eq!(world.ok(redeem(6, KEY)), added(5));
 }
 

@@ -359,11 +359,11 @@ impl AppliedStep<'_> {
             assert_ne!(of_point, Some(*generation), "B2: {bundle}");
             assert!(!self.after.is_announced(*generation, bundle));
         }
-        let said: BTreeSet<_> = match &self.request.command {
+        let reported_gone: BTreeSet<_> = match &self.request.command {
             Command::RecordObjects(command) => command.gone.iter().copied().collect(),
             _ => BTreeSet::new(),
         };
-        assert!(before.difference(&after).all(|object| said.contains(object)));
+        assert!(before.difference(&after).all(|object| reported_gone.contains(object)));
         // An object is detached from a backup only if it is scheduled for deletion or lost.
         let lost: BTreeSet<BundleId> = match &self.request.command {
             Command::RecordObjects(command) => command.absent.iter().copied().collect(),

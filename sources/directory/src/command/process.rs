@@ -24,7 +24,7 @@ pub(super) struct CommandProcess<'t> {
     child: Child,
     traces: &'t ProcessCleanup,
     file: Option<PathBuf>,
-    said: File,
+    stderr: File,
     limit: CommandDeadline,
 }
 
@@ -116,8 +116,8 @@ impl<'t> CommandProcess<'t> {
         runtime: &Handle,
         traces: &'t ProcessCleanup,
     ) -> Result<Self, Error> {
-        let said = directory.join("said");
-        let (errors, said) = (File::create(&said)?, File::open(said)?);
+        let stderr = directory.join("said");
+        let (errors, stderr) = (File::create(&stderr)?, File::open(stderr)?);
         let writes = config.command.iter().any(|part| part.contains(OUTPUT_PLACEHOLDER));
         let file = writes.then(|| directory.join("output"));
         let path = file.as_deref().unwrap_or(Path::new("")).to_string_lossy();
@@ -138,7 +138,7 @@ impl<'t> CommandProcess<'t> {
         };
         let end = Instant::now() + Duration::from_secs(config.timeout_seconds);
         let limit = CommandDeadline { runtime: runtime.clone(), end };
-        Ok(Self { child, traces, file, said, limit })
+        Ok(Self { child, traces, file, stderr, limit })
     }
 
     /// Returns a reader for the command's standard output or, after the command has exited, for its
@@ -182,9 +182,9 @@ impl<'t> CommandProcess<'t> {
     /// Returns the end of the command's standard error.
     pub(super) fn stderr_tail(&mut self) -> String {
         let mut text = Vec::new();
-        let length = self.said.metadata().map_or(0, |found| found.len());
+        let length = self.stderr.metadata().map_or(0, |found| found.len());
         let from = SeekFrom::Start(length.saturating_sub(STDERR_TAIL_BYTES));
-        let read = self.said.seek(from).and_then(|_| self.said.read_to_end(&mut text));
+        let read = self.stderr.seek(from).and_then(|_| self.stderr.read_to_end(&mut text));
         read.map_or_else(|_| String::new(), |_| String::from_utf8_lossy(&text).trim().to_owned())
     }
 }

@@ -292,13 +292,13 @@ mod tests {
     fn run_scenario(kept: PersistedHealth, scenario: &[ScenarioStep]) -> ControllerHealth {
         let (mut memory, mut now) = (ControllerHealth::new(kept), 0);
         for (place, (seconds, replicas, objects, expected)) in scenario.iter().enumerate() {
-            let mut said = None;
+            let mut issue = None;
             for _ in 0..=*seconds {
-                said = memory
+                issue = memory
                     .observe(now, ControllerObservation { replicas: *replicas, objects: *objects });
                 now += 1000;
             }
-            assert_eq!(said, *expected, "chapter {place} of {scenario:?}");
+            assert_eq!(issue, *expected, "chapter {place} of {scenario:?}");
         }
         memory
     }
@@ -413,12 +413,12 @@ mod tests {
                 memory.record_unobserved(now * 1000);
             }
             assert!(!memory.is_running());
-            let mut said = None;
+            let mut issue = None;
             for now in 30..=36 {
-                said = memory
+                issue = memory
                     .observe(now * 1000, ControllerObservation { replicas: UP, objects: Empty });
             }
-            assert_eq!(said, expected, "{seconds}");
+            assert_eq!(issue, expected, "{seconds}");
         }
     }
 
@@ -442,8 +442,8 @@ mod tests {
             memory.observe(now, ControllerObservation { replicas, objects });
         }
         memory.record_point(81_000, point(102), 3);
-        let said = memory.observe(96_000, ControllerObservation { replicas: UP, objects: Empty });
-        assert_eq!(said, Some(ControllerIssue::Empty(point(100))));
+        let issue = memory.observe(96_000, ControllerObservation { replicas: UP, objects: Empty });
+        assert_eq!(issue, Some(ControllerIssue::Empty(point(100))));
 
         // Some objects are deleted and the controller keeps running, so the deletion is
         // intentional.

@@ -79,7 +79,7 @@ pub(super) enum HistoryVerdict {
 /// Searches complete backups from newest to oldest, mirroring the forward logic of
 /// [`super::health::Memory`].
 pub(super) struct ControllerHistorySearch {
-    told: PreviousFindings,
+    reported: PreviousFindings,
     now_ms: u64,
     /// The time since which backups contain none of the objects.
     gone_ms: Option<u64>,
@@ -89,13 +89,14 @@ pub(super) struct ControllerHistorySearch {
 }
 
 impl ControllerHistorySearch {
-    pub(super) const fn new(told: PreviousFindings, now_ms: u64) -> Self {
-        Self { told, now_ms, gone_ms: None, found: None, span_ms: (now_ms, now_ms) }
+    pub(super) const fn new(reported: PreviousFindings, now_ms: u64) -> Self {
+        Self { reported, now_ms, gone_ms: None, found: None, span_ms: (now_ms, now_ms) }
     }
 
     /// Returns whether objects that disappeared at `gone_ms` are no longer relevant.
     fn is_forgotten(&self, gone_ms: u64) -> bool {
-        !self.told.lost_in_failure(gone_ms) && self.now_ms.saturating_sub(gone_ms) >= HOLD_MILLIS
+        !self.reported.lost_in_failure(gone_ms)
+            && self.now_ms.saturating_sub(gone_ms) >= HOLD_MILLIS
     }
 
     /// Processes the next older backup, given its object count.
@@ -114,7 +115,7 @@ impl ControllerHistorySearch {
         } else {
             // A count is final once it lasted a minute while the controller ran. A shorter period
             // was a step in the failure.
-            let until_ms = self.span_ms.1.min(self.told.down_since_ms.unwrap_or(u64::MAX));
+            let until_ms = self.span_ms.1.min(self.reported.down_since_ms.unwrap_or(u64::MAX));
             until_ms.saturating_sub(at_ms) >= UNWANTED_MILLIS
         };
         if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -123,7 +124,7 @@ impl ControllerHistorySearch {
     fn verdict(&self) -> HistoryVerdict {
         match (self.found, self.gone_ms) {
             (None, _) => HistoryVerdict::Nothing,
-            (Some((point, _)), Some(gone_ms)) if !self.told.lost_in_failure(gone_ms) => {
+            (Some((point, _)), Some(gone_ms)) if !self.reported.lost_in_failure(gone_ms) => {
                 HistoryVerdict::InDoubt(point)
             }
             (Some((point, objects)), _) => HistoryVerdict::Wanted(point, objects),
@@ -228,7 +229,7 @@ mod tests {
         let gone = [(9000, 4), (8000, 5), (3000, 0), (10, 0)];
         let long_gone = [(900_000, 5), (800_000, 0), (700_000, 0), (10, 0)];
         let one_by_one = [(9000, 500), (3002, 300), (3001, 7), (3000, 0)];
-        for (told, points, expected) in [
+        for (reported, points, expected) in [
             (empty, &gone[..], (HistoryVerdict::Wanted(point(2), 5), 3)),
             (fell(3100), &gone, (HistoryVerdict::Wanted(point(2), 5), 4)),
             (fell(2950), &gone, (HistoryVerdict::Wanted(point(2), 5), 3)),
@@ -247,8 +248,8 @@ mod tests {
             (fell(5010), &[(9000, 500), (5000, 300)], (HistoryVerdict::Wanted(point(1), 500), 2)),
             (empty, &[(20, 0)], (HistoryVerdict::Nothing, 1)),
         ] {
-            assert_eq!(recalled(told, points).0, expected.0, "{told:?} {points:?}");
-            assert!(recalled(told, points).1 <= expected.1, "{told:?} {points:?}");
+            assert_eq!(recalled(reported, points).0, expected.0, "{reported:?} {points:?}");
+            assert!(recalled(reported, points).1 <= expected.1, "{reported:?} {points:?}");
         }
     }
 }

@@ -131,8 +131,8 @@ async fn list_and_watch(
             seen.record(found.as_ref());
             changed.notify_one();
             loop {
-                let watched = watch(&api, kind, &which, &mut version, |told| {
-                    match told {
+                let watched = watch(&api, kind, &which, &mut version, |update| {
+                    match update {
                         WatchUpdate::Something => return,
                         WatchUpdate::There(object) => seen.record(Some(&object)),
                         WatchUpdate::Gone(_) => seen.record(None),

@@ -179,10 +179,11 @@ fn deletion_blockers(object: &Value) -> Vec<String> {
         condition["status"] == "True"
             && condition["type"].as_str().is_some_and(|name| name.starts_with("Namespace"))
     });
-    let said = conditions.filter_map(|condition| condition["message"].as_str()).map(str::to_owned);
+    let messages =
+        conditions.filter_map(|condition| condition["message"].as_str()).map(str::to_owned);
     let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
     let finalizers = finalizers.filter_map(Value::as_str);
-    said.chain(finalizers.map(|name| format!("waiting for the finalizer {name}"))).collect()
+    messages.chain(finalizers.map(|name| format!("waiting for the finalizer {name}"))).collect()
 }
 
 /// Returns the sorted UIDs of an object's owner references.

@@ -130,10 +130,10 @@ async fn binding_exists(api: &KubeApi, binding: &str) -> bool {
 
 /// Formats notes on fields that may still refer to a mapped namespace, or may have been mapped by
 /// mistake.
-fn mapping_notes(told: &NamespaceMappingNotes) -> Vec<String> {
+fn mapping_notes(notes: &NamespaceMappingNotes) -> Vec<String> {
     let lines = [
-        ("these fields may still refer to the original namespace:", &told.left),
-        ("these fields were mapped because their names suggest a namespace:", &told.by_key),
+        ("these fields may still refer to the original namespace:", &notes.left),
+        ("these fields were mapped because their names suggest a namespace:", &notes.by_key),
     ];
     let lines = lines.into_iter().filter(|(_, fields)| !fields.is_empty());
     let line = |(what, fields): (&str, &Vec<String>)| {

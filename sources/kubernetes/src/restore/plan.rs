@@ -541,9 +541,9 @@ async fn read(
         // overdue and an address would appear taken.
         let snapshot_handle = volume_snapshot::take_snapshot_handle(&name.kind, &mut value);
         let is_with_status = value.get("status").is_some();
-        let says_it =
+        let needs_status =
             decide::is_extension_kind(&name.kind) || finished_runs::is_finished(&name.kind, &value);
-        let status = value.get("status").filter(|_| says_it);
+        let status = value.get("status").filter(|_| needs_status);
         let status = status.map(|status| Arc::new(normalize::encode(status)));
         let managers = managed_fields::take(&mut value).map(Arc::new);
         let was_ending = terminating::deletion_timestamp(&value).is_some();

@@ -102,9 +102,9 @@ async fn with_defaults(
         let is_only_more = schema_defaults::is_superset(&live.value(), &wanted);
         return if is_only_more { dry_run_create(api, kind, object, &wanted).await } else { None };
     };
-    let says_status = wanted.get("status").is_some();
+    let has_status = wanted.get("status").is_some();
     schema_defaults::fill(schema.as_ref()?, &mut wanted);
-    if let Some(wanted) = wanted.as_object_mut().filter(|_| !says_status) {
+    if let Some(wanted) = wanted.as_object_mut().filter(|_| !has_status) {
         // The status is compared only if the backup has one.
         wanted.remove("status");
     }

@@ -188,9 +188,9 @@ impl PartialNeuVectorRestore<'_> {
     fn verify(&self, found: &Export) -> Vec<ItemReport> {
         let all = self.part.compare_entries(found, &mut self.past.opener.borrow_mut());
         let ended = |(line, likeness): (&ServerPlanEntry, KeyComparison)| {
-            let is_judged = line.action.writes() || line.action == RestoreAction::Unchanged;
+            let should_verify = line.action.writes() || line.action == RestoreAction::Unchanged;
             lines::mismatch_report(line, &likeness)
-                .filter(|_| is_judged)
+                .filter(|_| should_verify)
                 .unwrap_or_else(|| line.as_planned())
         };
         self.lines.iter().zip(all).map(ended).collect()

@@ -94,12 +94,12 @@ async fn advance(
     }
     *given = None;
     let health = node.server.probe("sys/health").await?.status.as_u16();
-    let said: Value = node.server.probe("sys/leader").await?.json()?;
-    if said["is_self"] == true {
-        *leader = said["leader_address"].as_str().map(str::to_owned);
+    let leader_status: Value = node.server.probe("sys/leader").await?.json()?;
+    if leader_status["is_self"] == true {
+        *leader = leader_status["leader_address"].as_str().map(str::to_owned);
     }
     match SERVING.contains(&health)
-        && said["leader_address"].as_str().is_some_and(|at| !at.is_empty())
+        && leader_status["leader_address"].as_str().is_some_and(|at| !at.is_empty())
     {
         true => Ok(()),
         false => not("has no leader"),

@@ -219,7 +219,7 @@ impl VaultSecretsRestore<'_> {
 
     async fn write(&self, one: &PlannedSecret) -> Result<(), String> {
         let PlannedSecret { secret, place, live, decision, .. } = one;
-        let said = |error: ServerError| match &error {
+        let describe_error = |error: ServerError| match &error {
             ServerError::Refused { words, .. } if words.contains("check-and-set") => {
                 "modified after the restore was planned; not overwritten".to_owned()
             }
@@ -228,12 +228,12 @@ impl VaultSecretsRestore<'_> {
         // An unversioned engine has no check-and-set. Reading again just before the write narrows
         // the race window.
         if !place.is_versioned
-            && !self.kv.read(place).await.map_err(said)?.has_data(live.data.as_deref())
+            && !self.kv.read(place).await.map_err(describe_error)?.has_data(live.data.as_deref())
         {
             return Err("modified after the restore was planned; not overwritten".to_owned());
         }
         for write in &decision.writes {
-            self.kv.write(place, secret, write).await.map_err(said)?;
+            self.kv.write(place, secret, write).await.map_err(describe_error)?;
         }
         Ok(())
     }

@@ -39,8 +39,8 @@ async fn an_import_fails_half_way_or_skips_an_endpoint() {
     controller.fault(Fault::ImportSkips { endpoint: "server".into() });
     controller.fault(Fault::NoResponse { polls: 2 });
     let polls = client.import(&export).await;
-    let said: Vec<_> = polls.iter().map(|(_, body)| &body["data"]["status"]).collect();
-    assert_eq!(said, ["no_response", "no_response", "importing", "done"]);
+    let statuses: Vec<_> = polls.iter().map(|(_, body)| &body["data"]["status"]).collect();
+    assert_eq!(statuses, ["no_response", "no_response", "importing", "done"]);
     let changed = before.iter().filter(|(key, line)| controller.pairs().get(*key) != Some(line));
     let changed: Vec<_> = changed.map(|(key, _)| key).collect();
     assert_eq!(changed, [LDAP, "object/config/user/admin"]);

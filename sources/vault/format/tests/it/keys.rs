@@ -104,9 +104,9 @@ fn keys_errors_give_cause_without_leaking_keys() {
         (json!({"kind": "Secret", "data": {"token": "eA=="}}).to_string(), &["no unseal keys"]),
         (String::new(), &["no unseal keys"]),
     ] {
-        let said = count_matching_keys(text.as_bytes()).unwrap_err();
-        assert!(words.iter().all(|part| said.contains(part)), "{said}");
-        assert!(own.iter().all(|key| !said.contains(&key[8..24])), "{said}");
+        let message = count_matching_keys(text.as_bytes()).unwrap_err();
+        assert!(words.iter().all(|part| message.contains(part)), "{message}");
+        assert!(own.iter().all(|key| !message.contains(&key[8..24])), "{message}");
     }
     // A sufficient set of keys is found among unrelated ones.
     assert_eq!(
