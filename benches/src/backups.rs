@@ -1,5 +1,5 @@
-//! Helpers shared by the backup benchmarks. strongroom and the baseline tool run one after the
-//! other in each run, in alternating order and from the same machine state.
+//! Helpers shared by the benchmarks that compare strongroom's backups with restic's. The two tools
+//! run one after the other in each run, in alternating order and from the same machine state.
 
 use std::path::Path;
 

@@ -1,6 +1,9 @@
-//! 10,000 files of 1 to 4 KiB: first backup, unchanged, 1 % changed, restore, stored bytes. Ours
-//! is acknowledged when two of three copies are fsynced; restic writes one and fsyncs its packs. With
-//! `--tenfold` the same with 100,000 files: what grows faster than their number shows.
+//! Benchmarks strongroom against restic on 10,000 files of 1 to 4 KiB: the first backup, backups
+//! with no change and with 1% changed, a restore, and the stored bytes.
+//!
+//! strongroom acknowledges a backup when two of three copies are fsynced. restic writes one copy
+//! and fsyncs its packs. `--tenfold` uses 100,000 files, to expose costs that grow faster than the
+//! number of files.
 
 use std::path::Path;
 

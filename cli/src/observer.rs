@@ -1,5 +1,6 @@
-//! Shows the messages and progress of client workflows on the terminal, and releases their read
-//! leases when the command is interrupted.
+//! Shows the messages and progress of client workflows on the terminal. If the command is
+//! interrupted, releases its read leases, which keep backups from being deleted while they are
+//! read.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The `-l/--selector` flag.
+//! The arguments that select clusters by name or by label (`-l/--selector`).
 
 use std::collections::BTreeSet;
 

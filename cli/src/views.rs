@@ -1,5 +1,5 @@
-//! Renders the views from the `client` crate as text. Their JSON form is described in
-//! `docs/reference/json.md`.
+//! Renders command results (the view types of the `client` crate) as text. Their JSON form is
+//! described in `docs/reference/json.md`.
 
 mod audit;
 mod cluster;

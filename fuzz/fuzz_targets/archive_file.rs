@@ -1,4 +1,4 @@
-//! Fuzz target for the archive file parser.
+//! Fuzz target for the parser of Vault and Consul snapshot files.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzz target for the bundle file parser.
+//! Fuzz target for parsing and decrypting bundles, the encrypted files that make up a backup.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzz target for the export file parser.
+//! Fuzz target for parsing and verifying the files that `strongroom backup export` writes.
 
 #![no_main]
 

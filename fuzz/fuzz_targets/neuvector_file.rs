@@ -1,4 +1,4 @@
-//! Fuzz target for the NeuVector file parser.
+//! Fuzz target for parsing NeuVector configuration exports and NeuVector's store Secret.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzz target for parsing decrypted data.
+//! Fuzz target for parsing a backup's keyring and manifest after decryption.
 
 #![no_main]
 

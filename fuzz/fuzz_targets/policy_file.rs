@@ -1,4 +1,4 @@
-//! Fuzz target for the policy file parser.
+//! Fuzz target for the retention policy file parser.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzz target for the snapshot file parser.
+//! Fuzz target for parsing the coordinator snapshots that `strongroom snapshot save` writes.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzz target for the token parser.
+//! Fuzz target for parsing enrollment and join tokens.
 
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! Tests of bundles on disk: stored on a quorum before the commit (B1), deleted only when
-//! unreferenced (B2), and repaired when damaged (B3).
+//! Tests that bundles, the encrypted files of a backup, are stored on a quorum of disks before the
+//! commit, deleted only when unreferenced, and repaired when damaged (invariants B1 to B3).
 
 use std::path::PathBuf;
 

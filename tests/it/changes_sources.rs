@@ -1,4 +1,5 @@
-//! Tests of change tracking for a real Kubernetes API server, Vault and Consul, and for NeuVector.
+//! Tests how `backup diff`, `backup history` and `changes` show differences between backups of
+//! Kubernetes, Vault, Consul and NeuVector, without revealing secret values.
 
 use counterpart::InitialState;
 use serde_json::{Value, json};

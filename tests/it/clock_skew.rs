@@ -1,4 +1,5 @@
-//! When a wrong local clock makes TLS fail, the error names the clock and shows readable dates.
+//! Tests that when a wrong local clock makes TLS fail, the error names the clock and shows readable
+//! dates.
 
 use jiff::{SignedDuration, Timestamp};
 use proto_types::Code;

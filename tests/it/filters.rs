@@ -1,5 +1,5 @@
-//! Tests of file filters: unmatched patterns are reported, and printed restore commands work in
-//! every shell.
+//! Tests include and exclude patterns for files: unmatched patterns are reported, and printed
+//! restore commands work in every shell.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -1,5 +1,5 @@
-//! Runs every key operation on a fleet, then searches the coordinators' files, logs and metrics for
-//! secrets (K1).
+//! Tests that no secret reaches a coordinator (invariant K1). Runs every operation that uses
+//! encryption keys, then searches the coordinators' files, logs and metrics for secrets.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Tests that restoring a deleted item points to a backup that still has it.
+//! Tests finding a deleted file in older backups: `backup history` lists its versions, and the
+//! `restore` error names the last backup that has it.
 
 use proto_types::Code;
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! A fleet whose coordinators run inside the test process, so that tests can inject clocks and
-//! disks.
+//! Test fixture that runs a fleet's coordinators inside the test process, so that tests can inject
+//! clocks and disks.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Tests restoring a backup that is not complete.
+//! Tests that restoring a backup with the status "incomplete" suggests the latest complete backup.
 
 use proto_types::Code;
 use serde_json::Value;

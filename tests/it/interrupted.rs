@@ -1,5 +1,5 @@
-//! Tests that an interrupted restore releases its read lease, so that the fleet does not wait for
-//! it.
+//! Tests that a restore interrupted by a signal releases its read lease, which keeps the backup
+//! from being deleted, so that the fleet does not wait for the lease to expire.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;

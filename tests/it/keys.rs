@@ -1,5 +1,5 @@
-//! Tests of the key, epoch and signature checks on commit (B4, E1, K3), and that no plaintext or
-//! key ever reaches a coordinator (K1).
+//! Tests that coordinators reject a backup with missing keys, a bad signature or a superseded agent
+//! (invariants B4, K3, E1), and that no plaintext or key ever reaches a coordinator (K1).
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,6 @@
-//! Tests of controller monitoring and automatic restore against a real API server. The tests write
-//! the status that a kubelet and the controller manager would.
+//! Tests that the agent monitors controller workloads (Deployments and StatefulSets) and restores
+//! automatically after an outage. The tests use a real API server, and write the status that a
+//! kubelet and the controller manager would.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests a restore by a ServiceAccount whose own RBAC objects are in the backup, from when it had
-//! only backup permissions.
+//! Tests that a restore does not revoke its own permissions when the backup holds an older,
+//! backup-only version of its ServiceAccount's RBAC objects.
 
 use std::path::Path;
 

@@ -1,5 +1,6 @@
-//! Tests that a restore preserves dependents and other claims' volumes, and handles values that the
-//! cluster assigns, such as IPs. They run against a real API server and garbage collector.
+//! Tests that a restore preserves objects with owner references and the volumes of other PVCs, and
+//! handles values that the cluster assigns, such as IPs. They run against a real API server and
+//! garbage collector.
 
 use serde_json::{Value, json};
 use tests::KubeServer;

@@ -1,4 +1,5 @@
-//! Tests source keys that exceed the size limit of a key bundle.
+//! Tests that key files too large for the key bundle (the part of a backup that holds keys) are
+//! reported, and backed up as secrets instead.
 
 use tests::{Agent, SharedFleet};
 

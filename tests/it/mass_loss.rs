@@ -1,5 +1,5 @@
-//! Tests that mass deletion and mass overwrite raise a finding that holds the last good backup, and
-//! that `restore` names that backup.
+//! Tests that mass deletion or overwriting of a cluster's files is reported as a finding that
+//! protects the last good backup from pruning, and that `restore` names that backup.
 
 use std::ops::Range;
 use std::path::Path;

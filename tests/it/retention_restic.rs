@@ -1,5 +1,5 @@
-//! Checks that the retention rules agree with real restic on simple histories, in which every
-//! backup is complete and none is held.
+//! Tests that the retention rules keep the same backups as real restic, in simple cases where every
+//! backup is complete and none is protected by a hold.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Runs simulated fleets under faults. To run more seeds:
-//! `cargo run --release -p tests --bin sim -- --seeds 0..2000`.
+//! Tests fleets under injected faults in the deterministic simulator, with a few seeds. To run
+//! more: `cargo run --release -p tests --bin sim -- --seeds 0..2000`.
 
 use std::process::{Child, Command, Stdio};
 

@@ -1,5 +1,5 @@
-//! Tests log time (invariant T1), which is the median of the voters' clocks and freezes when they
-//! jump.
+//! Tests log time, the coordinators' shared clock for expiry and retention (invariant T1). It is
+//! the median of the voters' clocks and freezes when they jump.
 
 use proto::identity::Role;
 use proto::v1;

@@ -1,6 +1,6 @@
-//! Tests rolling upgrades to a higher feature level, one coordinator at a time. The old binary is a
-//! released one. It is either capped with `upgrade.level_max`, or runs uncapped against a level
-//! that no release has.
+//! Tests rolling upgrades, one coordinator at a time, to a higher feature level (the version of the
+//! replicated state). The old binary is a released one. It is either capped with
+//! `upgrade.level_max`, or runs uncapped against a level that no release has.
 
 use std::path::Path;
 use std::sync::Arc;

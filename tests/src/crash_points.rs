@@ -1,5 +1,5 @@
-//! Crash-point tests on real processes: kills a program before each of its durable steps in turn,
-//! and checks the result.
+//! Crash-point tests on real processes: kills a program before each of its durable steps (a sync or
+//! a change to a directory entry) in turn, and checks the result.
 //!
 //! The simulated disk does this for a coordinator's storage. This module does it for the whole
 //! product as shipped (`docs/proof.md`).

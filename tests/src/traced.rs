@@ -1,4 +1,4 @@
-//! Kills a program just before a chosen durable step, using strace.
+//! Uses strace to kill a program just before a chosen file system operation, for crash tests.
 //!
 //! strace briefly delays each system call that changes a directory entry or syncs, and reports it
 //! first. The product needs no instrumentation, so any program can be killed at any step as

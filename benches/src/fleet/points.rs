@@ -1,5 +1,6 @@
-//! Generates backups in bulk by committing signed "unchanged" statements directly through the API,
-//! without running an agent.
+//! Fills a benchmark fleet with backups by committing them directly through the API, without
+//! running an agent. Each is a signed statement that the cluster has not changed since its previous
+//! backup.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,6 @@
-//! Benchmarks the first retention policy of a large fleet: how long it takes to prune the backups
-//! and delete their files, and the effect on an agent that commits concurrently.
+//! Benchmarks applying a retention policy to a large fleet that has never pruned a backup: how long
+//! it takes to prune the backups and delete their files, and the effect on an agent that commits
+//! concurrently.
 
 mod history;
 mod year;

@@ -1,4 +1,5 @@
-//! Generates ten times as many backups without ten minutes of commits.
+//! Fills the stopped coordinators of a benchmark fleet with generated backup records, for the
+//! largest benchmark size. Committing that many through the API would take about ten minutes.
 //!
 //! Commands signed with the agents' keys run through the state machine's `apply` in this process.
 //! The production encoder then writes the files that a leader would send to each node: a Raft

@@ -1,4 +1,4 @@
-//! Measures a writer's longest wait during a planned leadership transfer.
+//! Measures the longest pause in a client's commits during a planned transfer of Raft leadership.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

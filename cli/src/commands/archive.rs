@@ -1,4 +1,5 @@
-//! The summary that the commands for Vault and Consul snapshot files share.
+//! Formats the summary of a Vault or Consul snapshot file for `strongroom vault` and
+//! `strongroom consul`.
 
 use std::path::Path;
 

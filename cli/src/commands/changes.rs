@@ -1,4 +1,5 @@
-//! `strongroom changes`: shows the changes in one or more clusters since a point in time.
+//! `strongroom changes`: shows which backed-up files and objects changed in one or more clusters
+//! since a point in time.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
 //! `strongroom fleet confirm-time`: lets an admin confirm that the coordinators' clocks are
-//! correct, which resumes log time after a clock jump froze it.
+//! correct. This resumes log time, the shared clock for expiry and retention, after a clock jump
+//! froze it.
 
 use client::{Result, datetime};
 use proto_types::LogTime;

@@ -1,4 +1,5 @@
-//! `strongroom finding`: lists and clears findings.
+//! `strongroom finding`: lists and clears findings, the problems and notices that strongroom
+//! reports about the fleet, its coordinators and its clusters.
 
 use clap::{Args, Subcommand};
 use client::Result;

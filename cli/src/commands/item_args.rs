@@ -1,5 +1,5 @@
-//! The item selection flags and diff formatting that `backup show`, `backup history`, `backup diff`
-//! and `changes` share.
+//! The flags that select files and objects within a backup, and the diff formatting, for
+//! `backup show`, `backup history`, `backup diff` and `changes`.
 
 use clap::Args;
 use client::Result;

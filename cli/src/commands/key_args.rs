@@ -1,4 +1,5 @@
-//! The key arguments that `restore`, the `backup` commands and others share.
+//! The flags that pass a decryption key (a cluster key or the recovery key) to `restore`, the
+//! `backup` commands and others, and the code that reads that key.
 
 use std::path::PathBuf;
 

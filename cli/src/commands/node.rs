@@ -1,4 +1,5 @@
-//! `strongroom node`: manages coordinator membership and scrubs coordinators.
+//! `strongroom node`: adds, removes and manages coordinators, and verifies the backup data that
+//! they store (a scrub).
 
 mod members;
 mod token;

@@ -1,4 +1,5 @@
-//! `strongroom pending`: manages changes that need a second admin's approval and a delay.
+//! `strongroom pending`: manages requested admin actions, such as reducing retention, that take
+//! effect only after a second admin's approval and a delay.
 
 use clap::{Args, Subcommand};
 use client::pending::{ChangeRequestedView, DelayChange, reduces_retention};

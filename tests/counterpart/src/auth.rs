@@ -1,4 +1,4 @@
-//! Logins, sessions, API keys and role permissions.
+//! Logins, sessions, API keys and role permissions of the fake NeuVector controller.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

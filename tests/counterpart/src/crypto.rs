@@ -1,4 +1,4 @@
-//! Field encryption and salted hashes.
+//! Encrypts stored fields and computes salted hashes for the fake NeuVector controller.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

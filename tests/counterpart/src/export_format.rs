@@ -1,4 +1,5 @@
-//! The format of exports and of the files on the persistent volume.
+//! Reads and writes NeuVector's configuration exports and persistent volume files for the fake
+//! controller.
 
 use std::io::{Read, Write};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Configuration imports. An import is accepted immediately, runs during the first poll, and is
-//! reported by the next poll.
+//! Handles configuration imports in the fake NeuVector controller. An import is accepted
+//! immediately, runs during the first poll, and is reported by the next poll.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! The key-value store of JSON lines, including the lists that order rules.
+//! The fake NeuVector controller's key-value store of JSON lines, including the lists that order
+//! rules.
 
 use std::collections::BTreeMap;
 

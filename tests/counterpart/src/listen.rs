@@ -1,4 +1,4 @@
-//! TLS and HTTP/1.1 listeners of the fake controller.
+//! TLS and HTTP/1.1 listeners of the fake NeuVector controller.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,4 +1,4 @@
-//! Startup options and injectable faults of the fake controller.
+//! Startup options and injectable faults of the fake NeuVector controller.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};

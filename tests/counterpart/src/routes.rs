@@ -1,4 +1,4 @@
-//! REST request routing and authorization.
+//! Routes and authorizes REST requests to the fake NeuVector controller.
 
 use serde_json::{Value, json};
 

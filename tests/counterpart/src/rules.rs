@@ -1,4 +1,4 @@
-//! REST write handlers for network, response and admission rules.
+//! The fake NeuVector controller's REST write handlers for network, response and admission rules.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! REST endpoints that report controller and cluster status.
+//! The fake NeuVector controller's REST endpoints that report controller and cluster status.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

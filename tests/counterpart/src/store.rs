@@ -1,4 +1,4 @@
-//! The in-memory state of a fake controller.
+//! The in-memory state of a fake NeuVector controller.
 
 use std::collections::BTreeMap;
 use std::iter::RepeatN;

@@ -1,4 +1,4 @@
-//! REST representations of stored objects.
+//! Converts the fake NeuVector controller's stored objects to their REST representations.
 
 use serde_json::{Value, json};
 

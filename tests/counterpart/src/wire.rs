@@ -1,4 +1,4 @@
-//! Request and response types, independent of the transport.
+//! HTTP request and response types of the fake NeuVector controller, independent of the transport.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! REST write handlers for named objects: groups and their profiles, servers and registries.
+//! The fake NeuVector controller's REST write handlers for named objects: groups and their
+//! profiles, servers and registries.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! YAML export and import of groups and admission rules, which loses data as the real controller
-//! does.
+//! YAML export and import of groups and admission rules in the fake NeuVector controller. It loses
+//! data as the real controller does.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! Checks a valid snapshot against the writers' records of which writes it must and must not
-//! contain.
+//! Checks that a coordinator snapshot contains every test write that was acknowledged before the
+//! save began, and none that began after it ended.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

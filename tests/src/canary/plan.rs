@@ -1,4 +1,5 @@
-//! Fault plan for one canary round, derived deterministically from a seed.
+//! Chooses the fault for one round of the coordinator snapshot consistency test, deterministically
+//! from a seed.
 
 /// A fault that is injected while a snapshot is saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

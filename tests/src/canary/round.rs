@@ -1,4 +1,5 @@
-//! One canary round: saves a snapshot, injects a fault during the save, and checks the result.
+//! One round of the coordinator snapshot consistency test: saves a snapshot, injects a fault during
+//! the save, and checks the result.
 
 use std::fmt;
 use std::fs::File;

@@ -1,5 +1,6 @@
-//! Clusters that write canaries continuously. Like agents, they use any coordinator that responds
-//! and retry each write until it is acknowledged.
+//! Commits and records backups continuously, as marker writes (canaries) for the coordinator
+//! snapshot consistency test. Like agents, the writers use any coordinator that responds and retry
+//! each write until it is acknowledged.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! A simulated coordinator: the production `run_on` on an in-memory disk that persists across
-//! restarts.
+//! A simulated coordinator: the production coordinator code (`run_on`) on an in-memory disk that
+//! persists across restarts.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Restores coordinators of a healthy fleet from old disk images (invariant R5).
+//! Simulates restoring coordinators from old disk images, and checks that none follows a leader
+//! whose Raft log lacks its committed entries (invariant R5).
 //!
-//! Each history is tagged by registering a marker cluster in it, so the checks do not depend on how
-//! the product tells histories apart.
+//! A marker cluster is registered in each of the diverging logs, so the checks do not depend on how
+//! the product tells them apart.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

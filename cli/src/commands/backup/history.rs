@@ -1,5 +1,5 @@
-//! `strongroom backup history`: lists the versions of an item, with the backups that contain each,
-//! the changed lines and a restore command.
+//! `strongroom backup history`: lists the backed-up versions of a file or Kubernetes object, with
+//! the backups that contain each, the changed lines and a restore command.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,7 @@
-//! `strongroom cluster rotate-kek`, `rotate-dek`, `approve-lineage` and `pin`. The agent performs
-//! rotations with its next backup, so no secret key passes through the CLI.
+//! Commands that rotate a cluster's encryption keys (`strongroom cluster rotate-kek`, `rotate-dek`)
+//! and trust its signing key (`pin`, and `approve-lineage` after its keys were lost).
+//!
+//! The agent performs rotations with its next backup, so no secret key passes through the CLI.
 
 use clap::Args;
 use client::Result;

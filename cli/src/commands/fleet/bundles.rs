@@ -1,5 +1,5 @@
-//! `strongroom fleet bundles`: shows where bundles are stored, and moves them between the
-//! coordinators' disks and the bucket.
+//! `strongroom fleet bundles`: shows where bundles (the encrypted files of backups) are stored, and
+//! moves them between the coordinators' disks and the bucket.
 
 use clap::{Args, Subcommand, ValueEnum};
 use client::fleet::BundleLocationView;

@@ -1,5 +1,5 @@
-//! `strongroom key attest`: lets a holder confirm that a single share is intact, by comparing it
-//! with the digest recorded at its creation.
+//! `strongroom key attest`: lets the holder of one recovery key share confirm that it is intact, by
+//! comparing it with the digest recorded at its creation.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! `strongroom key verify`: checks that shares decrypt a real key bundle, from an export or a
-//! coordinator's disk. It writes nothing, not even pins.
+//! `strongroom key verify`: checks that recovery key shares decrypt the keys of a real backup, from
+//! an export or a coordinator's disk. It writes nothing, not even pinned signing keys.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! `strongroom policy show`: shows the active policies and their effect on a cluster.
+//! `strongroom policy show`: shows the active retention policies, and which of a cluster's backups
+//! they keep or prune.
 
 use clap::Args;
 use client::policies::RetentionScope;

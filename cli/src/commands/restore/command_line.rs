@@ -1,4 +1,5 @@
-//! Rewrites the user's command line to restore another backup.
+//! Builds a suggested `restore` command from the user's own command line, with a different backup
+//! in place of the selected one.
 
 use client::shell::quoted;
 

@@ -1,4 +1,5 @@
-//! The registry of restore targets. To add a target, define its flags and list it here.
+//! Selects and orders the destinations of a restore, such as a directory, Kubernetes or Vault, from
+//! its flags. To add a target, define its flags and list it here.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;

@@ -1,5 +1,5 @@
-//! `strongroom snapshot fetch`: downloads a scheduled snapshot from its directory or bucket,
-//! without needing a coordinator.
+//! `strongroom snapshot fetch`: downloads a scheduled snapshot of the coordinators' state from its
+//! directory or bucket, without needing a coordinator.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! `strongroom snapshot restore`: uploads a snapshot's bundles and state into an empty fleet.
+//! `strongroom snapshot restore`: loads a snapshot of the coordinators' state and backup data into
+//! an empty fleet.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! `strongroom snapshot status`: shows the last successful scheduled snapshot and any problems with
-//! the schedule.
+//! `strongroom snapshot status`: shows the last successful scheduled snapshot of the coordinators'
+//! state, and any problems with the schedule.
 
 use client::snapshots::schedule::SnapshotsView;
 use client::{Result, datetime};

@@ -1,4 +1,5 @@
-//! A running fake controller with a client that trusts only its certificate.
+//! Test fixture that starts a fake NeuVector controller and an HTTPS client that trusts only its
+//! certificate.
 
 use std::io::{Read, Write};
 use std::net::IpAddr;

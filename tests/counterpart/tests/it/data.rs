@@ -1,5 +1,5 @@
-//! Tests that serve exports recorded from a real controller. The recordings are stored outside the
-//! repository.
+//! Tests the fake NeuVector controller with configuration exports recorded from a real one. The
+//! recordings are stored outside the repository.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Tests of injected faults on the example state.
+//! Tests the fake NeuVector controller's injectable faults in exports, imports and restarts.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Tests of REST writes to individual objects.
+//! Tests REST writes to individual objects, such as rules, in the fake NeuVector controller.
 
 use counterpart::InitialState;
 use serde_json::{Value, json};

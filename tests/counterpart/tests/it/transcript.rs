@@ -1,4 +1,4 @@
-//! Replays requests recorded from a real controller.
+//! Tests that the fake NeuVector controller answers recorded requests as a real controller did.
 //!
 //! The status, `Content-Type`, `Content-Encoding`, `Content-Disposition` and body must match,
 //! except for [`VARYING`], [`UNORDERED`] and the steps listed in [`comparable`]. YAML is compared
