@@ -1,4 +1,5 @@
-//! Passes new backups from the engine to the guards, and tracks the newest complete one.
+//! Notifies the sources' background monitors (guards) of each new backup, and tracks the time of
+//! the newest complete backup.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

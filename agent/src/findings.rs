@@ -1,4 +1,5 @@
-//! The findings that an agent raises about its own backups, and the list of all finding kinds.
+//! Builds the findings for backups that keep failing or are overdue, and lists all finding kinds
+//! that an agent can raise.
 
 use point::findings::raise;
 use point::source_finding_kinds;

@@ -1,5 +1,6 @@
-//! Monitors the agent and the workloads that its sources name, and reports findings while the agent
-//! runs. It evaluates already known state once a second, without querying anything.
+//! Runs the background monitors (guards) of the agent and of the workloads that its sources name,
+//! and reports their findings. It evaluates already known state once a second, without querying
+//! anything.
 
 mod holds;
 mod saved_state;

@@ -1,4 +1,4 @@
-//! Notices about changes to a cluster's keys.
+//! Reports to users that the agent's cluster key or signing key was lost, invalid or replaced.
 //!
 //! A notice is saved next to the keys before the change is made, and raised as a finding when the
 //! agent connects or with the next backup. It stays open until a user clears it, because the

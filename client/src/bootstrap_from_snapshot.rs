@@ -1,5 +1,5 @@
-//! Prepares a replacement for a lost fleet from its snapshot: loads the fleet's identity, checks that the fleet is
-//! really lost, and chooses a name for the new admin.
+//! Prepares a replacement for a lost fleet from a snapshot of its coordinators: loads the fleet's
+//! identity, checks that the fleet is really lost, and chooses a name for the new admin.
 
 use std::path::Path;
 use std::time::Duration;

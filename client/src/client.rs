@@ -1,4 +1,4 @@
-//! The connection to a fleet. Other modules add the typed methods, one module per subject.
+//! `Client`, a user's gRPC connection to the coordinators, with retries and failover.
 
 use std::ops::Deref;
 use std::path::PathBuf;

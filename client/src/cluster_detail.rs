@@ -1,4 +1,4 @@
-//! Collects everything about one cluster.
+//! Fetches the details of one cluster: recent backups, sources, retention policy and problems.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! Loads the operator directory. It contains `operator.toml` (coordinators and certificate), the
-//! pinned heads that reveal a rollback (invariant K3), and `coordinators.met`, which caches the
-//! coordinators that `status` and `node` have discovered.
+//! Loads a user's client configuration directory. It contains `operator.toml` (coordinators and
+//! certificate), the newest backups seen, which reveal a rollback (invariant K3), and
+//! `coordinators.met`, which caches the coordinators that `status` and `node` have discovered.
 //!
 //! ```toml
 //! coordinators = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"]

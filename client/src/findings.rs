@@ -1,4 +1,4 @@
-//! Lists and clears findings.
+//! Lists and clears findings: the problems and notices that the coordinators report to users.
 
 use std::collections::BTreeSet;
 

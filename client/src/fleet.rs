@@ -1,4 +1,6 @@
-//! Manages fleet-wide settings: the storage location of bundles, and log time.
+//! Shows and changes whether backup data is stored on the coordinators' disks or in a bucket, and
+//! confirms the coordinators' clocks to resume frozen log time (the time that expiry and retention
+//! use).
 
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;

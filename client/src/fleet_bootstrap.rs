@@ -1,6 +1,6 @@
-//! Initializes a fleet. Creates its identity (ID and CA, with the root key encrypted to the
-//! recovery key) or loads it from a snapshot, then writes the files of the first coordinator and
-//! the first admin.
+//! Creates a new fleet's identity (ID and CA, with the root key encrypted to the recovery key) or
+//! loads it from a coordinator snapshot, then writes the files of the first coordinator and the
+//! first admin.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Initializes a new fleet, or a replacement for a lost one from its snapshot.
+//! The `fleet init` workflow, which initializes a new fleet, or a replacement for a lost one from a
+//! snapshot of its coordinators.
 
 use std::path::{Path, PathBuf};
 

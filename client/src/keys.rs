@@ -1,4 +1,5 @@
-//! Shows, rotates and attests the fleet's recovery key.
+//! Shows and rotates the fleet's recovery key, and records that a holder still has a valid share of
+//! it (attestation).
 
 pub mod recover;
 pub mod split;

@@ -1,4 +1,5 @@
-//! Manages changes that need a second admin's approval and a delay.
+//! Lists, approves and cancels pending changes: destructive requests, such as deleting a cluster or
+//! reducing retention, that need a second admin's approval and a delay. Also sets that delay.
 
 use proto::v1;
 use proto::v1::acts_client::ActsClient;

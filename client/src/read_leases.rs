@@ -1,5 +1,5 @@
-//! Tracks the read leases of a session, so that an interrupted process can release them. Key
-//! changes and deletions wait while a backup is leased.
+//! Tracks the backups that a session is reading, so that an interrupted process can release their
+//! read leases. A lease makes the coordinators postpone key changes and deletion of that backup.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 

@@ -1,5 +1,5 @@
-//! The rendered form of a change, the renderer interface for source kinds, and the line diff for
-//! plain files. Performs no I/O.
+//! Renders the difference between two versions of a backed-up item: the line diff for plain files,
+//! and the interface through which source kinds render their own items. Performs no I/O.
 
 pub mod fields;
 

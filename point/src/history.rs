@@ -1,8 +1,7 @@
-//! Change history across a cluster's backups, computed without opening each backup.
+//! Walks and searches a cluster's backups to find how items changed from one backup to the next.
 //!
-//! Every manifest is read once, and two backups with the same base are compared by their deltas
-//! alone. Only the manifest reader fetches data. The other modules perform no
-//! I/O.
+//! It reads each manifest once instead of opening each backup, and compares two backups with the
+//! same full manifest by their deltas alone. Only the `reader` submodule performs I/O.
 
 mod before_loss;
 mod groups;

@@ -1,4 +1,5 @@
-//! Reads the attributes of records: items that describe one entry of a snapshot or export.
+//! Reads the attributes of records: backup items that describe one entry, such as a secret, inside
+//! a Vault or Consul snapshot or an application's export.
 
 use bundle::{Item, ItemKind};
 

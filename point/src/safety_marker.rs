@@ -1,4 +1,5 @@
-//! The marker in a signed manifest that distinguishes a safety file from a backup.
+//! Recognizes the signed manifest of a safety file (the copy of data that a restore overwrote), so
+//! that it is not mistaken for a regular backup.
 
 use bundle::{Manifest, Proof, ProofState};
 

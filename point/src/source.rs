@@ -1,8 +1,8 @@
 //! Backup sources: the `Source` trait, and the types that all kinds of source share.
 //!
-//! Each kind of source is in a package under `sources/` and listed in `sources::KINDS`. No other code
-//! branches on the kind. Sources know nothing about keys, bundles or coordinators, and never report
-//! themselves complete without checking.
+//! Each kind of source is in a package under `sources/` and listed in `sources::KINDS`. No other
+//! code branches on the kind. Sources know nothing about keys, bundles or coordinators, and never
+//! report themselves complete without checking.
 
 mod change_watcher;
 mod guard;

@@ -1,5 +1,5 @@
-//! Errors of backup stores and export files. Each can wrap the other, because an export is both a
-//! store and written from one.
+//! Errors from reading a backup's stored bundles, and from reading or writing export files. Each
+//! type can wrap the other, because an export is both a backup store and written from one.
 
 use std::path::PathBuf;
 

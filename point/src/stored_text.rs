@@ -1,4 +1,5 @@
-//! Rewords text from manifests for display.
+//! Translates the fixed phrases stored in backup manifests, such as why a source is incomplete,
+//! into the wording shown to users.
 //!
 //! Manifests are signed, and agents parse this text and compare it between backups, so the stored
 //! wording never changes.

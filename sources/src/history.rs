@@ -1,5 +1,5 @@
-//! The parts of the change history that depend on the source kinds: item names, diffs and
-//! timelines. [`point::history`] reads the backups.
+//! Builds the timeline of items that changed between a cluster's consecutive backups. Submodules
+//! match item names and render diffs for each kind of source. [`point::history`] reads the backups.
 
 mod diff;
 mod labels;

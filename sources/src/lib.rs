@@ -1,4 +1,5 @@
-//! The list of all source kinds, and the operations that need it.
+//! The registry of all kinds of backup source, such as directory, Kubernetes and Vault, with
+//! lookups by name and by item. The `history` module compares items across backups.
 
 pub mod history;
 

@@ -1,5 +1,6 @@
-//! Tracks the full manifest on which deltas are based. Only the items that differ from the newest
-//! backup are stored, because that backup already holds the rest. Performs no I/O.
+//! Tracks the cluster's last full manifest (item list), on which later delta manifests are based.
+//! Only the items that differ from the newest backup are stored, because that backup already holds
+//! the rest. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Tests for a source whose vendor encrypts values with a hard-coded key.
+//! Tests that values which an application encrypts with a hard-coded key are backed up as secrets
+//! and reported.
 
 use std::sync::Arc;
 

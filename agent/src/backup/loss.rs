@@ -1,5 +1,6 @@
-//! Detects mass deletion and mass overwrite by comparing each backup with the one before it. The agent's ledger is
-//! only a cache of these comparisons: when it is missing or behind, they are repeated on the stored backups.
+//! Detects mass deletion and mass overwrite by comparing each backup with the one before it. The
+//! results are cached in `losses.json`. If that file is missing or out of date, the comparisons are
+//! repeated on the stored backups.
 
 mod diff;
 mod ledger;

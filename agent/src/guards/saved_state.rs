@@ -1,5 +1,6 @@
-//! Persists guard state across agent restarts, in a small file next to the agent's keys. Losing it
-//! costs little, because most of it can be derived from backups and findings.
+//! Persists the state of the agent's background monitors (guards) across restarts, in a small file
+//! next to the agent's keys. Losing it costs little, because most of it can be derived from backups
+//! and findings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Integration tests for export files.
+//! Integration tests for exporting a backup to one file and restoring from it, including damaged
+//! files and older format versions.
 
 use std::path::Path;
 use std::sync::Arc;

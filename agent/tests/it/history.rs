@@ -1,5 +1,4 @@
-//! Integration test for backups that are pruned after the history lists them and before it reads
-//! them.
+//! Tests that reading a cluster's change history skips backups that are pruned during the read.
 
 use point::history::{self, HistoryReader};
 use point::pin_store::KnownHeads;

@@ -1,6 +1,6 @@
-//! Integration tests for invariant B4 when keys change during a backup: manual replacement in each
-//! phase, requested rotation, a second agent, and a crash. Progress events trigger the changes, so
-//! the timing is deterministic.
+//! Tests that backups stay decryptable (invariant B4) when keys change during a backup: manual
+//! replacement in each phase, requested rotation, a second agent, and a crash. Progress events
+//! trigger the changes, so the timing is deterministic.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Reading a backup that is pruned in the meantime.
+//! Tests that reading a backup that has just been pruned fails with the cause and the next step.
 
 use futures::TryStreamExt;
 use point::point_store::PointSelector;

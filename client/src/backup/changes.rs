@@ -1,5 +1,5 @@
-//! Finds the changes in one or more clusters since a point in time. Each cluster is read
-//! separately, and `report` groups related changes.
+//! Reports which backed-up items changed in one or more clusters since a point in time. Each
+//! cluster is read separately, and `report` groups related changes.
 
 mod report;
 

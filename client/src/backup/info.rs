@@ -1,4 +1,4 @@
-//! The catalog entry of a backup.
+//! The serializable summary of one backup: its ID, times, size and the status of each source.
 
 use point::point_store::{PointInfo, ProofInfo};
 use point::stored_text;

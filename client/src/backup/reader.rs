@@ -1,4 +1,5 @@
-//! Lists a cluster's backups, and decrypts them through the latest one that a key opens.
+//! Parses backup IDs, lists a cluster's backups, and opens them for reading with the keys of the
+//! latest backup that the user can decrypt.
 
 use point::OpenedPoint;
 use point::history::{self, HistoryReader, UnreadBackups};

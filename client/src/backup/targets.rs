@@ -1,5 +1,5 @@
-//! Relates items to the kinds of restore targets, and finds the flags and patterns that restore
-//! them. No other module of the client branches on the kind of a source.
+//! Finds the `restore` flags and the pattern that restore a given item, for suggested commands and
+//! error hints. No other module of the client branches on the kind of a source.
 
 use bundle::{Item, ItemKind};
 use point::escape::plain;

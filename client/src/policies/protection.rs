@@ -1,4 +1,5 @@
-//! Warns when an old coordinator or agent limits how retention protects the last good backup.
+//! Builds the warning that coordinators or agents need an upgrade, because their version may let
+//! retention prune the last backup from before a data loss.
 
 use coordinator::PROTECTION_LEVEL;
 use proto::v1;

@@ -1,4 +1,4 @@
-//! Retention policies and their effect on backups, in their JSON form.
+//! Serializable types that describe retention policies and the backups that they keep or prune.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Suggests a restorable backup when the requested one has missing bundles.
+//! Suggests another backup when a restore fails because the coordinators have lost some of the
+//! requested backup's data files (bundles).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Locates the backup to restore.
+//! Locates the backup to restore, on the coordinators or in an export file.
 
 use jiff::tz::TimeZone;
 use point::OpenedPoint;

@@ -1,4 +1,4 @@
-//! History searches for `restore`: locates items that a restore did not find, and checks what later
+//! Searches a cluster's other backups for items that a restore did not find, and checks what later
 //! backups contain.
 
 use bundle::Item;

@@ -1,4 +1,4 @@
-//! Converts the verdict of a restore that did not succeed into an error with a remedy.
+//! Converts the result of a failed or partial restore into an error with a suggested fix.
 
 use point::OpenedPoint;
 use point::escape::plain;

@@ -1,4 +1,5 @@
-//! Adds the backups that were made after a snapshot, from the catalog in the bucket.
+//! Recovers backups that are newer than the coordinator snapshot being restored, from the catalog
+//! of backups in the object storage bucket.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Handles damaged snapshots: salvages the intact parts and reports the affected backups.
+//! Reports the data and backups that cannot be restored from a damaged coordinator snapshot.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,5 +1,5 @@
-//! Finds bundle files outside the snapshot (`--bundles-from`), such as those in an old data
-//! directory.
+//! Finds backup data files (bundles) for a coordinator snapshot restore in the `--bundles-from`
+//! directories, such as an old data directory.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Downloads a scheduled snapshot from its directory or bucket, without a coordinator.
+//! Downloads a scheduled snapshot of the coordinators' state from its directory or bucket, without
+//! a running coordinator.
 
 use std::fs::OpenOptions;
 use std::io;

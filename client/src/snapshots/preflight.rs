@@ -1,5 +1,5 @@
-//! Preflight checks that a fleet can accept a snapshot. They run before the upload, which can take
-//! hours.
+//! Checks that a fleet can be restored from a coordinator snapshot. The checks run before the
+//! upload, which can take hours.
 
 use std::time::Duration;
 

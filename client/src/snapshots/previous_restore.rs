@@ -1,4 +1,5 @@
-//! Uses the audit log to detect whether a fleet has already been restored from a snapshot.
+//! Uses the audit log to detect whether a fleet has already been restored from a given coordinator
+//! snapshot.
 
 use coordinator::snapshot_file::RestorableSnapshot;
 use proto::v1;

@@ -1,4 +1,5 @@
-//! Streams the entries of a snapshot file that the fleet does not have yet, for a restore.
+//! Reads a coordinator snapshot file for a restore, and streams the entries that have not been
+//! uploaded yet.
 
 use std::collections::BTreeSet;
 use std::io::{BufReader, Read};

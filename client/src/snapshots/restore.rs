@@ -1,5 +1,5 @@
-//! Uploads a snapshot's bundles and state into an empty fleet. The whole file is verified before
-//! the fleet is contacted, and interrupted uploads are resumed.
+//! Restores a coordinator snapshot by uploading its bundles and state into an empty fleet. The
+//! whole file is verified before the fleet is contacted, and interrupted uploads are resumed.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,4 +1,5 @@
-//! Summarizes the state of scheduled snapshots.
+//! Summarizes the scheduled snapshots of the coordinators' state: the last success, the latest
+//! attempt and open problems.
 
 use proto::v1;
 use proto_types::LogTime;

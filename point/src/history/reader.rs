@@ -1,7 +1,7 @@
 //! Reads the manifests and contents of any of a cluster's backups through one opened backup.
 //!
 //! It uses that backup's keys as far back as they reach, and then each backup's own key bundle.
-//! Only the opened backup has a read lease, so the others may be pruned.
+//! Only the opened backup is protected from pruning, so the others may disappear during the read.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! Reads a backup from any coordinator under a read lease. A broken stream resumes at the same
-//! offset on another coordinator.
+//! Reads a backup from any coordinator, under a read lease that keeps it from being deleted. A
+//! broken stream resumes at the same offset on another coordinator.
 
 use std::sync::Arc;
 use std::time::Duration;

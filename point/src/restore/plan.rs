@@ -1,4 +1,5 @@
-//! Restore plan types that all targets share.
+//! Types that describe what a restore will do to each item, and how it handles conflicts. All
+//! restore targets share them.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! Restore report types that all targets share.
+//! Types that describe the outcome of a restore for each item and target.
 
 use std::path::{Path, PathBuf};
 

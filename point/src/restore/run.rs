@@ -1,4 +1,5 @@
-//! The restore sequence that users and the agent share: plan, execute, evaluate.
+//! Runs a restore from start to end, for both users and the agent: builds the plan, executes or
+//! previews it, and evaluates the result.
 
 use super::verdict::{self, RestoreVerdict};
 use super::{

@@ -1,4 +1,5 @@
-//! Guards: background monitors that a source runs in addition to its backups.
+//! Traits for guards: background monitors that a source runs in the agent to report problems, such
+//! as a controller that lost its data, and optionally to repair them.
 
 use std::collections::BTreeMap;
 use std::path::Path;

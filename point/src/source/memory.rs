@@ -1,4 +1,4 @@
-//! An in-memory source, used to build safety files of objects.
+//! An in-memory backup source, used to save the objects that a restore is about to overwrite.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,5 @@
-//! The location of a Kubernetes Secret. Sources of any kind use it to name the Secret with their keys.
+//! The location of a Kubernetes Secret. Sources of any kind use it to name the Secret with their
+//! keys.
 
 use std::path::PathBuf;
 

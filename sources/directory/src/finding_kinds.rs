@@ -1,4 +1,5 @@
-//! Finding kinds specific to directory sources.
+//! Defines the findings (problems reported to users) for directory sources: symbolic links to
+//! outside targets, unreadable extended attributes and skipped special files.
 
 proto_types::finding_kinds! {
     /// Symlinks point outside all sources. Backups contain the links but not their targets.

@@ -1,4 +1,5 @@
-//! Issues specific to directory sources.
+//! Defines the problems that a directory backup can record for an entry: a special file, unreadable
+//! extended attributes, or a symbolic link whose target is not backed up.
 
 use point::source::{IssueDetails, SourceIssue};
 

@@ -1,5 +1,5 @@
-//! Reads a snapshot source's items from a backup, and writes the same kind of items to a safety
-//! file.
+//! Reads a Vault or Consul snapshot and its keys from a backup for a restore, and saves the state
+//! that the restore will overwrite in the same format (the safety file).
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

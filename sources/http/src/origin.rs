@@ -1,5 +1,5 @@
-//! Records in a backup which server a snapshot came from. A restore without an explicit address
-//! targets that server.
+//! Records in a backup which Vault or Consul server a snapshot came from. A restore without an
+//! explicit address targets that server.
 
 use bundle::{Item, ItemKind};
 use point::records::attribute;

@@ -1,4 +1,5 @@
-//! Plan entries, report entries and error conversions shared by all server-based restore targets.
+//! Restore plan entries, report entries and error conversions that the Vault, Consul and NeuVector
+//! restore targets share.
 
 use point::restore::{
     ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView,

@@ -1,5 +1,5 @@
-//! Retry policy for taking snapshots. Waits for a server that is not ready, and discards snapshots
-//! that are damaged or not from the leader.
+//! Retry policy for taking Vault and Consul snapshots. Waits for a server that is not ready, and
+//! discards snapshots that are damaged or not from the leader.
 
 use std::time::{Duration, Instant};
 

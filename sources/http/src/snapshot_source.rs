@@ -1,5 +1,5 @@
-//! Presents a validated snapshot as a backup source. The items are the archive, its keys, and one
-//! record for each named entry. `docs/formats.md` describes them.
+//! Presents a validated Vault or Consul snapshot as a backup source. The items are the archive, its
+//! keys, and one record for each named entry. `docs/formats.md` describes them.
 
 use std::collections::BTreeMap;
 

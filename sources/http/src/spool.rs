@@ -1,5 +1,5 @@
-//! Encrypted temporary storage for a snapshot during validation. The file is unnamed, so it
-//! disappears however the process exits.
+//! Encrypted temporary storage for a Vault or Consul snapshot during validation. The file is
+//! unnamed, so it disappears however the process exits.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -1,5 +1,6 @@
-//! Lets patterns name kinds as `kubectl` does: `secrets`, `deploy/web`, `core/cm/shop/**`. Such a pattern keeps its
-//! literal meaning, and also matches the paths of those kinds.
+//! Lets include and exclude patterns name kinds as `kubectl` does: `secrets`, `deploy/web`,
+//! `core/cm/shop/**`. Such a pattern keeps its literal meaning, and also matches the paths of those
+//! kinds.
 
 use std::collections::BTreeSet;
 

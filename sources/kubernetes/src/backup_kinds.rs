@@ -1,4 +1,5 @@
-//! Reads the names of kinds from backups: from their discovery data, or from the CRDs of backups that have none.
+//! Reads the names of Kubernetes resource kinds from backups: from their API discovery data, or
+//! from the CRDs of backups that have none.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;

@@ -1,4 +1,5 @@
-//! Reports the changes in a watched cluster to the agent.
+//! Notifies the agent when objects in a watched Kubernetes cluster change, so that it starts a
+//! backup.
 
 use std::any::Any;
 use std::sync::Arc;

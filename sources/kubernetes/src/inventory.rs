@@ -1,4 +1,5 @@
-//! The result of listing a cluster, in the form that a backup consumes.
+//! Holds the result of listing a cluster for a backup: the objects found, and the kinds that could
+//! not be listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

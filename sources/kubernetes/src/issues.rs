@@ -1,4 +1,5 @@
-//! Issues specific to Kubernetes sources.
+//! Defines the problems that a Kubernetes backup can record, such as a missing RBAC permission or
+//! an unavailable API, and maps failed list requests to them.
 
 use point::source::{IssueDetails, SourceIssue};
 

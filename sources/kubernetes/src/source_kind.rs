@@ -1,5 +1,5 @@
-//! Registers Kubernetes as a source kind, and connects its settings to the source, the change
-//! watcher and the guards.
+//! Registers Kubernetes as a source kind, and creates the backup source, the change watcher and the
+//! controller monitors from its settings.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Issues that a NeuVector source can report.
+//! Defines the problems that a NeuVector backup can record, such as a replaced or missing
+//! encryption key, with the message and finding kind of each.
 
 use point::source::{IssueDetails, SourceIssue};
 

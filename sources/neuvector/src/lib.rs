@@ -1,6 +1,6 @@
 //! NeuVector backup source and restore target. A backup holds each key of the configuration export,
-//! and the store Secret that decrypts its fields. The `neuvector-format` crate implements the export
-//! format.
+//! and the store Secret that decrypts its fields. The `neuvector-format` crate implements the
+//! export format.
 
 mod api;
 mod cluster;

@@ -1,4 +1,5 @@
-//! Registers NeuVector as a source kind, and connects its settings to the backup and the guard.
+//! Registers NeuVector as a source kind, and creates the backup source and the controller monitor
+//! from its settings.
 
 use std::sync::Arc;
 

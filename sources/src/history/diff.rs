@@ -1,4 +1,4 @@
-//! Compares two backups.
+//! Compares two backups, and lists the items that were added, removed or changed.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Renders changes as diff lines. Determines which contents are needed, fetches them a few
-//! megabytes at a time, and passes them to the renderer of each source kind.
+//! Renders the items that differ between two backups as diff lines. Determines which contents are
+//! needed, fetches them a few megabytes at a time, and passes them to the renderer of each source
+//! kind.
 
 use std::collections::{BTreeSet, HashSet};
 

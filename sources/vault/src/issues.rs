@@ -1,4 +1,5 @@
-//! Issues that a Vault source can report.
+//! Defines the problems that a Vault backup can record, such as wrong unseal keys or an unsupported
+//! storage backend, with the message and finding kind of each.
 
 use point::source::{IssueDetails, SourceIssue};
 

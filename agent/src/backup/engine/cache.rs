@@ -1,4 +1,4 @@
-//! Updates the local cache and removes the spool after a backup.
+//! Adds a backup's uploaded bundles to the agent's local cache, and removes its temporary files.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

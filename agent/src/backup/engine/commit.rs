@@ -1,5 +1,6 @@
-//! The final steps of a backup: upload lease, uploads and commit. Local state is updated only after
-//! the coordinators acknowledge the commit.
+//! Uploads a new backup's bundles and commits the backup, under a lease that keeps the coordinators
+//! from deleting uncommitted uploads. Local state is updated only after they acknowledge the
+//! commit.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Decides when a requested backup runs again: after a recoverable error, a denied acknowledgement,
-//! a renamed item or a key change request.
+//! Runs one requested backup, and repeats it after a recoverable error, a file renamed during the
+//! run or a key change request, or if a second coordinator denies that the backup was committed.
 
 use std::sync::Arc;
 

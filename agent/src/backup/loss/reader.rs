@@ -1,5 +1,5 @@
-//! Reads manifests and item content of the cluster's own backups from the coordinators. It takes no read lease: a
-//! backup that is pruned meanwhile is skipped.
+//! Reads the manifests and item content of the cluster's own backups from the coordinators, to
+//! detect mass deletion and overwrite. It does not block pruning: a pruned backup is skipped.
 
 use std::sync::Arc;
 

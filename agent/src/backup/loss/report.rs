@@ -1,5 +1,5 @@
-//! Raises the findings for mass losses, and notices when a user has cleared one. Findings contain only counts and
-//! backup IDs (invariant K1).
+//! Raises findings for mass deletion and mass overwrite, and notices when a user has cleared one.
+//! Findings contain only counts and backup IDs (invariant K1).
 
 use std::collections::BTreeSet;
 

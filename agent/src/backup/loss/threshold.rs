@@ -1,5 +1,5 @@
-//! Decides whether the lost items of a group are a mass loss, and which backups precede it.
-//! Performs no I/O.
+//! Decides whether enough items of a group were deleted or overwritten to count as a mass loss, and
+//! which backups precede that loss. Performs no I/O.
 
 use point::source::loss::{Damage, GroupScope};
 use serde::{Deserialize, Serialize};

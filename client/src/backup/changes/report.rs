@@ -1,5 +1,5 @@
-//! The report of changes: groups of changes, and notes about missing information per
-//! cluster. This module does no I/O.
+//! Builds the report of items that changed between backups in a time range: groups of related
+//! changes, and notes about missing information per cluster. Performs no I/O.
 
 use bundle::ProofState;
 use jiff::tz::TimeZone;

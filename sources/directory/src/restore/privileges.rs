@@ -1,4 +1,5 @@
-//! The privileges with which a restore runs.
+//! Detects whether the restoring process may change file ownership, which determines the attributes
+//! that it sets and compares.
 
 /// The privileges of this process, which determine the attributes that it sets and compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! Records that a restore keeps while it writes files, and that later comparisons consult.
+//! Records the attributes that a directory restore could not set, and file metadata that shows
+//! whether a file changed after it was saved or verified. Later comparisons consult both.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! The guard for one controller. It reports findings, and restores the controller's objects if the
-//! controller restarts without them. It sends no requests to a cluster in which nothing changes.
+//! Monitors one controller (a Deployment or StatefulSet), reports findings, and restores its
+//! objects if it restarts without them. It sends no requests to a cluster in which nothing changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

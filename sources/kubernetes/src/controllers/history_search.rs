@@ -1,4 +1,5 @@
-//! Reconstructs a controller's history from the coordinators when the agent has no persisted state.
+//! Determines whether a monitored controller lost its objects, and which backup has them, when the
+//! agent has no persisted state and must ask the coordinators.
 //!
 //! Backups show which one contains the controller's objects, and the previous agent's findings show
 //! whether the objects were lost in a controller failure. Objects that may have been deleted on

@@ -1,4 +1,5 @@
-//! Checks a controller's resilience against its vendor's recommendations.
+//! Checks a controller's deployment against its vendor's high-availability recommendations, such as
+//! replica count, spread across nodes and persistent storage.
 
 use super::workload::WorkloadSummary;
 

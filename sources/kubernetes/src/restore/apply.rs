@@ -1,4 +1,5 @@
-//! Applies a Kubernetes restore plan wave by wave, and compares the cluster with the backup.
+//! Applies a Kubernetes restore plan in waves (batches in dependency order), and compares the
+//! cluster with the backup.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};

@@ -1,4 +1,5 @@
-//! Skips finished runs unless they are selected by name.
+//! Skips the restore of finished run-once objects, such as pipeline runs, unless they are selected
+//! by kind or name.
 //!
 //! Between creating such an object and writing its status, its controller may start it again. That
 //! could redeploy an old release or restore an old database over the current one.

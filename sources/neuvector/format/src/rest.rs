@@ -2,8 +2,8 @@
 //! users out.
 //!
 //! An export contains objects in their storage format. The API takes a different format and cannot
-//! set every field. [`plan_calls`] plans the calls, and [`verify_restored`] checks a second export against what
-//! those calls can achieve.
+//! set every field. [`plan_calls`] plans the calls, and [`verify_restored`] checks a second export
+//! against what those calls can achieve.
 
 mod access;
 mod group;
