@@ -1,4 +1,5 @@
-//! Grants admin access with the recovery key.
+//! Signs, with the fleet's recovery key, the statement that makes the redeemer of an enrollment
+//! token an admin.
 
 use proto_types::AdminAdmission;
 

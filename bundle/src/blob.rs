@@ -1,6 +1,6 @@
-//! Blobs, the encrypted pieces of items: IDs, references, encryption and decryption. Encryption
-//! needs no file, so several threads can each run a [`BlobSealer`] while one thread appends the
-//! results.
+//! Encrypts, decrypts and identifies blobs, the pieces in which backed-up objects and files are
+//! stored. Encryption needs no file, so several threads can each run a [`BlobSealer`] while one
+//! thread appends the results.
 
 use std::fmt;
 use std::ops::Range;

@@ -1,5 +1,6 @@
-//! Streaming writer for config bundles. Blobs are appended in order, and only one is held in
-//! memory. The agent and the manifest track which blobs are needed and which items they belong to.
+//! Streaming writer for config bundles, the files that hold a backup's encrypted content as blobs.
+//! Blobs are appended in order, and only one is held in memory. The agent and the manifest track
+//! which blobs are needed and which items they belong to.
 
 use std::io::Write;
 

@@ -1,5 +1,6 @@
-//! Bundle identity: the owner that a writer records, the values that a reader expects, and the
-//! checks of origin and freshness. Performs no I/O. The caller stores pinned keys and known heads.
+//! Checks that a bundle file belongs to the expected fleet, cluster and backup, that a trusted key
+//! signed it (origin), and that it is not older than a backup seen before (freshness). Performs no
+//! I/O. The caller stores the pinned keys and the newest known backups.
 
 use proto_types::{
     BundleFormat, BundleId, BundleKind, ClearHeader, ClusterId, Epoch, FleetId, HeaderError,

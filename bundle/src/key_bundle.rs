@@ -1,6 +1,6 @@
-//! Key bundles, which hold the keyring and the sources' secrets under their own content key, and
-//! the check that an agent runs before it commits one (invariant B4). The `wraps` module wraps the
-//! content key.
+//! Encrypts and decrypts key bundles, the files that hold a cluster's keyring and its sources'
+//! secrets. Also has the check that an agent runs before it commits one (invariant B4). Each key
+//! bundle has its own content key, which the `wraps` module encrypts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;

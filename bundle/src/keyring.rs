@@ -1,5 +1,6 @@
-//! A cluster's keyring: KEK generations, DEKs, the blob ID secret and the signing key. It is stored
-//! only inside key bundles. The caller supplies randomness and the current time.
+//! A cluster's keyring: the generations of its key encryption key (KEK), its data encryption keys
+//! (DEKs), the blob ID secret and the signing key. It is stored only inside key bundles. The caller
+//! supplies randomness and the current time.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
-//! This node's audit log: repair from peers, and buffering of refusals before they are logged.
-//! `audit_store` stores the log, and `coordinator_core` defines which events are recorded.
+//! Tracks the sender of the current request for the audit log. The submodules buffer rejected
+//! requests, deduplicate reads and repair this node's log from its peers.
 //!
 //! Authentication identifies the sender once and stores it in a task-local context. The sender
-//! reaches the log from there, so a handler cannot omit it.
+//! reaches the log from there, so a handler cannot omit it. `audit_store` stores the log, and
+//! `coordinator_core` defines which events are recorded.
 
 mod recent_reads;
 mod refusals;

@@ -2,7 +2,7 @@
 //!
 //! When the state records a new CA, the coordinator adopts the new intermediate, which was either
 //! sent to it in advance or is fetched from a peer, and renews its own certificate. Trusted roots
-//! are updated by `proto::succession`, as for all other principals.
+//! are resolved by `proto::ca_rotation`, as for agents and users.
 
 use std::time::Duration;
 

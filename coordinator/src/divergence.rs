@@ -1,5 +1,6 @@
-//! Keeps a coordinator stopped after its history has diverged from the leader's (invariant R5). Its
-//! data directory may hold the only copy of some backups, so only `coordinator recover` starts it again.
+//! Keeps a coordinator stopped after its committed Raft log has diverged from the leader's
+//! (invariant R5). Its data directory may hold the only copy of some backups, so only `coordinator
+//! recover` starts it again.
 
 use proto::ApiError;
 use proto::env::Env;

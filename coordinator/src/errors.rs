@@ -1,4 +1,5 @@
-//! Error formatting, and errors that several modules return.
+//! Formats an error with its chain of causes, and builds the error for an upload that is no longer
+//! active.
 
 use proto::ApiError;
 use proto_types::{Code, LeaseId};

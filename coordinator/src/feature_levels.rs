@@ -1,4 +1,5 @@
-//! The feature levels that a coordinator supports, and checks against its peers and the fleet.
+//! Checks that the feature levels (versions of the replicated state) that this coordinator supports
+//! are compatible with its peers and with the fleet's active level.
 
 use proto::ApiError;
 use proto_types::{Code, Level, NodeId};

@@ -1,4 +1,6 @@
-//! The fleet's restore generation, which every response carries (`proto::generation`).
+//! Derives the fleet's generation, which changes when the coordinators are restored from a
+//! snapshot. Every response carries it, so that clients can reject superseded coordinators
+//! (`proto::generation`).
 //!
 //! The time of a restore is encoded in the restore's ID, so the state needs no extra row for it.
 

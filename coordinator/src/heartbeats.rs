@@ -1,7 +1,7 @@
 //! Tracks when each cluster's agent was last seen.
 //!
-//! An agent sends its heartbeats to one coordinator. The coordinators exchange them in memory, so any of
-//! them can report on every agent without writing heartbeats to the Raft log.
+//! An agent sends its heartbeats to one coordinator. The coordinators exchange them in memory, so
+//! any of them can report on every agent without writing heartbeats to the Raft log.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,8 @@
-//! Peer heartbeats: the leader polls every coordinator once per second to determine the supported
-//! feature level, log time, clock skew and slow disks.
+//! Stores the coordinators' responses to the leader's once-per-second heartbeat, which
+//! `peer_monitor` sends and acts on.
 //!
-//! This module stores the responses for the rest of the coordinator. Raft reads the log time and
-//! the feature level from it. `peer_monitor` polls and acts on the results.
+//! The responses reveal clock skew and slow disks. They also determine the replicated clock (log
+//! time) and the state version that all nodes support (feature level), which Raft reads from here.
 
 pub(crate) mod high_water_marks;
 pub(crate) mod levels;

@@ -1,4 +1,4 @@
-//! Scheduled coordinator snapshots.
+//! Saves coordinator snapshots (backups of the coordinators' own state) on a schedule.
 //!
 //! The leader saves a due snapshot through the same code as `snapshot save` (invariant S1) and
 //! reads it back from the target. It records the result in the replicated state, so that the next

@@ -1,4 +1,5 @@
-//! The coordinator snapshot file, which `strongroom snapshot` writes and reads (invariant S1).
+//! The file format of a coordinator snapshot, a backup of the coordinators' own state that
+//! `strongroom snapshot` writes and reads (invariant S1).
 //!
 //! The file is a zstd-compressed tar archive of `meta.json`, `state.bin`, `audit/<number>`,
 //! `bundles/<sha256>`, `SHA256SUMS` and finally `seal.json`, without which it is invalid.

@@ -1,4 +1,4 @@
-//! Stream types that the gRPC services share with the modules that produce or consume the data.
+//! Type aliases for gRPC response streams and for streams of bundle or Raft snapshot chunks.
 
 use std::pin::Pin;
 

@@ -1,4 +1,5 @@
-//! In-memory buffer of the updates from recently applied log entries, from which watches resume.
+//! In-memory buffer of recent changes to clusters, backups, findings and holds, from which watching
+//! clients resume.
 //!
 //! It starts at the snapshot that the node started from. All coordinators produce the same updates
 //! for an entry.

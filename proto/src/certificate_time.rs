@@ -1,5 +1,5 @@
-//! Explains TLS errors about a certificate's validity period. The period is checked against the local clock, so a
-//! wrong clock is the usual cause.
+//! Explains TLS errors about a certificate's validity period. The period is checked against the
+//! local clock, so a wrong clock is the usual cause.
 
 use std::error::Error;
 

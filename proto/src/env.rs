@@ -1,7 +1,7 @@
-//! The injected runtime environment, which a simulation can replace.
+//! Traits for networking, async tasks and blocking work, and the `Env` handle that carries them, so
+//! that a simulation can replace the real implementations.
 //!
-//! This module defines networking, tasks and blocking work. The clock and randomness are in
-//! `proto_types::env`.
+//! The clock and randomness are in `proto_types::env`.
 
 use std::future::Future;
 use std::io;

@@ -1,5 +1,6 @@
-//! Reads input files with a size limit. Every file that a user names, on the command line or in a config, and that is
-//! loaded into memory is read here. The limit also applies to pipes and devices, which have no length.
+//! Reads input files with a size limit. Every file that a user names, on the command line or in a
+//! config, and that is loaded into memory is read here. The limit also applies to pipes and
+//! devices, which have no length.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};

@@ -1,5 +1,6 @@
-//! The two files that protect a coordinator's committed log from a diverged leader: `HISTORY`, a
-//! summary of the log that outlives purging, and `DIVERGED`, which keeps the coordinator stopped.
+//! Reads and writes the two files that protect a coordinator's committed Raft log from a leader
+//! whose log has diverged: `HISTORY`, a summary of the log that outlives purging, and `DIVERGED`,
+//! which keeps the coordinator stopped.
 
 use std::io;
 

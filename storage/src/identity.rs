@@ -1,4 +1,5 @@
-//! The identity that ties durable files to one coordinator, and the remedy when they are damaged.
+//! The fleet and node IDs that tie a data directory to one coordinator, and the recovery advice in
+//! errors about damaged files.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Tests invariant B3 for readers: truncated, modified and reassembled files are rejected.
+//! Tests that readers reject truncated, modified and reassembled bundle files (invariant B3).
 
 use std::io::Read;
 

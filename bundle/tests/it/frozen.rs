@@ -1,5 +1,7 @@
-//! Compatibility fixtures for format version 1, which every later release must decrypt. Never
-//! regenerate them: a format change gets a new version and a new directory, and this test stays.
+//! Tests that the checked-in bundle files of format version 1 are unchanged and still decrypt.
+//!
+//! Never regenerate them: a format change gets a new version and a new directory, and this test
+//! stays.
 
 use std::fs;
 use std::io::Write;

@@ -1,5 +1,5 @@
-//! Config bundle fixtures for the newer format versions, encrypted with the keys in `fixtures/v1`.
-//! Like those of version 1, they are never regenerated.
+//! Tests that the checked-in config bundles of format versions 2 and 3 are unchanged and still
+//! decrypt with the keys in `fixtures/v1`. They are never regenerated.
 
 use std::fs;
 use std::io::Write;

@@ -1,5 +1,7 @@
-//! Fixtures with the shares of the recovery key for the version 1 fixtures, and the matching
-//! `recovery.pub`. Every later release must read them. They are never regenerated.
+//! Tests that the checked-in Shamir shares in `fixtures/shares-v1` are unchanged and still
+//! reconstruct the recovery key in `fixtures/v1`.
+//!
+//! Every later release must read these shares and their `recovery.pub`. They are never regenerated.
 
 use std::fs;
 use std::io::Write;

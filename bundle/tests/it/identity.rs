@@ -1,6 +1,6 @@
-//! Tests invariants K2 and K3. Data encrypted for one cluster, backup, key or position is never
-//! accepted for another, regardless of who signs the header. Unverified origin and freshness are
-//! reported.
+//! Tests that data encrypted for one cluster, backup, key or position is never accepted for
+//! another, regardless of who signs the header, and that an unverified signer or an outdated backup
+//! is reported (invariants K2, K3).
 
 use bundle::{
     BlobOpener, BundleExpectation, BundleOrigin, Freshness, OpenError, check_freshness,

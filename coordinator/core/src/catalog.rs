@@ -1,5 +1,8 @@
-//! Records of the bucket catalog: one cluster's part of the state, stored beside its bundles so that
-//! backups made after the last snapshot survive the loss of all coordinators (decision 0030).
+//! Builds the records of the bucket catalog, an index of each cluster's backups that is stored in
+//! the object store beside their bundles.
+//!
+//! With it, backups made after the last snapshot of the coordinators' state survive the loss of all
+//! coordinators (decision 0030).
 
 pub(crate) mod merge;
 

@@ -1,4 +1,5 @@
-//! The feature levels at which the rules of the state machine change.
+//! Constants for the feature levels (versions of the replicated state) at which the rules of the
+//! state machine change.
 
 use proto_types::Level;
 

@@ -9,9 +9,9 @@
 //! Queries are methods of [`State`]. [`codec`] has the versioned encoding of requests, outcomes and
 //! the state.
 //!
-//! The modules form layers, and each uses only those before it: `model` (plain data), `state`
-//! (the state and its queries), `command`, `codec`, `retention` (which backups to keep), `handlers`,
-//! and on top `catalog` and `apply`.
+//! The modules form layers, and each uses only those before it: `model` (plain data), `state` (the
+//! state and its queries), `command`, `codec`, `retention` (which backups to keep), `handlers`, and
+//! on top `catalog` and `apply`.
 
 mod apply;
 mod catalog;

@@ -1,5 +1,8 @@
-//! Writes and reads the bucket catalog (decision 0030). The coordinator that takes a commit writes a
-//! head record before it answers. The leader replaces those with one full record per cluster.
+//! Writes and reads the bucket catalog, an index of each cluster's backups in the object store that
+//! survives the loss of all coordinators (decision 0030).
+//!
+//! The coordinator that takes a commit writes a head record before it answers. The leader replaces
+//! those with one full record per cluster.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,5 +1,8 @@
-//! Acknowledges bundles for an upload. A bundle is acknowledged only while the lease is live, only
-//! if it is on stable storage, and never concurrently with a deletion (invariant B2).
+//! Claims stored bundles for an upload in progress, which protects them from deletion, and
+//! determines which coordinators hold them.
+//!
+//! A bundle is acknowledged only while the upload's lease is live, only if it is on stable storage,
+//! and never concurrently with a deletion (invariant B2).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

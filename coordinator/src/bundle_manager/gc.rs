@@ -1,7 +1,7 @@
 //! Garbage collection of bundle files that no backup needs (invariant B2).
 //!
-//! Files are deleted in small batches, because uploads wait for the gate. Each batch rechecks the
-//! state and the claims while holding it.
+//! Files are deleted in small batches, because uploads wait for the same lock (the gate). While
+//! holding it, each batch rechecks the state and the bundles that uploads have claimed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Compares the objects recorded in the log with a listing of the bucket.
+//! Detects lost or changed bucket objects by comparing a listing of the bucket with the objects
+//! that the replicated state records.
 //!
 //! The bucket may have been emptied, changed by a lifecycle rule or a version restore, or replaced.
 //! Code that reports a backup as complete, or its bundles as present in the bucket, checks here

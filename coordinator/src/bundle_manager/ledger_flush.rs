@@ -1,4 +1,4 @@
-//! Flushes the bundle ledger periodically and at shutdown.
+//! Flushes the ledger, this node's local index of its bundle files, periodically and at shutdown.
 //!
 //! After a power failure, the startup scan of the bundle files recovers everything except scrub
 //! times and upload claims. Flushing therefore only saves work, and no response waits for it.

@@ -1,4 +1,5 @@
-//! The optional config sections that tune a coordinator, and their defaults.
+//! The optional config sections for Raft timing, limits, scrubbing, findings, pruning and upgrades,
+//! and their defaults.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Feature level negotiation: the fleet may use only a level that every member, voter or not,
-//! reports as supported.
+//! Computes the highest feature level (version of the replicated state) that the fleet may use: the
+//! one that every coordinator, voter or not, reports as supported.
 
 use std::collections::{BTreeMap, BTreeSet};
 

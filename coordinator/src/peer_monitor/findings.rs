@@ -1,4 +1,5 @@
-//! Messages for the findings that peer heartbeats raise.
+//! Builds the findings (problems that `status` lists) for coordinators that are unresponsive or
+//! have a wrong clock, a slow disk or a rolled-back disk.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Errors that the Raft operations share.
+//! Builds the API errors for Raft operations: not the leader, Raft stopped, and internal failure.
 
 use proto::ApiError;
 use proto_types::{Code, NodeId};

@@ -1,4 +1,5 @@
-//! Prevents the deletion of bundles while a snapshot that includes them is read (invariant B2).
+//! Prevents the deletion of bundles while they are read into a coordinator snapshot, a backup of
+//! the coordinators' state and bundles (invariant B2).
 //!
 //! No lease in the log is needed. A snapshot is valid only if one leader held leadership throughout
 //! (S1), and during that time no other node can append an entry that deletes a bundle.

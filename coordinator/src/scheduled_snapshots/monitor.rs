@@ -1,5 +1,5 @@
-//! Checks that the last good snapshot still exists with its full size. If it was deleted or
-//! truncated, a new one is due immediately.
+//! Checks that the last successful scheduled coordinator snapshot still exists with its full size.
+//! If it was deleted or truncated, a new one is due immediately.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Implements the service traits that tonic generates.
+//! The `grpc_service!` macro, which implements a tonic service trait by calling the service's
+//! inherent methods and records each call's metrics and rejections.
 
 /// Implements a generated service trait by calling the service's inherent methods of the same names.
 ///

@@ -1,5 +1,5 @@
-//! The `Updates` gRPC service, which streams changes from this node's feed, starting at each
-//! client's log position.
+//! The `Updates` gRPC service, which streams changes to clusters, backups, findings and holds to
+//! watching clients, starting at each client's Raft log position.
 
 use std::time::Duration;
 

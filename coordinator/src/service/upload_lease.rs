@@ -1,4 +1,5 @@
-//! Looks up upload leases, and the bundles that were uploaded under them.
+//! Looks up the lease under which an agent uploads a backup, and builds the metadata of the
+//! uploaded bundles from verified copies.
 
 use std::collections::BTreeMap;
 

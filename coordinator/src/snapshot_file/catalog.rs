@@ -1,4 +1,5 @@
-//! Decodes the bucket catalog and merges it into a snapshot that is about to be restored.
+//! Decodes the bucket catalog (an index of backups in the object store) and adds its newer backups
+//! to a coordinator snapshot that is about to be restored.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Snapshot queries for initializing a new fleet from it: the known coordinators and users, and the
-//! first node IDs and backup numbers.
+//! Reads from a coordinator snapshot the values needed to initialize a replacement fleet: the known
+//! coordinators and users, and the first node IDs and backup numbers.
 //!
 //! An earlier fleet may have been restored from the same snapshot, used the numbers that follow the
 //! snapshot's, and then been lost. To avoid reusing them, numbering skips ahead in proportion to

@@ -1,5 +1,5 @@
 //! Signed statements for key rotation: the fleet's recovery key names its successor, and a
-//! cluster's signing key claims a new lineage.
+//! cluster's signing key declares that the cluster starts over with new keys (a new lineage).
 
 use ed25519_dalek::{Signature, VerifyingKey};
 

@@ -1,5 +1,5 @@
-//! Binary encoding of the ledger's keys and values. Every value starts with a version byte, and
-//! keys sort in ID order.
+//! Binary encoding of the keys and values in the ledger, a coordinator's local index of its bundle
+//! files. Every value starts with a version byte, and keys sort in ID order.
 
 use proto_types::{BundleId, LeaseId, LogTime};
 

@@ -1,4 +1,4 @@
-//! The on-disk ledger, built on sled 0.34.
+//! Stores the ledger, a coordinator's local index of its bundle files, in a sled 0.34 database.
 //!
 //! This module works around two limitations of sled: its flush does not fsync, and opening a
 //! damaged file may panic (decision 0001). The remedy for data loss is a rebuild, which is why sled

@@ -1,5 +1,5 @@
-//! The snapshot file format: a header with metadata, the content, and a trailer with the length and
-//! SHA-256. Every byte is covered by one of three checksums.
+//! The file format of Raft snapshots: a header with metadata, the content, and a trailer with the
+//! length and SHA-256. Every byte is covered by one of three checksums.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! The snapshot directory: finds the newest intact snapshot, publishes new ones and prunes old
-//! ones.
+//! Manages the directory of Raft snapshot files: finds the newest intact one, publishes new ones
+//! and prunes old ones.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

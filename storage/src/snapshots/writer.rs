@@ -1,5 +1,5 @@
-//! Writes a locally built or received snapshot. The file keeps a temporary name until it is
-//! complete, synced and verified.
+//! Writes a Raft snapshot that was built locally or received from the leader. The file keeps a
+//! temporary name until it is complete, synced and verified.
 
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! An in-memory disk for crash tests and simulations.
 //!
 //! It tracks written and synced data separately, and [`SimDisk::crash`] discards data according to
-//! a [`CrashLoss`]. It can fail any operation, skip a sync while reporting success, run out of space,
-//! and corrupt data.
+//! a [`CrashLoss`]. It can fail any operation, skip a sync while reporting success, run out of
+//! space, and corrupt data.
 //!
 //! It is stricter than most real file systems. A directory entry is durable only after a sync of
 //! its directory, and a file's length only after a sync of the file. A failed sync drops its

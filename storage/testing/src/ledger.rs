@@ -1,4 +1,4 @@
-//! An in-memory ledger for simulations and tests.
+//! An in-memory ledger (a coordinator's local index of its bundle files) for simulations and tests.
 //!
 //! It starts empty, which every coordinator must be able to handle. It can also discard unflushed
 //! writes to simulate a power loss.

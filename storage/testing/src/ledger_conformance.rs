@@ -1,4 +1,5 @@
-//! Conformance tests that every ledger implementation must pass.
+//! Conformance tests that every implementation of the ledger, a coordinator's local index of its
+//! bundle files, must pass.
 
 use proto_types::{BundleId, LeaseId, LogTime};
 use storage::bundles::StoredBundle;

@@ -1,4 +1,5 @@
-//! Test doubles and conformance suites for the `storage` package. Only tests depend on this package.
+//! Test doubles and conformance suites for the `storage` package. Only tests depend on this
+//! package.
 //!
 //! `storage`'s own unit tests cannot use it, because they compile a second copy of `storage` with
 //! distinct types. Put such tests in `storage/tests/it`.

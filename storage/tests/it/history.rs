@@ -1,4 +1,5 @@
-//! Protection of committed history: the truncation guard, and the `HISTORY` and `DIVERGED` files.
+//! Tests that committed Raft log entries are never truncated, and that the files that record a log
+//! summary (`HISTORY`) and a divergence from the leader (`DIVERGED`) survive power cuts.
 
 use std::path::Path;
 

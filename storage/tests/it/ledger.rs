@@ -1,5 +1,5 @@
-//! Ledger tests: the conformance suite for both implementations, and recovery from corrupted sled
-//! files.
+//! Tests for the ledger, a coordinator's local index of its bundle files: the conformance suite for
+//! the in-memory and sled implementations, and rebuilding after sled's files are lost or damaged.
 
 use std::cell::Cell;
 use std::fs;

@@ -1,4 +1,5 @@
-//! Tests for the file of acknowledged log positions.
+//! Tests that the `ACKNOWLEDGED` file, which records the Raft log position that each coordinator
+//! has reached, reads back and that corrupt lines are skipped.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Tests for the disk space reserve.
+//! Tests that writes on a full disk succeed by deleting the placeholder files that reserve space,
+//! and that other failures are not retried.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Snapshot file tests: corruption at every byte, fallback to an older snapshot, and transfer
-//! between nodes.
+//! Tests for Raft snapshot files: corruption at every byte, fallback to an older snapshot, and
+//! transfer between nodes.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Tests for the file of free space samples.
+//! Tests that the saved samples of free disk space, from which a coordinator forecasts a full disk,
+//! read back and that a truncated line is skipped.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Merges catalog records into a snapshot before it is restored.
+//! Adds the backups listed in the bucket catalog (an index in the object store) to an older
+//! snapshot of the coordinators' state, before that snapshot is restored.
 //!
 //! Records are not signed, so they serve only as an index. Each backup is checked against the
 //! signed headers of its bundles, as a commit is (invariant K3). A record never removes a backup,

@@ -1,5 +1,5 @@
-//! Encodes the bundle storage location, bucket objects and snapshot records, in log entries and in
-//! the state.
+//! Encodes the bundle storage location (disks or bucket), bucket objects and the records of saved
+//! coordinator snapshots, in log entries and in the state.
 
 use prost::Message;
 use proto_types::{BundleId, LogIndex, LogTime};

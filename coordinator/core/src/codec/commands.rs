@@ -1,5 +1,5 @@
-//! Declares the wire messages of commands whose fields map directly to protobuf fields. Commands with
-//! an irregular encoding are in the codec module of their subject.
+//! Declares the wire messages of commands whose fields map directly to protobuf fields. Commands
+//! with an irregular encoding are in the codec module of their subject.
 
 use super::agents::WireAgent;
 use super::convert::{ENTRY, WireValue, wire_messages, wire_value};

@@ -1,4 +1,5 @@
-//! Converts domain values to and from protobuf values, and generates wire messages from field lists.
+//! Converts domain values to and from protobuf values, and generates wire messages from field
+//! lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

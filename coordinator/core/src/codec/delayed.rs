@@ -1,4 +1,5 @@
-//! Encodes pending changes, in log entries and in the state.
+//! Encodes pending changes (destructive operations that await approval or a delay), in log entries
+//! and in the state.
 
 use std::collections::BTreeMap;
 

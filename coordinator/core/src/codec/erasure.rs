@@ -1,4 +1,5 @@
-//! Encodes holds and the key erasure records of deleted clusters, in log entries and in the state.
+//! Encodes the state rows for holds, which protect backups from deletion, and for the records that
+//! track the erasure of deleted clusters' keys.
 
 use prost::Message;
 use proto_types::{BundleId, ClusterId, LogIndex, LogTime, NodeId, Sequence};

@@ -1,4 +1,5 @@
-//! Encodes requests as Raft log entries. The command table assigns each command's tag and wire type.
+//! Encodes requests as Raft log entries. The command table assigns each command's tag and wire
+//! type.
 
 use prost::{Message, Oneof};
 use proto_types::LogTime;

@@ -1,5 +1,5 @@
-//! The audit actions and subjects that the command table declares, and the command that records
-//! any other action.
+//! Defines how each command appears in the audit log (its action name and subject), and the command
+//! that records actions that have no command of their own.
 //!
 //! Action names are stored permanently in audit entries and must never be renamed.
 

@@ -1,5 +1,6 @@
-//! Builds the commands that raise and clear a finding from its kind, which defines the severity and
-//! remedy, and its scope.
+//! Builds the commands that raise and clear one finding (a problem or notice that `status` lists).
+//! A finding is identified by its scope, its subject and its kind, which defines the severity and
+//! remedy.
 
 use proto_types::{ClusterId, FindingKind, NodeId, Severity};
 

@@ -1,4 +1,4 @@
-//! Commands that raise and clear findings.
+//! Commands that raise and clear findings, the problems and notices that `status` lists.
 
 use proto_types::{Sequence, Severity};
 

@@ -1,4 +1,5 @@
-//! Commands for the whole fleet: initialization, the feature level, log time and session expiry.
+//! Commands that initialize the fleet, raise its feature level (the version of the replicated
+//! state), manage its replicated clock (log time) and expire client sessions.
 
 use proto_types::{FleetId, Level, SessionId};
 

@@ -1,4 +1,5 @@
-//! Commands for upload and read leases.
+//! Commands that open, renew and end leases, which protect bundles from deletion while a backup is
+//! uploaded or read.
 
 use proto_types::{ClusterId, Epoch, LeaseId, Sequence};
 

@@ -1,4 +1,5 @@
-//! Commands that request, approve, cancel and execute pending changes.
+//! Commands that request, approve, cancel and execute pending changes: destructive operations, such
+//! as deleting a cluster, that need a second admin's approval and a delay.
 
 use proto_types::LogIndex;
 

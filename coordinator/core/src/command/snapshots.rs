@@ -1,4 +1,5 @@
-//! Commands that record and restore coordinator snapshots.
+//! Commands that record and restore coordinator snapshots, the backups of the coordinators' own
+//! state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The table of replicated commands. Each entry declares one [`Command`] variant and its properties:
+//! The table of replicated commands. Each entry declares one [`Command`] variant and its
+//! properties:
 //!
 //! | Property | Meaning |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! The context in which a log entry is applied.
+//! The context that each command handler receives: the log entry's metadata and time, and the
+//! events and audit note that the handler produces.
 
 use proto_types::LogTime;
 

@@ -1,7 +1,6 @@
-//! Handlers for key management commands.
-//!
-//! They cover recovery key rotations, the lineages that clusters start after losing their keys,
-//! requested cluster and data key rotations, and share attestations.
+//! Handlers for key management commands: rotating the recovery key, requesting the rotation of a
+//! cluster's keys, starting over with new keys after a loss (a new lineage), and recording that a
+//! share of the recovery key still exists (an attestation).
 
 mod rotation;
 

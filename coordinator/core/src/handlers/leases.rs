@@ -1,4 +1,5 @@
-//! Read leases, and the renewal and expiry logic that they share with upload leases.
+//! Handlers that open and end read leases, which protect a backup's bundles from deletion while a
+//! client reads them. Also renews and expires both read and upload leases.
 //!
 //! A lease is active from the log entry that opens it until the entry that ends it. Clocks
 //! determine only when the end may be proposed (B2).

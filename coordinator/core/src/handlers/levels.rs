@@ -1,4 +1,5 @@
-//! The active feature level, which every member supports.
+//! Enforces and raises the active feature level: the version of the replicated state that every
+//! coordinator supports.
 //!
 //! Commands above this level are rejected, so a node that runs an older release never receives an
 //! entry that it cannot read. The level only increases, through a log entry that the leader

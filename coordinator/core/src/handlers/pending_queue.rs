@@ -1,4 +1,5 @@
-//! Adds and removes pending changes, together with the findings that announce them.
+//! Adds and removes pending changes (destructive operations that await approval or a delay),
+//! together with the findings that announce them to users.
 
 use std::sync::Arc;
 

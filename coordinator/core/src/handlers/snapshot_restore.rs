@@ -1,4 +1,4 @@
-//! Restores a coordinator snapshot into an empty fleet.
+//! Restores a coordinator snapshot (a backup of the coordinators' own state) into an empty fleet.
 //!
 //! The encoded state is replicated in chunks through the Raft log, so it is durable on a quorum.
 //! One final entry activates it atomically. The fleet continues as a new generation, and never

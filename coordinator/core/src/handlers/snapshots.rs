@@ -1,5 +1,8 @@
-//! Records the latest and the latest successful scheduled snapshot, so that a new leader can resume
-//! the schedule. Also decides which pruned objects stay in the bucket for a snapshot.
+//! Records the results of scheduled and manual coordinator snapshots, the backups of the
+//! coordinators' own state.
+//!
+//! The state keeps the latest and the latest successful scheduled one, so that a new leader can
+//! resume the schedule.
 
 use proto_types::LogIndex;
 

@@ -1,4 +1,5 @@
-//! Bundles, their storage location and bucket objects.
+//! State rows for bundles (the encrypted files of a backup), their storage location (disks or
+//! bucket) and their objects in the bucket.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Clusters and their agents.
+//! State rows for the backed-up clusters, with their latest backup and their agent instance.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Identifies the bundles that a commit drops by 8-byte ID prefixes.
+//! Lists, by 8-byte ID prefixes, the bundles that the previous backup requires and a newly
+//! committed one does not.
 //!
 //! A repack can drop up to a hundred bundles at once, and the log entry must stay under 4 KiB.
 

@@ -1,4 +1,5 @@
-//! The fleet and its recovery key.
+//! The state row for the fleet (one strongroom installation): its identity and the public parts of
+//! its recovery key.
 
 use proto_types::{FleetId, KeyFingerprint, LeaseId, LogTime};
 

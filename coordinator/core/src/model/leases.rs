@@ -1,4 +1,5 @@
-//! Upload and read leases, which protect bundles from deletion (B2).
+//! State rows for leases, which protect bundles from deletion while a backup is uploaded or read
+//! (B2).
 
 use imbl::OrdSet;
 use proto_types::{BundleId, ClusterId, Epoch, LogIndex, LogTime, Sequence};

@@ -1,4 +1,4 @@
-//! Backups and the status of their sources.
+//! State rows for committed backups ("points" in the API) and the status of each of their sources.
 
 use imbl::OrdSet;
 use proto_types::{BundleId, ClusterId, Epoch, LeaseId, LogIndex, LogTime, Sequence};

@@ -1,4 +1,5 @@
-//! Client sessions and their cached outcomes.
+//! The state row for a client session, which caches the outcomes of the client's latest writes so
+//! that a retry is not applied twice.
 
 use imbl::OrdMap;
 use proto_types::LogTime;

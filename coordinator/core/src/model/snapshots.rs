@@ -1,4 +1,5 @@
-//! Records of saved coordinator snapshots, and of a snapshot restore in progress.
+//! State rows for saved coordinator snapshots (backups of the coordinators' own state), and for a
+//! restore of one that is in progress.
 
 use std::collections::BTreeSet;
 use std::fmt;

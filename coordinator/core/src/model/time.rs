@@ -1,4 +1,5 @@
-//! Clock jumps and the time freeze that follows one (T1).
+//! State rows for a jump of the coordinators' clocks, and for the pause in pruning and expiry that
+//! follows it (T1).
 
 use std::collections::BTreeSet;
 

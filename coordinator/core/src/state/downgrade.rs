@@ -1,7 +1,9 @@
-//! Converts the state to the feature level of the first release, so that older CLIs can save snapshots.
+//! Converts the state to the format version (feature level) of the first release, so that older
+//! CLIs can save coordinator snapshots.
 //!
-//! When you add a field to an existing row, handle it here: return `None` if a restore needs it, or clear
-//! it otherwise. A new table prevents the conversion while it has content, unless you clear it here.
+//! When you add a field to an existing row, handle it here: return `None` if a restore needs it, or
+//! clear it otherwise. A new table prevents the conversion while it has content, unless you clear
+//! it here.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Queries on the backups that holds and open findings protect from deletion.
+//! Queries on the backups that are protected from deletion, either until a date (a hold) or while a
+//! reported problem (a finding) is open.
 
 use proto_types::{ClusterId, LogTime, Sequence};
 

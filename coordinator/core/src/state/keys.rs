@@ -1,4 +1,5 @@
-//! Queries on key rotations, lineages and share attestations.
+//! Queries on key rotations, on clusters that started over with new keys (lineages), and on the
+//! recovery key shares that were confirmed to still exist (attestations).
 
 use std::collections::BTreeMap;
 

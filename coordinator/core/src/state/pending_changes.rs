@@ -1,4 +1,5 @@
-//! Queries on pending changes and when they are due.
+//! Lists pending changes and computes when each may be executed. A pending change is a destructive
+//! operation, such as deleting a cluster, that awaits a second admin's approval or a delay.
 
 use proto_types::{LogIndex, LogTime};
 

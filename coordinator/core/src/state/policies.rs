@@ -1,4 +1,5 @@
-//! Queries on active and pending retention policies and labels.
+//! Queries on the active retention policies, on policy and label changes that are still waiting to
+//! take effect, and on whether a change would keep fewer backups.
 
 use proto_types::{ClusterId, LogIndex, LogTime};
 

@@ -1,4 +1,5 @@
-//! Queries on saved coordinator snapshots and on a snapshot restore.
+//! Queries on coordinator snapshots (backups of the coordinators' own state): the latest ones, the
+//! pruned bucket objects that they still need, and the progress and result of restoring one.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Tests the bucket catalog, and the protection of pruned objects that a snapshot needs.
+//! Tests merging the bucket catalog (an index of backups in the object store) into a coordinator
+//! snapshot, and that pruned objects stay in the bucket while such a snapshot needs them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Tests for upload and read leases: bundle pinning, renewal and expiry (invariant B2).
+//! Tests for leases, which protect bundles from deletion while a backup is uploaded or read:
+//! opening, renewal and expiry (invariant B2).
 
 use coordinator_core::{
     Command, EndReadLease, EndUpload, Event, ExpireLeases, Field, LeaseEnd, Limit, OpenReadLease,

@@ -1,5 +1,5 @@
-//! Tests for the active feature level: it never decreases, and commands that need a higher level
-//! are rejected.
+//! Tests for the active feature level (the version of the replicated state): it never decreases,
+//! and commands that need a higher level are rejected.
 
 use coordinator_core::codec::{self, DecodeError};
 use coordinator_core::{Command, ConfirmTime, Event, Outcome, RaiseLevel, Refusal, State};

@@ -1,4 +1,5 @@
-//! Tests for pending changes, which need a second admin's approval and a delay.
+//! Tests that destructive operations, such as deleting a cluster, need a second admin's approval
+//! and a delay, and can be canceled until then.
 
 use coordinator_core::{
     Actor, ApplyResult, AuditSender, BundleHome, ClockJump, Command, DecideAct, DelayedAct,

@@ -1,4 +1,5 @@
-//! Checks that watch updates transform the state before a log entry into the state after it.
+//! Tests that the updates sent to watching clients describe exactly how a log entry changed the
+//! state.
 //!
 //! The row-by-row comparison runs for every entry that the tests in this crate apply.
 
