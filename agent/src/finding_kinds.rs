@@ -34,10 +34,11 @@ proto_types::finding_kinds! {
          those backups. Then run `strongroom \
          finding clear`";
     /// A cluster's latest complete backup is older than the agent's `stale_after_hours` (two days by
-    /// default). Newer backups may exist, but they are incomplete or did not read every source.
+    /// default). Newer backups may exist, but each is incomplete or covers only some sources.
     POINTS_TOO_OLD = "points-too-old", Warning, ByItself,
         "check `strongroom backup list --cluster NAME` and the agent's log for failed or \
-         incomplete backups. If the cluster rarely changes, set a schedule in [backups]";
+         incomplete backups. To back up a cluster even when nothing changes, set a schedule under \
+         [backups] in agent.toml";
     /// An agent has no schedule, so at least one source is backed up only once. Without a schedule,
     /// only changes in a watched Kubernetes cluster trigger backups. This agent watches no
     /// cluster, or has a source that is not backed up when the cluster changes.

@@ -45,7 +45,7 @@ pub struct GlobalArgs {
         value_name = "FORMAT"
     )]
     pub log: LogFormat,
-    /// Log level, or per-module levels such as info,openraft=warn [default: info for a running
+    /// Log level or filter, such as info,openraft=warn [default: info for a running
     /// coordinator or agent, otherwise error]
     #[arg(
         long,

@@ -122,10 +122,10 @@ fn evaluate_node(node: &v1::NodeAudit, head: &AuditPositionView) -> NodeAuditVie
 fn bad_node(node: &NodeAuditView, head: &AuditPositionView) -> Error {
     let text = match node.problems.first() {
         Some(problem) => {
-            format!("the audit log of node {} is damaged: {}", node.node_id, problem.what)
+            format!("the audit log of coordinator {} is damaged: {}", node.node_id, problem.what)
         }
         None => format!(
-            "node {} differs from the other coordinators at audit entry {}: one of the logs was \
+            "coordinator {} differs from the others at audit entry {}: one of the logs was \
              modified",
             node.node_id, head.number
         ),

@@ -100,8 +100,8 @@ pub enum ClusterCommand {
 pub struct RegisterArgs {
     /// The cluster's name: lowercase letters, digits and hyphens
     pub name: String,
-    /// The public signing key that `agent init` printed (64 hexadecimal digits), a file that contains it,
-    /// or the signing.key file. Only the public key is sent
+    /// The public signing key that `agent init` printed (64 hexadecimal digits), or a file that
+    /// contains it. You can also pass the private signing.key file: only its public key is sent
     #[arg(long, value_name = "FILE|HEX")]
     pub signing_key: String,
     /// Set a label; separate several with commas, or repeat the flag

@@ -80,7 +80,8 @@ pub(crate) fn run(verb: NeuVectorCommand, context: &Context) -> Result<()> {
 #[derive(Debug, Args)]
 struct KeyArgs {
     /// NeuVector's encryption keys (neuvector-store-secret), as YAML, JSON or a mounted
-    /// directory; repeatable. Not needed if the export is a restored backup that includes them
+    /// directory; repeatable. If you pass a restored backup directory as the export, its keys
+    /// are used by default
     #[arg(long, value_name = "FILE")]
     keys: Vec<PathBuf>,
 }

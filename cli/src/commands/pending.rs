@@ -38,7 +38,7 @@ pub enum PendingCommand {
   # Cancel change 42
   strongroom pending cancel 42")]
     Cancel(DecideArgs),
-    /// Set the delay before approved changes take effect (requires the admin role)
+    /// Set the delay for destructive changes, such as deleting a cluster (requires the admin role)
     ///
     /// A longer delay applies immediately. A shorter delay needs approval from a second admin,
     /// and takes effect only after the current delay has passed.

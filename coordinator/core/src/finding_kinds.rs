@@ -95,7 +95,7 @@ proto_types::finding_kinds! {
     /// An audit log file was modified on a coordinator's disk. It was replaced with an intact copy
     /// from another coordinator. The cause can be a failing disk or tampering.
     AUDIT_SEGMENT_DAMAGED = "audit-segment-damaged", Critical, ByPerson,
-        "the modified file was kept under the name shown in this finding. Compare it with another \
+        "compare the modified file, which `strongroom finding list` names, with another \
          coordinator's copy. Find out who wrote to this coordinator's disk, or replace the \
          disk. When `strongroom audit verify` passes, clear this finding";
     /// Some audit events are missing from every reachable coordinator. Backups are unaffected.
@@ -186,7 +186,7 @@ proto_types::finding_kinds! {
         "start those coordinators, or remove them from the fleet and destroy their disks; \
          `strongroom cluster erased` shows the status of each";
     /// The CA was rotated and all certificates have migrated, but the previous CA is still trusted.
-    /// Anyone who has stolen its key can authenticate until you retire the previous CA.
+    /// Until you retire the previous CA, its key can still issue valid certificates.
     AUTHORITY_OVERLAPS = "authority-overlaps", Warning, ByItself,
         "stop trusting the previous CA with `strongroom fleet authority end`";
     /// A coordinator is close to its connection limit. It rejects connections above the limit.

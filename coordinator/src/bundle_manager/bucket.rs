@@ -173,8 +173,8 @@ impl BundleManager {
             Outcome::Refused(coordinator_core::Refusal::BundlesOnDisks) => {
                 return Err(ApiError::new(
                     Code::Unavailable,
-                    "bundle storage has switched back to the coordinators' disks; upload the \
-                     bundle again",
+                    "backup data is now stored on the coordinators' disks instead of the bucket; \
+                     upload the data again",
                 ));
             }
             Outcome::Refused(refusal) => {

@@ -132,7 +132,7 @@ fn what_fails_validation_reports_its_line() {
         (keep("{daily: 14d}"), &["line 5: daily", "integer"]),
         (keep("{within: 7}"), &["line 5: \"7\""]),
         (keep("{within: 6m}"), &["line 5: \"6m\""]),
-        (keep("{within: 1d6m}"), &["line 5:", "30min"]),
+        (keep("{within: 1d6m}"), &["line 5:", "90min"]),
         (keep("{within: 1y}"), &["line 5: \"1y\"", "days"]),
         (keep("{within: -1d}"), &["line 5:", "30min"]),
         (test("{cluster: a}"), &["line 7: a test needs"]),
@@ -154,7 +154,7 @@ fn what_fails_validation_reports_its_line() {
 #[test]
 fn within_explains_why_a_bare_m_is_rejected() {
     let with = |duration| parse(&FLEET.replace("36h", duration));
-    assert!(with("90m").unwrap_err().contains("`m` could mean minutes or months"));
+    assert!(with("90m").unwrap_err().contains("90min"));
     assert!(with("90min").is_ok() && with("1h30m").is_ok());
 }
 

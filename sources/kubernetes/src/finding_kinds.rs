@@ -46,10 +46,10 @@ proto_types::finding_kinds! {
     CONTROLLER_IN_DOUBT = "controller-in-doubt", Warning, ByPerson,
         "if you need the objects, restore the last backup that contains them with `strongroom \
          restore --to-kubernetes --point ID`. Then run `strongroom finding clear`";
-    /// The agent failed to restore a monitored controller's objects. The objects were gone after
-    /// the controller restarted. The agent tries to restore them because you set `auto_restore = "on_empty"`. A
-    /// monitored controller is NeuVector's controller, or a workload listed under
-    /// `[[sources.controllers]]` in `agent.toml`.
+    /// A workload that the agent monitors restarted without its objects, and the automatic
+    /// restore failed. The agent restores them because you set `auto_restore = "on_empty"`. It
+    /// monitors NeuVector's controller, and the workloads under `[[sources.controllers]]` in
+    /// `agent.toml`.
     CONTROLLER_RESTORE_FAILED = "controller-restore-failed", Critical, ByItself,
         "see unrestored.txt in the agent's state_dir for the cause. The agent keeps retrying; to \
          restore manually, run `strongroom restore --to-kubernetes`";

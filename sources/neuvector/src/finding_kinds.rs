@@ -7,10 +7,11 @@ proto_types::finding_kinds! {
     /// can no longer decrypt the fields that it encrypted earlier, and its admission webhooks will
     /// stay down after the next restart of its controllers.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
-        "restore the previous Secret before any NeuVector controller restarts and before anyone saves a \
-         setting. `strongroom backup history store-secret.json --cluster NAME --kek kek.key -o \
-         wide` lists each version with a command that writes it to a file. Run the command for \
-         the last version before this finding, and pass the file to `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run \
+        "restore the previous Secret before any NeuVector controller restarts and before anyone \
+         changes NeuVector's configuration. `strongroom backup history store-secret.json --cluster NAME --kek kek.key -o \
+         wide` lists each version with a command that writes it to a file. Run the listed command \
+         for the last version before this finding, and pass the file to `kubectl replace -f`. \
+         Skip these steps if NeuVector was reinstalled. Then run \
          `strongroom finding clear`";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, was deleted.
     /// The latest backup still contains the deleted Secret. A NeuVector controller creates

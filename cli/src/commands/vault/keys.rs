@@ -25,8 +25,8 @@ pub(super) struct KeyArgs {
     /// Secret, or a plain list of keys; repeatable [default: prompt for the keys]
     #[arg(long, value_name = "FILE")]
     pub(super) keys: Vec<PathBuf>,
-    /// The Vault to read, in a Consul snapshot that stores several Vaults: the `path` in its
-    /// storage config
+    /// The `path` from Vault's storage config. Needed only for a Consul snapshot that contains
+    /// several Vaults
     #[arg(long, value_name = "FOLDER")]
     consul_path: Option<String>,
 }
