@@ -1,3 +1,5 @@
+// Lists a cluster's backups, then restores one file from the newest backup to a directory.
+
 use client::backup::{BackupLocation, ListOptions, PointKey};
 use client::restore::RestoreRequest;
 use client::{Client, Result};

@@ -1,5 +1,5 @@
-//! Test PKI: one CA per fleet and one certificate per principal, as PEM files. The layout matches a
-//! user-made PKI in which a single CA signs all principals directly.
+//! Generates a test CA and mTLS certificates, so that the gRPC fuzz target can start a coordinator
+//! and call it as an admin or an agent. The CA signs every certificate directly.
 
 use std::path::{Path, PathBuf};
 

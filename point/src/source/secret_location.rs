@@ -1,4 +1,5 @@
-//! The location of a Kubernetes Secret. Sources of any kind use it to name the Secret with their
+//! Connection settings for a Kubernetes cluster, and the location of a Secret in it. Such a Secret
+//! stores the agent's cluster key, or keys that a source's data requires, such as Vault's unseal
 //! keys.
 
 use std::path::PathBuf;
