@@ -65,7 +65,7 @@ async fn kubernetes_new_schema_defaults_are_not_conflicts() {
     server.delete(&ship("lost")).await;
 
     let refused = restore(&agent, &server, &["-n", "shop"]).await;
-    refused.assert_refused("one was changed", Code::Conflict, &["in 1 item,", "Ship/shop/changed"]);
+    refused.assert_refused("one was changed", Code::Conflict, &["of 1 item,", "Ship/shop/changed"]);
     let part = ["-n", "shop", "--on-conflict", "skip"];
     let report = restore(&agent, &server, &part).await.success().json();
     for (name, expected) in

@@ -1,5 +1,5 @@
-//! Generates a test CA and mTLS certificates, so that the gRPC fuzz target can start a coordinator
-//! and call it as an admin or an agent. The CA signs every certificate directly.
+//! Generates a CA and mTLS certificates as PEM files, for test fleets and the gRPC fuzz target. The
+//! CA signs every certificate directly, with no intermediate CA.
 
 use std::path::{Path, PathBuf};
 
