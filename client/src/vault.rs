@@ -70,7 +70,7 @@ pub fn diff(
     })
 }
 
-/// Returns a not-found error for `path`, with a hint about what the snapshot contains.
+/// Returns a not-found error for `path`, with a hint about the contents of the snapshot.
 pub fn not_found_error(catalog: &VaultCatalog, path: &str) -> Error {
     let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
     let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());

@@ -7,7 +7,7 @@ use super::State;
 use crate::levels::PROTECTION_LEVEL;
 use crate::model::{Finding, FindingKey, FindingScope, Hold};
 
-/// Findings that are open exactly as long as a whole source is empty.
+/// Findings that stay open until an empty source has content again.
 const SOURCE_IS_EMPTY: [&str; 2] = ["source-emptied", "source-files-emptied"];
 
 /// Level 7 agents name the last good backups only in a finding's message, after these phrases.
