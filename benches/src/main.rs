@@ -24,6 +24,7 @@ mod progress;
 mod restic;
 mod small_files;
 mod strongroom;
+mod vault;
 
 use std::path::PathBuf;
 
@@ -70,8 +71,7 @@ struct PeersArgs {
     /// Exit with an error if a target is missed
     #[arg(long)]
     check: bool,
-    /// Also run `small-files` and `fleet` with ten times as many files and backups. Adds about
-    /// ten minutes
+    /// Also run `small-files`, `fleet` and `vault` with ten times as much data
     #[arg(long)]
     tenfold: bool,
     /// Keep the working directory and its logs
@@ -95,6 +95,8 @@ enum BenchmarkGroup {
     Fleet,
     /// Pruning 2,000 clusters of 200 backups; a year of backups with and without a policy
     Retention,
+    /// One secret from a Vault snapshot of 100 MB, compared with restoring a scratch Vault
+    Vault,
 }
 
 fn main() -> Result<()> {
@@ -145,6 +147,9 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     }
     if wanted(BenchmarkGroup::Retention) {
         fleet::measure_retention(&program, &work, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::Vault) {
+        vault::measure(&program, &work, arguments.tenfold, &mut report)?;
     }
     report.finish(arguments.check)
 }

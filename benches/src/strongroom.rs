@@ -71,7 +71,7 @@ impl StrongroomBinary {
     }
 
     /// Returns a command with all `STRONGROOM_*` environment variables removed.
-    fn command(&self) -> Command {
+    pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.0);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("STRONGROOM_") {

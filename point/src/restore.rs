@@ -171,6 +171,13 @@ impl<'p> RestorePlan<'p> {
             run.progress.on(ProgressEvent::begin(Phase::Done));
             return Ok(reports.into_iter().map(|(_, report)| report).collect());
         };
+        for (part, kept) in self.parts.iter().zip(&mut kept).skip(applied) {
+            if let (true, Some(SafetyCopy::File(file))) = (part.is_untouched(), &*kept)
+                && std::fs::remove_file(file).is_ok()
+            {
+                *kept = None;
+            }
+        }
         // After a failure, the user needs to know what was saved and which targets were restored.
         let kept: Vec<SafetyCopy> = kept.into_iter().flatten().collect();
         let equal = reports.into_iter().filter(|(_, report)| report.problem().is_none());

@@ -21,10 +21,12 @@ proto_types::finding_kinds! {
          errors and leader elections, and check the limits of any proxy in between";
     /// The agent timed out waiting for Vault or Consul to become ready. The server is sealed or has no
     /// leader, or its VaultServer is not `Ready`. The agent still tries to take a snapshot,
-    /// which succeeds only if a leader responds.
+    /// which succeeds only if a leader responds. NeuVector is not ready while an import is running,
+    /// and after a controller died during an import.
     NOT_READY = "source-not-ready", Warning, ByItself,
-        "run `vault status` or `kubectl describe vaultserver` to find the cause. If no server \
-         recovers, see docs/operations/vault-lost.md";
+        "see the agent's log for the cause. If no Vault server recovers, see \
+         docs/operations/vault-lost.md. If a NeuVector import does not finish, repeat it, or run \
+         `strongroom restore --to-neuvector` with the last complete backup";
     /// Some items in a source could not be read. New backups are marked incomplete. They contain
     /// the last readable version of each item, if there is one.
     UNREADABLE = "source-unreadable", Critical, ByItself,

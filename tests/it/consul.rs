@@ -98,6 +98,7 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
         &["consul acl bootstrap"],
     );
     let own = fresh.file("token", &fresh.root);
+    fresh.call("DELETE", "kv/first", "").await;
     let report =
         restore(&agent, point, &[&there[..], &["--consul-token-file", text(&own)]].concat())
             .await

@@ -334,6 +334,12 @@ async fn neuvector_under_the_fixed_key_needs_newer_restore_target() {
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
     let old = back_up_complete(&agent).await;
     assert_findings(&agent, &["fixed-key", "neuvector-old", "neuvector-no-resources"]).await;
+    // Both findings depend on the backup's contents, and this version has no store Secret.
+    until("the backup is evaluated", async || {
+        find_finding(&agent, "controller-no-init-config").await
+    })
+    .await;
+    assert!(find_finding(&agent, "controller-key-secret-not-kept").await.is_none());
     let shown = show(&agent, old).await;
     let is_key = |path: &str| item(&shown, &format!("object/config/{path}"))["secret"].clone();
     assert_eq!(["server/ldap1", "group/quay-web"].map(is_key), [true, false]);

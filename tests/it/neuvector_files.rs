@@ -366,3 +366,35 @@ async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
     assert_eq!(run(here, "diff nv.gz volume").await.success().json()["keys"], json!([]));
     run(here, "split nv.gz --to volume").await.assert_refused("there", Code::AlreadyExists, &[]);
 }
+
+#[tokio::test]
+async fn neuvector_files_diff_shows_modes_but_no_volatile_data() {
+    let data = tests::skip::data("neuvector-faults");
+    let Ok(data) = data.inspect_err(|why| tests::skip::skip("neuvector_files_*", why)) else {
+        return;
+    };
+    let diff = "diff mode-point.conf.gz mode-after-restore.conf.gz --keys store-secret.json";
+    let diff = run(&data, diff).await.stdout;
+    assert!(diff.contains("group/nv.pay.shop") && diff.contains("policy_mode"), "{diff}");
+    let counters = "diff import-cut-off.conf.gz counter-live.conf.gz --keys store-secret.json";
+    let counters = run(&data, counters).await.stdout;
+    for name in ["uuid", "created_at", "updated_at", "last_modified_at", "crd_hash"] {
+        assert!(!diff.contains(name), "{name}: {diff}");
+    }
+    assert!(counters.contains("group/") && !counters.contains("statistics"), "{counters}");
+
+    let [wanted, found] = ["mode-point", "mode-after-restore"].map(|name| {
+        let bytes = std::fs::read(data.join(format!("{name}.conf.gz"))).expect("a file");
+        neuvector_format::Export::read(&bytes).expect("an export")
+    });
+    let pair = neuvector_format::ExportPair { wanted: &wanted, found: &found };
+    let differences = pair.resource_differences();
+    let differences: Vec<_> = differences.iter().map(|of| (&*of.key, of.is_weaker)).collect();
+    let expected = [
+        ("file_monitor/nv.pay.shop", true),
+        ("group/nv.pay.shop", true),
+        ("policy/default/rule/110001", false),
+        ("process_profile/nv.pay.shop", true),
+    ];
+    assert_eq!(differences, expected);
+}

@@ -283,8 +283,8 @@ async fn vault_errors_raise_findings_that_clear_when_fixed() {
 }
 
 #[tokio::test]
-async fn vault_with_auto_unseal_is_incomplete_but_restorable() {
-    let test = "vault_with_auto_unseal_is_incomplete_but_restorable";
+async fn vault_with_auto_unseal_is_complete_and_restorable() {
+    let test = "vault_with_auto_unseal_is_complete_and_restorable";
     let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
     service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
     service.call("POST", "transit/keys/seal", json!({})).await;
@@ -296,19 +296,34 @@ async fn vault_with_auto_unseal_is_incomplete_but_restorable() {
     let plan = VaultClusterOptions { more, ..VaultClusterOptions::default() };
     let vault = Vault::start(test, plan.clone()).await.expect("it started once");
     let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
-    let (point, proof) = back_up(&agent).await;
-    assert!(proof.starts_with("unproved intact") && proof.contains("auto-unseal"), "{proof}");
+    // The keys file has only the root token.
+    back_up_complete(&agent).await;
+    let recovery_keys = ["ab".repeat(33)];
+    let init = json!({"unseal_keys_hex": [], "recovery_keys_hex": recovery_keys, "root_token": vault.root});
+    vault.file("init.json", &init.to_string());
+    agent.try_backup().await.success();
+    let point = back_up_complete(&agent).await;
     assert_findings(&agent, &["vault-seal-unreadable"]).await;
-    assert!(item(&show(&agent, point).await, "")["about"].to_string().contains("transit seal"));
+    let about = item(&show(&agent, point).await, "")["about"].to_string();
+    assert!(about.contains("transit seal") && about.contains("not checked"), "{about}");
+    let (id, files) = (format!("{}@{point}", agent.cluster), agent.directory().join("files"));
+    run_with_kek(&agent, &["restore", "--point", &id, "--to", text(&files)]).await.success();
+    let stored = std::fs::read(files.join("keys.json")).expect("the backup has keys");
+    let stored: Value = serde_json::from_slice(&stored).expect("JSON");
+    for field in ["unseal_keys_hex", "recovery_keys_hex", "root_token"] {
+        assert_eq!(stored[field], init[field], "{field}");
+    }
+    // The Vault is recognized by its cluster ID, so this needs no `--into-other-vault`.
+    restore(&agent, point, &["--to-vault", "--on-conflict", "overwrite", "--dry-run"])
+        .await
+        .success();
 
     let other =
         restore(&agent, point, &["--to-vault", "--vault-address", &service.address(0)]).await;
     other.assert_refused("a Vault with unseal keys", Code::WrongKey, &["shamir seal"]);
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
     let done = restore(&agent, point, &["--to-vault", "--vault-address", &fresh.address(0)]).await;
-    // Everything is restored, but the exit code reports that the backup is incomplete.
-    done.assert_refused("the whole state", Code::Partial, &["finished"]);
-    assert_eq!(outcome(&done.json(), "vault.snap"), "created");
+    assert_eq!(outcome(&done.success().json(), "vault.snap"), "created");
     fresh.root.clone_from(&vault.root);
     assert_eq!(fresh.get("secret/first").await["is"], "there");
 

@@ -20,11 +20,11 @@ use crate::vault::{
     restore, show, text,
 };
 
-const PREFIX: &str = "k8s.kubevault.com.demo.vault";
-const KEYS: &str = "/api/v1/namespaces/demo/secrets/vault-keys";
+pub(crate) const PREFIX: &str = "k8s.kubevault.com.demo.vault";
+pub(crate) const KEYS: &str = "/api/v1/namespaces/demo/secrets/vault-keys";
 
 /// Starts an API server with KubeVault's CRDs and the namespace `demo`.
-async fn cluster(test: &str) -> Option<KubeServer> {
+pub(crate) async fn cluster(test: &str) -> Option<KubeServer> {
     let server =
         KubeServer::start(test, &tempfile::tempdir().expect("a directory can be made").keep())
             .await?;
@@ -47,7 +47,7 @@ async fn cluster(test: &str) -> Option<KubeServer> {
     Some(server)
 }
 
-async fn put(server: &KubeServer, object: &Value) {
+pub(crate) async fn put(server: &KubeServer, object: &Value) {
     let [version, kind] =
         ["apiVersion", "kind"].map(|key| object[key].as_str().expect("an object"));
     let root = if version == "v1" { "api" } else { "apis" };
@@ -69,7 +69,7 @@ fn object(version: &str, kind: &str, name: &str, rest: Value) -> Value {
     object
 }
 
-fn secret(name: &str, entries: impl IntoIterator<Item = (String, String)>) -> Value {
+pub(crate) fn secret(name: &str, entries: impl IntoIterator<Item = (String, String)>) -> Value {
     let data: Map<_, _> =
         entries.into_iter().map(|(key, text)| (key, BASE64_STANDARD.encode(text).into())).collect();
     object("v1", "Secret", name, json!({"data": data}))
@@ -93,7 +93,7 @@ fn token_secret(token: &str) -> Value {
     secret("vault-backup-token", [("token".to_owned(), token.to_owned())])
 }
 
-fn binding(url: &str, prefix: &str, backend: &str) -> Value {
+pub(crate) fn binding(url: &str, prefix: &str, backend: &str) -> Value {
     let task = json!({"params": [{"name": "keyPrefix", "value": prefix}]});
     object(
         "appcatalog.appscode.com/v1alpha1",
@@ -115,7 +115,7 @@ fn vault_server(backend: &Value, phase: &str) -> Value {
 }
 
 /// Creates all the objects that KubeVault would have for this Vault.
-async fn put_all(server: &KubeServer, vault: &Vault, url: &str) {
+pub(crate) async fn put_all(server: &KubeServer, vault: &Vault, url: &str) {
     let token = vault.token("backup", SAMPLE_POLICY).await;
     let own = vault_server(&json!({"raft": {}}), "Ready");
     for object in [
@@ -129,7 +129,7 @@ async fn put_all(server: &KubeServer, vault: &Vault, url: &str) {
 }
 
 /// Returns the unseal keys stored under `prefix` in the unsealer's Secret.
-async fn stored_unseal_keys(server: &KubeServer, prefix: &str) -> Vec<String> {
+pub(crate) async fn stored_unseal_keys(server: &KubeServer, prefix: &str) -> Vec<String> {
     let secret = server.request("GET", KEYS, None).await.unwrap_or_default();
     let key = |number| {
         BASE64_STANDARD
@@ -139,7 +139,7 @@ async fn stored_unseal_keys(server: &KubeServer, prefix: &str) -> Vec<String> {
     (0..).map_while(key).map(|bytes| String::from_utf8(bytes).expect("hex")).collect()
 }
 
-fn source(server: &KubeServer, more: &str) -> String {
+pub(crate) fn source(server: &KubeServer, more: &str) -> String {
     format!(
         "[[sources]]\nkind = \"vault\"\napp_binding = \"demo/vault\"\nkubeconfig = {:?}\n{more}",
         server.kubeconfig("admin")
@@ -455,7 +455,8 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     };
     assert!(printed.contains("all equal") && printed.contains("3 nodes serving"), "{printed}");
     let printed = page.run(&variables).await;
-    assert!(printed.contains("0 of the secrets and mounts"), "{printed}");
+    assert!(printed.contains("2 already equal"), "{printed}");
+    let _without_kubevault = page.split(3);
     page.finish();
     assert_eq!(stored_unseal_keys(&server, prefix).await, keys);
 

@@ -2,7 +2,7 @@
 //!
 //! It consists of the Helm chart's objects and a reconcile loop that plays the controller manager
 //! and kubelet for the Deployment. One fake NeuVector controller, from the `counterpart` package,
-//! backs all pods.
+//! has a replica for each pod.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -47,12 +47,14 @@ pub struct ControllerStartConfig {
     pub fails: bool,
     /// Faults to inject, used once.
     pub faults: Vec<Fault>,
+    /// The certificate that new pods load.
+    pub identity: Identity,
+    /// Time for which the last pod is ready but does not listen yet.
+    pub last_replica_delay: Duration,
 }
 
 struct NeuVectorDeploymentSimulator {
     server: Arc<KubeServer>,
-    ip: IpAddr,
-    identity: Identity,
     next: Mutex<ControllerStartConfig>,
     controller: RwLock<Option<Controller>>,
     starts: AtomicUsize,
@@ -111,11 +113,11 @@ impl NeuVector {
             version: "v5.6.0".to_owned(),
             fails: false,
             faults: Vec::new(),
+            identity,
+            last_replica_delay: Duration::ZERO,
         };
         let node = Arc::new(NeuVectorDeploymentSimulator {
             server: server.clone(),
-            ip: counterpart::free_ip(),
-            identity,
             next: Mutex::new(next),
             controller: RwLock::new(None),
             starts: AtomicUsize::new(0),
@@ -207,7 +209,20 @@ impl NeuVector {
     /// Returns whether admission control is still available after a rolling restart.
     pub async fn admission_survives_restart(&self) -> bool {
         self.controller().await.restart().await;
-        tokio::net::TcpStream::connect((self.node.ip, 20443)).await.is_ok()
+        self.controller().await.has_all_webhooks().await
+    }
+
+    /// Returns the certificate that new pods load.
+    pub fn identity(&self) -> Identity {
+        self.node.start_config().identity.clone()
+    }
+
+    /// Puts a new certificate into the controllers' Secret. Running pods keep their old one.
+    pub async fn renew_certificate(&self) {
+        let (name, identity) = ("neuvector-controller-secret", Identity::new());
+        let new = secret(name, [("ssl-cert.pem".to_owned(), identity.certificate.as_bytes())]);
+        self.server.apply(&format!("{SECRETS}/{name}"), &new).await;
+        self.node.start_config().identity = identity;
     }
 
     /// Returns the path of the admin's kubeconfig.
@@ -260,6 +275,9 @@ impl NeuVectorDeploymentSimulator {
             if let (Some(controller), Some(keys)) = (&*controller, self.keys().await) {
                 controller.set_keys(keys);
             }
+            if let Some(controller) = &*controller {
+                self.replace_dead_pods(controller).await;
+            }
             return;
         }
         let mut controller = self.controller.write().await;
@@ -274,6 +292,33 @@ impl NeuVectorDeploymentSimulator {
         }
     }
 
+    async fn replace_dead_pods(&self, controller: &Controller) {
+        for dead in controller.take_dead_replicas() {
+            let (ip, identity) = (counterpart::free_ip(), self.start_config().identity.clone());
+            self.create_pod(ip).await;
+            self.server.delete(&format!("{PODS}/{NAME}-{dead}?gracePeriodSeconds=0")).await;
+            controller.add_replica(ip, identity, Duration::from_secs(1)).await;
+            self.set_pod_ready(ip).await;
+        }
+    }
+
+    async fn create_pod(&self, ip: IpAddr) {
+        let image = format!("neuvector/controller:{}", &self.start_config().version[1..]);
+        let name = format!("{NAME}-{ip}");
+        let pod = json!({"metadata": {"name": name, "labels": {"app": NAME}},
+            "spec": {"nodeName": name, "containers": [{"name": NAME, "image": image}]}});
+        self.server.create(PODS, &pod).await;
+    }
+
+    async fn set_pod_ready(&self, ip: IpAddr) {
+        let name = format!("{NAME}-{ip}");
+        let status = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
+            "status": {"podIP": ip, "conditions": [{"type": "Ready", "status": "True"}]}});
+        let path = format!("{PODS}/{name}/status?fieldManager=tests&force=true");
+        // The pod may have been deleted already.
+        let _ = self.server.request("PATCH", &path, Some(&status)).await;
+    }
+
     async fn start(&self, replicas: u64) -> Controller {
         let (state, version, faults) = {
             let mut next = self.start_config();
@@ -284,13 +329,9 @@ impl NeuVectorDeploymentSimulator {
                 std::mem::take(&mut next.faults),
             )
         };
-        let names: Vec<String> = (0..replicas).map(|number| format!("{NAME}-{number}")).collect();
-        for name in &names {
-            let container =
-                json!({"name": NAME, "image": format!("neuvector/controller:{}", &version[1..])});
-            let pod = json!({"metadata": {"name": name, "labels": {"app": NAME}},
-                "spec": {"nodeName": name, "containers": [container]}});
-            self.server.create(PODS, &pod).await;
+        let ips: Vec<IpAddr> = (0..replicas).map(|_| counterpart::free_ip()).collect();
+        for ip in &ips {
+            self.create_pod(*ip).await;
         }
         // Reproduce NeuVector's pitfall: a controller that finds no store Secret creates a new one.
         if self.keys().await.is_none() {
@@ -301,10 +342,11 @@ impl NeuVectorDeploymentSimulator {
                 .request("POST", SECRETS, Some(&secret("neuvector-store-secret", entries)))
                 .await;
         }
-        let (identity, keys) = (self.identity.clone(), self.keys().await.unwrap_or_default());
+        let keys = self.keys().await.unwrap_or_default();
+        let identity = self.start_config().identity.clone();
         let start = ControllerOptions {
-            ip: self.ip,
-            identity,
+            ip: ips[0],
+            identity: identity.clone(),
             keys,
             bootstrap_password: BOOTSTRAP.to_owned(),
             version,
@@ -312,18 +354,13 @@ impl NeuVectorDeploymentSimulator {
         };
         let controller = Controller::start(start).await;
         faults.into_iter().for_each(|fault| controller.fault(fault));
-        for name in &names {
-            let status = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
-                "status": {"podIP": self.ip, "conditions": [{"type": "Ready", "status": "True"}]}});
-            // The pod may have been deleted already.
-            let _ = self
-                .server
-                .request(
-                    "PATCH",
-                    &format!("{PODS}/{name}/status?fieldManager=tests&force=true"),
-                    Some(&status),
-                )
-                .await;
+        let last_delay = self.start_config().last_replica_delay;
+        for ip in &ips[1..] {
+            let delay = if ips.last() == Some(ip) { last_delay } else { Duration::ZERO };
+            controller.add_replica(*ip, identity.clone(), delay).await;
+        }
+        for ip in ips {
+            self.set_pod_ready(ip).await;
         }
         self.set_ready(replicas).await;
         controller

@@ -86,7 +86,9 @@ impl Runbook {
         let path = workspace().join("docs/operations").join(page);
         let text = std::fs::read_to_string(&path)
             .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
-        let directory = fleet.scratch(&format!("runbook-{page}"));
+        // Tests that share a fleet may run the same page.
+        let directory = tempfile::tempdir_in(fleet.scratch(&format!("runbook-{page}")));
+        let directory = directory.expect("a directory can be made").keep();
         let operator = directory.join("operator");
         let admin = fleet.operator(proto::identity::Role::Admin);
         std::fs::create_dir_all(&operator).expect("a directory can be made");

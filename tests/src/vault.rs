@@ -174,6 +174,7 @@ impl Vault {
         let file = self.file(&format!("node-{node}.hcl"), &config);
         let mut command = peers::tied_to_stdin(&self.program);
         command.args(["server", "-config"]).arg(file).env("GOMAXPROCS", "2");
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         self.nodes[node].process =
             Some(Process::start("vault", &mut command, &self.path(&format!("node-{node}.log"))));
         until("Vault answers", async || self.seal_status(node).await).await;

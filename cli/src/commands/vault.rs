@@ -5,6 +5,7 @@ mod diff;
 mod get;
 mod keys;
 mod list;
+mod seal;
 mod verify;
 
 use clap::Subcommand;
@@ -12,6 +13,7 @@ use client::Result;
 
 use crate::context::Context;
 pub(crate) use keys::read_all;
+pub(crate) use seal::SealArgs;
 
 /// Commands for Vault snapshot files.
 #[derive(Debug, Subcommand)]

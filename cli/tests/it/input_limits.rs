@@ -75,7 +75,7 @@ policy {check,diff,apply} @
 restore --to new --recovery-key recovery.key {--from,--partial --from} @streamed
 restore --to new --from point.srx {--kek,--recovery-key,--share} @
 RESTORE --to-kubernetes --kubeconfig @
-RESTORE --to-vault --vault-address https://ADDRESS {--vault-token-file,--vault-keys} @
+RESTORE --to-vault --vault-address https://ADDRESS {--vault-token-file,--seal-config,--seal-key,--vault-keys} @
 RESTORE --to-consul --consul-address https://ADDRESS --consul-token-file @
 RESTORE --to-neuvector --neuvector-address https://ADDRESS {--neuvector-key-file,--neuvector-password-file} @
 snapshot fetch new --config @
@@ -84,6 +84,7 @@ snapshot restore --recovery-key recovery.key @streamed
 snapshot restore point.srx {--recovery-key,--share} @
 source discover --kubeconfig @
 vault {list,verify} {@streamed,vault.snap --keys @}
+vault {list vault.snap,verify vault.snap,get vault.snap a,diff vault.snap vault.snap} {--seal-config,--seal-key} @
 vault get {@streamed a,vault.snap a --keys @}
 vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys shares.json,vault.snap vault.snap --keys @}
 ";

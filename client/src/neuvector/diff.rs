@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use neuvector_format::{
-    Export, NeuVectorFieldChange, changes, endpoint, ordered_keys, summarize_key,
+    Export, NeuVectorFieldChange, changes, endpoint, is_volatile_key, ordered_keys, summarize_key,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -58,8 +58,10 @@ pub fn diff_exports(
         |export: &Export, section| export.header.has(section) || export.header.sections.is_empty();
     let left_out: Vec<&str> =
         endpoint::SECTIONS.into_iter().filter(|of| has(&old, of) != has(&new, of)).collect();
-    let is_compared =
-        |key: &str| endpoint::of_key(key).is_none_or(|of| !left_out.contains(&of.section));
+    let is_compared = |key: &str| {
+        !is_volatile_key(key)
+            && endpoint::of_key(key).is_none_or(|of| !left_out.contains(&of.section))
+    };
     let all = [&new, &old]
         .into_iter()
         .flat_map(|of| ordered_keys(of).into_iter().map(move |(key, at)| (of, key, at)));

@@ -8,6 +8,7 @@ use point::history::{HistoryItemFilter, last_before_loss};
 use point::point_store::PointSelector;
 use point::restore::RestorePlan;
 use proto::v1::ReadPurpose;
+use proto_types::Sequence;
 
 use super::RestoreContext;
 use super::search::search_newer;
@@ -25,7 +26,12 @@ pub(super) async fn attach_later_backups(
     // An export file contains only one backup.
     for part in plan.parts_mut().filter(|_| !context.backup.is_file()) {
         let Some(wanted) = part.history_request() else { continue };
-        if let Some(later) = find(context, opened, &wanted).await? {
+        let sequence = match part.chosen_later_point() {
+            None => find(context, opened, &wanted).await?,
+            chosen => chosen,
+        };
+        if let Some(sequence) = sequence {
+            let later = open(context, opened, sequence).await?;
             given.push(later.clone());
             part.add_from_later_point(later).await?;
         }
@@ -37,7 +43,7 @@ async fn find(
     context: &RestoreContext<'_>,
     opened: &OpenedPoint,
     wanted: &HistoryItemFilter,
-) -> Result<Option<Arc<OpenedPoint>>> {
+) -> Result<Option<Sequence>> {
     let history = search_newer(opened, context.key, wanted, context.session).await?;
     for (point, why) in &history.unread {
         context
@@ -45,7 +51,14 @@ async fn find(
             .observer()
             .warn(&format!("cannot check backup {point} for newer items: {why}"));
     }
-    let Some(sequence) = last_before_loss(&history.seen) else { return Ok(None) };
+    Ok(last_before_loss(&history.seen))
+}
+
+async fn open(
+    context: &RestoreContext<'_>,
+    opened: &OpenedPoint,
+    sequence: Sequence,
+) -> Result<Arc<OpenedPoint>> {
     let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));
     let found = find_in_fleet(context.session, cluster, selector, ReadPurpose::Restore).await?;
     let store = found.store.clone();
@@ -53,5 +66,5 @@ async fn find(
     if later.is_err() {
         store.end().await;
     }
-    Ok(Some(Arc::new(later?)))
+    Ok(Arc::new(later?))
 }

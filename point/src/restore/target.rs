@@ -85,6 +85,10 @@ pub trait TargetRestore {
     fn history_request(&self) -> Option<HistoryItemFilter> {
         None
     }
+    /// Returns the later backup that an interrupted restore had already chosen for those items.
+    fn chosen_later_point(&self) -> Option<proto_types::Sequence> {
+        None
+    }
     /// Adds those items to the plan from the last backup before the loss.
     fn add_from_later_point(&mut self, _later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {
         Box::pin(async { Ok(()) })
@@ -106,6 +110,11 @@ pub trait TargetRestore {
     }
     /// Returns whether the backup contains the current state of everything about to be overwritten.
     fn is_saved_in(&self, _newest: &OpenedPoint) -> bool {
+        false
+    }
+    /// Returns whether a restore that failed is known to have changed no data at the target. Its
+    /// safety file is then deleted.
+    fn is_untouched(&self) -> bool {
         false
     }
     /// Performs a dry run at the target, if the target supports one.

@@ -60,8 +60,8 @@ impl SourceIssue {
     /// The server is running but cannot provide a snapshot.
     pub const NOT_READY: Self = Self::of_source(&IssueDetails::of_source(
         &finding::NOT_READY,
-        "timed out waiting for the source: it is sealed, has no leader, or its Kubernetes \
-         operator reports that it is not ready",
+        "timed out waiting for the source: it is sealed, has no leader, is running an import, or \
+         its Kubernetes operator reports that it is not ready",
         None,
     ));
     /// The server rejects the token.

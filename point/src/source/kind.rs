@@ -142,6 +142,12 @@ pub trait SourceSettings: Any + Debug + Send + Sync {
         false
     }
 
+    /// Returns whether a costly source must be read after all, because its keys have changed since
+    /// the previous backup. Blocking.
+    fn has_changed_keys(&self, _name: &str, _opening: &SourceOpenContext<'_>) -> bool {
+        false
+    }
+
     /// Returns the Kubernetes Secret that holds keys needed for this source's data. The source that
     /// backs up that Secret treats it as a key. Blocking.
     fn key_secret(&self, _opening: &SourceOpenContext<'_>) -> Option<SecretLocation> {

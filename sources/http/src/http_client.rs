@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use point::escape::plain;
-use proto::certificate_time;
 use proto_types::Code;
 use reqwest::multipart::{Form, Part};
-use reqwest::{Body, Certificate, Client, Identity, RequestBuilder, Response, Url};
+use reqwest::{Body, Client, Identity, RequestBuilder, Response, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -20,7 +19,8 @@ use tokio::time::timeout;
 use vault_format::{Product, Snapshot, SnapshotBytes};
 use zeroize::Zeroizing;
 
-use super::{Spool, blocking};
+use super::active_node::ActiveNodeRetry;
+use super::{Spool, blocking, tls_trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for requests that a server can answer from local state.
@@ -80,6 +80,9 @@ pub enum ServerError {
     /// The server did not respond, or the response was incomplete.
     #[error("cannot reach {address}: {why}")]
     Silent { address: String, why: String },
+    /// The server's TLS certificate was rejected. Waiting does not help.
+    #[error("cannot connect to {address}: {why}")]
+    Certificate { address: String, why: String },
     /// The server returned an error or an unexpected response.
     #[error("{address} returned HTTP {}: {words}", status.as_u16())]
     Refused {
@@ -99,7 +102,9 @@ impl ServerError {
             Self::Config(_) => Code::InvalidConfig,
             _ if self.is_forbidden() => Code::PermissionDenied,
             Self::Refused { status, .. } if status.is_client_error() => Code::InvalidArgument,
-            Self::Silent { .. } | Self::Refused { .. } => Code::Unavailable,
+            Self::Silent { .. } | Self::Certificate { .. } | Self::Refused { .. } => {
+                Code::Unavailable
+            }
             Self::Spool(error) if error.kind() == std::io::ErrorKind::StorageFull => Code::NoSpace,
             Self::Spool(_) => Code::LocalIo,
         }
@@ -150,6 +155,10 @@ impl ServerResponse {
         }
         match serde_json::from_slice::<ServerErrorBody>(&self.body) {
             _ if self.status.is_success() => Ok(self),
+            _ if self.status == StatusCode::TEMPORARY_REDIRECT => Err(self.refusal(
+                "a standby node or a proxy redirected the request. Use the address of the active \
+                 node, or of a Service that selects it",
+            )),
             Ok(ServerErrorBody::Several { errors }) => Err(self.refusal(&errors.join("; "))),
             Ok(ServerErrorBody::One { message }) => Err(self.refusal(&message)),
             Err(_) => Err(self.refusal(&String::from_utf8_lossy(&self.body))),
@@ -177,6 +186,8 @@ pub struct ServerClient {
     pub endpoint: ServerEndpoint,
     /// `None` for a product without snapshots.
     product: Option<Product>,
+    /// Set if requests must be handled by Vault's active node.
+    active_node: Option<Arc<ActiveNodeRetry>>,
 }
 
 impl ServerClient {
@@ -199,10 +210,10 @@ impl ServerClient {
             let pinned = super::tls_pinning::pinned_client_config(pem)
                 .ok_or_else(|| unusable("the certificate"))?;
             client = client.tls_backend_preconfigured(pinned);
-        } else if let Some(ca) = &endpoint.ca {
-            let all =
-                Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
-            client = client.tls_certs_only(all.ok_or_else(|| unusable("the CA certificate"))?);
+        } else if let Some(ca) = endpoint.ca.as_ref().filter(|_| !endpoint.is_unverified) {
+            let identity = endpoint.identity.as_ref().map(|pem| pem.as_str());
+            let config = tls_trust::client_config(ca, identity).map_err(unusable)?;
+            client = client.tls_backend_preconfigured(config);
         } else if base.scheme() == "http" || endpoint.is_unverified {
             // A container image may have no CA certificates at all.
             client = client.tls_certs_only([]);
@@ -223,7 +234,14 @@ impl ServerClient {
             }
         }
         let client = client.build().map_err(|error| ServerError::Config(cause(&error)))?;
-        Ok(Self { client, base, endpoint: endpoint.clone(), product: product.into() })
+        let (endpoint, product) = (endpoint.clone(), product.into());
+        Ok(Self { client, base, endpoint, product, active_node: None })
+    }
+
+    /// Returns a client that repeats requests that a standby node behind the same address turns
+    /// away.
+    pub fn for_active_node(self) -> Self {
+        Self { active_node: Some(Arc::default()), ..self }
     }
 
     pub fn address(&self) -> &str {
@@ -305,9 +323,6 @@ impl ServerClient {
 /// Returns the innermost cause. The outer errors include the URL, which may contain a secret's
 /// name.
 fn cause(error: &(dyn std::error::Error + 'static)) -> String {
-    if let Some(message) = certificate_time::explain(error, "the server's certificate") {
-        return message;
-    }
     let causes = std::iter::successors(Some(error), |error| error.source());
     plain(&causes.last().map(ToString::to_string).unwrap_or_default())
 }
@@ -316,7 +331,11 @@ fn unreachable_error(
     endpoint: &ServerEndpoint,
     error: &(dyn std::error::Error + 'static),
 ) -> ServerError {
-    ServerError::Silent { address: endpoint.address.clone(), why: cause(error) }
+    let address = endpoint.address.clone();
+    match tls_trust::explain(error) {
+        Some(why) => ServerError::Certificate { address, why },
+        None => ServerError::Silent { address, why: cause(error) },
+    }
 }
 
 /// A request builder.
@@ -376,9 +395,30 @@ impl ServerRequest<'_> {
         }
     }
 
+    /// Sends the request, and repeats it if it is meant for the active node and a standby node may
+    /// have turned it away. A streamed body is sent only once.
+    async fn dispatch(self, wait_limit: Option<Duration>) -> reqwest::Result<Response> {
+        let (server, method) = (self.server, self.method.clone());
+        let mut request = self.into_builder();
+        if let Some(wait_limit) = wait_limit {
+            request = request.timeout(wait_limit);
+        }
+        let mut attempt = 0;
+        while let Some((retry, copy)) = server.active_node.as_ref().zip(request.try_clone()) {
+            attempt += 1;
+            let response = copy.send().await?;
+            let Some(delay) = retry.delay(&method, response.status(), attempt) else {
+                return Ok(response);
+            };
+            drop(response);
+            tokio::time::sleep(delay).await;
+        }
+        request.send().await
+    }
+
     pub async fn send(self) -> Result<ServerResponse, ServerError> {
         let (server, wait_limit) = (self.server, self.wait_limit);
-        let response = self.into_builder().timeout(wait_limit).send().await;
+        let response = self.dispatch(Some(wait_limit)).await;
         server.answer(response.map_err(|error| unreachable_error(&server.endpoint, &error))?).await
     }
 
@@ -395,7 +435,7 @@ impl ServerRequest<'_> {
         let server = self.server;
         let mut spool = Spool::begin(directory).map_err(ServerError::Spool)?;
         let first = stall * FIRST_BYTE_STALLS;
-        let response = timeout(first, self.into_builder().send()).await;
+        let response = timeout(first, self.dispatch(None)).await;
         let response = response.map_err(|_| server.stalled("no response", first))?;
         let mut response = response.map_err(|error| unreachable_error(&server.endpoint, &error))?;
         if response.status() != StatusCode::OK {
@@ -440,16 +480,31 @@ impl ServerRequest<'_> {
         exact.map_err(|flaw| {
             ServerError::Config(format!("refusing to upload the snapshot: {flaw}"))
         })?;
-        let from = snapshot.bytes().open().map_err(ServerError::Spool)?;
-        let chunks = futures::stream::try_unfold(from, |mut from| {
-            blocking(move || {
-                let mut chunk = Vec::new();
-                from.by_ref().take(CHUNK).read_to_end(&mut chunk)?;
-                Ok::<_, std::io::Error>((!chunk.is_empty()).then_some((chunk, from)))
-            })
-        });
-        Self { body: Some(Body::wrap_stream(chunks)), wait_limit: UPLOAD_TIMEOUT, ..self }
-            .send()
-            .await
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+            let from = snapshot.bytes().open().map_err(ServerError::Spool)?;
+            let chunks = futures::stream::try_unfold(from, |mut from| {
+                blocking(move || {
+                    let mut chunk = Vec::new();
+                    from.by_ref().take(CHUNK).read_to_end(&mut chunk)?;
+                    Ok::<_, std::io::Error>((!chunk.is_empty()).then_some((chunk, from)))
+                })
+            });
+            let request = Self {
+                server: self.server,
+                method: self.method.clone(),
+                url: self.url.clone(),
+                headers: self.headers.clone(),
+                body: Some(Body::wrap_stream(chunks)),
+                form: None,
+                wait_limit: UPLOAD_TIMEOUT,
+            };
+            let response = request.send().await?;
+            match ActiveNodeRetry::redirect_delay(response.status, attempt) {
+                Some(delay) if self.server.active_node.is_some() => tokio::time::sleep(delay).await,
+                _ => return Ok(response),
+            }
+        }
     }
 }

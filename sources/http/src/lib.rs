@@ -3,6 +3,7 @@
 //!
 //! The NeuVector source also uses the HTTP client, the retry policy and the plan entries.
 
+mod active_node;
 mod backup;
 mod file;
 mod http_client;
@@ -13,6 +14,7 @@ mod snapshot_source;
 mod spool;
 mod tls;
 mod tls_pinning;
+mod tls_trust;
 
 pub use backup::{BackedUpSource, fit, write_safety_file};
 pub use file::open_file;

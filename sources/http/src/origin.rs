@@ -26,6 +26,9 @@ pub struct SnapshotOrigin {
     /// Generation of the Vault's unseal keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<String>,
+    /// The Vault's `cluster_id` from `sys/seal-status`. Older backups do not have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
 }
 
 impl SnapshotOrigin {

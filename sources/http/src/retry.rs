@@ -131,6 +131,7 @@ impl SnapshotRetryPolicy {
                     tokio::time::sleep(RETRY_DELAY * attempts).await;
                     (since, attempts) = (Instant::now(), attempts + 1);
                 }
+                SnapshotAttemptError::Server(ServerError::Certificate { .. }) => return Err(miss),
                 SnapshotAttemptError::NotReady(_) | SnapshotAttemptError::Server(_)
                     if miss.code() == Code::Unavailable && since.elapsed() < self.wait =>
                 {

@@ -11,17 +11,18 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 #[derive(Debug)]
 struct PinnedCertVerifier {
-    certificate: CertificateDer<'static>,
+    certificates: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Returns a TLS config that trusts only the first certificate in `pem`, or `None` if there is no
+/// Returns a TLS config that trusts only the certificates in `pem`, or `None` if there is no
 /// certificate.
 pub(super) fn pinned_client_config(pem: &str) -> Option<ClientConfig> {
-    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let certificates = certificates.ok().filter(|all| !all.is_empty())?;
     let provider = Arc::new(crypto::ring::default_provider());
     let pin =
-        PinnedCertVerifier { certificate, algorithms: provider.signature_verification_algorithms };
+        PinnedCertVerifier { certificates, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().ok()?.dangerous();
     Some(builder.with_custom_certificate_verifier(Arc::new(pin)).with_no_client_auth())
@@ -36,7 +37,7 @@ impl ServerCertVerifier for PinnedCertVerifier {
         _status: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match *shown == self.certificate {
+        match self.certificates.iter().any(|pinned| pinned == shown) {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(Error::General(
                 "the server's TLS certificate does not match the one in its Secret, which \

@@ -16,4 +16,5 @@ pub mod lease;
 pub(crate) mod posture;
 mod unfinished;
 mod workload;
+pub mod workload_lease;
 mod workload_watch;

@@ -18,6 +18,36 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(12 * 60);
 /// Ports of the admission control webhook and the CRD webhook.
 const WEBHOOK_PORTS: [u16; 2] = [20443, 30443];
 
+/// Interval between health checks of a controller during a long request.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The error for an export that an import prevents.
+pub(super) const IMPORTING: &str = "cannot export the NeuVector configuration, because an import is \
+    running or was interrupted";
+
+/// Returns whether the error is that of a controller whose certificate is not trusted.
+pub(super) fn is_untrusted(error: &ServerError) -> bool {
+    matches!(error, ServerError::Silent { why, .. } if why.contains("certificate"))
+}
+
+/// Returns whether the error concerns only the controller that was asked.
+pub(super) fn is_replica_failure(error: &SnapshotAttemptError) -> bool {
+    matches!(
+        error,
+        SnapshotAttemptError::Spoilt(_) | SnapshotAttemptError::Server(ServerError::Silent { .. })
+    )
+}
+
+/// Status of the last import, which all controllers share.
+#[derive(PartialEq, Eq)]
+pub(super) enum ImportStatus {
+    /// No import is running, or the credential may not see it.
+    Idle,
+    Running,
+    /// The import has not finished, and has made no progress for 30 seconds.
+    Stalled,
+}
+
 /// Credential that authenticates an API call.
 #[derive(Clone)]
 pub(super) enum Credential {
@@ -49,16 +79,42 @@ impl Controller {
         ServerClient::new(endpoint, None).await.map(Self)
     }
 
-    /// Returns the first controller that responds.
+    /// Returns the controller that responds first.
     pub(super) async fn first(all: Vec<Self>) -> Result<Option<Self>, ServerError> {
-        let mut last = Ok(None);
-        for controller in all {
-            match controller.0.probe("eula").await {
-                Ok(_) => return Ok(Some(controller)),
-                Err(error) => last = Err(error),
-            }
+        if all.is_empty() {
+            return Ok(None);
         }
-        last
+        let probe = |controller: Self| {
+            Box::pin(async move { controller.check_health().await.map(|()| controller) })
+        };
+        Ok(Some(futures::future::select_ok(all.into_iter().map(probe)).await?.0))
+    }
+
+    pub(super) async fn check_health(&self) -> Result<(), ServerError> {
+        self.0.probe("eula").await.map(drop)
+    }
+
+    /// Sends a request that may take long, and gives up if the controller fails three health checks
+    /// in a row. A lost node does not close its connections.
+    pub(super) async fn send_watched(
+        &self,
+        request: ServerRequest<'_>,
+    ) -> Result<ServerResponse, ServerError> {
+        let lost = async {
+            let mut failures = 0;
+            loop {
+                tokio::time::sleep(HEALTH_INTERVAL).await;
+                match self.check_health().await {
+                    Ok(()) => failures = 0,
+                    Err(error) if failures == 2 => return error,
+                    Err(_) => failures += 1,
+                }
+            }
+        };
+        tokio::select! {
+            answer = request.send() => answer,
+            error = lost => Err(error),
+        }
     }
 
     pub(super) fn address(&self) -> &str {
@@ -85,7 +141,7 @@ impl Controller {
     /// Returns the role of an API key, or `None` if the controller does not know the key.
     pub(super) async fn role_of(&self, key: &ApiKey) -> Result<Option<String>, ServerError> {
         let by = Credential::Key(key.clone());
-        let answer = self.call(Method::GET, "/v1/selfapikey", &by).send().await?;
+        let answer = self.send_watched(self.call(Method::GET, "/v1/selfapikey", &by)).await?;
         if is_unauthenticated(&answer) {
             return Ok(None);
         }
@@ -132,17 +188,12 @@ impl Controller {
         if is_policy_only {
             request = request.query("section", "policy");
         }
-        let answer = request.send().await.map_err(SnapshotAttemptError::of_download)?;
-        // Only the importing controller refuses to export. The others return partially imported
-        // data.
+        let answer = self.send_watched(request).await?;
+        // A controller that is not aware of the import returns partially imported data.
         if answer.status == StatusCode::CONFLICT
-            || answer.status.is_success() && self.is_importing(by).await
+            || answer.status.is_success() && self.import_status(by).await == ImportStatus::Running
         {
-            return Err(SnapshotAttemptError::NotReady(
-                "cannot export the NeuVector configuration while a NeuVector import is in \
-                 progress"
-                    .to_owned(),
-            ));
+            return Err(SnapshotAttemptError::NotReady(IMPORTING.to_owned()));
         }
         let answer = answer.ok()?;
         let export = blocking(move || Export::read(&answer.body)).await;
@@ -155,12 +206,31 @@ impl Controller {
         }
     }
 
-    /// Returns whether any controller is known to be running an import. A role with read-only
-    /// access to the configuration cannot see this.
-    async fn is_importing(&self, by: &Credential) -> bool {
+    /// Returns the status of the last import on any controller.
+    pub(super) async fn import_status(&self, by: &Credential) -> ImportStatus {
         let task = self.call(Method::GET, "/v1/file/group/config", by).short_timeout().send().await;
         let task: Value = task.and_then(ServerResponse::json).unwrap_or_default();
-        matches!(task["data"]["status"].as_str(), Some("preparing" | "importing"))
+        match task["data"]["status"].as_str() {
+            Some("preparing" | "importing") => ImportStatus::Running,
+            Some("no_response") => ImportStatus::Stalled,
+            _ => ImportStatus::Idle,
+        }
+    }
+
+    /// Returns whether the last import stopped partway. If the importing controller dies, the
+    /// others refuse exports until the next import, but its replacement exports the partial data.
+    pub(super) async fn is_import_interrupted(&self, all: &[Self], by: &Credential) -> bool {
+        if self.import_status(by).await != ImportStatus::Stalled {
+            return false;
+        }
+        for other in all {
+            let request = other.call(Method::GET, CONFIG, by).query("section", "user");
+            let answer = request.short_timeout().send().await;
+            if answer.is_ok_and(|answer| answer.status == StatusCode::CONFLICT) {
+                return true;
+            }
+        }
+        false
     }
 }
 

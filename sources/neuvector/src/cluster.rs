@@ -23,7 +23,16 @@ pub(super) const GROUP: &str = "neuvector.com";
 /// Name of the ConfigMap and Secret that hold the initial configuration.
 pub(super) const INIT: &str = "neuvector-init";
 pub(super) const CUSTOM_RULES: &str = "neuvector-custom-rules";
+/// The Secret in which a full restore records its remaining work.
+pub(super) const PROGRESS_SECRET: &str = "strongroom-restore-progress";
 const PORT: u16 = 10443;
+/// Maximum number of pinned certificates.
+const CERTIFICATES_MAX: usize = 8;
+/// The next step if the controllers present a certificate that is not trusted.
+pub(super) const UNTRUSTED_REMEDY: &str = "restart the controllers one at a time so that they load \
+    the certificate from their Secret: `kubectl rollout restart -n NAMESPACE \
+    deploy/neuvector-controller-pod`. If a CA issues it, set `ca` and `server_name` in agent.toml, \
+    or pass --neuvector-ca to a restore";
 
 /// Settings for locating and authenticating the controllers.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -39,6 +48,9 @@ pub(super) struct ControllerAccess {
     pub(super) ca: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) server_name: Option<String>,
+    /// Certificates that `certificate_secret` has held and that pods may still use, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) certificates: Vec<String>,
 }
 
 /// A controller pod.
@@ -96,7 +108,9 @@ impl NeuVectorCluster {
 
     pub(super) async fn pods(&self) -> Result<Vec<ControllerPod>, ApiFailure> {
         let pods = self.api.pods(&self.route.namespace, NEUVECTOR_LABELS).await?;
-        Ok(pods.iter().map(ControllerPod::of).collect())
+        // An evicted pod stays in the list, but never runs again.
+        let pods = pods.iter().filter(|pod| pod["status"]["phase"] != "Failed");
+        Ok(pods.map(ControllerPod::of).collect())
     }
 
     pub(super) async fn delete_pods(&self) -> Result<(), ApiFailure> {
@@ -121,7 +135,7 @@ impl NeuVectorCluster {
             return Ok(Vec::new());
         }
         let ControllerAccess { addresses, ca, server_name, .. } = self.route.clone();
-        let pin = if ca.is_none() { Some(self.certificate().await?) } else { None };
+        let pin = if ca.is_none() { Some(self.certificates(pods).await?.concat()) } else { None };
         let endpoint = ServerEndpoint { ca, server_name, pin, ..ServerEndpoint::default() };
         let mut controllers = Vec::new();
         for address in if addresses.is_empty() { ready } else { addresses } {
@@ -150,19 +164,41 @@ impl NeuVectorCluster {
         Ok(bytes.and_then(|bytes| String::from_utf8(bytes.0).ok()).map(Zeroizing::new))
     }
 
-    async fn certificate(&self) -> Result<String, SnapshotAttemptError> {
+    /// Returns the certificates to pin. The chart mounts the Secret by `subPath`, so a pod keeps its
+    /// certificate after a renewal. Earlier certificates are therefore trusted until every pod is
+    /// newer than the Secret.
+    pub(super) async fn certificates(
+        &self,
+        pods: &[ControllerPod],
+    ) -> Result<Vec<String>, SnapshotAttemptError> {
         let name = self.route.certificate_secret.as_deref().unwrap_or(CERTIFICATE_SECRET);
-        let found =
-            self.text(name, &["ssl-cert.pem", "tls.crt", "tls.pem"]).await.map_err(kube_error)?;
-        let missing = || {
+        let secret = self.secret(name).await.map_err(kube_error)?.unwrap_or_default();
+        let current = ["ssl-cert.pem", "tls.crt", "tls.pem"]
+            .iter()
+            .find_map(|key| first_certificate(&secret.data.as_ref()?.get(*key)?.0));
+        let current = current.ok_or_else(|| {
             ServerError::Config(format!(
-                "cannot verify the NeuVector controllers, because Secret {}/{name} has no \
-                 certificate: set `certificate_secret` to their TLS Secret, or `ca` to their CA \
-                 certificate",
+                "cannot verify the NeuVector controllers, because Secret {}/{name} is missing or \
+                 has no certificate. Set `certificate_secret` to their TLS Secret, or `ca` to \
+                 their CA certificate. If they have neither, create the Secret with the keys \
+                 ssl-cert.pem and ssl-cert.key, and mount both files in /etc/neuvector/certs of \
+                 the controllers (see \"TLS certificates\" in docs/neuvector.md)",
                 self.route.namespace
             ))
+        })?;
+        let written = last_write(&secret);
+        let mut all = match pods.iter().any(|pod| pod.made <= written) {
+            true => self.route.certificates.clone(),
+            false => Vec::new(),
         };
-        Ok(found.ok_or_else(missing)?.to_string())
+        if !all.contains(&current) {
+            all.push(current);
+        }
+        // Long-running pods use the oldest certificates, and restarted pods the newest.
+        if all.len() > CERTIFICATES_MAX {
+            all.remove(CERTIFICATES_MAX / 2);
+        }
+        Ok(all)
     }
 
     /// Returns the `admin` password of a new installation.
@@ -172,9 +208,7 @@ impl NeuVectorCluster {
 
     pub(super) async fn store_secret(&self) -> Result<Option<LiveSecret>, ApiFailure> {
         Ok(self.secret(SECRET_NAME).await?.map(|found| {
-            let managers = found.metadata.managed_fields.iter().flatten();
-            let times = managers.filter_map(|manager| manager.time.as_ref());
-            let written = times.chain(&found.metadata.creation_timestamp).map(|at| at.0).max();
+            let written = last_write(&found);
             LiveSecret { secret: of_data(&found.data.unwrap_or_default()), written }
         }))
     }
@@ -205,6 +239,19 @@ impl NeuVectorCluster {
         AgentSecret::at(self.api.clone(), &place).update(put).await?;
         Ok(clash.get().filter(|_| !may_replace).map_or(Ok(()), Err))
     }
+}
+
+fn last_write(secret: &Secret) -> Option<Timestamp> {
+    let managers = secret.metadata.managed_fields.iter().flatten();
+    let times = managers.filter_map(|manager| manager.time.as_ref());
+    times.chain(&secret.metadata.creation_timestamp).map(|at| at.0).max()
+}
+
+/// Returns the first certificate of a PEM file, without its chain or any private key.
+fn first_certificate(pem: &[u8]) -> Option<String> {
+    let [begin, end] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
+    let body = std::str::from_utf8(pem).ok()?.split_once(begin)?.1.split_once(end)?.0;
+    Some(format!("{begin}{body}{end}\n"))
 }
 
 fn of_data(data: &SecretData) -> StoreSecret {

@@ -141,6 +141,14 @@ impl NeuVectorConfig {
         let ServerEndpoint { ca, server_name, .. } = self.tls.apply_to(ServerEndpoint::default())?;
         let (namespace, addresses) = (self.namespace.clone(), self.addresses.clone());
         let certificate_secret = self.certificate_secret.clone();
-        Ok(ControllerAccess { namespace, addresses, certificate_secret, ca, server_name })
+        let certificates = Vec::new();
+        Ok(ControllerAccess {
+            namespace,
+            addresses,
+            certificate_secret,
+            ca,
+            server_name,
+            certificates,
+        })
     }
 }

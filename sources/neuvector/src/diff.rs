@@ -1,8 +1,9 @@
-//! Field-level diff of two values of a NeuVector key. Values are shown only for policy keys,
-//! because others contain password hashes and tokens. Performs no I/O.
+//! Field-level diff of two values of a NeuVector key. Values are shown only for policy keys and
+//! known settings, because others contain password hashes and tokens. Performs no I/O.
 
 use neuvector_format::{
     EncryptedField, FieldDecryptor, NeuVectorFieldChange, StoreSecret, changes, endpoint,
+    is_public_field,
 };
 use point::diff::fields::{diff_redacted, diff_values};
 use point::diff::{
@@ -48,7 +49,7 @@ fn diff_key(
     for NeuVectorFieldChange { field, old, new, is_unopened } in changes(&key, old, new, opener) {
         let field = if field.is_empty() { "value" } else { &field };
         let values = [&old, &new].map(|value| Some(value).filter(|value| !value.is_null()));
-        match is_open {
+        match is_open || is_public_field(&key, field) {
             _ if is_unopened => {
                 lines.push(format!("? {field}: re-encrypted; cannot decrypt it to compare"))
             }
@@ -59,7 +60,7 @@ fn diff_key(
     match lines.is_empty() {
         true => RenderedChange::with_note(
             ContentComparison::Restless,
-            "only counters, login times or ciphertexts differ",
+            "only counters, timestamps, generated IDs or ciphertexts differ",
         ),
         false => RenderedChange::of(lines),
     }

@@ -13,12 +13,13 @@ use super::api::{CONFIG, Controller, Credential, is_unauthenticated};
 
 /// Delay between polls. The controller also holds each poll of a running import for two seconds.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Retry limit for uploads. After an interrupted upload, the controller refuses new ones for 30
-/// seconds.
-const BUSY_MAX: Duration = Duration::from_secs(45);
+/// Minimum retry time for uploads. After an interrupted import, the controllers refuse new ones for
+/// 30 seconds.
+const BUSY_MIN: Duration = Duration::from_secs(45);
 /// Time limit for rejected polls. No API key is valid between the purge and the import of the keys.
-const UNAUTHENTICATED_MAX: Duration = Duration::from_secs(10);
-const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
+pub(super) const UNAUTHENTICATED_MAX: Duration = Duration::from_secs(10);
+/// Time after which the importing controller counts as lost.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(10);
 /// Time limit without progress. Each encrypted field takes the controller 0.1 seconds, during which
 /// it reports no progress.
 const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
@@ -35,23 +36,33 @@ pub(super) enum ImportOutcome {
 /// Runs an import. `keys` are fallback credentials for polling, because an import ends every
 /// session and replaces the API keys.
 ///
-/// An error means that the import did not start or may still be running.
+/// Waits up to `wait` for another import to end. The loss of the controller is a failed import, which
+/// another controller can repeat. An error means that the import did not start or is still running.
 pub(super) async fn import(
     controller: &Controller,
     by: &Credential,
     export: &Export,
     keys: &[ApiKey],
     as_standalone: bool,
+    wait: Duration,
 ) -> Result<ImportOutcome, ServerError> {
-    let (file, began) = (export.gzip(), Instant::now());
+    let (file, began, mut has_waited) = (export.gzip(), Instant::now(), false);
     let task: Value = loop {
         // A raw body would lose its blank lines, which breaks the alternation of keys and values.
         let request = controller.call(Method::POST, CONFIG, by);
         let request = request.file("configuration", "NV.conf.gz", file.clone());
         let request =
             if as_standalone { request.header("x-as-standalone", "true") } else { request };
-        let answer = request.send().await?;
-        if answer.status != StatusCode::CONFLICT || began.elapsed() > BUSY_MAX {
+        let answer = match controller.send_watched(request).await {
+            Ok(answer) => answer,
+            Err(error) => return Ok(ImportOutcome::Failed(error.to_string())),
+        };
+        // The import that this one has waited for ends sessions and replaces API keys.
+        if has_waited && is_unauthenticated(&answer) {
+            return Ok(ImportOutcome::Failed("another import was running".to_owned()));
+        }
+        has_waited = true;
+        if answer.status != StatusCode::CONFLICT || began.elapsed() > wait.max(BUSY_MIN) {
             break answer.json()?;
         }
         tokio::time::sleep(PAUSE * 10).await;
@@ -75,7 +86,9 @@ async fn wait_for_import(
         let answer = match poll(controller, id, credentials).await {
             Ok(Some(answer)) => answer,
             Ok(None) if heard.elapsed() > UNAUTHENTICATED_MAX => return Ok(ImportOutcome::Unknown),
-            Err(error) if heard.elapsed() > UNREACHABLE_MAX => return Err(error),
+            Err(error) if heard.elapsed() > UNREACHABLE_MAX => {
+                return Ok(ImportOutcome::Failed(error.to_string()));
+            }
             Ok(None) | Err(_) => continue,
         };
         heard = Instant::now();
@@ -115,7 +128,7 @@ async fn poll(
 ) -> Result<Option<ServerResponse>, ServerError> {
     for by in credentials {
         let request = controller.call(Method::POST, CONFIG, by).header("x-transaction-id", id);
-        let answer = request.send().await?;
+        let answer = controller.send_watched(request).await?;
         if !is_unauthenticated(&answer) && answer.status != StatusCode::FORBIDDEN {
             return Ok(Some(answer));
         }

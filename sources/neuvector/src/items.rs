@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bundle::{Item, ItemKind, Xattr};
 use neuvector_format::{
-    ApiKey, EncryptedField, Export, FieldEncryption, Header, StoreSecret, endpoint,
+    ApiKey, EncryptedField, Export, FieldEncryption, Header, NeuVectorVersion, StoreSecret,
+    endpoint, is_volatile_key,
 };
 use point::records::{ABOUT, attribute};
 use point::source::loss::{Comparison, GroupScope, LossRules, top_folder};
@@ -30,7 +31,7 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
     comparison: |item| {
         let key = key_of(item)?;
         // NeuVector itself rewrites users at each login, and learned groups as workloads run.
-        let is_volatile = key.starts_with("user/") || key.contains("/nv.");
+        let is_volatile = key.starts_with("user/") || key.contains("/nv.") || is_volatile_key(&key);
         Some(if is_volatile { Comparison::Head } else { Comparison::Value })
     },
     groups: |path| top_folder(path, endpoint::PREFIX, GroupScope::Broad),
@@ -60,6 +61,13 @@ impl NeuVectorInstallation {
         serde_json::from_slice(attribute(item, INSTALLATION).filter(|_| is_root)?).ok()
     }
 
+    /// Returns whether the root item is from a NeuVector version that has no store Secret.
+    pub(super) fn predates_store_secret(root: &Item) -> bool {
+        let about = attribute(root, ABOUT).and_then(|about| std::str::from_utf8(about).ok());
+        let version = about.and_then(|about| NeuVectorVersion::parse(about.rsplit(' ').next()?));
+        version.is_some_and(|version| version < NeuVectorVersion::OWN_KEY)
+    }
+
     pub(super) fn marks_of(secret: &StoreSecret) -> BTreeMap<String, String> {
         secret
             .key_fingerprints()
@@ -77,6 +85,14 @@ pub(super) fn key_of(item: &Item) -> Option<String> {
 /// Returns whether an item's path is that of a NeuVector key.
 pub fn is_key(item: &Item) -> bool {
     item.kind == ItemKind::File && key_of(item).is_some_and(|key| endpoint::of_key(&key).is_some())
+}
+
+/// Returns whether a short name such as `rules/3` or `group` selects a NeuVector item.
+pub fn is_key_named(item: &Item, name: &str) -> bool {
+    let Some(key) = key_of(item).filter(|_| is_key(item)) else { return false };
+    endpoint::resolve_name(name).iter().any(|meant| {
+        key.strip_prefix(meant).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
 }
 
 /// The backed-up data of one NeuVector installation.

@@ -21,6 +21,6 @@ mod watch;
 
 pub use config::NeuVectorConfig;
 pub use file::{FileError, SavedExport, read_api_key, read_password, read_secret};
-pub use items::is_key;
+pub use items::{is_key, is_key_named};
 pub use rbac::rbac_objects;
 pub use source_kind::KIND;

@@ -7,7 +7,9 @@ use source_kubernetes::vendor::NEUVECTOR_WORKLOAD;
 use source_kubernetes::{AutoRestore, RbacAccount};
 
 use super::NeuVectorConfig;
-use super::cluster::{BOOTSTRAP_SECRET, CERTIFICATE_SECRET, CUSTOM_RULES, GROUP, INIT};
+use super::cluster::{
+    BOOTSTRAP_SECRET, CERTIFICATE_SECRET, CUSTOM_RULES, GROUP, INIT, PROGRESS_SECRET,
+};
 
 fn rule(group: &str, resource: &str, names: &[&str], verbs: &[&str]) -> Value {
     let mut rule = json!({ "apiGroups": [group], "resources": [resource], "verbs": verbs });
@@ -48,12 +50,16 @@ pub fn rbac_objects(source: &str, config: &NeuVectorConfig, account: &RbacAccoun
             rule("", "namespaces", &[], &writes),
         ]);
     }
-    if is_alone {
-        around.extend([
+    // The agent has a Lease in its own namespace, and every restore has one in NeuVector's.
+    if is_alone || account.restores {
+        (if is_alone { &mut around } else { &mut within }).extend([
             rule("coordination.k8s.io", "leases", &[lease::NAME], &["get", "update"]),
             rule("coordination.k8s.io", "leases", &[], &["create"]),
         ]);
     }
+    within.extend(
+        account.restores.then(|| rule("", "secrets", &[PROGRESS_SECRET], &["get", "update"])),
+    );
     let name = format!("{}-{source}", account.name);
     [account.role(&name, &config.namespace, &within), account.cluster_role(&name, &around)].concat()
 }

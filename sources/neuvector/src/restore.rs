@@ -3,6 +3,8 @@
 
 mod backup_contents;
 mod connection;
+mod exclusive;
+mod failover;
 mod full;
 mod lines;
 mod partial;
@@ -28,6 +30,7 @@ use super::export;
 use super::items::NeuVectorInstallation;
 use backup_contents::NeuVectorRestoreInput;
 use connection::NeuVectorConnection;
+use exclusive::{ExclusiveRestore, RestoreLock};
 
 /// The name of this target in reports and safety file names.
 const TARGET_NAME: &str = "neuvector";
@@ -132,10 +135,12 @@ impl RestoreTarget for NeuVectorTarget {
                 past.require_a_key()?;
             }
             let reach = NeuVectorConnection::new(self, &past).await?;
-            Ok(match is_whole {
+            let lock = RestoreLock::observe(&reach, point.env()).await?;
+            let inner = match is_whole {
                 true => Box::new(full::plan(past, reach).await?) as Box<dyn TargetRestore>,
                 false => Box::new(partial::plan(past, reach).await?),
-            })
+            };
+            Ok(Box::new(ExclusiveRestore { inner, lock }) as Box<dyn TargetRestore>)
         })
     }
 }

@@ -11,8 +11,8 @@ use proto_types::Code;
 use source_http::{SnapshotAttemptError, blocking};
 use source_kubernetes::{ApiFailure, KindName, KubernetesConfig};
 
-use super::api::{Controller, Credential};
-use super::cluster::{GROUP, NeuVectorCluster};
+use super::api::{Controller, Credential, IMPORTING, is_replica_failure, is_untrusted};
+use super::cluster::{GROUP, NeuVectorCluster, UNTRUSTED_REMEDY};
 use super::export::{ExportGaps, NeuVectorExporter};
 use super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation, SECRET, key_of};
 use super::key_checks::{self, StoreSecretState};
@@ -29,12 +29,21 @@ pub(super) async fn take_backup(
     let api_key = read_api_key(&config.api_key_file);
     let api_key = api_key
         .map_err(|error| SnapshotAttemptError::Other(Code::InvalidConfig, error.to_string()))?;
-    let cluster = NeuVectorCluster::of_agent(config.connection(opening.sources), config.route()?)
-        .await
-        .map_err(kube_error)?;
+    let mut cluster =
+        NeuVectorCluster::of_agent(config.connection(opening.sources), config.route()?)
+            .await
+            .map_err(kube_error)?;
     let last = || opening.items.iter().filter(|item| item.key.source == name);
     let known: BTreeSet<String> = last().filter_map(key_of).collect();
     let last_marks = last().find_map(NeuVectorInstallation::of).unwrap_or_default().marks;
+    if cluster.route.ca.is_none() {
+        let last_route = last().find_map(NeuVectorInstallation::of).unwrap_or_default().route;
+        cluster.route.certificates = last_route.certificates;
+        // The attempt below reports a missing certificate.
+        if let Ok(all) = cluster.certificates(&cluster.pods().await.map_err(kube_error)?).await {
+            cluster.route.certificates = all;
+        }
+    }
     let attempt = async |is_last| attempt(&cluster, config, &api_key, &known, is_last).await;
     let (export, export_gaps, secret_state) =
         config.retry_policy.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
@@ -92,22 +101,8 @@ async fn attempt(
     known: &BTreeSet<String>,
     is_last: bool,
 ) -> Result<(Export, ExportGaps, StoreSecretState), SnapshotAttemptError> {
-    let controllers = cluster.controllers(&cluster.pods().await.map_err(kube_error)?).await?;
-    // Do not wait for the controllers: an outage must be reported within seconds.
-    let controller = Controller::first(controllers).await?;
-    let controller = controller.ok_or_else(|| {
-        SnapshotAttemptError::Other(Code::Unavailable, cluster.no_ready_pod_message())
-    })?;
     let before = read_store_secret(cluster).await.map_err(kube_error)?;
-    let (by, is_policy_only) = (Credential::Key(key.clone()), config.is_policy_only);
-    let taking = NeuVectorExporter {
-        controller: &controller,
-        by: &by,
-        is_policy_only,
-        known,
-        slow: config.slow,
-    };
-    let (export, export_gaps) = taking.export().await?;
+    let (export, export_gaps) = export_from_any(cluster, config, key, known).await?;
     let after = read_store_secret(cluster).await.map_err(kube_error)?;
     // Key rotation only adds a key, so it does not invalidate the export.
     let is_steady = match (&before, &after) {
@@ -123,6 +118,72 @@ async fn attempt(
             "NeuVector's encryption key Secret changed during the export".to_owned(),
         )),
     }
+}
+
+/// Takes an export, and turns to the next controller if one fails.
+async fn export_from_any(
+    cluster: &NeuVectorCluster,
+    config: &NeuVectorConfig,
+    key: &ApiKey,
+    known: &BTreeSet<String>,
+) -> Result<(Export, ExportGaps), SnapshotAttemptError> {
+    let mut left = cluster.controllers(&cluster.pods().await.map_err(kube_error)?).await?;
+    let (by, is_policy_only) = (&Credential::Key(key.clone()), config.is_policy_only);
+    loop {
+        let controller = match Controller::first(left.clone()).await {
+            Ok(Some(controller)) => controller,
+            // Do not wait for the pods: an outage must be reported within seconds.
+            Ok(None) => {
+                let words = cluster.no_ready_pod_message();
+                return Err(SnapshotAttemptError::Other(Code::Unavailable, words));
+            }
+            Err(error) if is_untrusted(&error) => {
+                let words = format!("{error}. To fix this, {UNTRUSTED_REMEDY}");
+                return Err(SnapshotAttemptError::Other(Code::Unavailable, words));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        left.retain(|other| other.address() != controller.address());
+        let exporter = NeuVectorExporter {
+            controller: &controller,
+            by,
+            is_policy_only,
+            known,
+            slow: config.slow,
+        };
+        match exporter.export().await {
+            Err(error) if is_replica_failure(&error) && !left.is_empty() => {
+                tracing::warn!(%error, "trying the next NeuVector controller");
+                continue;
+            }
+            Err(SnapshotAttemptError::NotReady(_)) => {}
+            // Never back up a partially imported configuration.
+            Ok(_) if controller.is_import_interrupted(&left, by).await => {}
+            taken => return taken,
+        }
+        return Err(SnapshotAttemptError::NotReady(format!(
+            "{IMPORTING}. If a controller died during an import, repeat the import, or run \
+             `strongroom restore --to-neuvector` with the last complete backup"
+        )));
+    }
+}
+
+/// Returns whether the previous backup is complete, and the live store Secret may not have its keys.
+/// Carrying that export over would report a backup as complete next to the wrong Secret.
+pub(super) async fn has_changed_keys(
+    name: &str,
+    config: &NeuVectorConfig,
+    opening: &SourceOpenContext<'_>,
+) -> bool {
+    let root = opening.items.iter().find(|item| item.key.source == name);
+    let last = root.and_then(NeuVectorInstallation::of);
+    let Some(last) = last.filter(|last| last.is_proved && !last.marks.is_empty()) else {
+        return false;
+    };
+    let connection = config.connection(opening.sources);
+    let Ok(cluster) = NeuVectorCluster::of_agent(connection, last.route).await else { return true };
+    !matches!(read_store_secret(&cluster).await,
+        Ok(StoreSecretState::Read(live)) if NeuVectorInstallation::marks_of(&live) == last.marks)
 }
 
 async fn read_store_secret(cluster: &NeuVectorCluster) -> Result<StoreSecretState, ApiFailure> {

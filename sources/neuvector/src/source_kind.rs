@@ -57,6 +57,11 @@ impl SourceSettings for NeuVectorConfig {
         )
     }
 
+    fn has_changed_keys(&self, name: &str, opening: &SourceOpenContext<'_>) -> bool {
+        let check = opening.over.run_until_cancelled(source::has_changed_keys(name, self, opening));
+        tokio::runtime::Handle::current().block_on(check).unwrap_or(false)
+    }
+
     fn key_secret(&self, opening: &SourceOpenContext<'_>) -> Option<SecretLocation> {
         let (connection, namespace) = (self.connection(opening.sources), self.namespace.clone());
         Some(SecretLocation { connection, namespace, name: SECRET_NAME.to_owned() })

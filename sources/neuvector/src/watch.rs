@@ -9,7 +9,7 @@ use point::patterns::Patterns;
 use point::restore::RestoreTarget;
 use point::source::{GuardContext, SourceGuard};
 use proto::env::BoxFuture;
-use source_http::SnapshotAttemptError;
+use source_http::{ServerError, SnapshotAttemptError};
 use source_kubernetes::controllers::guard;
 use source_kubernetes::controllers::internal_state::{
     BackedUpState, InternalState, RestoreAttempt,
@@ -55,7 +55,8 @@ pub(super) fn guard(config: &NeuVectorConfig, watch: &GuardContext<'_>) -> Box<d
 
 impl NeuVectorStateProbe {
     /// Queries the controllers. They count as empty only if all of them are waiting for the first
-    /// login and none knows an API key of the agent.
+    /// login and none knows an API key of the agent. They share their state, so one may be
+    /// unreachable.
     async fn probe(&self) -> Result<ObjectPresence, SnapshotAttemptError> {
         let files = [&self.config.api_key_file].into_iter().chain(&self.config.admin_key_file);
         let keys: Vec<ApiKey> = files.filter_map(|file| read_api_key(file).ok()).collect();
@@ -63,15 +64,24 @@ impl NeuVectorStateProbe {
             .await
             .map_err(kube_error)?;
         let controllers = cluster.controllers(&cluster.pods().await.map_err(kube_error)?).await?;
-        let mut is_empty = !keys.is_empty() && !controllers.is_empty();
+        let (mut is_empty, mut lost) = (!keys.is_empty(), 0);
         for controller in &controllers {
-            for key in &keys {
-                if controller.role_of(key).await?.is_some() {
-                    return Ok(ObjectPresence::Held);
+            let awaits_first_login = async {
+                for key in &keys {
+                    if controller.role_of(key).await?.is_some() {
+                        return Ok(None);
+                    }
                 }
+                controller.eula().await.map(|eula| Some(eula.awaits_first_login))
+            };
+            match awaits_first_login.await {
+                Ok(None) => return Ok(ObjectPresence::Held),
+                Ok(Some(awaits)) => is_empty &= awaits,
+                Err(ServerError::Silent { .. }) => lost += 1,
+                Err(error) => return Err(error.into()),
             }
-            is_empty &= controller.eula().await?.awaits_first_login;
         }
+        is_empty &= lost <= 1 && lost < controllers.len();
         Ok(if is_empty { ObjectPresence::Empty } else { ObjectPresence::Unknown })
     }
 }
@@ -87,8 +97,9 @@ impl InternalState for NeuVectorStateProbe {
     }
 
     fn coverage_in(&self, manifest: &Manifest) -> BackedUpState {
-        let own = manifest.items.iter().filter(|item| item.key.source == self.source);
-        let installation = own.take(1).find_map(NeuVectorInstallation::of);
+        let root = manifest.items.iter().find(|item| item.key.source == self.source);
+        let installation = root.and_then(NeuVectorInstallation::of);
+        let needs_secret = !root.is_some_and(NeuVectorInstallation::predates_store_secret);
         let objects = || manifest.items.iter().filter(|item| item.kind == bundle::ItemKind::Object);
         let (group, namespace) = (format!("{GROUP}/"), &self.config.namespace);
         let resources =
@@ -100,7 +111,7 @@ impl InternalState for NeuVectorStateProbe {
                 .as_ref()
                 .filter(|of| of.is_proved)
                 .map_or(0, |_| 1 + resources as u64),
-            key_secret: installation.map(|of| !of.marks.is_empty()),
+            key_secret: installation.filter(|_| needs_secret).map(|of| !of.marks.is_empty()),
             init_config: objects()
                 .next()
                 .map(|_| objects().any(|item| init.contains(&item.key.path))),

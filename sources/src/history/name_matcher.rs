@@ -61,7 +61,9 @@ impl ItemNameMatcher {
         // When several sources are restored into a directory, each is placed under its name.
         let in_source = || is_path(&[item.key.source.as_bytes(), b"/", path].concat());
         self.namespaces.is_empty()
-            && (is_path(path) || self.text.starts_with(&item.key.source) && in_source())
+            && (is_path(path)
+                || source_neuvector::is_key_named(item, &self.text)
+                || self.text.starts_with(&item.key.source) && in_source())
     }
 }
 

@@ -18,6 +18,9 @@ pub(super) const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 pub(super) const FORCE: &str = "sys/storage/raft/snapshot-force";
 /// Number of connections to try when several nodes may be behind one address.
 const CONNECTION_ATTEMPTS_MAX: usize = 16;
+/// Number of `sys/leader` requests per connection, for load balancers that pick a node for each
+/// request.
+const LEADER_REQUESTS_MAX: usize = 6;
 
 /// The endpoints of a Vault cluster.
 #[derive(Clone, Default)]
@@ -84,7 +87,10 @@ pub(super) struct VaultNode {
 
 /// The active (leader) node.
 pub(super) struct ActiveVaultNode {
+    /// Repeats requests that a load balancer routes to a standby node. Use it for all writes.
     pub(super) server: ServerClient,
+    /// Empty if Vault does not report it.
+    pub(super) cluster_id: String,
     leader_status: VaultLeaderStatus,
 }
 
@@ -179,10 +185,11 @@ impl VaultEndpoints {
     /// requests.
     pub(super) async fn active(&self) -> Result<ActiveVaultNode, SnapshotAttemptError> {
         self.first(async |endpoint| {
-            let ActiveVaultNode { server, leader_status } = self.ask_leader(endpoint).await?;
-            if leader_status.is_self {
-                return Ok(ActiveVaultNode { server, leader_status });
+            let node = self.ask_leader(endpoint).await?;
+            if node.leader_status.is_self {
+                return Ok(node);
             }
+            let leader_status = node.leader_status;
             if leader_status.leader_address.is_empty() {
                 return Err(SnapshotAttemptError::NotReady(format!(
                     "{} has no leader",
@@ -219,8 +226,15 @@ impl VaultEndpoints {
                 format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
             return Err(SnapshotAttemptError::Never(super::issues::BACKEND, words));
         }
-        let leader_status = server.probe("sys/leader").await?.json()?;
-        Ok(ActiveVaultNode { server, leader_status })
+        let mut leader_status = VaultLeaderStatus::default();
+        for _ in 0..LEADER_REQUESTS_MAX {
+            leader_status = server.probe("sys/leader").await?.json()?;
+            if leader_status.is_self {
+                break;
+            }
+        }
+        let (server, cluster_id) = (server.for_active_node(), standing.cluster_id);
+        Ok(ActiveVaultNode { server, cluster_id, leader_status })
     }
 
     /// Returns candidate addresses for the leader: its advertised address and, in Kubernetes, its
@@ -249,7 +263,7 @@ impl VaultEndpoints {
 impl ActiveVaultNode {
     /// Returns whether the node has been the leader without interruption since it was found.
     pub(super) async fn is_still_leader(&self) -> Result<bool, ServerError> {
-        for _ in 0..CONNECTION_ATTEMPTS_MAX {
+        for _ in 0..CONNECTION_ATTEMPTS_MAX * LEADER_REQUESTS_MAX {
             let now: VaultLeaderStatus = self.server.probe("sys/leader").await?.json()?;
             // A response from a standby behind the same address is inconclusive if it names the
             // same leader.

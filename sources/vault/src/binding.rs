@@ -227,6 +227,7 @@ impl VaultServer {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum UnsealerEntry {
     UnsealKey,
+    RecoveryKey,
     RootToken,
 }
 
@@ -238,6 +239,7 @@ pub(super) fn entry(prefix: &str, name: &str) -> Option<UnsealerEntry> {
     let number = rest.strip_prefix("root-token-").unwrap_or(rest).strip_prefix("unseal-key-");
     match number {
         Some(number) => number.parse::<u8>().is_ok().then_some(UnsealerEntry::UnsealKey),
+        None if rest.starts_with("recovery-key-") => Some(UnsealerEntry::RecoveryKey),
         None => (rest == "root-token").then_some(UnsealerEntry::RootToken),
     }
 }

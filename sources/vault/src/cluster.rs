@@ -134,7 +134,14 @@ impl VaultKubernetesAccess {
     /// Reads the keys and their prefix from the unsealer's Secret. Returns `None` if it has no
     /// unseal keys.
     async fn read_keys(&self) -> Result<Option<(UnsealKeySet, Option<String>)>, ApiFailure> {
-        let Unsealer::Secret(name) = &self.binding.unsealer else { return Ok(None) };
+        Ok(Some(self.unsealer_entries().await?).filter(|(keys, _)| !keys.shares.is_empty()))
+    }
+
+    /// Reads all keys, the root token and their prefix from the unsealer's Secret, if there is one.
+    pub(super) async fn unsealer_entries(
+        &self,
+    ) -> Result<(UnsealKeySet, Option<String>), ApiFailure> {
+        let Unsealer::Secret(name) = &self.binding.unsealer else { return Ok(Default::default()) };
         let (place, data) = (self.keys_location().unwrap_or_default(), self.secret(name).await?);
         let (mut keys, mut prefix) = (UnsealKeySet::default(), self.binding.key_prefix.clone());
         let is_own = |name: &str| {
@@ -149,7 +156,7 @@ impl VaultKubernetesAccess {
                 name.strip_suffix("unseal-key-0").map(|before| before.trim_end_matches('-'));
             prefix = prefix.or(before.map(str::to_owned));
         }
-        Ok((!keys.shares.is_empty()).then_some((keys, prefix)))
+        Ok((keys, prefix))
     }
 
     pub(super) async fn keys_now(&self) -> Result<Option<UnsealKeySet>, ApiFailure> {

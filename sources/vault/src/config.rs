@@ -14,6 +14,8 @@ use tokio::runtime::Handle;
 use toml::de::Error;
 
 use super::binding::{BindingName, Unsealer};
+use super::login::VaultLogin;
+use super::seal::SealAccess;
 use super::{cluster, finding_kinds, issues, source};
 
 /// Registration of the `vault` source kind, which also supports OpenBao.
@@ -39,7 +41,10 @@ pub struct VaultConfig {
     pub(super) addresses: Vec<String>,
     pub(super) tls: TlsFiles,
     pub(super) token_file: Option<PathBuf>,
+    pub(super) auth: Option<VaultLogin>,
     pub(super) keys_file: Option<PathBuf>,
+    /// Access to the seal key, with which the agent verifies the snapshots of an auto-unsealed Vault.
+    pub(super) seal: Option<SealAccess>,
     pub(super) wait_limit: SnapshotRetryPolicy,
     /// Cached location of the unseal keys, from the last time the AppBinding was read.
     unsealer: Arc<Mutex<Option<Unsealer>>>,
@@ -57,7 +62,11 @@ struct RawVaultConfig {
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
     token_file: Option<PathBuf>,
+    auth: Option<VaultLogin>,
     keys_file: Option<PathBuf>,
+    seal_config: Option<PathBuf>,
+    seal_key: Option<PathBuf>,
+    seal_command: Option<Vec<String>>,
     wait_seconds: Option<u64>,
     stall_seconds: Option<u64>,
 }
@@ -71,15 +80,19 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
                 "address",
                 "set the Vault address, or set app_binding = \"NAMESPACE/NAME\"",
             );
-        } else if keys.token_file.is_none() {
+        } else if keys.token_file.is_none() && keys.auth.is_none() {
             table.problem(
                 "token_file",
-                "set this to a file that contains a token with permission to take snapshots",
+                "set this to a file that contains a token with permission to take snapshots, or \
+                 set `auth`",
             );
         }
         if keys.kubeconfig.is_some() {
             table.problem("kubeconfig", "requires `app_binding`");
         }
+    }
+    if keys.auth.is_some() && keys.token_file.is_some() {
+        table.problem("auth", "set either `auth` or `token_file`, not both");
     }
     if keys.context.is_some() && keys.kubeconfig.is_none() {
         table.problem("context", "requires `kubeconfig`");
@@ -98,7 +111,9 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         addresses,
         tls: TlsFiles { ca, certificate, key, server_name }.checked(table),
         token_file,
+        auth: keys.auth.map(|auth| auth.resolved(table)),
         keys_file,
+        seal: SealAccess::checked(keys.seal_config, keys.seal_key, keys.seal_command, table),
         wait_limit: SnapshotRetryPolicy::checked(keys.wait_seconds, keys.stall_seconds, table),
         unsealer: Arc::default(),
     }))
@@ -121,6 +136,8 @@ impl SourceSettings for VaultConfig {
         settings_hash.add("context", context.unwrap_or_default());
         addresses.iter().for_each(|address| settings_hash.add("address", address));
         tls.record_settings(settings_hash);
+        self.auth.iter().for_each(|auth| auth.record_settings(settings_hash));
+        self.seal.iter().for_each(|seal| seal.record_settings(settings_hash));
         for (key, path) in
             [("kubeconfig", &kubeconfig), ("token_file", token_file), ("keys_file", keys_file)]
         {

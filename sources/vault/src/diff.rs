@@ -1,5 +1,5 @@
-//! Field-level diff of a Vault secret between the snapshots of two backups. Never shows values.
-//! Performs no I/O.
+//! Field-level diff of a Vault secret or configuration item between the snapshots of two backups.
+//! Never shows the values of secrets. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use point::diff::{
 };
 use serde_json::value::RawValue;
 use source_http::{KEYS, SnapshotOrigin, file_of};
-use vault_format::vault::{KvSecret, field_changes};
+use vault_format::vault::{ConfigItem, KvSecret, config_changes, field_changes};
 use vault_format::{Product, Snapshot};
 
 use super::key_file::KeyFile;
-use super::records::is_secret;
+use super::records::has_fields;
 
 const SNAPSHOTS: [&str; 2] = [file_of(Product::Vault), file_of(Product::Consul)];
 
 pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
-    knows: |item, _| is_secret(item),
+    knows: |item, _| has_fields(item),
     beside: &[SNAPSHOTS[0], SNAPSHOTS[1], KEYS],
     render: render_diffs,
     // Group by the mount and its first folder.
@@ -29,15 +29,22 @@ pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
 
 fn render_diffs(all: &[DifferingItem], beside: &[DiffContext; 2]) -> Vec<RenderedChange> {
     let paths: Vec<_> = all.iter().map(|of| String::from_utf8_lossy(&of.item.key.path)).collect();
-    let [old, new] = beside.each_ref().map(|of| secrets(of, paths.iter().map(|path| &**path)));
+    let [old, new] = beside.each_ref().map(|of| contents(of, paths.iter().map(|path| &**path)));
     let one = |path: &str| match (&old, &new) {
-        (Ok(old), Ok(new)) => match old.get(path).zip(new.get(path)) {
-            Some((old, new)) => diff_secret(old, new),
-            None => RenderedChange::with_note(
-                ContentComparison::Differs,
-                "cannot compare fields: the secret is missing from one snapshot",
-            ),
-        },
+        (Ok((old, old_items)), Ok((new, new_items))) => {
+            match (old.get(path).zip(new.get(path)), old_items.get(path).zip(new_items.get(path))) {
+                (Some((old, new)), _) => diff_secret(old, new),
+                (None, Some((old, new))) => {
+                    let mut lines = config_changes(&old.fields, &new.fields);
+                    lines.extend((old.id != new.id).then(|| "~ id: recreated".to_owned()));
+                    RenderedChange::of(lines)
+                }
+                (None, None) => RenderedChange::with_note(
+                    ContentComparison::Differs,
+                    "cannot compare fields: the item is missing from one snapshot",
+                ),
+            }
+        }
         (Err(why), _) | (_, Err(why)) => RenderedChange::with_note(
             ContentComparison::Differs,
             format!("cannot compare fields: {why}"),
@@ -46,10 +53,13 @@ fn render_diffs(all: &[DifferingItem], beside: &[DiffContext; 2]) -> Vec<Rendere
     paths.iter().map(|path| one(path)).collect()
 }
 
-fn secrets<'p>(
+/// The requested secrets and all configuration items of a snapshot, by path.
+type SnapshotContents = (BTreeMap<String, KvSecret>, BTreeMap<String, ConfigItem>);
+
+fn contents<'p>(
     beside: &DiffContext,
     paths: impl Iterator<Item = &'p str>,
-) -> Result<BTreeMap<String, KvSecret>, String> {
+) -> Result<SnapshotContents, String> {
     let bytes =
         SNAPSHOTS.iter().find_map(|name| beside.file(name)).ok_or("one backup has no snapshot")?;
     let keys = beside.file(KEYS).and_then(|bytes| serde_json::from_slice::<KeyFile>(bytes).ok());
@@ -58,7 +68,8 @@ fn secrets<'p>(
     let outline =
         Snapshot::check(Arc::new(bytes.to_vec())).and_then(|of| of.vault(folder.as_deref()));
     let opened = outline.map_err(|flaw| flaw.to_string())?.open(&keys);
-    opened.map_err(|error| error.to_string())?.secrets(paths).map_err(|flaw| flaw.to_string())
+    let opened = opened.map_err(|error| error.to_string())?;
+    Ok((opened.secrets(paths).map_err(|flaw| flaw.to_string())?, opened.catalog.config_items))
 }
 
 fn newest(secret: &KvSecret) -> Option<&RawValue> {

@@ -25,10 +25,10 @@ proto_types::finding_kinds! {
     RELAY = "source-vault-relay", Warning, ByItself,
         "remove the source from this agent.toml, and add it to the agent in the cluster that \
          runs the Vault";
-    /// Vault uses auto-unseal, or some Vault namespaces have their own seals. The snapshot is intact, but
-    /// the agent cannot check that it can be decrypted. Without the seal key, the snapshot cannot
-    /// be restored.
-    SEAL_UNREADABLE = "source-vault-seal-unreadable", Warning, ByItself,
+    /// Vault uses auto-unseal, or some Vault namespaces have their own seals. The snapshot is intact
+    /// and the backup is complete, but the agent did not check that it can be decrypted. Without
+    /// the seal key, the snapshot cannot be restored.
+    SEAL_UNREADABLE = "source-vault-seal-unreadable", Info, ByItself,
         "make sure that the KMS key would survive the loss of this cluster (`strongroom backup \
          show` identifies the key), and regularly test a restore into a spare Vault";
     /// The agent cannot read Vault's unseal keys. No keys are configured, the unsealer stores them
@@ -37,6 +37,11 @@ proto_types::finding_kinds! {
     KEYS_OUT_OF_REACH = "source-vault-keys-out-of-reach", Warning, ByItself,
         "set `keys_file` to a file with the unseal keys, or apply the permissions that \
          `strongroom agent rbac` prints. The agent's log shows the cause";
+    /// The source sets `seal_config`, `seal_key` or `seal_command`, but the key service is
+    /// unreachable, denies access or has another key. The snapshot is intact, but was not decrypted.
+    SEAL_FAILED = "source-vault-seal-failed", Warning, ByItself,
+        "check the seal setting and its credentials, and that the seal key still exists. The \
+         agent's log shows the cause";
     /// The VaultServer has `terminationPolicy: WipeOut`, and no backup contains its unseal keys.
     /// Deleting the VaultServer deletes the only copy of the keys, after which no snapshot can be
     /// decrypted.
@@ -49,6 +54,11 @@ proto_types::finding_kinds! {
     CANNOT_RESTORE = "source-vault-cannot-restore", Warning, ByItself,
         "add `update` on sys/storage/raft/snapshot and sys/storage/raft/snapshot-force to the \
          token's policy; see docs/vault.md";
+    /// The static token that takes Vault snapshots expires in less than seven days. After that,
+    /// Vault is no longer backed up.
+    TOKEN_EXPIRING = "source-vault-token-expiring", Warning, ByItself,
+        "replace the token with a periodic one, or set `auth` in agent.toml to log in by \
+         Kubernetes auth or AppRole; see docs/vault.md. The agent's log shows the remaining time";
     /// The VaultServer has `terminationPolicy: WipeOut`. Deleting it also deletes its unseal keys,
     /// leaving only the copies in backups.
     WIPE_OUT = "source-vault-wipe-out", Info, ByItself,

@@ -28,13 +28,19 @@ pub(super) const RELAY: SourceIssue = SourceIssue::of_source(&IssueDetails::of_s
 ));
 pub(super) const SEAL_UNREADABLE: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::SEAL_UNREADABLE,
-    "the snapshot is intact, but is sealed by a key that the agent cannot access",
-    Some("intact, but not decrypted: Vault uses auto-unseal or a namespace has its own seal"),
+    "the snapshot is intact; its decryption was not checked, because Vault uses auto-unseal or a \
+     namespace has its own seal",
+    None,
 ));
 pub(super) const KEYS_UNAVAILABLE: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::KEYS_OUT_OF_REACH,
     "the snapshot is intact, but the agent cannot read the unseal keys to decrypt it",
     Some("intact, but not decrypted: the unseal keys are unavailable"),
+));
+pub(super) const SEAL_FAILED: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::SEAL_FAILED,
+    "the snapshot is intact, but the agent's seal setting does not decrypt it",
+    Some("intact, but not decrypted: the seal key is unavailable or wrong"),
 ));
 pub(super) const KEYS_AT_RISK: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::KEYS_AT_RISK,
@@ -46,6 +52,11 @@ pub(super) const CANNOT_RESTORE: SourceIssue = SourceIssue::of_source(&IssueDeta
     "the token can take snapshots but cannot restore them",
     None,
 ));
+pub(super) const TOKEN_EXPIRING: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::TOKEN_EXPIRING,
+    "the token that takes snapshots expires in less than seven days",
+    None,
+));
 pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::WIPE_OUT,
     "terminationPolicy is WipeOut: deleting the VaultServer deletes its unseal keys, leaving \
@@ -53,14 +64,16 @@ pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::o
     None,
 ));
 
-pub(super) const ALL: [SourceIssue; 9] = [
+pub(super) const ALL: [SourceIssue; 11] = [
     KEYS_WRONG,
     DAMAGED,
     BACKEND,
     RELAY,
     SEAL_UNREADABLE,
     KEYS_UNAVAILABLE,
+    SEAL_FAILED,
     KEYS_AT_RISK,
     CANNOT_RESTORE,
+    TOKEN_EXPIRING,
     WIPE_OUT,
 ];

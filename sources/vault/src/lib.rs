@@ -16,9 +16,13 @@ mod diff;
 pub mod finding_kinds;
 mod issues;
 mod key_file;
+mod login;
 mod rbac;
 mod records;
 pub mod restore;
+mod seal;
+mod seal_stanza;
+mod seal_transit;
 mod snapshot;
 mod source;
 
@@ -29,3 +33,4 @@ pub use config::{KIND, VaultConfig};
 pub use key_file::{KeyFileError, read_keys};
 pub use rbac::rbac_objects;
 pub use records::{RestorableVersion, version_to_restore};
+pub use seal::SealAccess;

@@ -26,7 +26,7 @@ pub async fn rbac_objects(
     let mut rules = vec![rule(BINDINGS, json!([name.name]), &["get"])];
     rules.extend(binding.server.iter().map(|server| rule(SERVERS, json!([server]), &["get"])));
     let token = match &consul {
-        _ if config.token_file.is_some() => None,
+        _ if config.token_file.is_some() || config.auth.is_some() => None,
         Some(consul) => consul.token_secret.as_ref(),
         None => binding.token.as_ref().map(|(secret, _)| secret),
     };

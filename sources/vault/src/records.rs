@@ -1,12 +1,14 @@
-//! Records that describe Vault mounts and secrets in a backup. They hold names, versions and
-//! timestamps, but never values. Performs no I/O.
+//! Records that describe Vault mounts, secrets and configuration items in a backup. They hold
+//! names, versions and timestamps, but never values. Performs no I/O.
 
 use bundle::Item;
 use point::source::loss::{Comparison, GroupScope, LossRules, top_folder};
 use proto_types::count;
 use source_http::SnapshotEntryRecord;
 use vault_format::Product;
-use vault_format::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount, VaultOutline};
+use vault_format::vault::{
+    ConfigItem, KvSecret, KvVersionState, VaultCatalog, VaultMount, VaultOutline,
+};
 
 /// Secrets count toward a mass loss, grouped by mount. A secret whose newest version is deleted counts as deleted.
 pub(super) const LOSS_RULES: LossRules = LossRules {
@@ -45,6 +47,16 @@ pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {
 pub(super) fn is_secret(item: &Item) -> bool {
     source_http::is_record_of(item, Product::Vault)
         && point::records::record_summary(item).is_some_and(|about| about.starts_with(SECRET))
+}
+
+pub(super) fn config_item_record(item: &ConfigItem) -> SnapshotEntryRecord {
+    let (about, mark) = (item.description(), item.mark());
+    SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None }
+}
+
+/// Returns whether an item is the record of a secret, policy, role, entity or group.
+pub(super) fn has_fields(item: &Item) -> bool {
+    source_http::is_record_of(item, Product::Vault) && !item.key.path.ends_with(b"/")
 }
 
 /// Which version of a secret can be restored.
@@ -89,10 +101,12 @@ fn mount_record(mount: &VaultMount) -> SnapshotEntryRecord {
     SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None }
 }
 
-/// Returns the records of all mounts and secrets, with their Vault paths.
+/// Returns the records of all mounts, secrets and configuration items, with their Vault paths.
 pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, SnapshotEntryRecord)> {
     let mounts = catalog.mounts.iter().map(|mount| (mount.path.as_str(), mount_record(mount)));
+    let items = catalog.config_items.iter();
     mounts
+        .chain(items.map(|(path, item)| (path.as_str(), config_item_record(item))))
         .chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), secret_record(secret))))
 }
 

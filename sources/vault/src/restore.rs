@@ -2,6 +2,7 @@
 //! the snapshot replaces the entire state, or is loaded into uninitialized nodes.
 
 mod comparison;
+mod config_items;
 mod connection;
 mod decide;
 mod kv;

@@ -1,7 +1,7 @@
 //! Backs up a Vault: locates it, takes a snapshot, reads the unseal keys, and verifies that they
 //! decrypt the snapshot.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use point::source::{SourceError, SourceIssue, SourceOpenContext};
 use serde_json::json;
@@ -12,16 +12,18 @@ use source_http::{
 use source_kubernetes::{ApiFailure, KubeApi};
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
 
-use super::api::{FORCE, SNAPSHOT, VaultEndpoints, has_capabilities};
+use super::api::{ActiveVaultNode, FORCE, SNAPSHOT, VaultEndpoints, has_capabilities};
 use super::binding::{ConsulBackend, Unsealer, VaultServer};
 use super::cluster::VaultKubernetesAccess;
-use super::key_file::{KeyFile, read_keys};
+use super::key_file::{KeyFile, read_keys, read_keys_or_root_token};
+use super::login::{self, VaultLogin};
 use super::{VaultConfig, issues, records, snapshot};
 use crate::consul;
 
 /// The storage backend that provides the snapshot.
 enum VaultStorageBackend {
     Raft(Token),
+    RaftWithLogin(VaultLogin),
     Consul { endpoint: ServerEndpoint, token: Option<Token>, folder: String },
 }
 
@@ -45,8 +47,19 @@ enum UnsealKeyCheck {
 struct SnapshotAttempt {
     outline: VaultOutline,
     proof: UnsealKeyCheck,
+    /// Recovery keys and root token of a Vault that uses auto-unseal, if any are configured.
+    recovery: Result<Option<KeyFile>, String>,
+    access: VaultAccessReport,
+}
+
+/// Facts about the Vault and the token that a snapshot was taken with.
+#[derive(Default)]
+struct VaultAccessReport {
+    cluster_id: String,
     /// Whether the token is known to lack permission to restore.
     is_too_weak: bool,
+    /// Remaining lifetime of a static token that expires soon.
+    expires_in: Option<Duration>,
 }
 
 pub(super) async fn take_backup(
@@ -87,8 +100,9 @@ impl<'a> VaultBackupRun<'a> {
         let own_token = config.token_file.as_deref().map(read_token).transpose();
         let own_token = own_token.map_err(|error| missed(error.into()))?;
         let (mut cluster, mut server, mut endpoint) = (None, None, ServerEndpoint::default());
+        let login = config.auth.clone().map(VaultStorageBackend::RaftWithLogin);
         let storage = match &config.app_binding {
-            None => VaultStorageBackend::Raft(own_token.unwrap_or_default()),
+            None => login.unwrap_or(VaultStorageBackend::Raft(own_token.unwrap_or_default())),
             Some(binding) => {
                 let connection = config.connection(opening.sources);
                 let api = KubeApi::connect_agent(&connection).await.map_err(failed)?;
@@ -113,13 +127,20 @@ impl<'a> VaultBackupRun<'a> {
                 endpoint = found.with_tls(own, tls).await.map_err(failed)?;
                 let consul = server.as_ref().and_then(|server| server.consul.as_ref());
                 match (found.binding.backend.as_str(), consul, own_token) {
+                    ("consul" | "", Some(_), _) if login.is_some() => {
+                        let words = "`auth` does not apply, because Vault's storage is Consul: \
+                                     remove it from agent.toml";
+                        let code = proto_types::Code::InvalidConfig;
+                        return Err(missed(SnapshotAttemptError::Other(code, words.to_owned())));
+                    }
                     ("consul" | "", Some(consul), token) => {
                         consul_storage(found, consul, token).await.map_err(failed)?
                     }
                     ("raft" | "", _, Some(token)) => VaultStorageBackend::Raft(token),
-                    ("raft" | "", _, None) => {
-                        VaultStorageBackend::Raft(found.token().await.map_err(failed)?)
-                    }
+                    ("raft" | "", _, None) => match login {
+                        Some(login) => login,
+                        None => VaultStorageBackend::Raft(found.token().await.map_err(failed)?),
+                    },
                     _ => {
                         let words =
                             "Vault's storage backend is consul, but no VaultServer specifies \
@@ -166,7 +187,7 @@ impl<'a> VaultBackupRun<'a> {
 
     async fn attempt(&self, is_last: bool) -> Result<SnapshotAttempt, SnapshotAttemptError> {
         let (directory, stall) = (self.opening.state_dir, self.config.wait_limit.stall);
-        let (outline, is_too_weak) = match &self.storage {
+        let (outline, access) = match &self.storage {
             VaultStorageBackend::Raft(token) => {
                 let active = self.nodes.active().await?;
                 if self.config.token_file.is_some() {
@@ -175,15 +196,18 @@ impl<'a> VaultBackupRun<'a> {
                     let _ =
                         active.server.post("auth/token/renew-self", Some(token), &json!({})).await;
                 }
-                let snapshot =
-                    snapshot::take_verified(&active, token, directory, stall, true).await?;
-                let rights = has_capabilities(
-                    &active.server,
-                    token,
-                    [("update", SNAPSHOT), ("update", FORCE)],
-                )
-                .await;
-                (snapshot.vault(None)?, rights.is_some_and(|rights| rights.contains(&false)))
+                let (outline, access) = self.raft_snapshot(&active, token).await?;
+                let expires_in = login::expires_soon(&active.server, token).await;
+                (outline, VaultAccessReport { expires_in, ..access })
+            }
+            VaultStorageBackend::RaftWithLogin(auth) => {
+                let active = self.nodes.active().await?;
+                let token = auth.log_in(&active.server).await?;
+                let taken = self.raft_snapshot(&active, &token).await;
+                login::log_out(&active.server, &token).await;
+                // This token is not stored, so its permission to restore does not matter.
+                let (outline, access) = taken?;
+                (outline, VaultAccessReport { is_too_weak: false, ..access })
             }
             VaultStorageBackend::Consul { endpoint, token, folder } => {
                 let server = consul::snapshot::connect(std::slice::from_ref(endpoint)).await?;
@@ -195,7 +219,11 @@ impl<'a> VaultBackupRun<'a> {
                         "Consul has no Vault data under {folder}"
                     ))
                 };
-                (snapshot.vault(Some(folder)).map_err(lacks)?, false)
+                let outline = snapshot.vault(Some(folder)).map_err(lacks)?;
+                // Consul can be backed up while Vault is down.
+                let node = self.nodes.any_unsealed().await;
+                let cluster_id = node.map(|node| node.standing.cluster_id).unwrap_or_default();
+                (outline, VaultAccessReport { cluster_id, ..VaultAccessReport::default() })
             }
         };
         match self.verify_keys(&outline).await {
@@ -206,27 +234,80 @@ impl<'a> VaultBackupRun<'a> {
             {
                 Err(SnapshotAttemptError::Spoilt(why))
             }
-            proof => Ok(SnapshotAttempt { outline, proof, is_too_weak }),
+            proof => {
+                let recovery = self.recovery_keys(&outline).await;
+                Ok(SnapshotAttempt { outline, proof, recovery, access })
+            }
         }
+    }
+
+    async fn raft_snapshot(
+        &self,
+        active: &ActiveVaultNode,
+        token: &Token,
+    ) -> Result<(VaultOutline, VaultAccessReport), SnapshotAttemptError> {
+        let (directory, stall) = (self.opening.state_dir, self.config.wait_limit.stall);
+        let snapshot = snapshot::take_verified(active, token, directory, stall, true).await?;
+        let wanted = [("update", SNAPSHOT), ("update", FORCE)];
+        let rights = has_capabilities(&active.server, token, wanted).await;
+        let access = VaultAccessReport {
+            cluster_id: active.cluster_id.clone(),
+            is_too_weak: rights.is_some_and(|rights| rights.contains(&false)),
+            expires_in: None,
+        };
+        Ok((snapshot.vault(None)?, access))
+    }
+
+    /// Reads the recovery keys and root token of a Vault that uses auto-unseal.
+    async fn recovery_keys(&self, outline: &VaultOutline) -> Result<Option<KeyFile>, String> {
+        let (mut keys, prefix) = match (&self.config.keys_file, &self.cluster) {
+            _ if outline.seal.is_shamir() => return Ok(None),
+            (Some(file), _) => {
+                (read_keys_or_root_token(file).map_err(|error| error.to_string())?, None)
+            }
+            (None, Some(cluster)) => {
+                cluster.unsealer_entries().await.map_err(|error| error.to_string())?
+            }
+            (None, None) => return Ok(None),
+        };
+        // Recovery keys look like unseal keys in a plain list, and a migration to auto-unseal turns
+        // the unseal keys into recovery keys.
+        if keys.recovery_keys.is_empty() {
+            keys.recovery_keys = keys.shares.drain(..).map(|share| share.hex()).collect();
+        }
+        let has_any = !keys.recovery_keys.is_empty() || keys.root_token.is_some();
+        Ok(has_any.then(|| KeyFile::new(&outline.seal, &keys.shares, &keys, prefix)))
     }
 
     /// Reads the unseal keys after the snapshot, and accepts them only if they decrypt it.
     async fn verify_keys(&self, outline: &VaultOutline) -> UnsealKeyCheck {
-        if !outline.seal.is_shamir() {
-            return UnsealKeyCheck::Not(
-                issues::SEAL_UNREADABLE,
-                format!("Vault is sealed by {}", outline.seal),
-            );
-        }
-        let (keys, prefix) = match self.keys().await {
-            Ok(found) => found,
-            Err(why) => return UnsealKeyCheck::Not(issues::KEYS_UNAVAILABLE, why),
+        let (keys, prefix) = match (&self.config.seal, self.keys().await) {
+            (seal, found) if outline.seal.is_shamir() => {
+                if seal.is_some() {
+                    let why = "ignoring the seal setting, because Vault does not use auto-unseal";
+                    tracing::warn!(source = self.name, "{why}");
+                }
+                match found {
+                    Ok(found) => found,
+                    Err(why) => return UnsealKeyCheck::Not(issues::KEYS_UNAVAILABLE, why),
+                }
+            }
+            (None, _) => {
+                let why = format!("Vault is sealed by {}", outline.seal);
+                return UnsealKeyCheck::Not(issues::SEAL_UNREADABLE, why);
+            }
+            // With auto-unseal, only namespaces with their own seal need unseal keys.
+            (Some(seal), found) => match (seal.load(), found.unwrap_or_default()) {
+                (Ok(seal), (keys, prefix)) => (UnsealKeySet { seal: Some(seal), ..keys }, prefix),
+                (Err(error), _) => return UnsealKeyCheck::Not(issues::SEAL_FAILED, error.message),
+            },
         };
         let (closed, tried) = (outline.clone(), keys.clone());
         match blocking(move || closed.open(&tried)).await {
             Ok(opened) => {
-                if opened.shares.len() < keys.shares.len() {
-                    let (fitting, found) = (opened.shares.len(), keys.shares.len());
+                let fitting = opened.shares.len() + opened.namespace_shares.len();
+                let found = keys.shares.len();
+                if outline.seal.is_shamir() && fitting < found {
                     tracing::warn!(
                         source = self.name,
                         fitting,
@@ -234,11 +315,16 @@ impl<'a> VaultBackupRun<'a> {
                         "some unseal keys do not belong to this Vault"
                     );
                 }
-                let file = KeyFile::new(&outline.seal, &opened.shares, &keys, prefix);
+                let mut file = KeyFile::new(&outline.seal, &opened.shares, &keys, prefix);
+                file.namespace_keys_hex =
+                    opened.namespace_shares.iter().map(|share| share.hex().to_string()).collect();
                 UnsealKeyCheck::Opened(Box::new(opened), file)
             }
             Err(VaultDecryptError::Flaw(flaw)) => {
                 UnsealKeyCheck::Not(issues::DAMAGED, flaw.to_string())
+            }
+            Err(error @ VaultDecryptError::Seal { .. }) => {
+                UnsealKeyCheck::Not(issues::SEAL_FAILED, error.to_string())
             }
             Err(error @ VaultDecryptError::Wrong { .. }) => {
                 UnsealKeyCheck::Not(issues::KEYS_WRONG, error.to_string())
@@ -255,11 +341,12 @@ impl<'a> VaultBackupRun<'a> {
         }
     }
 
-    fn origin(&self, outline: &VaultOutline) -> SnapshotOrigin {
+    fn origin(&self, outline: &VaultOutline, cluster_id: String) -> SnapshotOrigin {
         let mut origin = SnapshotOrigin {
             vault: self.nodes.endpoints.clone(),
             app_binding: self.config.app_binding.as_ref().map(ToString::to_string),
             generation: Some(outline.generation.clone()),
+            cluster_id: Some(cluster_id).filter(|id| !id.is_empty()),
             ..SnapshotOrigin::default()
         };
         if let VaultStorageBackend::Consul { endpoint, folder, .. } = &self.storage {
@@ -278,10 +365,14 @@ impl<'a> VaultBackupRun<'a> {
 
     fn items(
         &self,
-        SnapshotAttempt { outline, proof, is_too_weak }: SnapshotAttempt,
+        SnapshotAttempt { outline, proof, mut recovery, access }: SnapshotAttempt,
     ) -> SnapshotSource {
-        let mut taken =
-            SnapshotSource::new(self.name, &self.origin(&outline), records::about(&outline));
+        let VaultAccessReport { cluster_id, is_too_weak, expires_in } = access;
+        let mut about = records::about(&outline);
+        if matches!(&proof, UnsealKeyCheck::Not(issue, _) if *issue == issues::SEAL_UNREADABLE) {
+            about.push_str("; decryption was not checked");
+        }
+        let mut taken = SnapshotSource::new(self.name, &self.origin(&outline, cluster_id), about);
         taken.add_snapshot(outline.snapshot().clone());
         if let VaultStorageBackend::Raft(token)
         | VaultStorageBackend::Consul { token: Some(token), .. } = &self.storage
@@ -290,7 +381,12 @@ impl<'a> VaultBackupRun<'a> {
         }
         let has_keys = match proof {
             UnsealKeyCheck::Opened(opened, file) => {
-                taken.add_key(KEYS, file.bytes());
+                if outline.seal.is_shamir() {
+                    taken.add_key(KEYS, file.bytes());
+                } else if let Ok(Some(recovery)) = &mut recovery {
+                    recovery.namespace_keys_hex.clone_from(&file.namespace_keys_hex);
+                    recovery.recovery_keys_hex.retain(|key| !file.namespace_keys_hex.contains(key));
+                }
                 records::all(&opened.catalog)
                     .for_each(|(path, record)| taken.add_record(path, record));
                 if opened.catalog.unopened > 0 {
@@ -300,10 +396,26 @@ impl<'a> VaultBackupRun<'a> {
             }
             UnsealKeyCheck::Not(trouble, why) => {
                 taken.add_issue(trouble, why);
-                let stay = self.last_has_keys(&outline);
-                stay.then(|| taken.keep_last_keys()).is_some()
+                // With auto-unseal, no key in the unsealer's Secret is needed for decryption.
+                !outline.seal.is_shamir()
+                    || self.last_has_keys(&outline).then(|| taken.keep_last_keys()).is_some()
             }
         };
+        if !outline.seal.is_shamir() {
+            let file = recovery.unwrap_or_else(|why| {
+                taken.add_issue(issues::KEYS_UNAVAILABLE, why);
+                None
+            });
+            match file {
+                Some(file) => taken.add_key(KEYS, file.bytes()),
+                None if self.last_has_keys(&outline) => taken.keep_last_keys(),
+                None => {}
+            }
+        }
+        if let Some(left) = expires_in {
+            let left = jiff::SignedDuration::try_from(left).unwrap_or_default();
+            taken.add_issue(issues::TOKEN_EXPIRING, format!("the token expires in {left:#}"));
+        }
         if is_too_weak {
             taken.add_issue(
                 issues::CANNOT_RESTORE,

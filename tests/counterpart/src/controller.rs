@@ -1,23 +1,24 @@
 //! A running fake NeuVector controller and the methods with which tests control it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::auth::{self, Caller};
 use crate::listen::{Handler, ListenerSet};
 use crate::options::{ControllerOptions, Fault, Identity, Keys};
+use crate::replicas::Replica;
 use crate::store::ControllerState;
 use crate::wire::reply;
 use crate::{crypto, export_format, import, routes};
 
-/// A fake NeuVector controller. Dropping it closes its ports.
+/// A fake NeuVector controller with one or more replicas. Dropping it closes its ports.
 pub struct Controller {
     store: Arc<Mutex<ControllerState>>,
-    identity: Identity,
-    ports: Mutex<ListenerSet>,
 }
 
 impl Controller {
@@ -27,34 +28,66 @@ impl Controller {
     /// Panics if the address is not a free loopback address, or if the identity, keys or export are
     /// invalid.
     pub async fn start(start: ControllerOptions) -> Self {
-        assert!(start.ip.is_loopback(), "a counterpart listens on the loopback only");
-        let identity = start.identity.clone();
+        let (ip, identity) = (start.ip, start.identity.clone());
         let store = tokio::task::spawn_blocking(|| ControllerState::new(start))
             .await
             .expect("a valid start");
-        let controller = Self { store: Arc::new(store.into()), identity, ports: Mutex::default() };
-        controller.listen().await;
+        let controller = Self { store: Arc::new(store.into()) };
+        controller.add_replica(ip, identity, Duration::ZERO).await;
         controller
+    }
+
+    /// Starts a replica on a free loopback address. With a `delay`, its REST port opens after that
+    /// time, and its webhooks a second later.
+    pub async fn add_replica(&self, ip: IpAddr, identity: Identity, delay: Duration) {
+        assert!(ip.is_loopback(), "a counterpart listens on the loopback only");
+        let ports = ListenerSet::default();
+        let replica =
+            Replica { identity: identity.clone(), ports: ports.clone(), is_paused: false };
+        self.store().replicas.running.insert(ip, replica);
+        let listening = listen(self.store.clone(), ports.clone(), ip, identity, delay);
+        if delay.is_zero() { listening.await } else { ports.spawn(listening) }
+    }
+
+    /// Returns the replicas that have died since the last call.
+    pub fn take_dead_replicas(&self) -> Vec<IpAddr> {
+        std::mem::take(&mut self.store().replicas.dead)
+    }
+
+    /// Kills one replica as if it had written the last pair of an import but not finished it.
+    pub fn interrupt_import(&self) {
+        let replicas = &mut self.store().replicas;
+        let ip = *replicas.running.keys().next().expect("a replica runs");
+        replicas.kill(ip);
+        replicas.set_import_stalled(true);
+    }
+
+    /// Returns whether the admission webhook of every replica accepts connections.
+    pub async fn has_all_webhooks(&self) -> bool {
+        let all: Vec<IpAddr> = self.store().replicas.running.keys().copied().collect();
+        let connect = |ip| tokio::net::TcpStream::connect((ip, 20443));
+        futures::future::try_join_all(all.into_iter().map(connect)).await.is_ok()
     }
 
     /// Stops the controller. Listeners and connections are closed on return.
     pub async fn stop(self) {
-        self.ports().close().await;
+        self.stop_replicas().await;
     }
 
     /// Simulates a rolling restart. Key-value pairs survive, but sessions and events do not. The
     /// webhook ports stay closed if the Secret no longer has the key that was current at the first
     /// start.
     pub async fn restart(&self) {
-        self.ports().close().await;
-        *self.ports.lock().expect("the ports") = ListenerSet::default();
+        let replicas = self.stop_replicas().await;
         {
             let mut store = self.store();
             store.sessions.clear();
             store.unused_tokens.clear();
             store.events.clear();
         }
-        self.listen().await;
+        for (ip, replica) in replicas {
+            self.add_replica(ip, replica.identity, Duration::ZERO).await;
+        }
     }
 
     /// Updates the store Secret. If it has no usable current key, the old key is still used for
@@ -143,30 +176,23 @@ impl Controller {
             Fault::ImportFailsAfter { pairs } => store.next_import.fails_after = Some(pairs),
             Fault::ImportSkips { endpoint } => store.next_import.skips.push(endpoint),
             Fault::NoResponse { polls } => store.next_import.silent_polls = polls,
+            Fault::ReplicaDiesDuringExport => store.replicas.dies_during_export = true,
+            Fault::ReplicaDiesDuringImport { pairs } => {
+                store.next_import.fails_after = Some(pairs);
+                store.next_import.kills_replica = true;
+            }
+            Fault::ImportRejectsLogins(time) => store.replicas.reject_logins_for(time),
+            Fault::ResourceMode { group, mode } => store.resource_modes.extend([(group, mode)]),
             Fault::EulaBroken(broken) => store.eula_broken = broken,
         }
     }
 
-    async fn listen(&self) {
-        let (ports, store, ip) = (self.ports(), self.store.clone(), self.store().ip);
-        if self.store().can_decrypt_certificates() {
-            let nothing: Handler = Arc::new(|_| reply(404, &Value::Null));
-            for port in [20443, 30443] {
-                ports.open((ip, port), Some(&Identity::new()), nothing.clone()).await;
-            }
+    async fn stop_replicas(&self) -> BTreeMap<IpAddr, Replica> {
+        let replicas = std::mem::take(&mut self.store().replicas.running);
+        for replica in replicas.values() {
+            replica.ports.close().await;
         }
-        let rest: Handler =
-            Arc::new(move |request| routes::handle_request(&mut lock(&store), request));
-        ports.open((ip, 10443), Some(&self.identity), rest).await;
-        let health: Handler = Arc::new(|request| match request.head.uri.path() {
-            "/ready" | "/healthz" => reply(200, &json!({})),
-            _ => reply(404, &Value::Null),
-        });
-        ports.open((ip, 18500), None, health).await;
-    }
-
-    fn ports(&self) -> ListenerSet {
-        self.ports.lock().expect("the ports").clone()
+        replicas
     }
 
     fn store(&self) -> MutexGuard<'_, ControllerState> {
@@ -176,7 +202,38 @@ impl Controller {
 
 impl Drop for Controller {
     fn drop(&mut self) {
-        self.ports().ending.cancel();
+        let store = self.store.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        store.replicas.running.values().for_each(|replica| replica.ports.ending.cancel());
+    }
+}
+
+/// Opens the ports of one replica.
+async fn listen(
+    store: Arc<Mutex<ControllerState>>,
+    ports: ListenerSet,
+    ip: IpAddr,
+    identity: Identity,
+    delay: Duration,
+) {
+    let health: Handler = Arc::new(|request| match request.head.uri.path() {
+        "/ready" | "/healthz" => reply(200, &json!({})),
+        _ => reply(404, &Value::Null),
+    });
+    ports.open((ip, 18500), None, health).await;
+    tokio::time::sleep(delay).await;
+    let has_webhooks = lock(&store).can_decrypt_certificates();
+    let rest: Handler = Arc::new(move |request| {
+        let mut store = lock(&store);
+        store.ip = ip;
+        routes::handle_request(&mut store, request)
+    });
+    ports.open((ip, 10443), Some(&identity), rest).await;
+    tokio::time::sleep(delay.min(Duration::from_secs(1))).await;
+    if has_webhooks {
+        let nothing: Handler = Arc::new(|_| reply(404, &Value::Null));
+        for port in [20443, 30443] {
+            ports.open((ip, port), Some(&Identity::new()), nothing.clone()).await;
+        }
     }
 }
 

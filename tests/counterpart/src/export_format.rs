@@ -75,7 +75,12 @@ fn lines(kv: &Kv, name: &str) -> String {
 
 /// Handles `GET /v1/file/config`.
 pub(crate) fn export(store: &mut ControllerState, request: &Request) -> HandlerResult {
-    if store.task.as_ref().is_some_and(|task| task.running()) {
+    if std::mem::take(&mut store.replicas.dies_during_export) {
+        store.replicas.kill(store.ip);
+        return Err(crate::wire::Reply::default());
+    }
+    if store.task.as_ref().is_some_and(|task| task.running()) || store.replicas.is_paused(store.ip)
+    {
         return Err(refuse(409, 17, "Another import is ongoing"));
     }
     let asked: Vec<_> = request.query("section").split(',').collect();

@@ -23,6 +23,7 @@ pub(crate) struct ImportFaults {
     pub(crate) fails_after: Option<usize>,
     pub(crate) skips: Vec<String>,
     pub(crate) silent_polls: u32,
+    pub(crate) kills_replica: bool,
 }
 
 /// The pending work of an import.
@@ -36,6 +37,8 @@ pub(crate) struct ImportTask {
     work: Option<ImportWork>,
     mishaps: ImportFaults,
     caller: Caller,
+    /// The replica that runs the import.
+    replica: std::net::IpAddr,
     /// The temporary token. A YAML import never returns it.
     token: String,
     touched: Instant,
@@ -111,6 +114,7 @@ pub(crate) fn start(
         work: Some(work),
         mishaps,
         caller,
+        replica: store.ip,
         token,
         touched: Instant::now(),
         data,
@@ -166,6 +170,12 @@ pub(crate) fn finish(store: &mut ControllerState) {
         }
         ImportWork::Refused(reason) => Err(reason),
     };
+    if task.mishaps.kills_replica {
+        store.replicas.kill(task.replica);
+        store.replicas.set_import_stalled(true);
+        return;
+    }
+    store.replicas.set_import_stalled(false);
     task.data["status"] = json!(outcome.err().unwrap_or("done"));
     task.data["last_update_time"] = json!(now());
     if outcome.is_err() {
@@ -178,6 +188,7 @@ pub(crate) fn finish(store: &mut ControllerState) {
         store.event("Configuration.Import", &task.caller);
     }
     if logs_out && outcome.is_ok() {
+        crate::custom_resources::reload(store);
         for token in store.sessions.clone().keys() {
             auth::end_session(store, token);
         }

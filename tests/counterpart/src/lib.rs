@@ -4,17 +4,19 @@
 //! imports, and can inject the [`Fault`]s that a restore must survive. It shares no code with the
 //! agent, so a misreading of the format in one cannot hide the same mistake in the other.
 //!
-//! It does not model Kubernetes, multiple replicas, idle session timeouts or login blocking.
+//! It does not model Kubernetes, idle session timeouts or login blocking.
 
 mod auth;
 mod controller;
 mod crypto;
+mod custom_resources;
 mod example;
 mod export_format;
 mod import;
 mod kv;
 mod listen;
 mod options;
+mod replicas;
 mod routes;
 mod rules;
 mod status;

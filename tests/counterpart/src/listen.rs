@@ -63,7 +63,8 @@ impl ListenerSet {
         self.tasks.wait().await;
     }
 
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    /// Runs `work` until the set is closed.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(self.ending.clone().run_until_cancelled_owned(work));
     }
 }

@@ -96,8 +96,25 @@ pub enum Fault {
         /// Number of polls that return `no_response`.
         polls: u32,
     },
+    /// The replica that receives the next export request dies without responding.
+    ReplicaDiesDuringExport,
+    /// The replica that runs the next import purges, writes some pairs and dies. The other running
+    /// replicas then refuse exports with status 409 until the next import.
+    ReplicaDiesDuringImport {
+        /// Number of pairs written before the replica dies.
+        pairs: usize,
+    },
+    /// All logins and API keys are rejected for this long, as they are after the purge of an import.
+    ImportRejectsLogins(Duration),
     /// Whether `GET /v1/eula` returns 500.
     EulaBroken(bool),
+    /// A custom resource sets the mode of a group, which takes effect one import late.
+    ResourceMode {
+        /// The group's name.
+        group: String,
+        /// The mode, such as `Protect`.
+        mode: String,
+    },
 }
 
 /// Returns a loopback address that no running process has claimed through this function.

@@ -25,6 +25,7 @@ fn route(
 ) -> HandlerResult {
     match (method, path) {
         ("GET", ["v1", "eula"]) => return status::eula(store),
+        _ if store.replicas.rejects_logins() => return Err(refuse(401, 3, "")),
         ("POST", ["v1", "auth"]) => return auth::login(store, &request.json()["password"]),
         _ => {}
     }
@@ -97,6 +98,9 @@ fn read(
             .collect()
     };
     Ok(match path {
+        ["v1", "file", "group", "config"] if store.replicas.has_stalled_import => {
+            json!({"data": {"status": "no_response"}})
+        }
         ["v1", "controller"] => status::controllers(store),
         ["v1", "system", "summary"] => status::summary(store),
         ["v1", "system", "alerts"] => status::alerts(),

@@ -13,11 +13,14 @@ use crate::crypto::{FieldCipher, random, usable};
 use crate::import::{ImportFaults, ImportTask};
 use crate::kv::{Kv, NEVER, ROOT, now};
 use crate::options::{ControllerOptions, InitialState, Keys};
+use crate::replicas::ReplicaSet;
 use crate::{example, export_format};
 
 /// The state shared by all listeners.
 pub(crate) struct ControllerState {
+    /// The address of the replica that is handling the current request.
     pub(crate) ip: IpAddr,
+    pub(crate) replicas: ReplicaSet,
     pub(crate) id: String,
     pub(crate) version: String,
     pub(crate) started: Timestamp,
@@ -39,6 +42,8 @@ pub(crate) struct ControllerState {
     pub(crate) missed_locks: RepeatN<(Vec<String>, Duration)>,
     pub(crate) next_import: ImportFaults,
     pub(crate) eula_broken: bool,
+    /// The mode that a custom resource sets, by group.
+    pub(crate) resource_modes: BTreeMap<String, String>,
 }
 
 impl ControllerState {
@@ -49,6 +54,7 @@ impl ControllerState {
         assert!(legacy || usable(&start.keys), "a controller needs a current key of 32 bytes");
         let mut store = Self {
             ip: start.ip,
+            replicas: ReplicaSet::default(),
             id: hex::encode(random::<32>()),
             version: start.version,
             started: Timestamp::now(),
@@ -65,6 +71,7 @@ impl ControllerState {
             missed_locks: std::iter::repeat_n(Default::default(), 0),
             next_import: ImportFaults::default(),
             eula_broken: false,
+            resource_modes: BTreeMap::new(),
         };
         match start.state {
             InitialState::Empty => example::install(&mut store, &start.bootstrap_password),

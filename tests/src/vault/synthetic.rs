@@ -14,6 +14,9 @@ use serde_json::{Value, json};
 
 /// The only unseal key.
 pub const UNSEAL_KEY: [u8; 32] = [1; 32];
+/// The only unseal key of a namespace from [`namespace_seal`].
+pub const NAMESPACE_UNSEAL_KEY: [u8; 32] = [4; 32];
+const NAMESPACE_BARRIER_KEY: [u8; 32] = [5; 32];
 const ROOT_KEY: [u8; 32] = [2; 32];
 const BARRIER_KEY: [u8; 32] = [3; 32];
 
@@ -72,6 +75,25 @@ pub fn core() -> Vec<Vec<u8>> {
         record_encrypted_with(&ROOT_KEY, "core/keyring", keyring.to_string().as_bytes()),
         plaintext_record("core/seal-config", config.to_string().into_bytes()),
     ]
+}
+
+/// Returns the records that give the OpenBao namespace at `prefix` its own seal.
+pub fn namespace_seal(prefix: &str) -> Vec<Vec<u8>> {
+    let term = json!({"Term": 1, "Value": BASE64_STANDARD.encode(NAMESPACE_BARRIER_KEY)});
+    let keyring = json!({"Keys": [term]}).to_string();
+    let config = json!({"type": "shamir", "secret_shares": 1, "secret_threshold": 1});
+    let root_key = json!([BASE64_STANDARD.encode(ROOT_KEY)]).to_string();
+    let wrapped = SealWrappedValue { sealed: seal(&NAMESPACE_UNSEAL_KEY, "", root_key.as_bytes()) };
+    vec![
+        plaintext_record(&format!("{prefix}core/hsm/barrier-unseal-keys"), wrapped.encode_to_vec()),
+        record_encrypted_with(&ROOT_KEY, &format!("{prefix}core/keyring"), keyring.as_bytes()),
+        barrier_record(&format!("{prefix}core/seal-config"), config.to_string()),
+    ]
+}
+
+/// Encodes a record that is encrypted with the barrier key of [`namespace_seal`].
+pub fn namespace_record(key: &str, plain: impl AsRef<[u8]>) -> Vec<u8> {
+    record_encrypted_with(&NAMESPACE_BARRIER_KEY, key, plain.as_ref())
 }
 
 /// Returns a mount table entry for a KV version 1 engine.

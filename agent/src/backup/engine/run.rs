@@ -202,29 +202,28 @@ impl BackupRun<'_> {
         let is_known = is_partial && self.engine.reported.is_some();
         let survey = move |config: &SourceConfig| {
             let previous = previous.as_deref();
+            let opening = SourceOpenContext {
+                state_dir: &state_dir,
+                sources: &configs,
+                items: previous.map_or(&[][..], |previous| &previous.current.items),
+                metadata: assemble::metadata_of(previous, &config.name),
+                follower: followers.as_ref().and_then(|all| all.get(&config.name).cloned()),
+                is_partial,
+                progress: &progress,
+                over: &over,
+                started,
+                spool: &spool,
+            };
             if is_known
                 && config.settings.is_costly()
+                && !config.settings.has_changed_keys(&config.name, &opening)
                 && let Some(survey) =
                     previous.and_then(|p| SourceSurvey::of_skipped(&config.name, p))
             {
                 let nothing = MemorySource::new(&config.name, BTreeMap::new());
                 return Ok((Arc::new(nothing) as Arc<dyn Source>, survey, Vec::new()));
             }
-            let source = config.settings.open(
-                &config.name,
-                &SourceOpenContext {
-                    state_dir: &state_dir,
-                    sources: &configs,
-                    items: previous.map_or(&[][..], |previous| &previous.current.items),
-                    metadata: assemble::metadata_of(previous, &config.name),
-                    follower: followers.as_ref().and_then(|all| all.get(&config.name).cloned()),
-                    is_partial,
-                    progress: &progress,
-                    over: &over,
-                    started,
-                    spool: &spool,
-                },
-            )?;
+            let source = config.settings.open(&config.name, &opening)?;
             let mut survey = SourceSurvey::begin(&config.name, previous);
             let listing = source.list(&mut |entry| survey.add(entry, previous))?;
             survey.carry_over(&listing.unknown, |path| source.selects(path), previous);

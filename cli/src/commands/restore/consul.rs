@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use client::Result;
 use point::restore::RestoreTarget;
-use source_vault::consul::restore::ConsulTarget;
+use source_vault::consul::restore::{ConsulOverrides, ConsulTarget};
 
 use super::server_env::{ServerEnvVars, variable};
 
@@ -36,6 +36,12 @@ pub(super) struct ConsulArgs {
     /// bootstrap token]
     #[arg(long, value_name = "FILE", requires = "to_consul")]
     consul_token_file: Option<PathBuf>,
+    /// Allow restoring into a Consul cluster other than the backed-up one
+    #[arg(long, requires = "to_consul")]
+    into_other_consul: bool,
+    /// Allow replacing the data of a running Vault that uses this Consul as its storage
+    #[arg(long, requires = "to_consul")]
+    allow_running_vault: bool,
 }
 
 impl ConsulArgs {
@@ -57,6 +63,10 @@ impl ConsulArgs {
                 .or_else(|| variable("CONSUL_HTTP_ADDR").map(with_scheme)),
             tls: VARIABLES.tls(self.consul_ca.as_deref()),
             token: VARIABLES.token(self.consul_token_file.as_deref())?,
+            overrides: ConsulOverrides {
+                other_cluster: self.into_other_consul,
+                running_vault: self.allow_running_vault,
+            },
         })))
     }
 }

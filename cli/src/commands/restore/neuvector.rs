@@ -46,7 +46,7 @@ pub(super) struct NeuVectorArgs {
     /// File with the password of NeuVector's `admin` user, if there is no API key
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_password_file: Option<PathBuf>,
-    /// How long to wait for controllers to start [default: 5m]
+    /// How long to wait for controllers, a running import or another restore [default: 5m]
     #[arg(long, value_name = "DURATION", requires = "to_neuvector", value_parser = datetime::parse_duration_ms)]
     neuvector_wait: Option<u64>,
 }

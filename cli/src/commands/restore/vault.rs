@@ -8,9 +8,10 @@ use point::restore::RestoreTarget;
 use source_kubernetes::KubeConnection;
 use source_vault::BindingName;
 use source_vault::restore::VaultTarget;
+use vault_format::vault::UnsealKeySet;
 
 use super::server_env::{ServerEnvVars, variable};
-use crate::commands::vault::read_all;
+use crate::commands::vault::{SealArgs, read_all};
 
 const VARIABLES: ServerEnvVars = ServerEnvVars {
     token: "VAULT_TOKEN",
@@ -23,7 +24,7 @@ const VARIABLES: ServerEnvVars = ServerEnvVars {
 /// Arguments of a restore into Vault.
 #[derive(Debug, Args)]
 #[group(skip)]
-#[command(next_help_heading = "Vault")]
+#[command(next_help_heading = "Vault", mut_group("seal", |seal| seal.requires("to_vault")))]
 pub(super) struct VaultArgs {
     /// Restore into Vault: the full snapshot, or only the secrets that --include selects
     #[arg(long)]
@@ -44,6 +45,8 @@ pub(super) struct VaultArgs {
     /// File with Vault's unseal keys, if the backup lacks them (repeatable)
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_keys: Vec<PathBuf>,
+    #[command(flatten)]
+    seal: SealArgs,
     /// In a full restore, write the restored Vault's unseal keys and root token to this new file
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     keys_to: Option<PathBuf>,
@@ -75,7 +78,7 @@ impl VaultArgs {
             connection,
             tls: VARIABLES.tls(self.vault_ca.as_deref()),
             token: VARIABLES.token(self.vault_token_file.as_deref())?,
-            keys: read_all(&self.vault_keys)?,
+            keys: UnsealKeySet { seal: self.seal.load(false)?, ..read_all(&self.vault_keys)? },
             keys_to: self.keys_to.clone(),
             version: self.secret_version,
             may_be_another: self.into_other_vault,

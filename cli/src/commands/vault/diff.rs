@@ -1,4 +1,4 @@
-//! `strongroom vault diff`: compares the mounts and secrets of two Vault snapshots.
+//! `strongroom vault diff`: compares the contents of two Vault snapshots.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ pub struct DiffArgs {
     old: PathBuf,
     /// Newer snapshot file
     new: PathBuf,
-    /// Compare only this mount, folder or secret
+    /// Compare only this mount, folder or item
     path: Option<String>,
     /// Also print the values of changed fields
     #[arg(long)]
@@ -33,6 +33,11 @@ pub(super) fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
     let folder = arguments.path.as_deref().unwrap_or_default();
     let view =
         vault::diff((&arguments.old, &old), (&arguments.new, &new), folder, arguments.show_values)?;
+    if old.catalog.unopened + new.catalog.unopened > 0 {
+        context
+            .screen
+            .warn("sealed namespaces are not compared: pass their unseal keys with --keys");
+    }
     context.screen.show(&view, describe)
 }
 
@@ -57,9 +62,20 @@ fn describe(view: &VaultDiffView) -> String {
             lines.push(format!("    {} {field}{values}", sign(change)));
         }
     }
+    for item in &view.config_items {
+        lines.push(format!("{} {} ({})", sign(item.change), item.path, item.description));
+        lines.extend(item.lines.iter().map(|line| format!("    {}", line.replace('\t', "  "))));
+    }
     let number = |word: &str| view.secrets.iter().filter(|secret| secret.change == word).count();
     let [added, removed, changed] = ["added", "removed", "changed"].map(number);
     lines.push(format!("secrets: {added} added, {removed} removed, {changed} changed"));
+    if !view.config_items.is_empty() {
+        let number = |word| view.config_items.iter().filter(|item| item.change == word).count();
+        let [added, removed, changed] = ["added", "removed", "changed"].map(number);
+        lines.push(format!(
+            "policies, roles and identities: {added} added, {removed} removed, {changed} changed"
+        ));
+    }
     lines.extend(view.rekeyed.then(|| {
         "Vault was rekeyed: the newer snapshot requires different unseal keys".to_owned()
     }));

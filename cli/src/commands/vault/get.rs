@@ -1,4 +1,4 @@
-//! `strongroom vault get`: prints a KV secret from a Vault snapshot.
+//! `strongroom vault get`: prints a KV secret or a configuration item from a Vault snapshot.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use client::{Error, Result, datetime};
 use point::escape::plain;
 use proto_types::{Code, LogTime};
 use serde_json::value::RawValue;
-use vault_format::vault::{KvSecret, KvSecretVersion, KvVersionState};
+use vault_format::vault::{ConfigItem, KvSecret, KvSecretVersion, KvVersionState};
 
 use super::keys::KeyArgs;
 use super::list::resolve_path;
@@ -23,7 +23,8 @@ use crate::output::TextTable;
 pub struct GetArgs {
     /// Vault snapshot file
     file: PathBuf,
-    /// Path of the secret, such as secret/shop/db
+    /// Path of the secret, policy, role, entity or group, such as secret/shop/db or
+    /// sys/policies/acl/shop
     path: String,
     /// Version to print, which may be a deleted version [default: latest]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
@@ -44,9 +45,16 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     let [opened] = arguments.keys.open([&arguments.file])?;
     let (catalog, screen) = (&opened.catalog, &context.screen);
     let path = resolve_path(catalog, &arguments.path);
+    if let Some(item) = catalog.config_items.get(&path) {
+        return show_config_item(&path, item, arguments, context);
+    }
     let secrets = opened.secrets([path.as_str()]).map_err(flaw_to_error(&arguments.file))?;
     let Some(secret) = secrets.get(&path) else {
-        let is_folder = catalog.secrets.keys().any(|name| is_within(name.as_bytes(), &path));
+        let is_folder = catalog
+            .secrets
+            .keys()
+            .chain(catalog.config_items.keys())
+            .any(|name| is_within(name.as_bytes(), &path));
         let folder = Error::new(Code::NothingMatches, format!("{path} is a folder, not a secret"));
         let folder =
             folder.with_remedy("run `strongroom vault list FILE PATH` to list its secrets");
@@ -59,9 +67,53 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
             version.number
         ));
     }
+    show_fields(&path, data, arguments, context, |fields| {
+        describe(&path, secret, version, fields, context)
+    })
+}
+
+fn show_config_item(
+    path: &str,
+    item: &ConfigItem,
+    arguments: &GetArgs,
+    context: &Context,
+) -> Result<()> {
+    if arguments.version.is_some() {
+        let error = Error::usage(format!("--version: {path} does not have versions"));
+        return Err(
+            error.with_remedy("omit --version; to get an earlier state, use an older snapshot")
+        );
+    }
+    let mut fields = item.fields.clone();
+    if !item.id.is_empty() {
+        fields.insert("id".to_owned(), item.id.clone().into());
+        fields.insert("member_of".to_owned(), item.member_of.iter().cloned().collect());
+    }
+    let data = serde_json::value::to_raw_value(&fields).unwrap_or_default();
+    show_fields(path, &data, arguments, context, |fields| {
+        let about = labeled_rows(&[("path", plain(path)), ("kind", item.description())]);
+        let body = match item.fields.get("policy").and_then(|text| text.as_str()) {
+            Some(text) => {
+                text.lines().map(|line| plain(&line.replace('\t', "  ")) + "\n").collect()
+            }
+            None => fields_table(fields),
+        };
+        format!("{about}\n{body}")
+    })
+}
+
+/// Prints the field that `--field` names, or else all fields.
+fn show_fields(
+    path: &str,
+    data: &RawValue,
+    arguments: &GetArgs,
+    context: &Context,
+    describe: impl Fn(&BTreeMap<String, &RawValue>) -> String,
+) -> Result<()> {
+    let screen = &context.screen;
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(data.get()).unwrap_or_default();
     let Some(name) = &arguments.field else {
-        return screen.show_data(&data, |_| describe(&path, secret, version, &fields, context));
+        return screen.show_data(&data, |_| describe(&fields));
     };
     let Some(value) = fields.get(name) else {
         let has = fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -128,7 +180,11 @@ fn describe(
             .iter()
             .map(|(key, value)| ("metadata", plain(&format!("{key}={value}")))),
     );
+    format!("{}\n{}", labeled_rows(&about), fields_table(fields))
+}
+
+fn fields_table(fields: &BTreeMap<String, &RawValue>) -> String {
     let mut rows = TextTable::new(&["FIELD", "VALUE"]);
     fields.iter().for_each(|(name, value)| rows.push([name.clone(), format_value(value)]));
-    format!("{}\n{}", labeled_rows(&about), rows.render_unbroken())
+    rows.render_unbroken()
 }

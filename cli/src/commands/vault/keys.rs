@@ -13,6 +13,7 @@ use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, Vault
 use vault_format::{ArchiveError, Product};
 use zeroize::Zeroizing;
 
+use super::seal::SealArgs;
 use crate::share_entry::{MAX_INVALID_ENTRIES, NoEchoGuard};
 
 const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \
@@ -24,7 +25,9 @@ pub(super) struct KeyArgs {
     /// File with unseal keys: the output of `vault operator init`, KubeVault's unseal key
     /// Secret, or a plain list of keys; repeatable [default: prompt for the keys]
     #[arg(long, value_name = "FILE")]
-    pub(super) keys: Vec<PathBuf>,
+    keys: Vec<PathBuf>,
+    #[command(flatten)]
+    seal: SealArgs,
     /// The `path` from Vault's storage config. Needed only for a Consul snapshot that contains
     /// several Vaults
     #[arg(long, value_name = "FOLDER")]
@@ -52,6 +55,22 @@ pub(super) fn decrypt_error(path: &Path) -> impl Fn(VaultDecryptError) -> Error 
 }
 
 impl KeyArgs {
+    /// Reads the unseal keys and the seal key for these snapshots.
+    pub(super) fn read(&self, outlines: &[VaultOutline]) -> Result<UnsealKeySet> {
+        let mut keys = read_all(&self.keys)?;
+        keys.seal = self.seal.load(true)?;
+        if keys.seal.is_some() && outlines.iter().all(|outline| outline.seal.is_shamir()) {
+            let message = "the --seal-* flags do not apply: this Vault does not use auto-unseal";
+            return Err(Error::usage(message).with_remedy("pass the unseal keys with --keys"));
+        }
+        Ok(keys)
+    }
+
+    /// Returns whether `--keys` was passed.
+    pub(super) const fn has_key_files(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
     /// Reads the Vault snapshot metadata that is available without keys.
     pub(super) fn outline(&self, path: &Path) -> Result<VaultOutline> {
         let snapshot = archive::open(path)?;
@@ -74,10 +93,10 @@ impl KeyArgs {
 
     /// Decrypts each file. Keys entered for one file are also tried on the following files.
     pub(super) fn open<const N: usize>(&self, paths: [&Path; N]) -> Result<[DecryptedVault; N]> {
-        let mut keys = read_all(&self.keys)?;
+        let outlines = paths.iter().map(|path| self.outline(path)).collect::<Result<Vec<_>>>()?;
+        let mut keys = self.read(&outlines)?;
         let mut opened = Vec::new();
-        for path in paths {
-            let outline = self.outline(path)?;
+        for (path, outline) in paths.into_iter().zip(outlines) {
             if self.keys.is_empty()
                 && outline.seal.is_shamir()
                 && outline.matching_shares(&keys).is_err()

@@ -1,4 +1,4 @@
-//! `strongroom vault list`: lists the mounts and secrets in a Vault snapshot.
+//! `strongroom vault list`: lists the mounts, secrets and configuration items in a Vault snapshot.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use client::vault::not_found_error;
 use client::{Result, datetime};
 use proto_types::{LogTime, count};
 use serde::Serialize;
-use vault_format::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount};
+use vault_format::vault::{ConfigItemKind, KvSecret, KvVersionState, VaultCatalog, VaultMount};
 
 use super::keys::KeyArgs;
 use crate::context::Context;
@@ -20,8 +20,8 @@ use crate::output::TextTable;
 pub struct ListArgs {
     /// Vault snapshot file
     file: PathBuf,
-    /// List only this mount, folder or secret, such as secret/shop [default: all mounts and
-    /// secrets]
+    /// List only this mount, folder or item, such as secret/shop or sys/policies [default:
+    /// everything]
     path: Option<String>,
     #[command(flatten)]
     keys: KeyArgs,
@@ -31,6 +31,14 @@ pub struct ListArgs {
 struct ListView<'a> {
     mounts: Vec<&'a VaultMount>,
     secrets: Vec<SecretView<'a>>,
+    config_items: Vec<ConfigItemView<'a>>,
+}
+
+#[derive(Serialize)]
+struct ConfigItemView<'a> {
+    path: &'a str,
+    kind: ConfigItemKind,
+    description: String,
 }
 
 #[derive(Serialize)]
@@ -105,18 +113,29 @@ pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
             .filter(|mount| is_within(mount.path.as_bytes(), &path))
             .collect(),
         secrets: secrets.map(SecretView::of).collect(),
+        config_items: catalog
+            .config_items
+            .iter()
+            .filter(|(name, _)| is_within(name.as_bytes(), &path))
+            .map(|(path, item)| ConfigItemView {
+                path,
+                kind: item.kind,
+                description: item.description(),
+            })
+            .collect(),
     };
-    if view.mounts.is_empty() && view.secrets.is_empty() {
+    if view.mounts.is_empty() && view.secrets.is_empty() && view.config_items.is_empty() {
         return Err(not_found_error(catalog, &path));
     }
     if catalog.unopened > 0 {
-        context.screen.warn("namespaces that have their own seal are not listed");
+        context.screen.warn("sealed namespaces are not listed: pass their unseal keys with --keys");
     }
     context.screen.show(&view, |view| {
         let is_one_of_kv = matches!(view.mounts[..], [mount] if mount.kv_version.is_some());
         let tables = [
             (!view.mounts.is_empty() && (!is_one_of_kv || view.secrets.is_empty()))
                 .then(|| mounts(view)),
+            (!view.config_items.is_empty()).then(|| config_items_table(view)),
             (!view.secrets.is_empty()).then(|| secrets_table(view, context)),
         ];
         tables.into_iter().flatten().collect::<Vec<_>>().join("\n")
@@ -136,6 +155,12 @@ fn mounts(view: &ListView<'_>) -> String {
             None => [mount.path.clone(), mount.engine.clone(), count(mount.entries, "item")],
         });
     }
+    rows.render()
+}
+
+fn config_items_table(view: &ListView<'_>) -> String {
+    let mut rows = TextTable::new(&["PATH", "KIND"]);
+    view.config_items.iter().for_each(|item| rows.push([item.path, &item.description]));
     rows.render()
 }
 

@@ -11,7 +11,7 @@ use proto_types::count;
 use serde::Serialize;
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
 
-use super::keys::{KeyArgs, decrypt_error, read_all};
+use super::keys::{KeyArgs, decrypt_error};
 use crate::commands::archive::{ArchiveView, labeled_rows};
 use crate::context::Context;
 
@@ -35,7 +35,7 @@ struct VaultVerifyView<'a> {
     proof: &'static str,
     /// The reason why verification is incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<&'static str>,
+    reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     opened: Option<DecryptedVaultView<'a>>,
 }
@@ -50,13 +50,17 @@ struct DecryptedVaultView<'a> {
     keys: usize,
     /// Locations of the provided keys that do not belong to this snapshot.
     other_keys: Vec<&'a str>,
+    /// Paths of the namespaces that the provided keys do not unseal.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    sealed_namespaces: &'a [String],
 }
 
 impl<'a> DecryptedVaultView<'a> {
     fn of(
-        DecryptedVault { catalog, shares, .. }: &'a DecryptedVault,
+        DecryptedVault { catalog, shares, namespace_shares, .. }: &'a DecryptedVault,
         given: &'a UnsealKeySet,
     ) -> Self {
+        let shares: Vec<_> = shares.iter().chain(namespace_shares).collect();
         let others =
             given.shares.iter().filter(|share| shares.iter().all(|own| own.hex() != share.hex()));
         Self {
@@ -66,26 +70,27 @@ impl<'a> DecryptedVaultView<'a> {
             secrets: catalog.secrets.len(),
             keys: shares.len(),
             other_keys: others.map(|share| share.place.as_str()).collect(),
+            sealed_namespaces: &catalog.sealed_namespaces,
         }
     }
 }
 
 pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> Result<()> {
-    let (given, outline) = (read_all(&keys.keys)?, keys.outline(file)?);
+    let outline = keys.outline(file)?;
+    let given = keys.read(std::slice::from_ref(&outline))?;
     let snapshot = outline.snapshot();
     snapshot.require_exact(snapshot.product).map_err(flaw_to_error(file))?;
-    let opened = (!keys.keys.is_empty())
+    let opened = (keys.has_key_files() || given.seal.is_some())
         .then(|| outline.open(&given))
         .transpose()
         .map_err(decrypt_error(file))?;
     let reason = match &opened {
-        Some(opened) => (opened.catalog.unopened > 0).then_some("a namespace has its own seal"),
+        Some(opened) => (opened.catalog.unopened > 0)
+            .then(|| "a namespace has its own seal: pass its unseal keys with --keys".to_owned()),
         None if outline.seal.is_shamir() => {
-            Some("decryption was not checked: pass --keys to check it")
+            Some("decryption was not checked: pass --keys to check it".to_owned())
         }
-        None => Some(
-            "the snapshot uses auto-unseal, so only a Vault with access to the seal key can decrypt it",
-        ),
+        None => Some(format!("decryption was not checked: {}", outline.seal.decryption_hint())),
     };
     let view = VaultVerifyView {
         archive: ArchiveView::of(file, snapshot),
@@ -114,10 +119,10 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
                 "decrypted",
                 format!("the keyring{sums} and {} entries: {mounts}, {secrets}", opened.entries),
             ));
-            rows.push((
-                "keys",
-                format!("{} of the provided keys belong to this snapshot", opened.keys),
-            ));
+            rows.extend(opened.sealed_namespaces.iter().map(|path| ("sealed", plain(path))));
+            rows.extend((!given.shares.is_empty()).then(|| {
+                ("keys", format!("{} of the provided keys belong to this snapshot", opened.keys))
+            }));
             rows.extend(
                 opened
                     .other_keys
@@ -128,7 +133,7 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
         let status = if view.reason.is_none() { "complete" } else { "incomplete" };
         rows.push((
             status,
-            view.reason.unwrap_or("these keys decrypt the entire snapshot").to_owned(),
+            view.reason.as_deref().unwrap_or("these keys decrypt the entire snapshot").to_owned(),
         ));
         labeled_rows(&rows)
     })

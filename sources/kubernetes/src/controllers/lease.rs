@@ -16,9 +16,9 @@ use crate::api::{ApiFailure, KubeApi, RequestDescription};
 /// Name of the Lease, which is in the agent's own namespace.
 pub const NAME: &str = "strongroom-restore";
 /// Lease duration. A holder that does not renew within this time loses the Lease.
-const LEASE_SECONDS: u64 = 15;
+pub(super) const LEASE_SECONDS: u64 = 15;
 const EPOCH_ANNOTATION: &str = "strongroom-epoch";
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum wait for another holder. The caller then retries later.
 const WAIT_MAX_MILLIS: u64 = 60_000;
 
@@ -66,6 +66,14 @@ fn lease_state(lease: &Value, holder: &str, epoch: Epoch) -> LeaseState {
     } else {
         LeaseState::Held
     }
+}
+
+/// Returns the `renewTime` to write. It is informational only: holders do not trust each other's
+/// clocks.
+pub(super) fn renew_time(env: &Env) -> String {
+    let now = i64::try_from(env.clock.now().as_millis()).unwrap_or(i64::MAX);
+    let now = jiff::Timestamp::from_millisecond(now).unwrap_or(jiff::Timestamp::MAX);
+    now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
 /// An acquired Lease.
@@ -159,10 +167,7 @@ impl RestoreLease {
     }
 
     fn object(&self, holder: &str) -> Value {
-        // The renew time is informational only. Agents do not trust each other's clocks.
-        let now = i64::try_from(self.env.clock.now().as_millis()).unwrap_or(i64::MAX);
-        let now = jiff::Timestamp::from_millisecond(now).unwrap_or(jiff::Timestamp::MAX);
-        let now = now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
+        let now = renew_time(&self.env);
         let mut object = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": NAME, "annotations": {EPOCH_ANNOTATION: self.epoch.get().to_string()}},

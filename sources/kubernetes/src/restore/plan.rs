@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 
 use super::compare::{self, LiveObject, ObjectObservation};
 use super::copies::{self, NamespaceMapper};
+use super::neuvector_secret::VerifiedStoreSecret;
 use super::{
     KubeOptions, KubeRestoreError, admission, agent_secrets, bound_volumes, dependencies,
     finished_runs, namespaces, neuvector_secret, own_permissions, server_defaults, status,
@@ -134,20 +135,21 @@ pub(super) async fn plan(
     options: &KubeOptions,
 ) -> Result<KubePlan, KubeRestoreError> {
     let api = KubeApi::connect(&options.connection).await?;
-    let chosen = select_objects(point, options)?;
+    let verified = VerifiedStoreSecret::selected(point, options).await?;
+    let chosen = select_objects(point, options, &verified)?;
     let is_other = check_cluster(point, options, &api, &chosen).await?;
     let moves = NamespaceMapper::find(&api, &options.namespaces, is_other).await?;
-    let mut objects = read(point, options, chosen, &moves, is_other).await?;
+    let mut objects = read(point, options, chosen, &verified, &moves, is_other).await?;
     if objects.iter().all(|object| object.for_others) {
         return Err(KubeRestoreError::NothingMatches);
     }
     moves.check(point, &objects)?;
     let volumes = volumes::required_volumes(point, options, &objects);
-    objects.extend(read(point, options, volumes, &moves, is_other).await?);
+    objects.extend(read(point, options, volumes, &[], &moves, is_other).await?);
     let of_snapshots = volume_snapshots::required_contents(point, options, &objects).await?;
-    objects.extend(read(point, options, of_snapshots, &moves, is_other).await?);
+    objects.extend(read(point, options, of_snapshots, &[], &moves, is_other).await?);
     let needed = dependencies::cluster_dependencies(point, options, &objects);
-    objects.extend(read(point, options, needed, &moves, is_other).await?);
+    objects.extend(read(point, options, needed, &[], &moves, is_other).await?);
     objects.sort_by(|a, b| (&a.name, a.for_others).cmp(&(&b.name, b.for_others)));
     objects.dedup_by(|later, first| later.for_others && later.name == first.name);
     if let Some(pair) = objects.windows(2).find(|pair| pair[0].name == pair[1].name) {
@@ -480,6 +482,7 @@ pub(super) struct SelectedObject {
 fn select_objects(
     point: &OpenedPoint,
     options: &KubeOptions,
+    verified: &[VerifiedStoreSecret],
 ) -> Result<Vec<SelectedObject>, KubeRestoreError> {
     let selection = options.choice.selection();
     let (mut chosen, mut namespaces, mut definitions) = (Vec::new(), Vec::new(), Vec::new());
@@ -499,6 +502,9 @@ fn select_objects(
         } else if is_definition(&name.kind) && !options.choice.exclude.matches(&item.key.path) {
             definitions.push(SelectedObject { place: index, name, for_others: true });
         }
+    }
+    for secret in verified {
+        secret.add_if_missing(&mut chosen, &options.choice.include);
     }
     if chosen.is_empty() {
         return Err(KubeRestoreError::NothingMatches);
@@ -557,6 +563,7 @@ async fn read(
     point: &OpenedPoint,
     options: &KubeOptions,
     chosen: Vec<SelectedObject>,
+    verified: &[VerifiedStoreSecret],
     moves: &NamespaceMapper<'_>,
     is_other: bool,
 ) -> Result<Vec<PlannedObject>, KubeRestoreError> {
@@ -564,7 +571,9 @@ async fn read(
     let mut contents = contents(point, &places).await?;
     let mut objects = Vec::with_capacity(chosen.len());
     for SelectedObject { place: index, name, for_others } in chosen {
-        let bytes = contents.remove(&index).unwrap_or_default();
+        let mut bytes = contents.remove(&index).unwrap_or_default();
+        let is_corrected =
+            verified.iter().any(|secret| secret.correct(point, (index, &name), &mut bytes));
         let mut value: Value =
             serde_json::from_slice(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
         if !for_others && !options.choice.matches_content(&bytes) {
@@ -584,6 +593,10 @@ async fn read(
         let original = name;
         let (name, left_behind) = moves.apply(&original, &mut value);
         let mut remark = "";
+        if is_corrected {
+            remark = "restored with the keys that decrypt the backup's NeuVector configuration, \
+                      because the live Secret had been replaced or deleted";
+        }
         if for_others && original.kind.is("", "PersistentVolume") {
             remark = "recreated for its PVC; its data is available only if the disk still exists";
         }
@@ -619,9 +632,10 @@ async fn read(
             remark,
             left_behind,
             for_others,
-            key: content
-                .iter()
-                .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. })),
+            key: is_corrected
+                || content
+                    .iter()
+                    .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. })),
             was_ending,
             is_left: false,
             needs_new_token: false,

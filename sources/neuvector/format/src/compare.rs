@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::export::{CRD_DEFINED, LEARNED, cfg_type_of, parsed};
+use crate::volatile::{is_volatile_key, remove_volatile_fields};
 use crate::{Export, FieldDecryptor, endpoint, order};
 
 /// A field that differs between two values.
@@ -20,27 +21,9 @@ pub struct NeuVectorFieldChange {
     pub is_unopened: bool,
 }
 
-/// Returns the fields of the key's endpoint that change automatically or with every import.
-fn volatile_fields(key: &str) -> &'static [&'static str] {
-    match endpoint::split(key).0 {
-        "user" => &[
-            "pwd_reset_time",
-            "last_login_at",
-            "login_count",
-            "failed_login_count",
-            "block_login_since",
-        ],
-        "policy" => &["match_cntr", "last_match_at"],
-        "admission_control" | "crd" => &["nvDeployStatus"],
-        "group" => &["cap_intcp", "platform_role"],
-        "domain" => &["labels"],
-        _ => &[],
-    }
-}
-
 /// Returns whether a value is unset. Go serializes unset values in several ways, and the set of
 /// fields varies by version.
-fn is_unset(value: &Value) -> bool {
+pub(crate) fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(is) => !is,
@@ -51,7 +34,7 @@ fn is_unset(value: &Value) -> bool {
     }
 }
 
-fn walk(field: &str, old: &Value, new: &Value, found: &mut Vec<NeuVectorFieldChange>) {
+pub(crate) fn walk(field: &str, old: &Value, new: &Value, found: &mut Vec<NeuVectorFieldChange>) {
     let within = |name: &dyn std::fmt::Display| match field {
         "" => name.to_string(),
         _ => format!("{field}.{name}"),
@@ -101,9 +84,7 @@ fn changes_after(
         let (mut value, shut) = opener.decrypt_value(key, text);
         let names = shut.iter().map(|(field, _)| field.pointer.trim_start_matches('/'));
         unopened.extend(names.map(|name| name.replace('/', ".")));
-        if let Some(fields) = value.as_object_mut() {
-            fields.retain(|name, _| !volatile_fields(key).contains(&name.as_str()));
-        }
+        remove_volatile_fields(key, &mut value);
         tidy(&mut value);
         match value.as_array().filter(|_| order::is_list(key)) {
             // Report a single change, however many rules moved.
@@ -144,14 +125,23 @@ pub struct ExportPair<'e> {
     pub found: &'e Export,
 }
 
-const OF_RESOURCE: &str = "managed by a custom resource";
+/// The reason in [`KeyComparison::Own`] for keys that [`ExportPair::resource_differences`] compares.
+pub const OF_RESOURCE: &str = "managed by a custom resource";
+
+/// Returns whether a custom resource manages the key, or the group that the key belongs to.
+pub(crate) fn is_from_resource(export: &Export, key: &str) -> bool {
+    let (endpoint, name) = endpoint::split(key);
+    cfg_type_of(&export.value(key)) == CRD_DEFINED
+        || endpoint::PER_GROUP.contains(&endpoint)
+            && cfg_type_of(&export.value(&format!("group/{name}"))) == CRD_DEFINED
+}
 
 impl<'e> ExportPair<'e> {
     /// Compares a key that exists in `wanted`.
     pub fn compare_key(self, key: &str, opener: &mut FieldDecryptor) -> KeyComparison {
         let wanted = self.wanted.pairs.get(key).map_or("", String::as_str);
         let found = self.found.pairs.get(key).map(String::as_str);
-        if found.unwrap_or_default() == wanted {
+        if found.unwrap_or_default() == wanted || is_volatile_key(key) {
             return KeyComparison::Equal;
         }
         let (was, is) = (parsed(wanted), parsed(found.unwrap_or_default()));
@@ -167,8 +157,7 @@ impl<'e> ExportPair<'e> {
         }
         let (endpoint, name) = endpoint::split(key);
         let group = self.wanted.value(&format!("group/{name}"));
-        let is_of_resource = [&was, &is].iter().any(|value| cfg_type_of(value) == CRD_DEFINED)
-            || endpoint::PER_GROUP.contains(&endpoint) && cfg_type_of(&group) == CRD_DEFINED;
+        let is_of_resource = is_from_resource(self.wanted, key) || cfg_type_of(&is) == CRD_DEFINED;
         let names = || changes.iter().map(|change| change.field.clone()).collect();
         match endpoint {
             _ if changes.is_empty() && (found.is_some() || is_list) => KeyComparison::Equal,
@@ -258,6 +247,7 @@ fn survives_import(wanted: &Export, found: &Export, key: &str) -> bool {
     let is_federated = |value: &Value| cfg_type_of(value) == crate::export::FEDERATED;
     ["federation", "crd", "domain"].contains(&of.name)
         || value.is_null()
+        || is_volatile_key(key)
         || order::is_list(key)
         || is_its_own(&value)
         || is_its_own(&group)

@@ -2,21 +2,20 @@
 //! and authenticates.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
-use neuvector_format::{ADVISORY, ApiKey, Export, Header, NeuVectorVersion, StoreSecret};
+use neuvector_format::{ADVISORY, ApiKey, NeuVectorVersion, StoreSecret};
 use point::restore::RestoreError;
 use proto_types::Code;
-use source_http::{ServerEndpoint, SnapshotAttemptError, SnapshotRetryPolicy, refusal};
-use source_kubernetes::KubeApi;
+use source_http::{ServerEndpoint, SnapshotAttemptError, refusal};
 use source_kubernetes::controllers::internal_state::RestoreAttempt;
 use source_kubernetes::restore::KubeRestoreError;
+use source_kubernetes::{ApiFailure, KubeApi};
 use zeroize::Zeroizing;
 
-use super::super::api::{Controller, Credential};
-use super::super::cluster::{ControllerAccess, ControllerPod, LiveSecret, NeuVectorCluster};
-use super::super::export::{ExportGaps, NeuVectorExporter};
+use super::super::api::{Controller, Credential, ImportStatus, is_untrusted};
+use super::super::cluster::{
+    ControllerAccess, ControllerPod, LiveSecret, NeuVectorCluster, UNTRUSTED_REMEDY, kube_error,
+};
 use super::backup_contents::NeuVectorRestoreInput;
 use super::{NeuVectorTarget, RestoreInitiator};
 
@@ -25,9 +24,6 @@ pub(super) const ADMIN: &str = "admin";
 /// is derivable, so an interrupted restore and any reader of the bootstrap Secret can still log in.
 pub(super) const BOOTSTRAP_PASSWORD_SUFFIX: &str = "-Restore-1";
 
-/// How long to wait for the API. A pod becomes ready about ten seconds before its API listens.
-const API_MAX: Duration = Duration::from_secs(20);
-
 const OTHER_CLUSTER_WARNING: &str = "in another cluster, learned groups and rules refer to workloads \
     that do not exist, the cluster name and group addresses keep their old values, SAML and OIDC \
     sign-on redirects to the old console, and the cluster must rejoin its federation";
@@ -35,13 +31,18 @@ const OTHER_CLUSTER_WARNING: &str = "in another cluster, learned groups and rule
 /// Converts a failure to a restore error with a NeuVector-specific remedy.
 pub(super) fn with_remedy(miss: impl Into<SnapshotAttemptError>) -> RestoreError {
     let miss = miss.into();
-    let remedy = match miss.code() {
-        Code::Unavailable => {
-            "from outside the cluster, run `kubectl port-forward -n NAMESPACE \
-             deploy/neuvector-controller-pod 10443 20443 30443`, then retry with \
-             --neuvector-address https://127.0.0.1:10443"
+    let remedy = match (&miss, miss.code()) {
+        (SnapshotAttemptError::Server(error), _) if is_untrusted(error) => UNTRUSTED_REMEDY,
+        (SnapshotAttemptError::NotReady(_), _) => {
+            "run the command again when the import has finished. If a controller died during the \
+             import, only its replacement can export: wait for that pod, and include it if you \
+             pass --neuvector-address"
         }
-        Code::PermissionDenied => {
+        (_, Code::Unavailable) => {
+            "check the controllers with `kubectl get pods -n NAMESPACE -l \
+             app=neuvector-controller-pod` and their logs, then run the command again"
+        }
+        (_, Code::PermissionDenied) => {
             "pass an API key with the admin role (fedAdmin on a primary cluster) with \
              --neuvector-key-file"
         }
@@ -62,6 +63,7 @@ pub(super) enum ControllerLoginState {
 }
 
 /// A controller and a credential that it accepts.
+#[derive(Clone)]
 pub(super) struct ControllerSession {
     pub(super) controller: Controller,
     pub(super) by: Credential,
@@ -92,6 +94,10 @@ pub(super) struct NeuVectorConnection<'t> {
     /// Version of the controllers that were backed up.
     release: Option<NeuVectorVersion>,
     has_entered: Cell<bool>,
+    /// Whether any controller has responded to this restore.
+    pub(super) has_connected: Cell<bool>,
+    /// Whether an interrupted restore may have left an import running.
+    pub(super) may_be_importing: Cell<bool>,
 }
 
 impl<'t> NeuVectorConnection<'t> {
@@ -139,6 +145,7 @@ impl<'t> NeuVectorConnection<'t> {
             server_name: server_name.or(known.server_name),
             ca: ca.or(known.ca),
             certificate_secret: known.certificate_secret,
+            certificates: if is_other { Vec::new() } else { known.certificates },
         };
         let mut keys = Vec::new();
         for key in [&target.key, &past.backup.admin_key, &past.backup.api_key].into_iter().flatten()
@@ -154,6 +161,8 @@ impl<'t> NeuVectorConnection<'t> {
             keys,
             release: past.backup.export.header.release(),
             has_entered: Cell::default(),
+            has_connected: Cell::default(),
+            may_be_importing: Cell::default(),
         })
     }
 
@@ -185,7 +194,7 @@ impl<'t> NeuVectorConnection<'t> {
         Ok(pods)
     }
 
-    fn require_version(
+    pub(super) fn require_version(
         &self,
         release: Option<NeuVectorVersion>,
         has_own_key: bool,
@@ -205,34 +214,32 @@ impl<'t> NeuVectorConnection<'t> {
         Err(refusal(Code::UnsupportedVersion, words, "upgrade NeuVector, then retry"))
     }
 
-    pub(super) async fn try_login(
+    /// Tries each credential once on one controller.
+    pub(super) async fn log_in_to(
         &self,
+        controller: Controller,
         need: RequiredAccess,
-    ) -> Result<ControllerLoginState, RestoreError> {
-        let began = Instant::now();
-        let controller = loop {
-            let all = self.cluster.controllers(&self.pods().await?).await.map_err(with_remedy)?;
-            match Controller::first(all).await {
-                Ok(Some(controller)) => break controller,
-                Ok(None) => return Ok(ControllerLoginState::Away),
-                Err(error) if began.elapsed() > API_MAX.min(self.target.wait) => {
-                    return Err(with_remedy(error));
-                }
-                Err(_) => tokio::time::sleep(API_MAX / 40).await,
-            }
-        };
+    ) -> Result<ControllerLoginState, SnapshotAttemptError> {
         let mut knows_a_key = false;
         for key in &self.keys {
-            let Some(role) = controller.role_of(key).await.map_err(with_remedy)? else { continue };
+            let Some(role) = controller.role_of(key).await? else { continue };
             if need == RequiredAccess::Read || ["admin", "fedAdmin"].contains(&&*role) {
                 return Ok(ControllerLoginState::Open(ControllerSession {
                     controller,
                     by: Credential::Key(key.clone()),
                 }));
             }
+            // The import may not have written the admin key yet.
+            if controller.import_status(&Credential::Key(key.clone())).await
+                == ImportStatus::Running
+            {
+                return Err(SnapshotAttemptError::NotReady(
+                    "cannot log in to NeuVector while an import is running".to_owned(),
+                ));
+            }
             knows_a_key = true;
         }
-        let eula = controller.eula().await.map_err(with_remedy)?;
+        let eula = controller.eula().await?;
         if eula.awaits_first_login && !knows_a_key {
             return Ok(ControllerLoginState::New(controller));
         }
@@ -244,12 +251,15 @@ impl<'t> NeuVectorConnection<'t> {
             && !eula.is_accepted
             && self.target.restorer != RestoreInitiator::Agent(RestoreAttempt::First);
         if may_be_begun || self.did_first_login() {
-            logins.extend(self.bootstrap().await?.map(|[_, changed]| (ADMIN.to_owned(), changed)));
+            logins.extend(
+                self.bootstrap()
+                    .await
+                    .map_err(kube_error)?
+                    .map(|[_, changed]| (ADMIN.to_owned(), changed)),
+            );
         }
         for (user, password) in logins {
-            if let Some(by) =
-                controller.log_in(&user, &password, None).await.map_err(with_remedy)?
-            {
+            if let Some(by) = controller.log_in(&user, &password, None).await? {
                 self.has_entered.set(self.did_first_login() || may_be_begun);
                 return Ok(ControllerLoginState::Open(ControllerSession { controller, by }));
             }
@@ -263,7 +273,7 @@ impl<'t> NeuVectorConnection<'t> {
     }
 
     /// Returns the bootstrap password and the password that a restore changes it to.
-    async fn bootstrap(&self) -> Result<Option<[Zeroizing<String>; 2]>, RestoreError> {
+    async fn bootstrap(&self) -> Result<Option<[Zeroizing<String>; 2]>, ApiFailure> {
         let both = |first: Zeroizing<String>| {
             let changed = [&first, BOOTSTRAP_PASSWORD_SUFFIX].concat().into();
             [first, changed]
@@ -278,12 +288,9 @@ impl<'t> NeuVectorConnection<'t> {
     ) -> Result<ControllerSession, RestoreError> {
         match login_state {
             ControllerLoginState::Open(controller_session) => Ok(controller_session),
-            ControllerLoginState::New(controller) => {
+            ControllerLoginState::New(mut controller) => {
                 let by = match self.bootstrap().await? {
-                    Some([first, changed]) => controller
-                        .log_in(ADMIN, &first, Some(&changed))
-                        .await
-                        .map_err(with_remedy)?,
+                    Some(passwords) => self.first_login(&mut controller, &passwords).await?,
                     None => None,
                 };
                 self.has_entered.set(true);
@@ -321,43 +328,12 @@ impl<'t> NeuVectorConnection<'t> {
                      credentials",
                     controller.address()
                 ),
-                "pass an API key with the admin role with --neuvector-key-file, or the `admin` \
+                "if an import is running, retry when it has finished. Otherwise, pass an API key \
+                 with the admin role with --neuvector-key-file, or the `admin` \
                  password with --neuvector-password-file. An attempt without either may count \
                  as a failed login, and five failed logins lock the `admin` account",
             ),
         }
-    }
-
-    /// Exports the live configuration. Fails if the controllers are too old. `known` has the keys
-    /// that they may have.
-    pub(super) async fn export(
-        &self,
-        controller_session: &ControllerSession,
-        known: &Export,
-    ) -> Result<(Export, ExportGaps), RestoreError> {
-        let (ControllerSession { controller, by }, slow) = (controller_session, self.target.slow);
-        let known: BTreeSet<String> = known.pairs.keys().cloned().collect();
-        let taking =
-            NeuVectorExporter { controller, by, is_policy_only: false, known: &known, slow };
-        let (export, export_gaps) =
-            SnapshotRetryPolicy::retry_briefly(async |_| taking.export().await)
-                .await
-                .map_err(with_remedy)?;
-        let header: &Header = &export.header;
-        self.require_version(header.release(), header.has_own_key())?;
-        Ok((export, export_gaps))
-    }
-
-    /// Logs in, exports the live configuration, and logs out.
-    pub(super) async fn login_and_export(
-        &self,
-        login_state: ControllerLoginState,
-        known: &Export,
-    ) -> Result<(Export, ExportGaps), RestoreError> {
-        let controller_session = self.open_session(login_state).await?;
-        let export = self.export(&controller_session, known).await;
-        controller_session.close().await;
-        export
     }
 }
 

@@ -2,18 +2,19 @@
 //! and custom resources, runs the import, verifies it with a second export, and then restores newer
 //! custom resources.
 
+mod custom_resources;
 mod plan;
 
 use std::sync::Arc;
 
-use neuvector_format::{Export, ExportPair, KeyComparison, endpoint};
+use neuvector_format::{Export, ExportPair, KeyComparison, OF_RESOURCE, endpoint};
 use point::history::HistoryItemFilter;
 use point::opened::OpenedPoint;
 use point::restore::{
-    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
-    RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
+    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
 };
-use proto_types::{Code, count};
+use proto_types::{Code, Sequence, count};
 use source_http::{ServerPlanEntry, refusal};
 
 use super::super::import::{ImportOutcome, import};
@@ -49,6 +50,10 @@ pub(in super::super) struct FullNeuVectorRestore<'p> {
     warnings: Vec<String>,
     /// Whether the cluster has no NeuVector custom resources.
     lacks_resources: bool,
+    /// The later backup whose custom resources an interrupted restore did not finish.
+    pending: Option<Sequence>,
+    /// The policy for existing custom resources that differ.
+    resource_policy: ConflictPolicy,
     later: Option<Arc<OpenedPoint>>,
     report: TargetReport,
 }
@@ -64,6 +69,9 @@ impl FullNeuVectorRestore<'_> {
             reach: &self.reach,
             installation: &self.past.installation,
             turn,
+            on_conflict: self.resource_policy,
+            is_resumed: self.pending.is_some(),
+            safety_directory: self.past.request.safety_directory.clone(),
         }
     }
 
@@ -96,7 +104,7 @@ impl FullNeuVectorRestore<'_> {
         let (mut report, mut own) = (TargetReport::default(), 0);
         for key in side.wanted.pairs.keys() {
             let likeness = side.compare_key(key, &mut self.past.opener.borrow_mut());
-            own += u64::from(matches!(likeness, KeyComparison::Own(_)));
+            own += u64::from(matches!(likeness, KeyComparison::Own(why) if why != OF_RESOURCE));
             report.compared +=
                 u64::from(!matches!(likeness, KeyComparison::Own(_) | KeyComparison::Unopened(_)));
             report.items.extend(lines::mismatch_report(&line(key), &likeness));
@@ -107,8 +115,8 @@ impl FullNeuVectorRestore<'_> {
         report.items.extend(side.surplus().map(surplus));
         report.notes.extend((own > 0).then(|| {
             format!(
-                "not compared: {} that NeuVector derives from custom resources, namespaces, \
-                 Services, federation or learned behavior",
+                "not compared: {} that NeuVector derives from namespaces, Services, federation or \
+                 learned behavior",
                 count(own, "key")
             )
         }));
@@ -146,6 +154,7 @@ impl FullNeuVectorRestore<'_> {
                 export,
                 &self.reach.keys,
                 as_standalone,
+                self.reach.target.wait,
             )
             .await;
             controller_session.close().await;
@@ -199,6 +208,7 @@ impl FullNeuVectorRestore<'_> {
                 &nothing,
                 &self.reach.keys,
                 false,
+                self.reach.target.wait,
             )
             .await
             .map_err(with_remedy)
@@ -215,8 +225,7 @@ impl FullNeuVectorRestore<'_> {
 
     async fn carry_out(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
         run.check_fence().await?;
-        let mut objects =
-            self.resources(self.past.point, ResourcePhase::Before).restore(run).await?;
+        let objects = self.begin_resources(run).await?;
         let keys = self.past.backup.secret.clone();
         if matches!(self.found, LiveControllerState::Away) {
             self.reach.await_start(keys.as_ref(), run).await?;
@@ -240,32 +249,24 @@ impl FullNeuVectorRestore<'_> {
             _ => {}
         }
         let equal = match &self.found {
+            _ if self.resets_resource_policy() => None,
             LiveControllerState::State(live) => {
                 Some(self.verify(live).await?).filter(|report| report.items.is_empty())
             }
             _ => None,
         };
         let mut report = match equal {
-            Some(report) => report,
-            None => {
+            // Only another import ends an interrupted one, even if that wrote every key.
+            Some(report) if !self.reach.is_import_interrupted().await? => report,
+            _ => {
                 let bytes_written =
                     self.past.backup.export.pairs.values().map(|value| value.len() as u64).sum();
                 TargetReport { bytes_written, ..self.import(run).await? }
             }
         };
-        objects.extend(self.resources(self.past.point, ResourcePhase::After).restore(run).await?);
-        if let Some(later) = &self.later {
-            let newer = self.resources(later, ResourcePhase::Later).restore(run).await?;
-            if !newer.is_empty()
-                && let Err(error) = self.reload_custom_resources().await
-            {
-                notes.push(format!(
-                    "NeuVector may not load the newer custom resources until it restarts: {error}"
-                ));
-            }
-            objects.extend(newer);
-        }
-        report.items.extend(objects);
+        report.items.extend(objects.items);
+        notes.extend(objects.notes);
+        self.finish_resources(run, &mut report).await?;
         report.notes.splice(0..0, notes);
         self.report = TargetReport { kept: self.report.kept.take(), ..report };
         Ok(())
@@ -315,7 +316,12 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
     }
 
     fn history_request(&self) -> Option<HistoryItemFilter> {
-        (self.lacks_resources && !self.reach.target.leaves_newer).then(resources::wanted_later)
+        let is_wanted = self.lacks_resources || self.pending.is_some();
+        (is_wanted && !self.reach.target.leaves_newer).then(resources::wanted_later)
+    }
+
+    fn chosen_later_point(&self) -> Option<Sequence> {
+        self.pending
     }
 
     fn add_from_later_point(&mut self, later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {

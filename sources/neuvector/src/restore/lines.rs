@@ -1,12 +1,15 @@
 //! Converts NeuVector keys to lines of a restore plan and report. Performs no I/O.
 
-use neuvector_format::{Export, FieldDecryptor, KeyComparison, changes, endpoint};
+use neuvector_format::{Export, FieldDecryptor, KeyComparison, changes, endpoint, is_public_field};
 use point::restore::{ItemDifference, ItemOutcome, ItemReport, RestoreAction};
 use source_http::ServerPlanEntry;
 
 use super::super::items::SECRET;
 
 const VALUE_CHARS_MAX: usize = 200;
+
+/// The reason on the plan line of a key that a custom resource manages.
+pub(super) const SET_BY_RESOURCE: &str = "set by a custom resource, and differs";
 
 pub(super) const LOGGED_OUT: &str =
     "the import logs all users out of the NeuVector console; API keys keep working";
@@ -59,8 +62,8 @@ pub(super) fn mismatch_report(
     })
 }
 
-/// Returns the difference for a line. Values are shown only for policy keys, because others contain
-/// password hashes and tokens.
+/// Returns the difference for a line. Values are shown only for policy keys and known settings,
+/// because others contain password hashes and tokens.
 pub(super) fn difference(
     line: &ServerPlanEntry,
     [live, wanted]: [&Export; 2],
@@ -69,12 +72,13 @@ pub(super) fn difference(
     let mut difference = line.difference()?;
     let key = endpoint::key_of(&line.path).unwrap_or_default();
     let is_open = endpoint::of_key(&key).is_some_and(|of| of.has_no_secrets());
-    if let (true, Some(old), Some(new)) = (is_open, live.pairs.get(&key), wanted.pairs.get(&key)) {
+    if let (Some(old), Some(new)) = (live.pairs.get(&key), wanted.pairs.get(&key)) {
         let short = |value: &serde_json::Value| {
             value.to_string().chars().take(VALUE_CHARS_MAX).collect::<String>()
         };
         for change in changes(&key, old, new, opener) {
             if let Some(field) = difference.changes.iter_mut().find(|field| **field == change.field)
+                && (is_open || is_public_field(&key, field))
             {
                 *field = format!("{field}: {} -> {}", short(&change.old), short(&change.new));
             }

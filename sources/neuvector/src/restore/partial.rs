@@ -215,6 +215,7 @@ impl PartialNeuVectorRestore<'_> {
                 &reduced,
                 &self.reach.keys,
                 false,
+                self.reach.target.wait,
             )
             .await;
             controller_session.close().await;

@@ -1,8 +1,10 @@
 //! Restores the Kubernetes objects that belong to a full NeuVector restore.
 //!
 //! At the end of an import, NeuVector removes the policy of custom resources that do not exist, so
-//! they are restored first. Existing objects are kept because they are newer.
+//! they are restored first. An existing custom resource that differs follows the conflict policy,
+//! and other existing objects are kept.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bundle::{Item, ItemKind};
@@ -10,8 +12,8 @@ use point::history::HistoryItemFilter;
 use point::opened::OpenedPoint;
 use point::patterns::Patterns;
 use point::restore::{
-    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreItemSelection,
-    RestoreOptions, RestoreRun, TargetRestore,
+    ConflictPolicy, ItemOutcome, RestoreAction, RestoreError, RestoreItemSelection, RestoreOptions,
+    RestoreRun, SafetyCopy, TargetReport, TargetRestore,
 };
 use source_http::ServerPlanEntry;
 use source_kubernetes::restore::{KubernetesRestore, KubernetesTarget};
@@ -23,7 +25,9 @@ use super::connection::NeuVectorConnection;
 /// Restore phase, relative to the import, which determines the objects to restore.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResourcePhase {
-    /// The namespace, and the backup's custom resources with their CRDs.
+    /// NeuVector's namespace.
+    Namespace,
+    /// The backup's custom resources with their CRDs.
     Before,
     /// The initial configuration. If it were restored earlier, replaced controllers could start
     /// with a different admin password.
@@ -39,6 +43,14 @@ pub(super) fn wanted_later() -> HistoryItemFilter {
     })
 }
 
+/// Joins the first few names of a list for a message.
+pub(super) fn first_names(names: &[impl AsRef<str>]) -> String {
+    const NAMES_MAX: usize = 10;
+    let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(AsRef::as_ref).collect();
+    let more = if names.len() > NAMES_MAX { ", ..." } else { "" };
+    point::escape::plain(&(shown.join(", ") + more))
+}
+
 /// The Kubernetes objects to restore from one backup.
 pub(super) struct NeuVectorResources<'a> {
     pub(super) point: &'a OpenedPoint,
@@ -46,13 +58,19 @@ pub(super) struct NeuVectorResources<'a> {
     /// The installation that was backed up.
     pub(super) installation: &'a NeuVectorInstallation,
     pub(super) turn: ResourcePhase,
+    /// The policy for existing custom resources that differ from the restored backup.
+    pub(super) on_conflict: ConflictPolicy,
+    /// Whether this restore continues an interrupted one, which wrote some custom resources.
+    pub(super) is_resumed: bool,
+    pub(super) safety_directory: Option<PathBuf>,
 }
 
 impl NeuVectorResources<'_> {
     /// Plans the restore. Returns `None` if the backup has no matching objects.
     async fn plan(&self) -> Result<Option<KubernetesRestore<'_>>, RestoreError> {
         let (was, is) = (&*self.installation.route.namespace, &self.reach.cluster.route.namespace);
-        let mut globs = match self.turn {
+        let globs = match self.turn {
+            ResourcePhase::Namespace => vec![format!("core/Namespace/{was}")],
             ResourcePhase::After => {
                 [("Secret", INIT), ("ConfigMap", INIT), ("ConfigMap", CUSTOM_RULES)]
                     .map(|(kind, name)| format!("core/{kind}/{was}/{name}"))
@@ -65,7 +83,6 @@ impl NeuVectorResources<'_> {
                 ]
             }
         };
-        globs.extend((self.turn == ResourcePhase::Before).then(|| format!("core/Namespace/{was}")));
         let include = Patterns::new(&globs).unwrap_or_default();
         let items = self.point.manifest().items.iter();
         let chosen: Vec<&Item> = items
@@ -85,15 +102,15 @@ impl NeuVectorResources<'_> {
         };
         let sources =
             Some(KubernetesTarget::sources_in(self.point, &self.installation.cluster).await?);
-        let on_conflict = if self.turn == ResourcePhase::Later {
-            ConflictPolicy::Overwrite
-        } else {
-            ConflictPolicy::Skip
+        let on_conflict = match self.turn {
+            ResourcePhase::Before if !self.is_resumed => self.on_conflict,
+            ResourcePhase::Later => ConflictPolicy::Overwrite,
+            _ => ConflictPolicy::Skip,
         };
         let request = RestoreOptions {
             choice: RestoreItemSelection { sources, include, ..RestoreItemSelection::default() },
             on_conflict,
-            safety_directory: None,
+            safety_directory: self.safety_directory.clone(),
         };
         let mut objects = match cluster.plan_objects(self.point, request).await {
             Err(RestoreError::NothingMatches) => return Ok(None),
@@ -101,8 +118,8 @@ impl NeuVectorResources<'_> {
         };
         for object in &mut objects.plan.objects {
             // An existing CRD belongs to the installed chart.
-            let stays =
-                object.action == RestoreAction::Overwrite && !object.path.starts_with(GROUP);
+            let stays = matches!(object.action, RestoreAction::Overwrite | RestoreAction::Conflict)
+                && !object.path.starts_with(GROUP);
             if stays || object.was_terminating() {
                 object.action = RestoreAction::Skip;
             }
@@ -110,23 +127,28 @@ impl NeuVectorResources<'_> {
         Ok(Some(objects))
     }
 
-    /// Returns plan lines for the objects that will be written or refused.
+    /// Returns plan lines for the objects that will be written or refused, and for the custom
+    /// resources that differ.
     pub(super) async fn lines(&self) -> Result<Vec<ServerPlanEntry>, RestoreError> {
         let Some(objects) = self.plan().await? else { return Ok(Vec::new()) };
         let when = match self.turn {
-            ResourcePhase::Before => "before the import".to_owned(),
+            ResourcePhase::Namespace | ResourcePhase::Before => "before the import".to_owned(),
             ResourcePhase::After => "after the import".to_owned(),
             ResourcePhase::Later => {
                 format!("after the import, from backup {}", self.point.info().sequence)
             }
         };
-        let planned = objects
-            .planned()
-            .filter(|of| of.action.writes() || of.action == RestoreAction::Refused);
+        let is_compared = self.turn == ResourcePhase::Before && !self.is_resumed;
+        let planned = objects.planned().filter(|of| match of.action {
+            RestoreAction::Unchanged => false,
+            RestoreAction::Skip => is_compared && of.path.starts_with(GROUP.as_bytes()),
+            _ => true,
+        });
         let line = |planned: point::restore::PlannedItemView<'_>| {
             let (action, reason) = match planned.action {
-                RestoreAction::Refused => (RestoreAction::Refused, planned.reason),
-                _ => (RestoreAction::Create, &*when),
+                RestoreAction::Overwrite if is_compared => (planned.action, planned.reason),
+                action if action.writes() => (RestoreAction::Create, &*when),
+                action => (action, planned.reason),
             };
             let line = ServerPlanEntry::new(
                 &String::from_utf8_lossy(planned.path),
@@ -136,23 +158,41 @@ impl NeuVectorResources<'_> {
             );
             ServerPlanEntry {
                 bytes: planned.bytes,
-                is_companion: self.turn == ResourcePhase::Before,
+                is_companion: action == RestoreAction::Create
+                    && matches!(self.turn, ResourcePhase::Namespace | ResourcePhase::Before),
                 ..line
             }
         };
         Ok(planned.map(line).collect())
     }
 
-    /// Restores the objects, and reports those that were written or failed. Plans again first,
-    /// because another target may have restored them already.
+    /// Restores the objects, and adds those that were written or failed to `report`. Plans again
+    /// first, because another target may have restored them already.
     pub(super) async fn restore(
         &self,
         run: &RestoreRun<'_>,
-    ) -> Result<Vec<ItemReport>, RestoreError> {
-        let Some(mut objects) = self.plan().await? else { return Ok(Vec::new()) };
+        report: &mut TargetReport,
+    ) -> Result<(), RestoreError> {
+        let Some(mut objects) = self.plan().await? else { return Ok(()) };
+        // Otherwise, a later backup overwrites only objects that this restore has just created.
+        if self.turn != ResourcePhase::Later || self.is_resumed {
+            let place = objects.save_existing(run).await?.map(|copy| match copy {
+                SafetyCopy::File(file) => point::escape::path(&file),
+                SafetyCopy::Point(id) => format!("backup {}", point::escape::plain(&id)),
+            });
+            let note = |place| format!("the overwritten custom resources are saved in {place}");
+            report.notes.extend(place.map(note));
+        }
+        // A resource that was edited after the plan was confirmed is kept.
+        for object in &mut objects.plan.objects {
+            if object.action == RestoreAction::Conflict {
+                object.action = RestoreAction::Skip;
+            }
+        }
         objects.apply(run).await?;
         let mut items = objects.compare(run).await?.items;
         items.retain(|item| !matches!(item.outcome, ItemOutcome::Unchanged | ItemOutcome::Skipped));
-        Ok(items)
+        report.items.extend(items);
+        Ok(())
     }
 }

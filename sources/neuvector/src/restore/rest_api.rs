@@ -166,7 +166,9 @@ impl RestApiRestore<'_> {
             )
         });
         let (mut failures, mut renamed) = (HashMap::new(), HashMap::<String, String>::new());
+        let controller_session = &mut controller_session.clone();
         for piece in written {
+            reach.replace_if_lost(&mut controller_session.controller).await?;
             let after = places.get(&piece.target).and_then(|(_, after)| *after);
             let folder = piece.target.rsplit_once('/').unwrap_or_default().0;
             let after = after.map(|id| {

@@ -9,14 +9,15 @@ use std::time::{Duration, Instant};
 use neuvector_format::StoreSecret;
 use point::restore::{RestoreError, RestoreRun};
 use proto_types::Code;
-use source_http::{SnapshotAttemptError, refusal};
+use source_http::{ServerError, SnapshotAttemptError, refusal};
 
 use super::super::api::{Controller, has_webhooks};
 use super::super::cluster::{ControllerPod, LiveSecret};
 use super::connection::{NeuVectorConnection, key_conflict, with_remedy};
 
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long to wait for the webhooks, which start shortly after the API.
+/// Time after which running controllers without any webhook are replaced. The webhooks start shortly
+/// after the API.
 const WEBHOOKS_MAX: Duration = Duration::from_secs(20);
 
 /// Returns whether pods may have started with keys other than `keys`.
@@ -31,15 +32,26 @@ pub(super) fn started_before_secret(
 }
 
 impl NeuVectorConnection<'_> {
-    /// Returns whether the webhooks respond at every configured address, or on every ready pod.
-    pub(super) async fn have_webhooks(&self, pods: &[ControllerPod]) -> bool {
-        let all = async |addresses: Vec<&String>| {
-            let answers =
-                futures::future::join_all(addresses.iter().map(|at| has_webhooks(at))).await;
-            !answers.is_empty() && !answers.contains(&false)
+    /// Returns the numbers of controllers with and without working webhooks. The configured
+    /// addresses count instead of the pods, unless only the pods' webhooks are reachable.
+    async fn count_webhooks(&self, pods: &[ControllerPod]) -> (usize, usize) {
+        let count = async |addresses: Vec<&String>| {
+            let answers = futures::future::join_all(addresses.iter().map(|at| has_webhooks(at)));
+            answers.await.into_iter().filter(|is_up| *is_up).count()
         };
-        all(self.cluster.route.addresses.iter().collect()).await
-            || all(pods.iter().filter_map(|pod| pod.address.as_ref()).collect()).await
+        let addresses = &self.cluster.route.addresses;
+        match count(addresses.iter().collect()).await {
+            0 => {
+                let up = count(pods.iter().filter_map(|pod| pod.address.as_ref()).collect()).await;
+                (up, pods.len() - up)
+            }
+            up => (up, addresses.len() - up),
+        }
+    }
+
+    /// Returns whether the webhooks respond on all controllers, or on all but one.
+    pub(super) async fn have_webhooks(&self, pods: &[ControllerPod]) -> bool {
+        matches!(self.count_webhooks(pods).await, (1.., ..=1))
     }
 
     /// Writes the keys to the store Secret and waits for the controllers to start. Used when none
@@ -78,7 +90,7 @@ impl NeuVectorConnection<'_> {
         let (pods, live) = (self.pods().await?, self.secret().await?);
         let were_faster =
             keys.is_some_and(|keys| started_before_secret(&pods, live.as_ref(), keys));
-        let is_well = !were_faster && self.await_webhooks().await?;
+        let is_well = !were_faster && self.await_webhooks(WEBHOOKS_MAX, run).await?;
         run.check_fence().await?;
         if let Some(keys) = keys {
             self.cluster.put_keys(keys, true).await?.map_err(key_conflict)?;
@@ -95,27 +107,41 @@ impl NeuVectorConnection<'_> {
         let old = self.pods().await?;
         self.cluster.delete_pods().await?;
         self.await_pods(&old, run).await?;
-        if self.await_webhooks().await? {
+        if self.await_webhooks(self.target.wait, run).await? {
             return Ok(());
         }
         Err(refusal(
             Code::Unavailable,
             "the NeuVector controller pods were replaced, but their webhook ports 20443 and 30443 \
              are unreachable; nothing was imported",
-            "from outside the cluster, forward both ports in addition to 10443. Inside the \
-             cluster, check NetworkPolicies and the controller logs. Then retry",
+            "check the controller logs, and that no NetworkPolicy or port forwarding leaves out \
+             these ports. If the controllers start slowly, raise --neuvector-wait. Then retry",
         ))
     }
 
-    async fn await_webhooks(&self) -> Result<bool, RestoreError> {
-        let began = Instant::now();
-        while !self.have_webhooks(&self.pods().await?).await {
-            if began.elapsed() > WEBHOOKS_MAX.min(self.target.wait) {
-                return Ok(false);
+    /// Waits for the webhooks of all controllers, and returns whether at most one lacks them. Gives
+    /// up after `first_max` if no controller has any.
+    async fn await_webhooks(
+        &self,
+        first_max: Duration,
+        run: &RestoreRun<'_>,
+    ) -> Result<bool, RestoreError> {
+        let (began, wait, mut has_reported) = (Instant::now(), self.target.wait, false);
+        loop {
+            match self.count_webhooks(&self.pods().await?).await {
+                (1.., 0) => return Ok(true),
+                (0, _) if began.elapsed() > first_max.min(wait) => return Ok(false),
+                (1.., down) if began.elapsed() > wait => return Ok(down == 1),
+                _ => {}
+            }
+            if !std::mem::replace(&mut has_reported, true) {
+                let seconds = wait.as_secs();
+                run.progress.on_wait(&format!(
+                    "for the webhooks of all NeuVector controllers (timeout {seconds} s)"
+                ));
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Ok(true)
     }
 
     /// Waits until a controller responds and none of the `old` pods remains.
@@ -144,6 +170,9 @@ impl NeuVectorConnection<'_> {
                 _ if began.elapsed() < self.target.wait => tokio::time::sleep(PAUSE).await,
                 Ok(None) => {
                     return Err(self.access_error(&super::connection::ControllerLoginState::Away));
+                }
+                Err(SnapshotAttemptError::Server(error @ ServerError::Silent { .. })) => {
+                    return Err(self.unreachable_error(error));
                 }
                 Err(miss) => return Err(with_remedy(miss)),
             }

@@ -1,12 +1,15 @@
 //! Extracts KV entries and the ACL management token from a Consul snapshot, which stores both in
 //! plaintext.
 
+use std::collections::BTreeSet;
+
 use rmpv::Value;
 use zeroize::Zeroizing;
 
 use crate::records::StateRecord;
 use crate::{ArchiveError, ContentFingerprint, Product, Snapshot, fingerprint_parts};
 
+const REGISTRATION: u8 = 0;
 const TOKEN: u8 = 17;
 /// ID of the `global-management` policy.
 const MANAGEMENT: &[u8] = b"00000000-0000-0000-0000-000000000001";
@@ -22,6 +25,17 @@ pub struct ConsulSnapshotKvEntry {
     pub flags: u64,
     /// Raft index of the last modification.
     pub modify_index: u64,
+    /// Whether a session holds a lock on the key.
+    pub is_locked: bool,
+}
+
+/// A summary of the catalog in a Consul snapshot.
+#[derive(Debug, Clone, Default)]
+pub struct ConsulCatalog {
+    /// The IDs of the registered nodes.
+    pub node_ids: BTreeSet<String>,
+    /// Whether a service other than Consul itself is registered.
+    pub has_services: bool,
 }
 
 fn field<'v>(record: &'v Value, name: &str) -> Option<&'v Value> {
@@ -43,6 +57,7 @@ impl ConsulSnapshotKvEntry {
             value: Zeroizing::new(bytes(&record, "Value").to_vec()),
             flags: number("Flags")?,
             modify_index: number("ModifyIndex")?,
+            is_locked: !bytes(&record, "Session").is_empty(),
         })
     }
 
@@ -55,7 +70,7 @@ impl ConsulSnapshotKvEntry {
 /// Returns the display name of a record type, if it is known.
 pub const fn type_name(kind: u8) -> Option<&'static str> {
     Some(match kind {
-        0 => "nodes, services and checks",
+        REGISTRATION => "nodes, services and checks",
         2 => "keys",
         3 => "sessions",
         9 => "autopilot",
@@ -99,6 +114,24 @@ impl Snapshot {
             Ok(())
         })?;
         Ok(oldest.map(|(_, secret)| secret))
+    }
+
+    /// Summarizes the nodes and services of a Consul snapshot.
+    pub fn consul_catalog(&self) -> Result<ConsulCatalog, ArchiveError> {
+        let mut catalog = ConsulCatalog::default();
+        self.for_each_record(&mut |record| {
+            if let StateRecord::Other(REGISTRATION, node) = record {
+                // Nodes that are imported from a peer belong to another cluster.
+                let id = bytes(&node, "ID");
+                if !id.is_empty() && bytes(&node, "PeerName").is_empty() {
+                    catalog.node_ids.insert(String::from_utf8_lossy(id).into_owned());
+                }
+                let service = field(&node, "Service").map(|service| bytes(service, "Service"));
+                catalog.has_services |= !matches!(service, None | Some(b"" | b"consul"));
+            }
+            Ok(())
+        })?;
+        Ok(catalog)
     }
 }
 

@@ -19,6 +19,15 @@ pub(crate) const TABLES: [&str; 4] =
 pub(crate) struct VaultCoreEntries {
     pub(crate) entries: BTreeMap<String, Vec<u8>>,
     pub(crate) versioned: ContentFingerprint,
+    data: ContentFingerprint,
+}
+
+impl crate::Snapshot {
+    /// Returns a fingerprint of the ciphertext of a Vault's engines, auth methods and policies.
+    /// It does not cover tokens and leases, which change constantly.
+    pub const fn data_fingerprint(&self) -> ContentFingerprint {
+        self.core.data
+    }
 }
 
 impl VaultCoreEntries {
@@ -28,11 +37,15 @@ impl VaultCoreEntries {
         if [SEAL_CONFIG, KEYRING, ROOT_KEY, CLUSTER, CLUSTER_NAME].contains(&name) || is_table() {
             self.entries.insert(key.to_owned(), value.to_vec());
         }
+        // The value ends with its GCM tag, which covers the whole value.
+        let tag = &value[value.len().saturating_sub(16)..];
+        let is_data = |folder: &&str| key.starts_with(*folder);
+        if ["logical/", "auth/", "sys/policy/", "namespaces/"].iter().any(is_data) {
+            self.data = fingerprint_parts(&[&self.data, key.as_bytes(), tag]);
+        }
         let mut parts = key.split('/');
         if parts.next() == Some("logical") && matches!(parts.nth(2), Some("metadata" | "versions"))
         {
-            // The value ends with its GCM tag, which covers the whole value.
-            let tag = &value[value.len().saturating_sub(16)..];
             self.versioned = fingerprint_parts(&[&self.versioned, key.as_bytes(), tag]);
         }
     }

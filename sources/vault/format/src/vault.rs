@@ -7,17 +7,27 @@
 mod barrier;
 mod catalog;
 mod changes;
+mod config_item;
+mod identity;
 mod keys;
 mod kv;
 mod mounts;
+mod namespaces;
 mod outline;
+mod roles;
+mod seal_key;
 mod secret;
 mod unseal;
 
+pub use barrier::SealWrappedValue;
 pub use catalog::{DecryptedVault, VaultCatalog};
 pub use changes::{FieldChange, changes, field_changes, is_same};
+pub use config_item::{ConfigFields, ConfigItem, ConfigItemKind, config_changes, is_unset};
+pub use identity::IdentityAlias;
 pub use keys::{UnsealKeyParseError, UnsealKeySet, UnsealKeyShare};
 pub use mounts::VaultMount;
 pub use outline::{VaultOutline, VaultSealConfig};
+pub use roles::normalize_role;
+pub use seal_key::{SealError, SealKey};
 pub use secret::{KvSecret, KvSecretVersion, KvSettings, KvVersionState};
 pub use unseal::VaultDecryptError;

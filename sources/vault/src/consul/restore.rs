@@ -1,6 +1,7 @@
 //! The Consul restore target. Selected keys are written through the KV API. Without a selection,
 //! the snapshot replaces Consul's whole state.
 
+mod guards;
 mod keys;
 mod snapshot_restore;
 
@@ -16,6 +17,7 @@ use source_http::{
 };
 use zeroize::Zeroizing;
 
+pub use self::guards::ConsulOverrides;
 use super::keys::ConsulKeyFile;
 use super::{KIND, snapshot};
 
@@ -28,6 +30,8 @@ pub struct ConsulTarget {
     pub tls: TlsFiles,
     /// ACL token. If `None`, a token from the backup is used.
     pub token: Option<Zeroizing<String>>,
+    /// The checks to skip.
+    pub overrides: ConsulOverrides,
 }
 
 fn is_consul_origin(origin: &SnapshotOrigin) -> bool {
@@ -41,6 +45,7 @@ struct ConsulConnection {
     token: Option<Token>,
     /// The tokens stored in the backup.
     past: Vec<Token>,
+    overrides: ConsulOverrides,
 }
 
 impl ConsulTarget {
@@ -70,7 +75,7 @@ impl ConsulTarget {
                 break;
             }
         }
-        Ok(ConsulConnection { server, token, past })
+        Ok(ConsulConnection { server, token, past, overrides: self.overrides })
     }
 }
 

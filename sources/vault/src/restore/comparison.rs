@@ -31,6 +31,10 @@ pub(super) fn compare(
             Some(_) if past.secrets.contains_key(path) || is_kv(path) => {
                 verdict.differing.push((path.to_owned(), "differs"))
             }
+            // Logins change entities, but not policies or roles.
+            Some(_) if past.config_items.get(path).is_some_and(|item| item.id.is_empty()) => {
+                verdict.differing.push((path.to_owned(), "differs"))
+            }
             Some(_) => verdict.moved.push(path.to_owned()),
         }
     }
@@ -41,9 +45,18 @@ pub(super) fn compare(
     Some(verdict)
 }
 
-/// Returns whether two snapshots have the same encrypted root key and encrypted secret versions.
-/// Nothing else can be compared without keys.
+/// Returns whether two snapshots have the same encrypted secret versions. Unlike other engines,
+/// these do not change unless a client writes to them.
 pub(super) fn is_same_ciphertext(past: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
-    (&past.outline.generation, past.outline.versioned)
-        == (&now.outline.generation, now.outline.versioned)
+    past.outline.versioned == now.outline.versioned
+}
+
+/// Returns whether two snapshots have the same data, apart from tokens and leases.
+pub(super) fn is_same_data(past: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
+    let mounts = |of: &InspectedSnapshot| of.opened.as_ref().map(|of| of.catalog.mounts.len());
+    let data = |of: &InspectedSnapshot| of.outline.snapshot().data_fingerprint();
+    data(past) == data(now)
+        && compare(past, now).is_none_or(|verdict| {
+            verdict.differing.is_empty() && verdict.moved.is_empty() && mounts(past) == mounts(now)
+        })
 }

@@ -25,6 +25,8 @@ pub(super) struct VaultConnection {
     /// Keys from the backup, the user and the unsealer.
     pub(super) keys: UnsealKeySet,
     pub(super) of_point: KeyFile,
+    /// The cluster ID that the agent recorded. Older backups have none.
+    pub(super) cluster_id: Option<String>,
     /// Tokens that may be valid for the target's current state.
     live: Vec<Token>,
     /// Tokens that are valid for the backed-up state.
@@ -92,6 +94,7 @@ impl VaultConnection {
             of_unsealer,
             keys,
             of_point,
+            cluster_id: share.origin.cluster_id.clone(),
             live: live.into_iter().flatten().collect(),
             past,
             is_token_given: vault.token.is_some(),
@@ -99,20 +102,26 @@ impl VaultConnection {
         })
     }
 
-    /// Fails if the target is not the Vault that was backed up, unless the user allowed that.
-    /// Returns whether it is the same Vault.
+    /// Fails unless the target is known to be the Vault that was backed up, or the user allowed
+    /// another. `is_same` is `None` if its identity is unknown. Returns whether it is the same Vault.
     pub(super) fn require_same(
         &self,
         node: &ServerClient,
-        is_same: bool,
+        is_same: Option<bool>,
     ) -> Result<bool, RestoreError> {
-        if is_same || self.may_be_another {
-            return Ok(is_same);
+        if is_same == Some(true) || self.may_be_another {
+            return Ok(is_same == Some(true));
         }
-        let words = format!(
-            "{} is not the Vault that was backed up; nothing was changed",
-            plain(node.address())
-        );
+        let address = plain(node.address());
+        let words = match is_same {
+            Some(_) => {
+                format!("{address} is not the Vault that was backed up; nothing was changed")
+            }
+            None => format!(
+                "cannot tell whether {address} is the Vault that was backed up, because the backup \
+                 or the server provides no cluster ID; nothing was changed"
+            ),
+        };
         Err(refusal(
             Code::WrongCluster,
             words,
@@ -173,16 +182,23 @@ impl VaultConnection {
 }
 
 /// Returns whether a node belongs to the Vault with this cluster ID, or with this cluster name if
-/// the ID is unknown for lack of keys.
+/// the ID is unknown. Returns `None` if neither identifies the Vault.
 pub(super) fn is_same_vault(
     standing: &VaultSealStatus,
     id: Option<&str>,
     name: Option<&str>,
-) -> bool {
-    match id {
-        Some(id) => standing.cluster_id == id,
-        None => name == Some(&standing.cluster_name),
+) -> Option<bool> {
+    if let Some(id) = id.filter(|id| !id.is_empty() && !standing.cluster_id.is_empty()) {
+        return Some(standing.cluster_id == id);
     }
+    // Vault stores the name as JSON, and only if it generated the name. A name from the server's
+    // configuration identifies nothing.
+    let name = name?;
+    let stored: serde_json::Value = serde_json::from_str(name).unwrap_or_default();
+    let name = stored["name"].as_str().unwrap_or(name);
+    let is_generated = |name: &str| name.starts_with("vault-cluster-");
+    (is_generated(name) && is_generated(&standing.cluster_name))
+        .then(|| name == standing.cluster_name)
 }
 
 /// Resolves the node endpoints. `wants_each` is whether every node is needed, rather than any one.
@@ -215,4 +231,26 @@ async fn nodes(
         }
     }
     Ok(VaultEndpoints::new(&vault.tls.apply_to(endpoint)?, &addresses, cluster))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vault_is_identified_by_id_or_generated_name() {
+        let check = |[id, name]: [&str; 2], stored_id, stored_name| {
+            let status = serde_json::json!({
+                "initialized": true, "sealed": false, "cluster_id": id, "cluster_name": name});
+            is_same_vault(&serde_json::from_value(status).unwrap(), stored_id, stored_name)
+        };
+        let stored = Some(r#"{"name":"vault-cluster-1","id":""}"#);
+        assert_eq!(check(["a", "prod"], Some("a"), None), Some(true));
+        assert_eq!(check(["b", "vault-cluster-1"], Some("a"), stored), Some(false));
+        assert_eq!(check(["a", "vault-cluster-1"], None, stored), Some(true));
+        assert_eq!(check(["a", "vault-cluster-2"], None, stored), Some(false));
+        assert_eq!(check(["a", "prod"], None, stored), None);
+        assert_eq!(check(["a", "vault-cluster-1"], None, None), None);
+        assert_eq!(check(["", ""], Some("a"), None), None);
+    }
 }

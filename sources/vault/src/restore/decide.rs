@@ -13,6 +13,9 @@ use vault_format::vault::{KvSecret, KvSettings, KvVersionState, field_changes, i
 /// versions.
 const REPLAYED_MAX: u64 = 256;
 
+/// Custom metadata key that marks a secret while its versions are replayed.
+pub(super) const REPLAY_MARKER: &str = "strongroom-restore-incomplete";
+
 /// The live state of a secret in Vault.
 #[derive(Clone, Default)]
 pub(super) struct LiveKvSecret {
@@ -61,6 +64,15 @@ impl LiveKvSecret {
         }
     }
 
+    /// Returns whether a replay of `secret` was interrupted, and nobody has written a value since.
+    fn is_partial_replay_of(&self, secret: &KvSecret) -> bool {
+        let empty = RawValue::from_string("{}".to_owned()).unwrap_or_default();
+        let written = secret.version(Some(self.current)).and_then(|of| of.data.as_deref());
+        self.custom_metadata.contains_key(REPLAY_MARKER)
+            && self.current <= secret.current
+            && self.has_data(written.or(Some(&empty)))
+    }
+
     /// Lists the parts of the live metadata that are known to differ from `secret`.
     pub(super) fn metadata_differences(&self, secret: &KvSecret) -> Vec<String> {
         let is_kept_otherwise = self.keeping.is_some_and(|keeping| keeping != secret.keeping);
@@ -83,9 +95,11 @@ pub(super) enum KvWrite {
     },
     Delete(Vec<u64>),
     Destroy(Vec<u64>),
-    /// Sets temporary retention settings while the versions are written, if the token is allowed
-    /// to.
+    /// Sets temporary retention settings and [`REPLAY_MARKER`] while the versions are written, if
+    /// the token is allowed to.
     Meanwhile(KvSettings),
+    /// Reverts `Meanwhile`, if the token is allowed to.
+    Finish,
     /// Writes the custom metadata and the version retention settings.
     Metadata,
 }
@@ -164,13 +178,18 @@ pub(super) fn decide(
     writes.extend(other_metadata.first().map(|_| KvWrite::Metadata));
     let mut decision = match (&live.data, live.current) {
         _ if writes.is_empty() => only(RestoreAction::Unchanged, "matches the backup"),
-        (None, 0) if has_metadata && secret.current <= REPLAYED_MAX => {
-            writes = replay(secret);
+        (data, current)
+            if has_metadata
+                && secret.current <= REPLAYED_MAX
+                && (current == 0 && data.is_none() || live.is_partial_replay_of(secret)) =>
+        {
+            writes = replay(secret, live);
+            let reason = match current {
+                0 => "missing; restored with its versions",
+                _ => "an interrupted restore is resumed",
+            };
             let oldest = secret.versions.iter().find(|of| of.data.is_some()).map(|of| of.number);
-            SecretRestoreDecision {
-                oldest,
-                ..only(RestoreAction::Create, "missing; restored with its versions")
-            }
+            SecretRestoreDecision { oldest, ..only(RestoreAction::Create, reason) }
         }
         (None, 0) => only(RestoreAction::Create, "missing"),
         (None, _) => only(RestoreAction::Create, "the latest version is deleted"),
@@ -188,9 +207,9 @@ pub(super) fn decide(
     decision
 }
 
-/// Returns the writes that recreate every version under its original number. The newest version is
-/// written before any step that needs more than write permission.
-fn replay(secret: &KvSecret) -> Vec<KvWrite> {
+/// Returns the writes that recreate the missing versions under their original numbers. The newest
+/// version is written before any step that needs more than write permission.
+fn replay(secret: &KvSecret, live: &LiveKvSecret) -> Vec<KvWrite> {
     let numbers = || 1..=secret.current;
     let state = |number| {
         secret.version(Some(number)).map_or(KvVersionState::Destroyed, |version| version.state)
@@ -200,9 +219,10 @@ fn replay(secret: &KvSecret) -> Vec<KvWrite> {
     // Set an expiry only on versions that had one.
     let room = u32::try_from(secret.versions.len()).unwrap_or(u32::MAX);
     let mut meanwhile = KvSettings { max_versions: room, ..KvSettings::default() };
+    let is_marked = secret.current > 1 || live.custom_metadata.contains_key(REPLAY_MARKER);
     let mut writes: Vec<KvWrite> =
-        (room > 1).then_some(KvWrite::Meanwhile(meanwhile)).into_iter().collect();
-    for version in numbers() {
+        is_marked.then_some(KvWrite::Meanwhile(meanwhile)).into_iter().collect();
+    for version in live.current + 1..=secret.current {
         let is_expiring = secret.version(Some(version)).is_some_and(|of| of.is_expiring);
         let after = if is_expiring { secret.keeping.delete_version_after } else { 0 };
         if std::mem::replace(&mut meanwhile.delete_version_after, after) != after {
@@ -218,7 +238,7 @@ fn replay(secret: &KvSecret) -> Vec<KvWrite> {
     );
     match secret.keeping != KvSettings::default() || !secret.custom_metadata.is_empty() {
         true => writes.push(KvWrite::Metadata),
-        false => writes.extend(is_touched.then_some(KvWrite::Meanwhile(secret.keeping))),
+        false => writes.extend(is_touched.then_some(KvWrite::Finish)),
     }
     writes
 }
@@ -269,9 +289,17 @@ mod tests {
             write(3, 2),
             KvWrite::Delete(vec![2]),
             KvWrite::Destroy(vec![1]),
-            room(0),
+            KvWrite::Finish,
         ];
+        let marked = |current, text| LiveKvSecret {
+            custom_metadata: [(REPLAY_MARKER.to_owned(), String::new())].into(),
+            ..live(current, text)
+        };
+        let resumed = [&replayed[..1], &replayed[3..]].concat();
         for (states, version, live, policy, action, writes) in [
+            ([Deleted, There], None, marked(2, "2"), ConflictPolicy::Fail, Create, resumed),
+            ([Deleted, There], None, marked(2, "9"), ConflictPolicy::Fail, Conflict, vec![]),
+            ([Deleted, There], None, live(2, "2"), ConflictPolicy::Fail, Conflict, vec![]),
             ([Deleted, There], None, live(0, ""), ConflictPolicy::Fail, Create, replayed),
             ([Deleted, There], None, live(7, ""), ConflictPolicy::Fail, Create, vec![write(3, 7)]),
             ([Deleted, There], None, live(7, "3"), ConflictPolicy::Fail, Unchanged, vec![]),

@@ -8,14 +8,30 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use source_http::{ServerClient, ServerError, ServerResponse, Token};
-use vault_format::vault::{KvSecret, KvSettings, VaultMount};
+use vault_format::vault::{ConfigFields, KvSecret, KvSettings, VaultMount, config_changes};
 
-use super::decide::{KvWrite, LiveKvSecret};
+use super::decide::{KvWrite, LiveKvSecret, REPLAY_MARKER};
 use crate::api::parse_vault_duration;
 
 /// Retry policy for a newly mounted KV version 2 engine, which is briefly unavailable.
 const UPGRADE_RETRY: ConstantBuilder =
     ConstantBuilder::new().with_delay(Duration::from_millis(100)).with_max_times(150);
+
+/// Retry policy for a check-and-set that a lagging node refuses although it is current.
+const STALE_CAS_RETRY: ConstantBuilder =
+    ConstantBuilder::new().with_delay(Duration::from_millis(100)).with_max_times(30);
+
+/// The failure of an item that another client wrote during the restore.
+pub(super) const MODIFIED: &str = "modified after the restore was planned; not overwritten";
+
+/// The failure of one write to a secret.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum KvWriteError {
+    #[error("{MODIFIED}")]
+    Modified,
+    #[error(transparent)]
+    Server(#[from] ServerError),
+}
 
 /// The live state of a mount path from the backup.
 #[derive(Clone)]
@@ -52,6 +68,8 @@ struct KvSecretSettings {
     max_versions: u32,
     cas_required: bool,
     delete_version_after: String,
+    #[serde(default)]
+    metadata_cas_required: bool,
     custom_metadata: Option<BTreeMap<String, String>>,
 }
 
@@ -84,15 +102,34 @@ fn within_namespace(mount: &VaultMount) -> (&str, &str) {
     (&mount.namespace, own.trim_end_matches('/'))
 }
 
-fn settings_json(
-    KvSettings { max_versions, cas_required, delete_version_after }: KvSettings,
-) -> Value {
-    let after = format!("{delete_version_after}s");
-    json!({"max_versions": max_versions, "cas_required": cas_required, "delete_version_after": after})
+fn settings_json(settings: KvSettings) -> Value {
+    json!({
+        "max_versions": settings.max_versions,
+        "cas_required": settings.cas_required,
+        "delete_version_after": format!("{}s", settings.delete_version_after),
+        "metadata_cas_required": settings.metadata_cas_required,
+    })
 }
 
-fn is_upgrading(error: &ServerError) -> bool {
-    matches!(error, ServerError::Refused { words, .. } if words.contains("pgrad"))
+impl KvSecretSettings {
+    fn keeping(&self) -> KvSettings {
+        let after = parse_vault_duration(&self.delete_version_after).unwrap_or_default();
+        KvSettings {
+            max_versions: self.max_versions,
+            cas_required: self.cas_required,
+            delete_version_after: after.as_secs(),
+            metadata_cas_required: self.metadata_cas_required,
+        }
+    }
+}
+
+fn mentions(error: &ServerError, text: &str) -> bool {
+    matches!(error, ServerError::Refused { words, .. } if words.contains(text))
+}
+
+/// Returns whether a new mount is still being set up, or has not reached this node yet.
+fn is_mount_pending(error: &ServerError) -> bool {
+    mentions(error, "pgrad") || mentions(error, "no handler for route")
 }
 
 impl KvClient {
@@ -100,10 +137,40 @@ impl KvClient {
         self.server.get(path, Some(&self.token)).await
     }
 
-    async fn post(&self, path: &str, body: &impl Serialize) -> Result<(), ServerError> {
+    /// Returns the `data` of a response, or `None` if the path does not exist.
+    pub(super) async fn data(&self, path: &str) -> Result<Option<Value>, ServerError> {
+        let answer = self.get(path).await?;
+        match answer.is_not_found() {
+            true => Ok(None),
+            false => Ok(Some(answer.json::<KvResponse<Value>>()?.data)),
+        }
+    }
+
+    /// Returns an explanation if an OpenBao namespace or one of its parents does not exist. It is
+    /// not created, because it may need its own seal.
+    pub(super) async fn missing_namespace(
+        &self,
+        namespace: &str,
+    ) -> Result<Option<String>, ServerError> {
+        let mut parent = String::new();
+        for name in namespace.split_terminator('/') {
+            if self.get(&format!("{parent}sys/namespaces/{name}")).await?.is_not_found() {
+                let flag =
+                    if parent.is_empty() { String::new() } else { format!("-namespace={parent} ") };
+                return Ok(Some(format!(
+                    "the namespace {parent}{name}/ does not exist; run `bao namespace create \
+                     {flag}{name}`, and repeat the restore"
+                )));
+            }
+            parent = format!("{parent}{name}/");
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn post(&self, path: &str, body: &impl Serialize) -> Result<(), ServerError> {
         let post =
             || async { self.server.post(path, Some(&self.token), body).await?.ok().map(drop) };
-        post.retry(UPGRADE_RETRY).when(is_upgrading).await
+        post.retry(UPGRADE_RETRY).when(is_mount_pending).await
     }
 
     pub(super) async fn find(&self, mount: &VaultMount) -> Result<LiveMountState, ServerError> {
@@ -112,6 +179,9 @@ impl KvClient {
         // the same response as a denied request.
         let answer = self.get(&format!("{namespace}sys/internal/ui/mounts/{own}")).await?;
         if answer.status.is_client_error() {
+            if let Some(why) = self.missing_namespace(namespace).await? {
+                return Ok(LiveMountState::Unfit(why));
+            }
             let all =
                 self.get(&format!("{namespace}sys/mounts")).await?.json::<KvResponse<Value>>();
             return Ok(match all {
@@ -135,7 +205,13 @@ impl KvClient {
 
     pub(super) async fn mount(&self, mount: &VaultMount) -> Result<(), ServerError> {
         let ((namespace, own), version) = (within_namespace(mount), mount.kv_version.unwrap_or(1));
+        let mut config = mount.tuning.clone();
+        for (_, seconds) in config.iter_mut().filter(|(name, _)| name.ends_with("_lease_ttl")) {
+            *seconds = format!("{seconds}s").into();
+        }
         let body = json!({"type": "kv", "description": mount.description, "local": mount.is_local,
+            "config": config, "seal_wrap": mount.seal_wrap,
+            "external_entropy_access": mount.external_entropy_access,
             "options": {"version": version.to_string()}});
         self.post(&format!("{namespace}sys/mounts/{own}"), &body).await?;
         match mount.keeping == KvSettings::default() {
@@ -144,6 +220,33 @@ impl KvClient {
                 self.post(&format!("{}config", mount.path), &settings_json(mount.keeping)).await
             }
         }
+    }
+
+    /// Reads a recreated mount back, and lists the settings that differ from the backup.
+    pub(super) async fn mount_differences(
+        &self,
+        mount: &VaultMount,
+    ) -> Result<Vec<String>, ServerError> {
+        let (namespace, own) = within_namespace(mount);
+        let live = self.data(&format!("{namespace}sys/internal/ui/mounts/{own}")).await?;
+        let live = live.unwrap_or_default();
+        let mut wanted = mount.tuning.clone();
+        let mut found: ConfigFields =
+            wanted.keys().map(|name| (name.clone(), live["config"][name].clone())).collect();
+        for (name, value) in [
+            ("seal_wrap", mount.seal_wrap),
+            ("external_entropy_access", mount.external_entropy_access),
+        ] {
+            wanted.insert(name.to_owned(), value.into());
+            found.insert(name.to_owned(), live[name].clone());
+        }
+        if mount.keeping != KvSettings::default() {
+            let answer = self.get(&format!("{}config", mount.path)).await?;
+            let KvResponse::<KvSecretSettings> { data } = answer.json()?;
+            wanted.insert("config".to_owned(), settings_json(mount.keeping));
+            found.insert("config".to_owned(), settings_json(data.keeping()));
+        }
+        Ok(config_changes(&found, &wanted))
     }
 
     pub(super) async fn read(&self, place: &KvSecretLocation) -> Result<LiveKvSecret, ServerError> {
@@ -169,11 +272,7 @@ impl KvClient {
             let answer = self.get(&place.api_path("metadata")).await?;
             if !answer.status.is_client_error() {
                 let KvResponse::<KvSecretSettings> { data } = answer.json()?;
-                let KvSecretSettings { max_versions, cas_required, .. } = data;
-                let delete_version_after =
-                    parse_vault_duration(&data.delete_version_after).unwrap_or_default().as_secs();
-                live.keeping =
-                    Some(KvSettings { max_versions, cas_required, delete_version_after });
+                live.keeping = Some(data.keeping());
                 live.custom_metadata = data.custom_metadata.unwrap_or_default();
             }
         }
@@ -195,32 +294,72 @@ impl KvClient {
         }
     }
 
-    pub(super) async fn write(
+    /// Writes a version on top of version `after`. If Vault refuses the check-and-set, the secret
+    /// is read again to tell a concurrent write from a lagging node.
+    async fn write_version(
         &self,
         place: &KvSecretLocation,
-        secret: &KvSecret,
-        write: &KvWrite,
-    ) -> Result<(), ServerError> {
+        data: &RawValue,
+        after: u64,
+    ) -> Result<(), KvWriteError> {
         #[derive(Serialize)]
         struct CheckAndSetRequest<'d> {
             options: Value,
             data: &'d RawValue,
         }
-        let custom = &secret.custom_metadata;
-        match write {
+        let request = CheckAndSetRequest { options: json!({"cas": after}), data };
+        let attempt = || async {
+            match self.post(&place.api_path("data"), &request).await {
+                Err(error) if mentions(&error, "check-and-set") => match self.read(place).await? {
+                    now if now.current <= after => Err(error.into()),
+                    now if now.current == after + 1 && now.has_data(Some(data)) => Ok(()),
+                    _ => Err(KvWriteError::Modified),
+                },
+                done => Ok(done?),
+            }
+        };
+        let is_stale = |error: &KvWriteError| matches!(error, KvWriteError::Server(error) if mentions(error, "check-and-set"));
+        attempt.retry(STALE_CAS_RETRY).when(is_stale).await
+    }
+
+    /// Writes a secret's metadata, with the current metadata version if OpenBao requires it.
+    async fn write_metadata(
+        &self,
+        place: &KvSecretLocation,
+        settings: KvSettings,
+        custom: Value,
+    ) -> Result<(), ServerError> {
+        let (path, mut body) = (place.api_path("metadata"), settings_json(settings));
+        body["custom_metadata"] = custom;
+        let needs_cas = |error: &ServerError| {
+            mentions(error, "check-and-set") || mentions(error, "metadata_cas ")
+        };
+        match self.post(&path, &body).await {
+            Err(error) if needs_cas(&error) => {}
+            done => return done,
+        }
+        let attempt = || async {
+            let (now, mut body) = (self.data(&path).await?.unwrap_or_default(), body.clone());
+            body["metadata_cas"] = now["current_metadata_version"].as_u64().unwrap_or(0).into();
+            self.post(&path, &body).await
+        };
+        attempt.retry(STALE_CAS_RETRY).when(needs_cas).await
+    }
+
+    pub(super) async fn write(
+        &self,
+        place: &KvSecretLocation,
+        secret: &KvSecret,
+        write: &KvWrite,
+    ) -> Result<(), KvWriteError> {
+        let done = match write {
             KvWrite::Data { version, after } => {
                 let empty = RawValue::from_string("{}".to_owned()).unwrap_or_default();
                 let data =
                     secret.version(Some(*version)).and_then(|version| version.data.as_deref());
                 let data = data.unwrap_or(&empty);
                 match place.is_versioned {
-                    true => {
-                        self.post(
-                            &place.api_path("data"),
-                            &CheckAndSetRequest { options: json!({"cas": after}), data },
-                        )
-                        .await
-                    }
+                    true => return self.write_version(place, data, *after).await,
                     false => self.post(&place.api_path("data"), &data).await,
                 }
             }
@@ -231,16 +370,18 @@ impl KvClient {
                 self.post(&place.api_path("destroy"), &json!({"versions": versions})).await
             }
             KvWrite::Meanwhile(keeping) => {
-                match self.post(&place.api_path("metadata"), &settings_json(*keeping)).await {
-                    Err(error) if error.is_forbidden() => Ok(()),
-                    done => done,
-                }
+                let marker =
+                    json!({REPLAY_MARKER: "the value may be outdated; repeat the restore"});
+                self.write_metadata(place, *keeping, marker).await
             }
-            KvWrite::Metadata => {
-                let mut settings = settings_json(secret.keeping);
-                settings["custom_metadata"] = json!(custom);
-                self.post(&place.api_path("metadata"), &settings).await
+            KvWrite::Metadata | KvWrite::Finish => {
+                self.write_metadata(place, secret.keeping, json!(secret.custom_metadata)).await
             }
+        };
+        let is_optional = matches!(write, KvWrite::Meanwhile(_) | KvWrite::Finish);
+        match done {
+            Err(error) if is_optional && error.is_forbidden() => Ok(()),
+            done => Ok(done?),
         }
     }
 }

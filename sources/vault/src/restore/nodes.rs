@@ -16,6 +16,7 @@ use super::super::key_file::KeyFile;
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 /// How long to wait after submitting keys. A joining node accepts them but unseals seconds later.
 const UNSEAL_DELAY: Duration = Duration::from_secs(10);
+const NO_LEADER: &str = "has no leader";
 /// Health status codes of active, standby and Enterprise performance standby nodes.
 const SERVING: [u16; 3] = [200, 429, 473];
 
@@ -40,7 +41,9 @@ pub(super) async fn initialize(
         unseal_keys_hex: keys.unwrap_or_default(),
         unseal_shares: seal.shares,
         unseal_threshold: seal.threshold,
+        namespace_keys_hex: Vec::new(),
         root_token: Some(root_token),
+        recovery_keys_hex: Vec::new(),
         key_prefix: None,
     })
 }
@@ -102,16 +105,17 @@ async fn advance(
         && leader_status["leader_address"].as_str().is_some_and(|at| !at.is_empty())
     {
         true => Ok(()),
-        false => not("has no leader"),
+        false => not(NO_LEADER),
     }
 }
 
 /// Advances all nodes until they are all serving at the same time. Tries each set of keys on sealed
-/// nodes.
+/// nodes. `audit_files` names the audit log files of the restored state, if they are known.
 pub(super) async fn wait_until_serving(
     nodes: &mut [VaultNode],
     keys: &[&KeyFile],
     wait_limit: Duration,
+    audit_files: Option<&str>,
 ) -> Result<(), RestoreError> {
     let (began, mut given, mut leader) = (Instant::now(), vec![None; nodes.len()], None);
     loop {
@@ -125,15 +129,34 @@ pub(super) async fn wait_until_serving(
             return Ok(());
         }
         if began.elapsed() > wait_limit {
-            let words = format!(
-                "timed out after {} s waiting for all nodes to be ready: {}",
-                wait_limit.as_secs(),
-                missing.join("; ")
-            );
+            let words = timeout_message(wait_limit, &missing, audit_files);
             let remedy = "check the Vault logs, then run the same command again. See \
              docs/operations/vault-lost.md for common causes";
             return Err(refusal(Code::Unavailable, words, remedy));
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+fn timeout_message(limit: Duration, missing: &[String], audit_files: Option<&str>) -> String {
+    let (seconds, nodes) = (limit.as_secs(), missing.join("; "));
+    let message = format!("timed out after {seconds} s waiting for all nodes to be ready: {nodes}");
+    if !missing.iter().any(|problem| problem.ends_with(NO_LEADER)) {
+        return message;
+    }
+    let files = audit_files.unwrap_or("the log file of an audit device");
+    format!("{message}. A node cannot become the leader if it cannot write to {files}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vault_timeout_without_leader_names_audit_files() {
+        let names_file = |problem: &str| {
+            timeout_message(PAUSE, &[format!("node {problem}")], Some("/a.log")).contains("/a.log")
+        };
+        assert_eq!([NO_LEADER, "is sealed"].map(names_file), [true, false]);
     }
 }

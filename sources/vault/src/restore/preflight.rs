@@ -41,8 +41,17 @@ impl InspectedSnapshot {
         .await
     }
 
-    pub(super) fn cluster_id(&self) -> Option<&str> {
-        self.opened.as_ref()?.catalog.cluster_id.as_deref()
+    /// Returns whether a node belongs to the Vault of this backed-up snapshot, if that is known.
+    pub(super) fn is_from(&self, node: &VaultNode, reach: &VaultConnection) -> Option<bool> {
+        let id = self.opened.as_ref().and_then(|opened| opened.catalog.cluster_id.as_deref());
+        let id = id.or(reach.cluster_id.as_deref());
+        is_same_vault(&node.standing, id, self.outline.cluster_name.as_deref())
+    }
+
+    /// Returns the log files of the file audit devices for display, if any are known.
+    pub(super) fn audit_files(&self) -> Option<String> {
+        let files = &self.opened.as_ref()?.catalog.audit_files;
+        (!files.is_empty()).then(|| point::escape::plain(&files.join(", ")).to_string())
     }
 }
 
@@ -63,7 +72,8 @@ pub(super) async fn snapshot(
 pub(super) struct ServingVault {
     pub(super) now: InspectedSnapshot,
     pub(super) token: Token,
-    pub(super) is_same: bool,
+    /// Whether this is the Vault that was backed up, if that is known.
+    pub(super) is_same: Option<bool>,
     /// Whether Vault needs different unseal keys after the restore.
     pub(super) changes_keys: bool,
     /// Restore endpoints that the token may use, with the non-forced one first.
@@ -120,9 +130,8 @@ pub(super) async fn check_target(
             "pass only the addresses of one Vault cluster",
         ));
     }
-    let is_known =
-        is_same_vault(&first.standing, past.cluster_id(), past.outline.cluster_name.as_deref());
-    let is_same = reach.require_same(&first.server, is_known)?;
+    let identity = past.is_from(first, reach);
+    let is_same = reach.require_same(&first.server, identity)?;
     let active = SnapshotRetryPolicy::retry_briefly(async |_| reach.nodes.active().await).await?;
     reach.require_known_token(&active.server).await?;
     let (token, may_update) = find_restore_token(reach, &active.server, is_same).await?;
@@ -153,14 +162,17 @@ pub(super) async fn check_target(
             "empty Vault's storage and restart it; the restore then initializes it",
         ));
     }
-    let paths = [(SNAPSHOT, may_update[0] && !changes_keys), (FORCE, may_update[1])];
+    // With auto-unseal, forcing only skips Vault's check that its seal key decrypts the snapshot.
+    // A Vault that fails this check would seal itself permanently.
+    let paths =
+        [(SNAPSHOT, may_update[0] && !changes_keys), (FORCE, may_update[1] && seal.is_shamir())];
     let paths: Vec<&str> =
         paths.into_iter().filter(|(_, may)| *may).map(|(path, _)| path).collect();
     if paths.is_empty() {
-        return Err(missing_permissions_error(FORCE));
+        return Err(missing_permissions_error(if seal.is_shamir() { FORCE } else { SNAPSHOT }));
     }
     let read_timeout = read_timeout(&leader, &token).await;
-    Ok(ServingVault { now, token, is_same, changes_keys, paths, read_timeout })
+    Ok(ServingVault { now, token, is_same: identity, changes_keys, paths, read_timeout })
 }
 
 fn missing_permissions_error(path: &str) -> RestoreError {

@@ -1,9 +1,11 @@
-//! Restores selected secrets into a running Vault. They are decrypted locally from the snapshot and
-//! written through the API, with check-and-set against the version seen during planning.
+//! Restores selected secrets and configuration items into a running Vault. They are decrypted
+//! locally from the snapshot and written through the API. Secrets use check-and-set against the
+//! version seen during planning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
+use point::escape::plain;
 use point::restore::{
     ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView, RestoreAction,
     RestoreError, RestoreRun, RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
@@ -14,12 +16,15 @@ use source_http::{
     BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotEntryRecord, SnapshotSource,
     blocking, refusal, unusable_snapshot,
 };
-use vault_format::vault::{KvSecret, KvSecretVersion, KvVersionState, VaultMount};
+use vault_format::vault::{
+    ConfigItem, ConfigItemKind, KvSecret, KvSecretVersion, KvVersionState, VaultMount,
+};
 use zeroize::Zeroizing;
 
+use super::config_items::{self, PlannedConfigItem};
 use super::connection::{VaultConnection, is_same_vault};
-use super::decide::{LiveKvSecret, SecretRestoreDecision, decide};
-use super::kv::{KvClient, KvSecretLocation, LiveMountState};
+use super::decide::{KvWrite, LiveKvSecret, SecretRestoreDecision, decide};
+use super::kv::{KvClient, KvSecretLocation, KvWriteError, LiveMountState, MODIFIED};
 use super::{KIND, VaultTarget};
 
 /// File that a safety file contains instead of a snapshot.
@@ -32,6 +37,8 @@ struct SelectedSecrets {
     cluster_id: Option<String>,
     mounts: Vec<VaultMount>,
     secrets: BTreeMap<String, KvSecret>,
+    #[serde(default)]
+    config_items: BTreeMap<String, ConfigItem>,
 }
 
 struct PlannedSecret {
@@ -55,6 +62,7 @@ pub(super) struct VaultSecretsRestore<'p> {
     /// the error if creation failed.
     lines: Vec<(ServerPlanEntry, Option<String>)>,
     secrets: Vec<PlannedSecret>,
+    config_items: Vec<PlannedConfigItem>,
 }
 
 async fn read_selected_secrets(
@@ -64,9 +72,11 @@ async fn read_selected_secrets(
     let outline =
         share.snapshot().await?.vault(share.origin.folder.as_deref()).map_err(unusable_snapshot)?;
     let keys = reach.keys.clone();
-    let opened = blocking(move || outline.open(&keys)).await.map_err(|error| {
+    let needs_unseal_keys = outline.seal.is_shamir() && share.origin.generation.is_some();
+    let open = move || outline.check_seal_key(&keys).and_then(|()| outline.open(&keys));
+    let opened = blocking(open).await.map_err(|error| {
         let remedy = match error.code() {
-            Code::KeyMissing | Code::WrongKey if share.origin.generation.is_some() => {
+            Code::KeyMissing | Code::WrongKey if needs_unseal_keys => {
                 "restoring individual secrets requires the snapshot's unseal keys. Pass them \
                  with --vault-keys, or restore the full snapshot into a spare Vault"
             }
@@ -80,7 +90,8 @@ async fn read_selected_secrets(
     blocking(move || {
         let secrets = opened.secrets(paths.iter().map(String::as_str));
         let (cluster_id, mounts) = (opened.catalog.cluster_id, opened.catalog.mounts);
-        secrets.map(|secrets| SelectedSecrets { cluster_id, mounts, secrets })
+        let config_items = opened.catalog.config_items;
+        secrets.map(|secrets| SelectedSecrets { cluster_id, mounts, secrets, config_items })
     })
     .await
     .map_err(unusable_snapshot)
@@ -89,10 +100,15 @@ async fn read_selected_secrets(
 /// Plans the restore. `kept` holds the secrets from a safety file.
 pub(super) async fn plan<'p>(
     vault: &VaultTarget,
-    share: BackedUpSource<'p>,
+    mut share: BackedUpSource<'p>,
     kept: Option<Zeroizing<Vec<u8>>>,
 ) -> Result<VaultSecretsRestore<'p>, RestoreError> {
-    share.require_a_record()?;
+    // Backups from older versions have no records of configuration items.
+    let names_kind = |glob: &String| ConfigItemKind::ALL.iter().any(|kind| kind.is_named_by(glob));
+    if !share.request.choice.include.globs().iter().any(names_kind) {
+        share.require_a_record()?;
+    }
+    let (is_safety_file, is_named) = (kept.is_some(), config_items::filter(&mut share));
     let reach = VaultConnection::of(vault, &share, false).await?;
     let node = reach.nodes.any_unsealed().await?;
     let mut chosen = match kept {
@@ -107,14 +123,24 @@ pub(super) async fn plan<'p>(
     };
     let is_chosen = share.path_filter();
     chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
+    let items = chosen.config_items.into_iter().filter(|(path, _)| is_chosen(path.as_bytes()));
+    let (items, unnamed): (Vec<_>, Vec<_>) =
+        items.partition(|(path, item)| is_safety_file || is_named(path, item));
+    if vault.version.is_some() && !items.is_empty() {
+        let words = "--secret-version does not apply to policies, roles, entities or groups";
+        return Err(refusal(Code::InvalidArgument, words, "restore them in a separate command"));
+    }
     let is_own = is_same_vault(&node.standing, chosen.cluster_id.as_deref(), None);
     let is_own = reach.require_same(&node.server, is_own)?;
-    // A standby forwards requests, unless it cannot reach the leader or forwarding is disabled.
-    let server =
-        match node.server.get("auth/token/lookup-self", None).await?.status.is_redirection() {
-            true => reach.nodes.active().await?.server,
-            false => node.server,
-        };
+    // An OpenBao standby answers from its own copy of the data, which lags behind the writes. A
+    // standby is used only if the active node is out of reach and requests are forwarded to it.
+    let server = match reach.nodes.active().await {
+        Ok(active) => active.server,
+        Err(error) => match node.server.get("auth/token/lookup-self", None).await {
+            Ok(answer) if !answer.status.is_redirection() => node.server,
+            _ => return Err(error.into()),
+        },
+    };
     reach.require_known_token(&server).await?;
     let kv = KvClient { token: token(&reach, &server, is_own).await?, server };
 
@@ -126,8 +152,12 @@ pub(super) async fn plan<'p>(
         if used.contains(path) {
             found.insert(path.to_owned(), kv.find(mount).await?);
         } else if mount.kv_version.is_none() && is_chosen(path.as_bytes()) {
-            let reason =
-                format!("{} data can only be restored with the full snapshot", mount.engine);
+            let reason = match unnamed.iter().find(|(_, item)| item.mount == path) {
+                Some((path, item)) => config_items::selection_hint(path, item),
+                None => {
+                    format!("{} data can only be restored with the full snapshot", mount.engine)
+                }
+            };
             let line = ServerPlanEntry::new(path, "mount", RestoreAction::Skip, &reason);
             lines.push((ServerPlanEntry { left_out: Some(OmissionReason::Unnamed), ..line }, None));
         }
@@ -167,8 +197,16 @@ pub(super) async fn plan<'p>(
             lines.push((ServerPlanEntry { is_companion: true, ..line }, None));
         }
     }
-    if secrets.is_empty() && lines.is_empty() {
-        return Err(RestoreError::NothingMatches);
+    let config_items = stream::iter(items).map(|item| PlannedConfigItem::plan(&kv, item, policy));
+    let config_items: Vec<_> = config_items.buffered(CALLS_AT_ONCE).try_collect().await?;
+    if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {
+        let (path, item) = unnamed.first().ok_or(RestoreError::NothingMatches)?;
+        let words = format!("{path} is {}", config_items::selection_hint(path, item));
+        return Err(refusal(
+            Code::NothingMatches,
+            plain(&words),
+            "pass its full path to --include",
+        ));
     }
     let (cluster_id, mounts) = (node.standing.cluster_id, chosen.mounts);
     Ok(VaultSecretsRestore {
@@ -181,6 +219,7 @@ pub(super) async fn plan<'p>(
         mounts,
         lines,
         secrets,
+        config_items,
     })
 }
 
@@ -215,27 +254,70 @@ impl VaultSecretsRestore<'_> {
             .iter()
             .map(|(line, _)| line)
             .chain(self.secrets.iter().map(|one| &one.decision.line))
+            .chain(self.config_items.iter().map(|one| &one.line))
     }
 
     async fn write(&self, one: &PlannedSecret) -> Result<(), String> {
         let PlannedSecret { secret, place, live, decision, .. } = one;
-        let describe_error = |error: ServerError| match &error {
-            ServerError::Refused { words, .. } if words.contains("check-and-set") => {
-                "modified after the restore was planned; not overwritten".to_owned()
-            }
-            _ => error.to_string(),
-        };
+        let mut mounts = self.lines.iter().filter(|(line, _)| line.path == secret.mount);
+        if mounts.any(|(_, failure)| failure.is_some()) {
+            return Err(format!("the mount {} could not be restored", secret.mount));
+        }
         // An unversioned engine has no check-and-set. Reading again just before the write narrows
         // the race window.
-        if !place.is_versioned
-            && !self.kv.read(place).await.map_err(describe_error)?.has_data(live.data.as_deref())
-        {
-            return Err("modified after the restore was planned; not overwritten".to_owned());
+        if !place.is_versioned {
+            let now = self.kv.read(place).await.map_err(|error| error.to_string())?;
+            if !now.has_data(live.data.as_deref()) {
+                return Err(MODIFIED.to_owned());
+            }
         }
+        let is_replay = decision.oldest.is_some();
         for write in &decision.writes {
-            self.kv.write(place, secret, write).await.map_err(describe_error)?;
+            match (self.kv.write(place, secret, write).await, write) {
+                (Ok(()), _) => {}
+                // A write whose response was lost may have succeeded.
+                (Err(KvWriteError::Server(error)), KvWrite::Data { version, .. })
+                    if is_replay
+                        && secret.current > 1
+                        && (*version > 1 || !error.is_forbidden()) =>
+                {
+                    return Err(format!(
+                        "cannot write version {version} of {}, so Vault may now serve an outdated \
+                         value: {error}; repeat the restore, with --on-conflict overwrite if it \
+                         reports a conflict",
+                        secret.current
+                    ));
+                }
+                (Err(KvWriteError::Server(error)), KvWrite::Meanwhile(_)) => {
+                    return Err(format!(
+                        "cannot write the metadata, so the secret may be missing or outdated: \
+                         {error}; repeat the restore"
+                    ));
+                }
+                (Err(error), _) => return Err(error.to_string()),
+            }
         }
         Ok(())
+    }
+
+    /// Returns a mount's report. A recreated mount is read back.
+    async fn verify_mount(
+        &self,
+        (line, failure): &(ServerPlanEntry, Option<String>),
+    ) -> ItemReport {
+        if let Some(failure) = failure {
+            return line.report_with(ItemOutcome::Failed, failure);
+        }
+        let mount = self.mounts.iter().find(|mount| mount.path == line.path);
+        let Some(mount) = mount.filter(|_| line.action.writes()) else { return line.as_planned() };
+        match self.kv.mount_differences(mount).await.map(|all| all.join("; ")) {
+            Ok(changes) if changes.is_empty() => line.as_planned(),
+            Ok(changes) => line.report_with(
+                ItemOutcome::NotEqual,
+                format!("Vault (-) differs from the backup (+): {changes}"),
+            ),
+            Err(error) => line.report_with(ItemOutcome::NotCompared, error),
+        }
     }
 
     /// Returns a secret's report, and whether the secret was compared.
@@ -304,7 +386,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
             let mut taken =
                 SnapshotSource::new(SafetyFile::SOURCE, &self.reach.origin(None), about);
             let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
-            let mut kept = SelectedSecrets { cluster_id, mounts, secrets: BTreeMap::new() };
+            let mut kept = SelectedSecrets { cluster_id, mounts, ..SelectedSecrets::default() };
             for PlannedSecret { secret, place, live, decision, .. } in &self.secrets {
                 if decision.line.action != RestoreAction::Overwrite {
                     continue;
@@ -329,7 +411,14 @@ impl TargetRestore for VaultSecretsRestore<'_> {
                 taken.add_record(decision.line.path.as_str(), record);
                 kept.secrets.insert(decision.line.path.clone(), secret);
             }
-            if kept.secrets.is_empty() {
+            for one in &self.config_items {
+                if let Some(item) = one.overwritten() {
+                    let record = super::super::records::config_item_record(&item);
+                    taken.add_record(one.line.path.as_str(), record);
+                    kept.config_items.insert(one.line.path.clone(), item);
+                }
+            }
+            if kept.secrets.is_empty() && kept.config_items.is_empty() {
                 return Ok(None);
             }
             taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
@@ -362,6 +451,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
             let failures: Vec<_> =
                 stream::iter(&self.secrets).map(write).buffered(CALLS_AT_ONCE).collect().await;
             self.secrets.iter_mut().zip(failures).for_each(|(one, failure)| one.failure = failure);
+            config_items::apply(&self.kv, &mut self.config_items).await;
             Ok(())
         })
     }
@@ -369,20 +459,18 @@ impl TargetRestore for VaultSecretsRestore<'_> {
     fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
             let compared = stream::iter(&self.secrets).map(|one| self.verify_secret(one));
-            let compared: Vec<_> = compared.buffered(CALLS_AT_ONCE).collect().await;
-            let of_mount = |(line, failure): &(ServerPlanEntry, Option<String>)| match failure {
-                Some(failure) => line.report_with(ItemOutcome::Failed, failure),
-                None => line.as_planned(),
-            };
+            let mut compared: Vec<_> = compared.buffered(CALLS_AT_ONCE).collect().await;
+            let items = stream::iter(&self.config_items).map(|one| one.verify(&self.kv));
+            compared.extend(items.buffered(CALLS_AT_ONCE).collect::<Vec<_>>().await);
+            let mounts = stream::iter(&self.lines).then(|line| self.verify_mount(line));
+            let mounts: Vec<_> = mounts.collect().await;
             let written = self.secrets.iter().filter(|one| one.failure.is_none());
             let written = written.map(|one| &one.decision.line).filter(|line| line.action.writes());
             Ok(TargetReport {
                 compared: compared.iter().filter(|(_, is_compared)| *is_compared).count() as u64,
                 bytes_written: written.map(|line| line.bytes).sum(),
-                items: self
-                    .lines
-                    .iter()
-                    .map(of_mount)
+                items: mounts
+                    .into_iter()
                     .chain(compared.into_iter().map(|(item, _)| item))
                     .collect(),
                 ..TargetReport::default()

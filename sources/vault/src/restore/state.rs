@@ -30,6 +30,9 @@ pub(super) use plan::plan;
 /// How long to wait for the nodes to load the state and elect a leader.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Explains why the snapshot is not uploaded to a Vault that already has the backup's data.
+const EQUAL: &str = "equal to the backup, apart from tokens and leases, which are not compared";
+
 /// State of the target before the restore.
 enum InitialVaultState {
     /// No node is initialized.
@@ -55,8 +58,11 @@ pub(super) struct FullVaultRestore<'p> {
     line: ServerPlanEntry,
     /// Plan line for the unsealer's Secret.
     secret: Option<ServerPlanEntry>,
+    warnings: Vec<String>,
     /// The endpoint that accepted the snapshot.
     sent_to: Option<&'static str>,
+    /// Whether Vault's data and the unsealer's keys are known to be as they were before the restore.
+    is_untouched: bool,
 }
 
 impl FullVaultRestore<'_> {
@@ -86,6 +92,14 @@ impl TargetRestore for FullVaultRestore<'_> {
 
     fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
         Box::new(self.lines().map(ServerPlanEntry::planned))
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.clone()
+    }
+
+    fn is_untouched(&self) -> bool {
+        self.is_untouched
     }
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
@@ -125,11 +139,10 @@ impl TargetRestore for FullVaultRestore<'_> {
                 None
             };
             let about = now.map_or("unseal keys".to_owned(), |now| records::about(&now.outline));
-            let mut taken = SnapshotSource::new(
-                SafetyFile::SOURCE,
-                &self.reach.origin(now.map(|now| &now.outline)),
-                about,
-            );
+            let mut origin = self.reach.origin(now.map(|now| &now.outline));
+            let mut ids = self.nodes.iter().map(|node| &node.standing.cluster_id);
+            origin.cluster_id = ids.find(|id| !id.is_empty()).cloned();
+            let mut taken = SnapshotSource::new(SafetyFile::SOURCE, &origin, about);
             let mut keys = self.keys_before();
             if let Some(InspectedSnapshot { outline, opened }) = now {
                 taken.add_snapshot(outline.snapshot().clone());
@@ -165,6 +178,7 @@ impl TargetRestore for FullVaultRestore<'_> {
             if let Some(path) = &self.vault.keys_to {
                 PendingKeyFile::begin(path)?.finish(&self.keys.bytes())?;
             }
+            self.is_untouched = false;
             if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret)
                 && secret.action.writes()
             {
@@ -172,11 +186,19 @@ impl TargetRestore for FullVaultRestore<'_> {
             }
             match &self.start {
                 InitialVaultState::Serving(serving) => {
-                    self.sent_to = Some(self.send(&serving.token, &serving.paths).await?)
+                    let (token, paths) = (serving.token.clone(), serving.paths.clone());
+                    self.send(&token, &paths).await?;
                 }
                 _ => self.initialize_and_upload().await?,
             }
-            nodes::wait_until_serving(&mut self.nodes, &[&self.keys], SETTLE_TIMEOUT).await?;
+            let audit = self.past.audit_files();
+            nodes::wait_until_serving(
+                &mut self.nodes,
+                &[&self.keys],
+                SETTLE_TIMEOUT,
+                audit.as_deref(),
+            )
+            .await?;
             // The temporary keys no longer unseal anything.
             let _ = std::fs::remove_file(&self.first_keys);
             Ok(())

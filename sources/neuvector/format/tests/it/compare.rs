@@ -1,6 +1,8 @@
 //! Tests for comparing NeuVector configurations.
 
-use neuvector_format::{Export, ExportPair, FieldDecryptor, KeyComparison};
+use neuvector_format::{
+    Export, ExportPair, ExportValidation, FieldDecryptError, FieldDecryptor, KeyComparison,
+};
 use serde_json::{Value, json};
 
 use crate::{change, example};
@@ -127,4 +129,22 @@ fn user_created_keys_are_distinguished_from_init_configmap_keys() {
         let is_theirs = |trusts_init| export.user_created_keys(trusts_init).any(|made| made == key);
         assert_eq!([false, true].map(is_theirs), expected, "{key}");
     }
+}
+
+#[test]
+fn field_from_a_vendor_build_is_unchecked_but_not_damaged() {
+    // This is not text when it is decrypted with the key in the public source.
+    let ciphertext = "q83vASNFZ4mrze8BI0VniQECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
+    let (mut wanted, key) = (example(), "server/ldap1");
+    change(&mut wanted, key, |server| server["ldap"]["bind_password"] = ciphertext.into());
+    wanted.pairs.retain(|name, _| name == key);
+    let opener = &mut FieldDecryptor::default();
+    let validation = ExportValidation::of(&wanted, opener);
+    let errors: Vec<_> = validation.undecryptable_fields().map(|(_, error)| error).collect();
+    assert_eq!(errors, [FieldDecryptError::OtherBuild]);
+    assert!(!validation.is_damaged() && !validation.lacks_a_key());
+    assert_eq!(
+        ExportPair { wanted: &wanted, found: &example() }.compare_key(key, opener),
+        KeyComparison::Unopened(vec!["ldap.bind_password".to_owned()])
+    );
 }

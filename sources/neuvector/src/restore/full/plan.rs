@@ -1,9 +1,11 @@
 //! Planning and precondition checks for a full NeuVector restore.
 
+use std::collections::BTreeMap;
+
 use neuvector_format::{
     ApiKeyStatus, Export, ExportPair, FieldDecryptError, KeyComparison, endpoint, has_password,
 };
-use point::restore::{RestoreAction, RestoreError, TargetReport};
+use point::restore::{ConflictPolicy, RestoreAction, RestoreError, TargetReport};
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
 use source_kubernetes::controllers::internal_state::RestoreAttempt;
@@ -15,9 +17,10 @@ use super::super::connection::{
     BOOTSTRAP_PASSWORD_SUFFIX, ControllerLoginState, NeuVectorConnection, RequiredAccess,
     key_conflict,
 };
-use super::super::resources::ResourcePhase;
+use super::super::resources::{ResourcePhase, first_names};
 use super::super::startup::started_before_secret;
 use super::super::{RestoreInitiator, lines};
+use super::custom_resources::RestoreProgress;
 use super::{FullNeuVectorRestore, LiveControllerState};
 
 /// Defaults created at first start. Controllers that find an empty volume treat it as restored and
@@ -78,8 +81,26 @@ pub(in super::super) async fn plan<'p>(
             );
         }
     }
-    let keys = key_lines(&past, &found);
-    if keys.iter().any(|line| line.action == RestoreAction::Skip) {
+    let is_manual = reach.target.restorer == RestoreInitiator::Person;
+    let pending = match is_manual && !reach.target.leaves_newer {
+        true => RestoreProgress::new(&reach, &past.point.info().cluster_name).pending().await?,
+        false => None,
+    };
+    let pending = pending.filter(|later| *later > past.point.info().sequence);
+    // Custom resources that survived the loss of the controllers' state are newer than the backup.
+    let resource_policy = match past.request.on_conflict {
+        _ if !is_manual || pending.is_some() => ConflictPolicy::Skip,
+        ConflictPolicy::Fail if !matches!(found, LiveControllerState::State(_)) => {
+            ConflictPolicy::Skip
+        }
+        policy => policy,
+    };
+    let keys = key_lines(&past, &found, resource_policy);
+    warnings.extend(newer_resources_warning(&past.backup.export, &found));
+    if keys
+        .iter()
+        .any(|line| line.action == RestoreAction::Skip && line.reason != lines::SET_BY_RESOURCE)
+    {
         let words = "a full import cannot skip existing keys: --on-conflict skip applies only to a partial \
          restore or to empty controllers";
         return Err(refusal(
@@ -88,7 +109,7 @@ pub(in super::super) async fn plan<'p>(
             "pass --include '**' to restore all missing keys without removing any",
         ));
     }
-    if keys.iter().any(|line| line.action != RestoreAction::Unchanged) {
+    if keys.iter().any(needs_import) {
         warnings.extend(import_warnings(&past.backup.export, &found));
     }
     lines.extend(keys);
@@ -100,8 +121,7 @@ pub(in super::super) async fn plan<'p>(
                 .to_owned(),
         );
     }
-    let lacks_resources = reach.target.restorer == RestoreInitiator::Person
-        && !reach.cluster.api.has_objects_of(GROUP).await?;
+    let lacks_resources = is_manual && !reach.cluster.api.has_objects_of(GROUP).await?;
     let (objects, report) = (Vec::new(), TargetReport::default());
     let mut whole = FullNeuVectorRestore {
         past,
@@ -111,11 +131,15 @@ pub(in super::super) async fn plan<'p>(
         objects,
         warnings,
         lacks_resources,
+        pending,
+        resource_policy,
         later: None,
         report,
     };
-    for turn in [ResourcePhase::Before, ResourcePhase::After] {
-        let lines = whole.resources(whole.past.point, turn).lines().await?;
+    for turn in [ResourcePhase::Namespace, ResourcePhase::Before, ResourcePhase::After] {
+        let mut lines = whole.resources(whole.past.point, turn).lines().await?;
+        // The namespace is also a dependency of the objects in it.
+        lines.retain(|line| whole.objects.iter().all(|known| known.path != line.path));
         whole.objects.extend(lines);
     }
     Ok(whole)
@@ -260,9 +284,27 @@ pub(super) fn not_empty(was_new: bool) -> RestoreError {
     )
 }
 
+fn needs_import(line: &ServerPlanEntry) -> bool {
+    !matches!(line.action, RestoreAction::Unchanged | RestoreAction::Skip)
+}
+
+fn newer_resources_warning(wanted: &Export, found: &LiveControllerState) -> Option<String> {
+    let (LiveControllerState::Empty(found) | LiveControllerState::State(found)) = found else {
+        return None;
+    };
+    let names: Vec<&str> = ExportPair { wanted, found }.newer_resources().collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "custom resources that are not in the backup stay in effect: {}",
+            first_names(&names)
+        )
+    })
+}
+
 fn key_lines(
     past: &NeuVectorRestoreInput<'_>,
     found: &LiveControllerState,
+    resource_policy: ConflictPolicy,
 ) -> Vec<ServerPlanEntry> {
     let wanted = &past.backup.export;
     let (live, in_the_way) = match found {
@@ -278,8 +320,19 @@ fn key_lines(
         }
     };
     let (side, mut opener) = (ExportPair { wanted, found: live }, past.opener.borrow_mut());
-    let line = |key: &String| {
-        lines::key_line(key, wanted, &side.compare_key(key, &mut opener), in_the_way)
+    let of_resources: BTreeMap<_, _> =
+        side.resource_differences().into_iter().map(|of| (of.key, of.fields)).collect();
+    let resource_action = match found {
+        LiveControllerState::State(_) => ServerPlanEntry::by_policy(resource_policy),
+        _ => in_the_way,
+    };
+    let line = |key: &String| match (of_resources.get(key), side.compare_key(key, &mut opener)) {
+        (Some(fields), KeyComparison::Equal | KeyComparison::Own(_)) => {
+            let differs = KeyComparison::Differs(fields.clone());
+            let line = lines::key_line(key, wanted, &differs, resource_action);
+            ServerPlanEntry { reason: lines::SET_BY_RESOURCE.to_owned(), ..line }
+        }
+        (_, comparison) => lines::key_line(key, wanted, &comparison, in_the_way),
     };
     let purged = |key: &String| {
         ServerPlanEntry::new(
@@ -291,7 +344,7 @@ fn key_lines(
     };
     let mut lines: Vec<ServerPlanEntry> =
         wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect();
-    if lines.iter().any(|line| line.action != RestoreAction::Unchanged) {
+    if lines.iter().any(needs_import) {
         let reason = "learned after the backup; will be removed, and its groups keep their mode";
         lines.extend(
             side.learned_since().map(|key| {

@@ -11,8 +11,6 @@ use prost::Message;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use crate::core_entries::KEYRING;
-
 pub(super) type VaultPlaintext = Zeroizing<Vec<u8>>;
 
 /// Decrypts a concatenation of nonce, ciphertext and tag.
@@ -27,9 +25,12 @@ fn open(cipher: &Aes256Gcm, associated: &[u8], sealed: &[u8]) -> Option<VaultPla
 
 /// A value encrypted by Vault's seal.
 #[derive(Message)]
-pub(super) struct SealWrappedValue {
+pub struct SealWrappedValue {
     #[prost(bytes = "vec", tag = "1")]
     sealed: Vec<u8>,
+    /// Empty if the nonce precedes the ciphertext.
+    #[prost(bytes = "vec", tag = "2")]
+    nonce: Vec<u8>,
     #[prost(message, optional, tag = "5")]
     key: Option<KeyInfo>,
 }
@@ -38,16 +39,35 @@ pub(super) struct SealWrappedValue {
 struct KeyInfo {
     #[prost(string, tag = "3")]
     id: String,
+    #[prost(bytes = "vec", tag = "5")]
+    wrapped_data_key: Vec<u8>,
 }
 
 impl SealWrappedValue {
-    pub(super) fn key_id(self) -> Option<String> {
-        self.key.map(|key| key.id).filter(|id| !id.is_empty())
+    /// Returns the ID that the seal recorded for its key.
+    pub fn key_id(&self) -> Option<&str> {
+        self.key.as_ref().map(|key| key.id.as_str()).filter(|id| !id.is_empty())
     }
 
-    /// Decrypts a wrapped value with the combined unseal key.
+    /// Returns whether the key service encrypted a data key, rather than the value itself.
+    pub fn is_envelope(&self) -> bool {
+        self.key.as_ref().is_some_and(|key| !key.wrapped_data_key.is_empty())
+    }
+
+    /// Returns the bytes that the key service encrypted: the data key or the value.
+    pub fn kms_ciphertext(&self) -> &[u8] {
+        let key = self.key.as_ref().filter(|_| self.is_envelope());
+        key.map_or(&self.sealed, |key| &key.wrapped_data_key)
+    }
+
+    /// Decrypts the value with a data key, a static seal key or the combined unseal key.
+    pub fn decrypt_with(&self, key: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+        open(&Aes256Gcm::new_from_slice(key).ok()?, &[], &[&self.nonce[..], &self.sealed].concat())
+    }
+
+    /// Decodes a wrapped value and decrypts it with `key`.
     pub(super) fn open(bytes: &[u8], key: &[u8]) -> Option<VaultPlaintext> {
-        open(&Aes256Gcm::new_from_slice(key).ok()?, &[], &Self::decode(bytes).ok()?.sealed)
+        Self::decode(bytes).ok()?.decrypt_with(key)
     }
 }
 
@@ -84,8 +104,9 @@ fn split_entry<'e>(key: &'e str, value: &'e [u8]) -> Option<(u32, &'e [u8], &'e 
 }
 
 impl Barrier {
-    pub(super) fn of(keyring: &[u8], root_key: &[u8]) -> Option<Self> {
-        let (_, associated, sealed) = split_entry(KEYRING, keyring)?;
+    /// Decrypts the keyring that is stored at `key`.
+    pub(super) fn of(key: &str, keyring: &[u8], root_key: &[u8]) -> Option<Self> {
+        let (_, associated, sealed) = split_entry(key, keyring)?;
         let text = open(&Aes256Gcm::new_from_slice(root_key).ok()?, associated, sealed)?;
         let Keyring { keys } = serde_json::from_slice(&text).ok()?;
         let cipher = |KeyringTerm { term, value }| {

@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::value::RawValue;
 
-use super::barrier::{Barrier, SealWrappedValue, VaultPlaintext};
+use super::barrier::{SealWrappedValue, VaultPlaintext};
+use super::config_item::{ConfigItem, ConfigItemReader};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::kv;
-use super::mounts::{self, VaultMount, has_separate_seal, split_namespace};
+use super::mounts::{self, VaultMount, split_namespace};
+use super::namespaces::NamespaceBarriers;
 use super::outline::VaultOutline;
 use super::secret::{KvSecret, KvSecretVersion, KvVersionState};
 use super::unseal::{UnsealOutcome, VaultDecryptError};
-use crate::core_entries::{CLUSTER, KEYRING};
+use crate::core_entries::CLUSTER;
 use crate::{ArchiveError, ContentFingerprint, fingerprint_parts};
 
 const UNDECRYPTABLE_ENTRY: ArchiveError =
@@ -27,23 +29,41 @@ pub struct VaultCatalog {
     pub mounts: Vec<VaultMount>,
     /// Secrets by path, including the mount path.
     pub secrets: BTreeMap<String, KvSecret>,
+    /// Policies, roles, entities and groups by API path.
+    pub config_items: BTreeMap<String, ConfigItem>,
     /// Number of entries that were decrypted.
     pub opened: u64,
-    /// Number of entries skipped because their namespace has its own seal.
+    /// Number of entries skipped because their namespace is sealed.
     pub unopened: u64,
+    /// Paths of the namespaces that have their own seal, and whose keys were not provided.
+    pub sealed_namespaces: Vec<String>,
+    /// Log files of the file audit devices.
+    pub audit_files: Vec<String>,
     /// Terms of the barrier's keys.
     pub terms: Vec<u32>,
     /// Cluster ID, as reported by `sys/health`.
     pub cluster_id: Option<String>,
 }
 
-/// A Vault snapshot that was decrypted and authenticated with its unseal keys.
+impl VaultCatalog {
+    /// Returns the sealed namespace that contains `path`, if any.
+    pub fn sealed_namespace_of(&self, path: &str) -> Option<&str> {
+        let path = format!("{path}/");
+        self.sealed_namespaces.iter().map(String::as_str).find(|sealed| path.starts_with(sealed))
+    }
+}
+
+/// A Vault snapshot that was decrypted and authenticated with its unseal keys or seal key.
 pub struct DecryptedVault {
     pub catalog: VaultCatalog,
-    /// The provided unseal keys that belong to this Vault.
+    /// The provided unseal keys that belong to this Vault. Empty with auto-unseal.
     pub shares: Vec<UnsealKeyShare>,
+    /// The provided unseal keys that belong to namespaces with their own seal.
+    pub namespace_shares: Vec<UnsealKeyShare>,
+    /// The combined unseal key, or `None` with auto-unseal.
+    unseal_key: Option<VaultPlaintext>,
     outline: VaultOutline,
-    barrier: Barrier,
+    barrier: NamespaceBarriers,
     /// Salts of the KV v2 engines, by mount path.
     salts: HashMap<String, VaultPlaintext>,
 }
@@ -55,7 +75,7 @@ impl VaultOutline {
         &self,
         keys: &UnsealKeySet,
     ) -> Result<Vec<UnsealKeyShare>, VaultDecryptError> {
-        Ok(self.unseal(keys)?.shares)
+        Ok(self.keyring().unseal(keys)?.shares)
     }
 
     /// Decrypts the keyring, the sealed checksums and every entry.
@@ -65,27 +85,39 @@ impl VaultOutline {
         let UnsealOutcome { barrier, key, shares } = self.unseal(keys)?;
         let archive = &self.snapshot.archive;
         if let Some(sealed) = &archive.sealed_sums
-            && SealWrappedValue::open(sealed, &key)
-                .is_none_or(|sums| lines(&sums) != lines(&archive.sums))
+            && match &key {
+                Some(key) => SealWrappedValue::open(sealed, key),
+                None => self.decrypt_with_seal(sealed, keys)?,
+            }
+            .is_none_or(|sums| lines(&sums) != lines(&archive.sums))
         {
             let what = "SHA256SUMS.sealed does not match the archive members, or was encrypted with a \
                  different key than the state";
             return Err(ArchiveError::Damaged(what).into());
         }
+        let barrier = NamespaceBarriers::unseal(&self.core, barrier, keys)?;
         let mut reading =
             VaultCatalogBuilder::new(mounts::read(&self.core, &barrier)?, archive.taken);
         self.for_each_entry(&mut |key, value| {
-            if has_separate_seal(&self.core, key) {
+            if barrier.is_sealed(key) {
                 reading.catalog.unopened += 1;
-            } else if key != KEYRING && (barrier.has_key_for(key, value) || is_behind_barrier(key))
-            {
+            } else if barrier.is_encrypted(key, value) {
                 reading.add(key, &barrier.open(key, value).ok_or(UNDECRYPTABLE_ENTRY)?)?;
             }
             Ok(())
         })?;
         let (mut catalog, salts) = reading.finish();
         catalog.terms = barrier.terms();
-        Ok(DecryptedVault { catalog, shares, outline: self.clone(), barrier, salts })
+        catalog.sealed_namespaces.clone_from(&barrier.sealed);
+        Ok(DecryptedVault {
+            catalog,
+            shares,
+            namespace_shares: barrier.shares.clone(),
+            unseal_key: key,
+            outline: self.clone(),
+            barrier,
+            salts,
+        })
     }
 }
 
@@ -95,14 +127,9 @@ fn lines(sums: &[u8]) -> BTreeSet<&[u8]> {
     sums.split(|byte| *byte == b'\n').collect()
 }
 
-/// Returns whether the entry must be encrypted. Outside these prefixes, Vault stores a few
-/// plaintext entries that vary by version.
-fn is_behind_barrier(key: &str) -> bool {
-    ["logical/", "auth/", "sys/"].iter().any(|folder| split_namespace(key).1.starts_with(folder))
-}
-
 struct VaultCatalogBuilder {
     catalog: VaultCatalog,
+    config_items: ConfigItemReader,
     /// Index into the mounts, by storage prefix.
     by_storage: HashMap<String, usize>,
     salts: HashMap<String, VaultPlaintext>,
@@ -116,10 +143,21 @@ impl VaultCatalogBuilder {
         let by_storage =
             (0..).zip(&mounts).map(|(at, mount)| (mount.storage.clone(), at)).collect();
         let catalog = VaultCatalog { mounts, ..VaultCatalog::default() };
-        Self { catalog, by_storage, salts: HashMap::new(), values: HashMap::new(), taken }
+        let config_items = ConfigItemReader::default();
+        Self {
+            catalog,
+            config_items,
+            by_storage,
+            salts: HashMap::new(),
+            values: HashMap::new(),
+            taken,
+        }
     }
 
     fn add(&mut self, key: &str, plain: &VaultPlaintext) -> Result<(), ArchiveError> {
+        if ["core/audit", "core/local-audit"].contains(&key) {
+            self.catalog.audit_files.extend(mounts::audit_files(plain));
+        }
         let VaultCatalog { mounts, secrets, opened, cluster_id, .. } = &mut self.catalog;
         *opened += 1;
         if key == CLUSTER {
@@ -133,6 +171,7 @@ impl VaultCatalogBuilder {
             return Ok(());
         };
         mount.entries += 1;
+        self.config_items.add(mount, name, plain);
         match (mount.kv_version, name.strip_prefix(&mount.inner)) {
             (None, _) => mount.mark = fingerprint_parts(&[&mount.mark, name.as_bytes(), plain]),
             (Some(1), _) => {
@@ -193,11 +232,21 @@ impl VaultCatalogBuilder {
             let about = serde_json::to_vec(&*secret).unwrap_or_default();
             secret.mark = fingerprint_parts(&[&about, values.as_flattened()]);
         }
+        self.catalog.config_items = self.config_items.finish(&self.catalog.mounts);
         (self.catalog, self.salts)
     }
 }
 
 impl DecryptedVault {
+    /// Returns whether both snapshots require the same unseal keys or seal key. The key generation
+    /// cannot tell, because it also changes when the root key is rotated.
+    pub fn requires_same_keys(&self, other: &Self) -> bool {
+        let (seal, other_seal) = (&self.outline.seal, &other.outline.seal);
+        self.unseal_key == other.unseal_key
+            && seal.kind == other_seal.kind
+            && (seal.kind == "transit" || seal.key_id == other_seal.key_id)
+    }
+
     /// Returns the information that is readable without keys.
     pub const fn outline(&self) -> &VaultOutline {
         &self.outline

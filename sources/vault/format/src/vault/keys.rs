@@ -1,6 +1,8 @@
 //! Parses unseal keys from `vault operator init` output, an unsealer's Kubernetes Secret, or plain
 //! lines of text. Errors give the location of an invalid key, never its content.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
 use proto_types::{Code, file_text};
@@ -8,6 +10,7 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::barrier::from_base64;
+use super::seal_key::SealKey;
 
 /// Key list fields in the JSON or YAML output of `init` and `rekey`. Each command prints the same
 /// keys in two encodings.
@@ -35,10 +38,14 @@ impl UnsealKeyShare {
 pub struct UnsealKeySet {
     /// Unseal keys, in the order found.
     pub shares: Vec<UnsealKeyShare>,
+    /// Access to the seal key, which decrypts the snapshots of an auto-unsealed Vault.
+    pub seal: Option<Arc<dyn SealKey>>,
     /// The last root token found.
     pub root_token: Option<Zeroizing<String>>,
     /// Whether the input had recovery keys, which cannot decrypt a snapshot.
     pub has_recovery_keys: bool,
+    /// The recovery keys in hex. Keys that are not hex or base64 are kept as written.
+    pub recovery_keys: Vec<Zeroizing<String>>,
 }
 
 /// An error from parsing unseal keys.
@@ -100,8 +107,12 @@ impl UnsealKeySet {
         let name = name.to_ascii_lowercase().replace('_', "-");
         // Entry names include the Vault's namespace and name, so only the suffix is significant.
         let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
-        if word.starts_with('{') {
-            // Either a complete `init.json` or unrelated JSON.
+        let is_key_line = |line| {
+            split_label(line)
+                .is_some_and(|(label, _)| label.contains("unseal") || label.contains("recovery"))
+        };
+        if word.starts_with('{') || word.lines().any(is_key_line) {
+            // The whole output of `init`, a file of variables, or unrelated JSON.
             return match self.add_file(&place, value) {
                 Err(UnsealKeyParseError::None(_)) => Ok(()),
                 added => added,
@@ -111,7 +122,7 @@ impl UnsealKeySet {
         } else if ["root-token", "roottoken", "root"].iter().any(|end| stem.ends_with(end)) {
             self.root_token = Some(Zeroizing::new(word.to_owned()));
         } else if stem.ends_with("recovery-key") {
-            self.has_recovery_keys = true;
+            self.add_recovery_key(word);
         }
         Ok(())
     }
@@ -140,11 +151,21 @@ impl UnsealKeySet {
         Ok(())
     }
 
+    /// Adds a recovery key. It cannot be checked offline, so a PGP-encrypted key is accepted too.
+    pub fn add_recovery_key(&mut self, text: &str) {
+        let bytes = hex::decode(text).ok().map(Zeroizing::new).or_else(|| from_base64(text));
+        let key = bytes.map_or_else(|| text.to_owned(), |bytes| hex::encode(&bytes));
+        self.recovery_keys.push(Zeroizing::new(key));
+        self.has_recovery_keys = true;
+    }
+
     /// Merges `others` into this set.
     pub fn extend(&mut self, others: Self) {
         self.shares.extend(others.shares);
+        self.seal = others.seal.or(self.seal.take());
         self.root_token = others.root_token.or(self.root_token.take());
         self.has_recovery_keys |= others.has_recovery_keys;
+        self.recovery_keys.extend(others.recovery_keys);
     }
 
     /// Adds the keys in a JSON or YAML document. Returns whether its format was recognized.
@@ -166,15 +187,21 @@ impl UnsealKeySet {
             return Ok(true);
         }
         let shares = LISTS.iter().find_map(list).or(document.as_array());
-        for (number, share) in (1..).zip(shares.into_iter().flatten()) {
+        // The key file of a backup also has the keys of namespaces with their own seal.
+        let all = shares.into_iter().chain(list(&"namespace_keys_hex")).flatten();
+        for (number, share) in (1..).zip(all) {
             self.add_share(format!("key {number} of {place}"), share.as_str().unwrap_or_default())?;
         }
         if let Some(token) = document["root_token"].as_str().filter(|token| !token.is_empty()) {
             self.root_token = Some(Zeroizing::new(token.to_owned()));
         }
-        let has_recovery_keys = RECOVERY_LISTS.iter().any(|name| list(name).is_some());
-        self.has_recovery_keys |= has_recovery_keys;
-        Ok(shares.is_some() || has_recovery_keys || document["kind"].is_string())
+        let recovery_keys = RECOVERY_LISTS.iter().find_map(list);
+        for key in recovery_keys.into_iter().flatten() {
+            self.add_recovery_key(key.as_str().unwrap_or_default());
+        }
+        // With auto-unseal, a document may have a root token and no keys.
+        let has_known_field = ["kind", "root_token"].iter().any(|name| document[name].is_string());
+        Ok(shares.is_some() || recovery_keys.is_some() || has_known_field)
     }
 
     fn add_lines(&mut self, place: &str, text: &str) -> Result<(), UnsealKeyParseError> {
@@ -187,13 +214,13 @@ impl UnsealKeySet {
                 None if is_printed => continue,
                 None => (String::new(), line),
             };
-            // Strip a trailing ANSI color code.
-            let rest = rest.split('\x1b').next().unwrap_or_default();
+            // Strip a trailing ANSI color code or comment.
+            let rest = rest.split(['\x1b', '#']).next().unwrap_or_default();
             let words =
                 rest.split([' ', '\t', ',', ';', '"', '\'']).filter(|word| !word.is_empty());
             for word in words {
                 if label.contains("recovery") {
-                    self.has_recovery_keys = true;
+                    self.add_recovery_key(word);
                 } else if label.contains("token") || is_token(word) {
                     self.root_token = Some(Zeroizing::new(word.to_owned()));
                 } else {
@@ -205,9 +232,10 @@ impl UnsealKeySet {
     }
 }
 
-/// Splits a line such as `Unseal Key 1: …` or `Initial Root Token: …` into label and value.
+/// Splits a line such as `Unseal Key 1: …`, `Initial Root Token: …` or `export KEY_1=…` into label
+/// and value.
 fn split_label(line: &str) -> Option<(String, &str)> {
-    let (label, rest) = line.split_once(':')?;
+    let (label, rest) = line.split_once([':', '=']).filter(|(_, rest)| !rest.is_empty())?;
     let label = label.to_ascii_lowercase();
     let stem = label.trim_end_matches(|c: char| c.is_ascii_digit() || " _-#".contains(c));
     (stem.ends_with("key") || stem.ends_with("token")).then(|| (label.clone(), rest))

@@ -34,6 +34,8 @@ struct KvKeyMetadata {
     delete_version_after: Option<Duration>,
     #[prost(btree_map = "string, string", tag = "10")]
     custom: BTreeMap<String, String>,
+    #[prost(bool, tag = "400")]
+    metadata_cas_required: bool,
 }
 
 #[derive(Message, PartialEq)]
@@ -60,17 +62,34 @@ struct KvEngineConfig {
     cas_required: bool,
     #[prost(message, optional, tag = "3")]
     delete_version_after: Option<Duration>,
+    #[prost(bool, tag = "400")]
+    metadata_cas_required: bool,
 }
 
-fn kv_settings(max_versions: u32, cas_required: bool, after: Option<Duration>) -> KvSettings {
+fn kv_settings(
+    max_versions: u32,
+    cas_required: bool,
+    after: Option<Duration>,
+    metadata_cas_required: bool,
+) -> KvSettings {
     let after = after.and_then(|after| u64::try_from(after.seconds).ok());
-    KvSettings { max_versions, cas_required, delete_version_after: after.unwrap_or(0) }
+    KvSettings {
+        max_versions,
+        cas_required,
+        delete_version_after: after.unwrap_or(0),
+        metadata_cas_required,
+    }
 }
 
 /// Decodes an engine's `config` entry.
 pub(super) fn config(plain: &[u8]) -> Result<KvSettings, ArchiveError> {
     let found = KvEngineConfig::decode(plain).map_err(|_| UNKNOWN)?;
-    Ok(kv_settings(found.max_versions, found.cas_required, found.delete_version_after))
+    Ok(kv_settings(
+        found.max_versions,
+        found.cas_required,
+        found.delete_version_after,
+        found.metadata_cas_required,
+    ))
 }
 
 fn millis(time: Timestamp) -> Option<u64> {
@@ -104,7 +123,12 @@ pub(super) fn metadata(
         current: found.current,
         versions: found.versions.into_iter().map(version).collect(),
         custom_metadata: found.custom,
-        keeping: kv_settings(found.max_versions, found.cas_required, found.delete_version_after),
+        keeping: kv_settings(
+            found.max_versions,
+            found.cas_required,
+            found.delete_version_after,
+            found.metadata_cas_required,
+        ),
         updated_ms: found.updated.and_then(millis),
         mark: crate::ContentFingerprint::default(),
     };
@@ -122,4 +146,17 @@ pub(super) fn data(plain: &[u8]) -> Result<VaultPlaintext, ArchiveError> {
 pub(super) fn version_name(salt: &[u8], path: &str, number: u64) -> String {
     let hash = hex::encode(Sha256::digest([salt, format!("{path}|{number}").as_bytes()].concat()));
     format!("versions/{}/{}", &hash[..3], &hash[3..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vault_openbao_metadata_cas_setting_is_decoded() {
+        // Field 400, set to true.
+        let stored = [0x80, 0x19, 1];
+        assert!(config(&stored).unwrap().metadata_cas_required);
+        assert!(metadata(&stored, "secret/", 0).unwrap().1.keeping.metadata_cas_required);
+    }
 }

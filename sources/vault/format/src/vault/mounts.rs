@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::barrier::{Barrier, VaultPlaintext};
+use super::barrier::VaultPlaintext;
+use super::namespaces::{Namespace, NamespaceBarriers};
+use super::config_item::{ConfigFields, is_unset};
 use super::secret::KvSettings;
-use crate::core_entries::{NAMESPACES, SEAL_CONFIG, TABLES};
+use crate::core_entries::TABLES;
 use crate::{ArchiveError, ContentFingerprint};
 
 const TABLE_BYTES_MAX: u64 = 256 << 20;
@@ -34,6 +37,16 @@ pub struct VaultMount {
     pub is_local: bool,
     /// Versioning settings of the engine.
     pub keeping: KvSettings,
+    /// The settings of `vault secrets tune` that are set, with durations in seconds.
+    #[serde(default)]
+    pub tuning: ConfigFields,
+    #[serde(default)]
+    pub seal_wrap: bool,
+    #[serde(default)]
+    pub external_entropy_access: bool,
+    /// ID by which identity aliases refer to an auth method.
+    #[serde(skip)]
+    pub(super) accessor: String,
     /// Number of storage entries. For `sys/`, only policies are counted.
     pub entries: u64,
     /// Fingerprint of those entries.
@@ -74,14 +87,22 @@ struct MountTableEntry {
     namespace_id: String,
     #[serde(default)]
     local: bool,
+    #[serde(default)]
+    accessor: String,
+    config: Option<ConfigFields>,
+    #[serde(default)]
+    seal_wrap: bool,
+    #[serde(default)]
+    external_entropy_access: bool,
 }
 
-#[derive(Deserialize)]
-struct Namespace {
-    id: String,
-    #[serde(default)]
-    uuid: String,
-    path: String,
+/// Converts a mount's stored `config` to the form that Vault's API returns.
+fn tuning(mut config: ConfigFields) -> ConfigFields {
+    config.retain(|_, value| !is_unset(value));
+    for (_, value) in config.iter_mut().filter(|(name, _)| name.ends_with("_lease_ttl")) {
+        *value = Value::from(value.as_i64().map(|nanoseconds| nanoseconds / 1_000_000_000));
+    }
+    config
 }
 
 /// Splits a storage key into its namespace prefix, which may be empty, and the remainder.
@@ -90,14 +111,8 @@ pub(super) fn split_namespace(key: &str) -> (&str, &str) {
     key.split_at(end.map_or(0, |end| "namespaces/".len() + end + 1))
 }
 
-/// Returns whether the key is in a namespace that has its own seal.
-pub(super) fn has_separate_seal(core: &BTreeMap<String, Vec<u8>>, key: &str) -> bool {
-    let (folder, _) = split_namespace(key);
-    !folder.is_empty() && core.contains_key(&format!("{folder}{SEAL_CONFIG}"))
-}
-
 /// Parses JSON, or gzipped JSON prefixed with `G`.
-fn json<T: for<'t> Deserialize<'t>>(plain: &VaultPlaintext) -> Result<T, ArchiveError> {
+pub(super) fn json<T: for<'t> Deserialize<'t>>(plain: &VaultPlaintext) -> Result<T, ArchiveError> {
     let mut text = Vec::new();
     let text = match plain.strip_prefix(b"G") {
         Some(packed) => {
@@ -110,13 +125,26 @@ fn json<T: for<'t> Deserialize<'t>>(plain: &VaultPlaintext) -> Result<T, Archive
     serde_json::from_slice(text).map_err(|_| UNKNOWN)
 }
 
+/// Returns the paths that the file devices in an audit table write to.
+pub(super) fn audit_files(plain: &VaultPlaintext) -> impl Iterator<Item = String> {
+    let entries = json::<MountTable>(plain).ok().and_then(|table| table.entries);
+    let files = entries.into_iter().flatten().filter(|entry| entry.engine == "file");
+    files
+        .filter_map(|entry| {
+            let mut options = entry.options?;
+            options.remove("file_path").or_else(|| options.remove("path"))
+        })
+        .filter(|path| !["stdout", "discard"].contains(&path.as_str()))
+}
+
 /// Returns all mounts, sorted by path.
 pub(super) fn read(
     core: &BTreeMap<String, Vec<u8>>,
-    barrier: &Barrier,
+    barrier: &NamespaceBarriers,
 ) -> Result<Vec<VaultMount>, ArchiveError> {
-    let (mut namespaces, mut entries) = (BTreeMap::new(), Vec::new());
-    for (key, value) in core.iter().filter(|(key, _)| !has_separate_seal(core, key)) {
+    let namespaces: BTreeMap<_, _> = barrier.namespaces.iter().map(|of| (&of.id, of)).collect();
+    let mut entries = Vec::new();
+    for (key, value) in core.iter().filter(|(key, _)| !barrier.is_sealed(key)) {
         let (_, name) = split_namespace(key);
         let is_in = |folder: &str| name.strip_prefix(folder).is_some_and(|n| n.starts_with('/'));
         let open = || {
@@ -128,10 +156,6 @@ pub(super) fn read(
                 false => vec![json::<MountTableEntry>(&open()?)?],
             };
             entries.extend(found.into_iter().map(|entry| (table.ends_with("auth"), entry)));
-        } else if is_in(NAMESPACES) {
-            // Vault Enterprise stores namespaces in an undocumented format.
-            let namespace = json::<Namespace>(&open()?).ok();
-            namespaces.extend(namespace.map(|namespace| (namespace.id.clone(), namespace)));
         }
     }
     let mount = |(is_auth, entry): (bool, MountTableEntry)| {
@@ -159,6 +183,10 @@ pub(super) fn read(
             namespace: above,
             is_local: entry.local,
             keeping: KvSettings::default(),
+            tuning: tuning(entry.config.unwrap_or_default()),
+            seal_wrap: entry.seal_wrap,
+            external_entropy_access: entry.external_entropy_access,
+            accessor: entry.accessor,
             entries: 0,
             mark: ContentFingerprint::default(),
         }

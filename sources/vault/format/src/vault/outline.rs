@@ -24,7 +24,7 @@ pub struct VaultSealConfig {
     /// Number of unseal keys required to unseal.
     #[serde(rename(deserialize = "secret_threshold"))]
     pub threshold: u8,
-    /// Key ID in the KMS.
+    /// Key ID in the KMS. A transit seal records only the key's version.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
 }
@@ -34,14 +34,29 @@ impl VaultSealConfig {
     pub fn is_shamir(&self) -> bool {
         self.kind == "shamir"
     }
+
+    /// Returns advice on the flag that decrypts a snapshot with this seal.
+    pub fn decryption_hint(&self) -> &'static str {
+        match self.kind.as_str() {
+            "shamir" => "pass the unseal keys, without a --seal-* flag",
+            "transit" => {
+                "pass --seal-config with the Vault server's configuration file, which has the \
+                 `seal \"transit\"` stanza"
+            }
+            "static" => "pass --seal-key with the key file of the static seal",
+            _ => "pass --seal-command with a command that decrypts its input with that KMS key",
+        }
+    }
 }
 
 impl std::fmt::Display for VaultSealConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.key_id {
             _ if self.is_shamir() => write!(f, "{} of {} unseal keys", self.threshold, self.shares),
-            Some(id) => write!(f, "the key {id} of a {} seal (auto-unseal)", self.kind),
-            None => write!(f, "the key of a {} seal (auto-unseal)", self.kind),
+            Some(id) if self.kind != "transit" => {
+                write!(f, "the {} seal key {id} (auto-unseal)", self.kind)
+            }
+            _ => write!(f, "the {} seal key (auto-unseal; its name is not recorded)", self.kind),
         }
     }
 }
@@ -50,8 +65,8 @@ impl std::fmt::Display for VaultSealConfig {
 #[derive(Clone)]
 pub struct VaultOutline {
     pub seal: VaultSealConfig,
-    /// SHA-256 of the encrypted root key. It is the same for all snapshots that the same unseal
-    /// keys decrypt.
+    /// SHA-256 of the encrypted root key. It changes with the unseal keys, and when the root key
+    /// is rotated.
     pub generation: String,
     /// The Vault's cluster name, if it is stored in plaintext.
     pub cluster_name: Option<String>,
@@ -102,7 +117,7 @@ impl Snapshot {
         }
         let wrapped =
             core.get(ROOT_KEY).and_then(|bytes| SealWrappedValue::decode(&bytes[..]).ok());
-        seal.key_id = wrapped.and_then(SealWrappedValue::key_id);
+        seal.key_id = wrapped.as_ref().and_then(SealWrappedValue::key_id).map(str::to_owned);
         // Before Vault 1.3, the unseal keys combined directly into the root key.
         let generation = hex::encode(Sha256::digest(core.get(ROOT_KEY).unwrap_or(keyring)));
         let name = core.get(CLUSTER_NAME).map(|name| String::from_utf8_lossy(name).into_owned());

@@ -53,6 +53,9 @@ pub struct KvSettings {
     pub cas_required: bool,
     /// Seconds after which a version is deleted, or 0 if unset.
     pub delete_version_after: u64,
+    /// Whether metadata writes require check-and-set. Only OpenBao has this setting.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub metadata_cas_required: bool,
 }
 
 /// A secret in a KV engine.

@@ -1,8 +1,11 @@
-//! Recovers the barrier keys from unseal keys.
+//! Recovers the barrier keys from unseal keys or from the seal key.
 //!
 //! An unseal key does not identify its Vault, so combinations are tried until AES-GCM
 //! authentication succeeds.
 
+use std::collections::BTreeMap;
+
+use prost::Message;
 use proto_types::{Code, count};
 use vsss_rs::Gf256;
 use zeroize::Zeroizing;
@@ -10,6 +13,7 @@ use zeroize::Zeroizing;
 use super::barrier::{Barrier, SealWrappedValue, VaultPlaintext, from_base64};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::outline::{VaultOutline, VaultSealConfig};
+use super::seal_key::SealError;
 use crate::ArchiveError;
 use crate::core_entries::{KEYRING, ROOT_KEY};
 
@@ -25,6 +29,9 @@ pub enum VaultDecryptError {
          decrypt it"
     )]
     AutoUnseal(VaultSealConfig),
+    /// The seal key could not be used, or it is the wrong key.
+    #[error("the Vault snapshot requires {seal}, but {failure}")]
+    Seal { seal: VaultSealConfig, failure: SealError },
     /// There are fewer keys than the threshold.
     #[error(
         "not enough keys to decrypt the Vault snapshot, which requires {seal} (key generation \
@@ -54,17 +61,17 @@ impl VaultDecryptError {
     pub const fn code(&self) -> Code {
         match self {
             Self::AutoUnseal(_) | Self::TooFew { .. } => Code::KeyMissing,
+            Self::Seal { failure, .. } => failure.code,
             Self::Wrong { .. } => Code::WrongKey,
             Self::Flaw(flaw) => flaw.code(),
         }
     }
 
     /// Returns the suggested fix.
-    pub const fn remedy(&self) -> &'static str {
+    pub fn remedy(&self) -> &'static str {
         match self {
-            Self::AutoUnseal(_) => {
-                "restore the snapshot into a Vault whose `seal` stanza has access to that key"
-            }
+            Self::AutoUnseal(seal) => seal.decryption_hint(),
+            Self::Seal { failure, .. } => failure.remedy,
             Self::TooFew { .. } => {
                 "provide enough distinct unseal keys from the set that was in use when the \
                  snapshot was taken"
@@ -82,8 +89,8 @@ impl VaultDecryptError {
 /// The key material recovered by unsealing.
 pub(super) struct UnsealOutcome {
     pub(super) barrier: Barrier,
-    /// The combined unseal key.
-    pub(super) key: VaultPlaintext,
+    /// The combined unseal key, or `None` with auto-unseal.
+    pub(super) key: Option<VaultPlaintext>,
     /// All provided shares of that key.
     pub(super) shares: Vec<UnsealKeyShare>,
 }
@@ -116,8 +123,74 @@ fn key_combinations(all: usize, size: usize) -> impl Iterator<Item = Vec<usize>>
 }
 
 impl VaultOutline {
+    pub(super) fn keyring(&self) -> SealedKeyring<'_> {
+        let generation = self.short_generation();
+        SealedKeyring { core: &self.core, prefix: "", seal: &self.seal, generation }
+    }
+
+    /// Decrypts the keyring with the unseal keys or the seal key, whichever the seal requires.
     pub(super) fn unseal(&self, keys: &UnsealKeySet) -> Result<UnsealOutcome, VaultDecryptError> {
-        let (seal, generation) = (self.seal.clone(), self.short_generation().to_owned());
+        if self.seal.is_shamir() {
+            return self.keyring().unseal(keys);
+        }
+        let wrapped = self.core.get(ROOT_KEY).ok_or(ArchiveError::Lacks(ROOT_KEY))?;
+        // A key service may return anything, so only the keyring proves that its result is right.
+        let root_keys = self.decrypt_with_seal(wrapped, keys)?;
+        let barrier = root_keys.and_then(|text| self.keyring().open_with_root_keys(&text));
+        let barrier = barrier.ok_or_else(|| VaultDecryptError::Seal {
+            seal: self.seal.clone(),
+            failure: SealError::new(
+                Code::WrongKey,
+                "the provided seal key does not decrypt it",
+                "use the seal key that was in use when the snapshot was taken. A seal command must \
+                 print only the plaintext, as raw bytes or base64",
+            ),
+        })?;
+        Ok(UnsealOutcome { barrier, key: None, shares: Vec::new() })
+    }
+
+    /// Checks that the seal key in `keys`, if there is one, applies to this snapshot and decrypts
+    /// its keyring.
+    pub fn check_seal_key(&self, keys: &UnsealKeySet) -> Result<(), VaultDecryptError> {
+        match &keys.seal {
+            None => Ok(()),
+            Some(_) if self.seal.is_shamir() => {
+                let (message, remedy) = ("a seal key was provided", self.seal.decryption_hint());
+                let failure = SealError::new(Code::InvalidArgument, message, remedy);
+                Err(VaultDecryptError::Seal { seal: self.seal.clone(), failure })
+            }
+            Some(_) => self.unseal(keys).map(drop),
+        }
+    }
+
+    /// Decrypts a value with the auto-unseal key. Returns `None` if it fails authentication.
+    pub(super) fn decrypt_with_seal(
+        &self,
+        wrapped: &[u8],
+        keys: &UnsealKeySet,
+    ) -> Result<Option<VaultPlaintext>, VaultDecryptError> {
+        let seal = self.seal.clone();
+        let Some(key) = &keys.seal else { return Err(VaultDecryptError::AutoUnseal(seal)) };
+        let value = SealWrappedValue::decode(wrapped)
+            .map_err(|_| ArchiveError::Unknown("the seal uses an unsupported format"))?;
+        key.decrypt(&seal, &value).map_err(|failure| VaultDecryptError::Seal { seal, failure })
+    }
+}
+
+/// The encrypted keyring of a Vault, or of a namespace that has its own seal.
+pub(super) struct SealedKeyring<'o> {
+    pub(super) core: &'o BTreeMap<String, Vec<u8>>,
+    /// Storage prefix of the namespace. Empty for the root namespace.
+    pub(super) prefix: &'o str,
+    pub(super) seal: &'o VaultSealConfig,
+    /// The key generation, for errors.
+    pub(super) generation: &'o str,
+}
+
+impl SealedKeyring<'_> {
+    /// Decrypts the keyring with unseal keys.
+    pub(super) fn unseal(&self, keys: &UnsealKeySet) -> Result<UnsealOutcome, VaultDecryptError> {
+        let (seal, generation) = (self.seal.clone(), self.generation.to_owned());
         if !seal.is_shamir() {
             return Err(VaultDecryptError::AutoUnseal(seal));
         }
@@ -154,7 +227,7 @@ impl VaultOutline {
                     || combine(&[&[**share], &choice[1..]].concat()).is_some_and(|its| its == key)
             };
             let shares = distinct.iter().filter(belongs).map(|share| (*share).clone()).collect();
-            return Ok(UnsealOutcome { barrier, key, shares });
+            return Ok(UnsealOutcome { barrier, key: Some(key), shares });
         }
         let (first, last) = (&distinct[..threshold], &distinct[distinct.len() - threshold..]);
         let what = match combine(first) {
@@ -175,15 +248,26 @@ impl VaultOutline {
 
     /// Decrypts the keyring. Returns `None` if `key` is wrong.
     fn barrier(&self, key: &[u8]) -> Result<Option<Barrier>, ArchiveError> {
-        let keyring = self.core.get(KEYRING).ok_or(ArchiveError::Lacks(KEYRING))?;
-        let Some(wrapped) = self.core.get(ROOT_KEY) else { return Ok(Barrier::of(keyring, key)) };
+        self.entry(KEYRING).ok_or(ArchiveError::Lacks(KEYRING))?;
+        let Some(wrapped) = self.entry(ROOT_KEY) else { return Ok(self.open_with_root_key(key)) };
         let Some(text) = SealWrappedValue::open(wrapped, key) else { return Ok(None) };
-        let root_keys: Vec<&str> = serde_json::from_slice(&text).unwrap_or_default();
-        let root_key = root_keys.first().and_then(|text| from_base64(text));
-        let barrier = root_key.and_then(|root_key| Barrier::of(keyring, &root_key));
-        barrier
+        self.open_with_root_keys(&text)
             .map(Some)
             .ok_or(ArchiveError::Damaged("Vault's root key does not decrypt Vault's keyring"))
+    }
+
+    fn entry(&self, name: &str) -> Option<&Vec<u8>> {
+        self.core.get(&format!("{}{name}", self.prefix))
+    }
+
+    /// Decrypts the keyring with the JSON list of root keys that the seal protects.
+    fn open_with_root_keys(&self, text: &[u8]) -> Option<Barrier> {
+        let root_keys: Vec<&str> = serde_json::from_slice(text).ok()?;
+        self.open_with_root_key(&from_base64(root_keys.first()?)?)
+    }
+
+    fn open_with_root_key(&self, root_key: &[u8]) -> Option<Barrier> {
+        Barrier::of(&format!("{}{KEYRING}", self.prefix), self.entry(KEYRING)?, root_key)
     }
 }
 

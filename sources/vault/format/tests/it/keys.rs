@@ -51,7 +51,14 @@ fn keys_are_parsed_from_all_common_formats() {
         .zip(&base64)
         .map(|(number, key)| format!("\x1b[0mUnseal Key {number}: {key}\x1b[0m\n"))
         .collect();
+    let exported: String = (1..)
+        .zip(&base64)
+        .map(|(number, key)| format!("export VAULT_UNSEAL_KEY_{number}=\"{key}\" # saved\n"))
+        .collect();
+    let init_text = format!("{printed}\nInitial Root Token: {root}\n");
     let forms = [
+        (format!("export VAULT_ADDR=https://vault:8200\n{exported}VAULT_TOKEN={root}\n"), true),
+        (json!({"kind": "Secret", "stringData": {"init.txt": init_text}}).to_string(), true),
         (init.to_string(), true),
         (json!({"keys": hex, "keys_base64": base64, "root_token": root}).to_string(), true),
         (format!("unseal_keys_b64:\n- {}\nroot_token: {root}\n", base64.join("\n- ")), true),

@@ -1,5 +1,7 @@
 //! Restores selected KV entries to a running Consul, with their flags, using check-and-set.
 
+use std::collections::BTreeSet;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -18,6 +20,7 @@ use vault_format::consul::ConsulSnapshotKvEntry;
 use zeroize::Zeroizing;
 
 use super::super::keys::{ConsulKeyFile, FOLDER, path_of, record_of};
+use super::guards::{VAULT_KEYRING, VAULT_LOCK, vault_prefix};
 use super::{ConsulConnection, KIND};
 
 /// The file that a safety file contains instead of a snapshot: KV entries in the format of Consul's
@@ -33,6 +36,9 @@ struct ConsulKvEntry {
     value: Option<String>,
     flags: u64,
     modify_index: u64,
+    /// The session that holds a lock on the key.
+    #[serde(default, skip_serializing)]
+    session: String,
 }
 
 impl ConsulKvEntry {
@@ -44,6 +50,7 @@ impl ConsulKvEntry {
             value: Some(value),
             flags: key.flags,
             modify_index: key.modify_index,
+            session: String::new(),
         }
     }
 
@@ -54,6 +61,7 @@ impl ConsulKvEntry {
             value,
             flags: self.flags,
             modify_index: self.modify_index,
+            is_locked: !self.session.is_empty(),
         })
     }
 }
@@ -89,6 +97,29 @@ async fn read(
     Ok(answer.json::<Vec<ConsulKvEntry>>()?.into_iter().find_map(ConsulKvEntry::into_key))
 }
 
+/// Returns the IDs of the nodes that the token may see.
+async fn live_node_ids(consul: &ConsulConnection) -> Result<BTreeSet<String>, ServerError> {
+    #[derive(Deserialize)]
+    struct CatalogNode {
+        #[serde(rename = "ID")]
+        id: String,
+    }
+    match consul.server.get("catalog/nodes", consul.token.as_ref()).await?.json() {
+        Err(error) if error.is_forbidden() => Ok(BTreeSet::new()),
+        Err(error) => Err(error),
+        Ok::<Vec<CatalogNode>, _>(nodes) => {
+            Ok(nodes.into_iter().map(|node| node.id).filter(|id| !id.is_empty()).collect())
+        }
+    }
+}
+
+/// Returns whether `error` concerns only the requested key name, rather than the whole server.
+/// Some Consul versions respond with 500 in both cases.
+async fn is_name_rejected(consul: &ConsulConnection, error: &ServerError) -> bool {
+    matches!(error, ServerError::Refused { status, .. } if matches!(status.as_u16(), 400 | 500))
+        && read(consul, "kv/strongroom").await.err().is_none_or(|error| error.is_forbidden())
+}
+
 /// Plans the restore of the selected keys. `kept` holds the entries from a safety file, if one is
 /// being restored.
 pub(super) async fn plan<'p>(
@@ -98,7 +129,7 @@ pub(super) async fn plan<'p>(
 ) -> Result<ConsulKeysRestore<'p>, RestoreError> {
     let chooser = share.path_filter();
     let is_chosen = move |key: &ConsulSnapshotKvEntry| chooser(&path_of(key));
-    let chosen: Vec<ConsulSnapshotKvEntry> = match kept {
+    let (chosen, vault_prefixes): (Vec<ConsulSnapshotKvEntry>, Vec<String>) = match kept {
         Some(bytes) => {
             let entries: Vec<ConsulKvEntry> = serde_json::from_slice(&bytes).map_err(|_| {
                 refusal(
@@ -107,26 +138,39 @@ pub(super) async fn plan<'p>(
                     "upgrade strongroom",
                 )
             })?;
-            entries.into_iter().filter_map(ConsulKvEntry::into_key).filter(is_chosen).collect()
+            let keys = entries.into_iter().filter_map(ConsulKvEntry::into_key);
+            (keys.filter(is_chosen).collect(), Vec::new())
         }
         None => {
             let snapshot = share.snapshot().await?;
-            blocking(move || {
-                let mut chosen = Vec::new();
-                snapshot
-                    .consul(&mut |key| chosen.extend(Some(key).filter(&is_chosen)))
-                    .map(|_| chosen)
+            let (chosen, prefixes, catalog) = blocking(move || {
+                let (mut chosen, mut prefixes) = (Vec::new(), Vec::new());
+                snapshot.consul(&mut |key| {
+                    prefixes.extend(vault_prefix(&key.name, VAULT_KEYRING));
+                    chosen.extend(Some(key).filter(&is_chosen));
+                })?;
+                snapshot.consul_catalog().map(|catalog| (chosen, prefixes, catalog))
             })
             .await
-            .map_err(unusable_snapshot)?
+            .map_err(unusable_snapshot)?;
+            let (address, live) = (consul.server.address(), live_node_ids(&consul).await?);
+            consul.overrides.require_same_cluster(address, &catalog.node_ids, &live)?;
+            (chosen, prefixes)
         }
     };
     if chosen.is_empty() {
         return Err(RestoreError::NothingMatches);
     }
+    for prefix in vault_prefixes {
+        if chosen.iter().any(|key| key.name.starts_with(prefix.as_bytes())) {
+            let lock = read(&consul, &format!("{FOLDER}{prefix}{VAULT_LOCK}")).await?;
+            let is_running = lock.is_some_and(|lock| lock.is_locked);
+            consul.overrides.require_no_vault(is_running.then_some(&prefix))?;
+        }
+    }
     let look = async |key: ConsulSnapshotKvEntry| {
         let path = format!("{FOLDER}{}", String::from_utf8_lossy(&key.name));
-        let line = |action, reason| ServerPlanEntry {
+        let line = |action, reason: &str| ServerPlanEntry {
             bytes: key.value.len() as u64,
             ..ServerPlanEntry::new(&path, "key", action, reason)
         };
@@ -154,6 +198,9 @@ pub(super) async fn plan<'p>(
             }
             Err(error) if error.is_forbidden() => {
                 line(RestoreAction::Refused, "the token lacks read permission")
+            }
+            Err(error) if is_name_rejected(&consul, error).await => {
+                line(RestoreAction::Refused, &format!("Consul rejects the key name: {error}"))
             }
             Err(_) => return live.map(|_| None),
         };

@@ -15,10 +15,12 @@ use source_http::{
     BackedUpSource, ServerPlanEntry, SnapshotAttemptError, SnapshotRetryPolicy, Token, blocking,
     unusable_snapshot,
 };
+use vault_format::consul::ConsulCatalog;
 use vault_format::{ArchiveError, ContentFingerprint, Product, Snapshot};
 
 use super::super::keys::path_of;
 use super::super::{snapshot, source};
+use super::guards::{VAULT_LOCK, vault_prefix};
 use super::{ConsulConnection, KIND, forbidden};
 
 /// A snapshot with the fingerprints of its keys.
@@ -27,15 +29,23 @@ struct IndexedConsulSnapshot {
     marks: BTreeMap<Vec<u8>, ContentFingerprint>,
     /// The snapshot's ACL bootstrap token.
     token: Option<Token>,
+    catalog: ConsulCatalog,
+    /// The storage prefix of a Vault that was running.
+    running_vault: Option<String>,
 }
 
 impl IndexedConsulSnapshot {
     async fn of(snapshot: Snapshot) -> Result<Self, ArchiveError> {
         blocking(move || {
-            let mut marks = BTreeMap::new();
-            let token =
-                snapshot.consul(&mut |key| _ = marks.insert(path_of(&key), key.fingerprint()))?;
-            Ok(Self { snapshot, marks, token })
+            let (mut marks, mut running_vault) = (BTreeMap::new(), None);
+            let token = snapshot.consul(&mut |key| {
+                marks.insert(path_of(&key), key.fingerprint());
+                if key.is_locked && running_vault.is_none() {
+                    running_vault = vault_prefix(&key.name, VAULT_LOCK);
+                }
+            })?;
+            let catalog = snapshot.consul_catalog()?;
+            Ok(Self { snapshot, marks, token, catalog, running_vault })
         })
         .await
     }
@@ -84,6 +94,12 @@ pub(super) async fn plan(
         }
         before => before?,
     };
+    // New servers have other node IDs, but no data to lose.
+    if !before.marks.is_empty() || before.catalog.has_services {
+        let (backed_up, live) = (&past.catalog.node_ids, &before.catalog.node_ids);
+        consul.overrides.require_same_cluster(consul.server.address(), backed_up, live)?;
+    }
+    consul.overrides.require_no_vault(before.running_vault.as_deref())?;
     let action = ServerPlanEntry::by_policy(share.request.on_conflict);
     let mut line =
         ServerPlanEntry::new("consul.snap", "snapshot", action, "Consul has existing data");

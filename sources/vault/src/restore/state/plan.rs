@@ -2,13 +2,13 @@
 //! before anything changes.
 
 use point::escape;
-use point::restore::{RestoreAction, RestoreError};
+use point::restore::{ConflictPolicy, RestoreAction, RestoreError};
 use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
 use source_http::{BackedUpSource, ServerPlanEntry, refusal, unusable_snapshot};
 
 use super::send::accepts_root_token;
-use super::{FullVaultRestore, InitialVaultState};
+use super::{EQUAL, FullVaultRestore, InitialVaultState};
 use crate::api::VaultNode;
 use crate::key_file::KeyFile;
 use crate::restore::connection::VaultConnection;
@@ -36,6 +36,10 @@ pub(in super::super) async fn plan<'p>(
     let past = InspectedSnapshot::of(snapshot.vault(None).map_err(unusable_snapshot)?, &reach)
         .await
         .map_err(unusable_snapshot)?;
+    let (outline, keys) = (past.outline.clone(), reach.keys.clone());
+    source_http::blocking(move || outline.check_seal_key(&keys))
+        .await
+        .map_err(|error| refusal(error.code(), &error, error.remedy()))?;
     preflight::require_seal(&nodes, &past.outline)?;
     let shares = past.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
     let mut keys = KeyFile::new(
@@ -44,6 +48,7 @@ pub(in super::super) async fn plan<'p>(
         &reach.of_point.keys(""),
         reach.of_point.key_prefix.clone(),
     );
+    keys.namespace_keys_hex.clone_from(&reach.of_point.namespace_keys_hex);
     keys.root_token =
         keys.root_token.take().or(vault.keys.root_token.as_ref().map(|token| token.to_string()));
 
@@ -81,6 +86,8 @@ pub(in super::super) async fn plan<'p>(
         line,
         secret: None,
         sent_to: None,
+        warnings: Vec::new(),
+        is_untouched: true,
     };
     state.decide()?;
     Ok(state)
@@ -133,7 +140,8 @@ impl FullVaultRestore<'_> {
             ));
         }
         let place = self.reach.cluster.as_ref().and_then(|cluster| cluster.keys_location());
-        self.secret = place.filter(|_| self.past.opened.is_some()).map(|place| {
+        let has_unseal_keys = outline.seal.is_shamir() && self.past.opened.is_some();
+        self.secret = place.filter(|_| has_unseal_keys).map(|place| {
             let (action, reason) = match &self.reach.of_unsealer {
                 None => (RestoreAction::Create, "has no unseal keys"),
                 Some(keys) if outline.matching_shares(keys).is_ok() => {
@@ -149,7 +157,8 @@ impl FullVaultRestore<'_> {
                 ..ServerPlanEntry::new(&place, "keys", action, reason)
             }
         });
-        let is_quiet = serving.is_some_and(|serving| serving.changes_keys && serving.is_same);
+        let is_quiet =
+            serving.is_some_and(|serving| serving.changes_keys && serving.is_same == Some(true));
         if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
             let words = format!(
                 "the backup uses different unseal keys (generation {}) than this Vault. After a \
@@ -164,20 +173,29 @@ impl FullVaultRestore<'_> {
         if let Some(path) = &self.vault.keys_to {
             let is_other =
                 path.exists() && InputLimit::SECRETS.read(path).ok() != Some(self.keys.bytes());
-            if is_other || self.past.opened.is_none() {
-                let what = if is_other {
-                    "already exists"
-                } else {
-                    "would be empty, because no unseal keys are available"
-                };
-                let words = format!("--keys-to: {} {what}", escape::path(path));
+            if is_other {
                 return Err(refusal(
                     Code::AlreadyExists,
-                    words,
+                    format!("--keys-to: {} already exists", escape::path(path)),
                     "pass a path that does not exist, or omit --keys-to",
                 ));
             }
+            let has_recovery_keys = !self.keys.recovery_keys_hex.is_empty();
+            if !has_unseal_keys && !has_recovery_keys && self.keys.root_token.is_none() {
+                return Err(refusal(
+                    Code::KeyMissing,
+                    "--keys-to: the backup has no unseal keys, recovery keys or root token",
+                    "omit --keys-to",
+                ));
+            }
         }
+        // An explicit overwrite always uploads the snapshot, because it also resets tokens.
+        let is_equal = |serving: &ServingVault| {
+            policy != ConflictPolicy::Overwrite
+                && !serving.changes_keys
+                && self.secret.as_ref().is_none_or(|of| of.action == RestoreAction::Unchanged)
+                && comparison::is_same_data(&self.past, &serving.now)
+        };
         let (action, reason) = match (&self.start, serving) {
             (InitialVaultState::Fresh, _) => (RestoreAction::Create, "no node is initialized"),
             (InitialVaultState::Begun(_), _) => {
@@ -187,9 +205,13 @@ impl FullVaultRestore<'_> {
                 ServerPlanEntry::by_policy(policy),
                 "Vault is sealed, and will be unsealed first to save its current data",
             ),
-            (_, Some(ServingVault { is_same: false, .. })) => {
+            (_, Some(ServingVault { is_same: Some(false), .. })) => {
                 (ServerPlanEntry::by_policy(policy), "a different Vault with existing data")
             }
+            (_, Some(ServingVault { is_same: None, .. })) => {
+                (ServerPlanEntry::by_policy(policy), "an unidentified Vault with existing data")
+            }
+            (_, Some(serving)) if is_equal(serving) => (RestoreAction::Unchanged, EQUAL),
             (_, Some(_)) => (ServerPlanEntry::by_policy(policy), "Vault has existing data"),
         };
         let is_held_back =
@@ -203,16 +225,28 @@ impl FullVaultRestore<'_> {
         if self.line.action == RestoreAction::Skip {
             self.secret = None;
         }
+        if self.line.action == RestoreAction::Unchanged {
+            return Ok(());
+        }
         self.line.bytes = outline.snapshot().archive.meta.size;
         let verdict = serving.and_then(|serving| comparison::compare(&self.past, &serving.now));
-        let differing = verdict
-            .map(|of| format!("{} of the secrets and mounts", of.differing.len() + of.moved.len()));
+        let differing = verdict.map(|of| match of.differing.len() + of.moved.len() {
+            0 => "the backup's secrets and mounts are equal, but other data may differ".to_owned(),
+            count => format!("{count} of the secrets and mounts"),
+        });
         let keys = changes_keys
             .then(|| format!("unseal keys of generation {}", outline.short_generation()));
         let doubt = preflight::check_size(
             self.line.bytes,
             serving.and_then(|serving| serving.read_timeout),
         )?;
+        let is_same = serving.is_some_and(|serving| serving.is_same == Some(true));
+        let seal = (!outline.seal.is_shamir() && !is_same)
+            .then(|| format!("Vault will reject the snapshot unless it uses {}", outline.seal));
+        let audit = self.past.audit_files().filter(|_| !is_same).map(|files| {
+            format!("Vault will not start unless its nodes can write audit logs to {files}")
+        });
+        self.warnings = seal.into_iter().chain(audit).collect();
         self.line.changes = [differing, keys, doubt].into_iter().flatten().collect();
         Ok(())
     }

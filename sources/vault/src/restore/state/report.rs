@@ -5,7 +5,7 @@ use point::restore::{ItemOutcome, RestoreAction, TargetReport};
 use proto_types::{Code, count};
 use source_http::{KEYS, ServerPlanEntry};
 
-use super::FullVaultRestore;
+use super::{EQUAL, FullVaultRestore};
 use crate::api::FORCE;
 use crate::restore::comparison;
 use crate::restore::preflight::{self, InspectedSnapshot};
@@ -15,6 +15,12 @@ impl FullVaultRestore<'_> {
         let mut report = TargetReport::default();
         if !self.line.action.writes() {
             report.items.push(self.line.as_planned());
+            if self.line.action == RestoreAction::Unchanged {
+                report.compared += 1;
+                report.notes.push(format!(
+                    "Vault is {EQUAL}; to restore them too, pass --on-conflict overwrite"
+                ));
+            }
             return report;
         }
         if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret) {
@@ -47,15 +53,36 @@ impl FullVaultRestore<'_> {
                 outline.seal,
                 outline.short_generation()
             ),
-            false => format!("{serve} serving"),
+            false if self.vault.keys_to.is_none() && self.keys.root_token.is_none() => {
+                format!("{serve} serving")
+            }
+            false => {
+                format!("{serve} serving, with the backed-up recovery keys and root token: {keys}")
+            }
         });
+        if self.is_in_new_cluster() {
+            report.details.insert("needs_pod_restart".to_owned(), true.into());
+            report.notes.push(
+                "Vault's Kubernetes auth method may still trust the old cluster, which makes logins \
+                 fail. Delete one Vault pod, so that the unsealer configures it again"
+                    .to_owned(),
+            );
+        }
         report.bytes_written = self.sent_to.map_or(0, |_| self.line.bytes);
-        report
-            .details
-            .insert("forced".to_owned(), self.sent_to.is_none_or(|path| path == FORCE).into());
+        report.details.insert(
+            "forced".to_owned(),
+            self.sent_to.map_or(outline.seal.is_shamir(), |path| path == FORCE).into(),
+        );
         report.details.insert("generation".to_owned(), outline.generation.clone().into());
         report.details.insert("nodes".to_owned(), self.nodes.len().into());
         report
+    }
+
+    /// Returns whether the unsealer's key prefix, which has the Kubernetes cluster's UID by default,
+    /// differs from the one in the backup.
+    fn is_in_new_cluster(&self) -> bool {
+        let prefix = self.reach.cluster.as_ref().and_then(|of| of.binding.key_prefix.as_ref());
+        prefix.is_some() && prefix != self.keys.key_prefix.as_ref()
     }
 
     /// Takes a snapshot of the restored state with any token that works.
@@ -78,7 +105,10 @@ impl FullVaultRestore<'_> {
     fn verify(&self, now: &InspectedSnapshot, report: &mut TargetReport) {
         let unequal = |note: &str| self.line.report_with(ItemOutcome::NotEqual, note);
         let id = &self.nodes[0].standing.cluster_id;
-        if now.outline.generation != self.past.outline.generation {
+        // With auto-unseal, Vault encrypts its root key again if the seal key has been rotated.
+        let may_be_rewrapped = !now.outline.seal.is_shamir()
+            && self.past.is_from(&self.nodes[0], &self.reach) == Some(true);
+        if now.outline.generation != self.past.outline.generation && !may_be_rewrapped {
             report.items.push(unequal("Vault's unseal keys differ from the backup's"));
         } else if self.nodes.iter().any(|node| node.standing.cluster_id != *id) {
             report.items.push(unequal("the nodes belong to different Vault clusters"));
@@ -103,8 +133,8 @@ impl FullVaultRestore<'_> {
             report.compared += 1;
             report.items.push(self.line.as_planned());
             report.notes.push(
-                "without unseal keys, only the ciphertexts of the root key and the versioned \
-                 secrets were compared"
+                "the snapshot could not be decrypted, so only the ciphertext of the versioned \
+                 secrets was compared"
                     .to_owned(),
             );
         } else {

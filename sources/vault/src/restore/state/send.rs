@@ -9,7 +9,7 @@ use proto_types::Code;
 use source_http::{ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal};
 
 use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
-use crate::api::{Canary, FORCE, VaultEndpoints};
+use crate::api::{Canary, FORCE, SNAPSHOT, VaultEndpoints};
 use crate::key_file::KeyFile;
 use crate::restore::nodes::{self, PAUSE};
 use crate::restore::preflight::{self, READ_TIMEOUT_REMEDY};
@@ -32,6 +32,14 @@ pub(super) async fn accepts_root_token(
     }
 }
 
+/// Returns the HTTP status with which the server refused a request.
+fn status_of(error: &ServerError) -> Option<u16> {
+    match error {
+        ServerError::Refused { status, .. } => Some(status.as_u16()),
+        _ => None,
+    }
+}
+
 impl FullVaultRestore<'_> {
     /// Unseals Vault with the available keys, and plans again.
     pub(super) async fn unseal(&mut self) -> Result<(), RestoreError> {
@@ -40,7 +48,7 @@ impl FullVaultRestore<'_> {
         let given = KeyFile::new(&seal, &self.vault.keys.shares, &self.vault.keys, None);
         let mut before = self.keys_before().unwrap_or_default();
         before.unseal_threshold = seal.threshold;
-        nodes::wait_until_serving(&mut self.nodes, &[&self.keys, &given, &before], UNSEAL_TIMEOUT).await.map_err(|error| {
+        nodes::wait_until_serving(&mut self.nodes, &[&self.keys, &given, &before], UNSEAL_TIMEOUT, None).await.map_err(|error| {
             let remedy = "pass this Vault's current unseal keys with --vault-keys. If its data is already \
              lost, empty the storage of every node and restart the nodes";
             refusal(Code::KeyMissing, format!("cannot save Vault's current data: {error}"), remedy)
@@ -54,13 +62,20 @@ impl FullVaultRestore<'_> {
     /// Uploads the snapshot to the first endpoint that accepts it, and waits until the leader has
     /// replaced its old state.
     pub(super) async fn send(
-        &self,
+        &mut self,
         token: &Token,
         paths: &[&'static str],
-    ) -> Result<&'static str, RestoreError> {
+    ) -> Result<(), RestoreError> {
         let active =
-            SnapshotRetryPolicy::retry_briefly(async |_| self.reach.nodes.active().await).await?;
-        let canary = Canary::write(&active.server, token).await?;
+            SnapshotRetryPolicy::retry_briefly(async |_| self.reach.nodes.active().await).await;
+        let active = match active {
+            Ok(active) => active,
+            Err(error) => return Err(self.fail_before_upload(error.into()).await),
+        };
+        let canary = match Canary::write(&active.server, token).await {
+            Ok(canary) => canary,
+            Err(error) => return Err(self.fail_before_upload(error.into()).await),
+        };
         let mut sent = Err(ServerError::Config("no snapshot endpoint is available".to_owned()));
         for path in paths {
             let request = active.server.request(Method::POST, path, Some(token));
@@ -71,15 +86,14 @@ impl FullVaultRestore<'_> {
                 .map(|_| *path);
             // Status 400 means that Vault's seal cannot decrypt the snapshot's checksums, so try
             // the next endpoint.
-            if !matches!(&sent, Err(ServerError::Refused { status, .. }) if status.as_u16() == 400)
-            {
+            if sent.as_ref().err().and_then(status_of) != Some(400) {
                 break;
             }
         }
-        let path = match sent {
-            Ok(path) => path,
+        match sent {
+            Ok(path) => self.sent_to = Some(path),
             Err(error) => return Err(self.handle_failed_upload(error, canary).await),
-        };
+        }
         let began = Instant::now();
         while match &canary {
             Some(canary) => !canary.is_gone().await && began.elapsed() < SETTLE_TIMEOUT,
@@ -87,17 +101,36 @@ impl FullVaultRestore<'_> {
         } {
             tokio::time::sleep(PAUSE).await;
         }
-        Ok(path)
+        Ok(())
+    }
+
+    /// Puts the unsealer's previous keys back if Vault still needs them. Returns whether that
+    /// succeeded, or `None` if the keys were not replaced.
+    async fn revert_unsealer_keys(&self, is_as_before: bool) -> Option<bool> {
+        self.secret.as_ref().filter(|secret| secret.action == RestoreAction::Overwrite)?;
+        let (cluster, before) = (self.reach.cluster.as_ref()?, self.keys_before()?);
+        Some(
+            is_as_before
+                && matches!(self.start, InitialVaultState::Serving(_))
+                && cluster.put_keys(&before).await.is_ok(),
+        )
+    }
+
+    async fn fail_before_upload(&mut self, error: RestoreError) -> RestoreError {
+        self.is_untouched = self.revert_unsealer_keys(true).await != Some(false);
+        error
     }
 
     /// Handles a failed upload. If Vault still has its old state, the unsealer's old keys are put
     /// back.
     async fn handle_failed_upload(
-        &self,
+        &mut self,
         error: ServerError,
         canary: Option<Canary<'_>>,
     ) -> RestoreError {
-        let is_refused = matches!(error, ServerError::Refused { .. });
+        let status = status_of(&error);
+        // A gateway error from a load balancer does not show what Vault did with the snapshot.
+        let is_refused = status.is_some_and(|status| status <= 500);
         let is_as_before = is_refused
             || match &canary {
                 Some(canary) => canary.exists_after(POST_UPLOAD_DELAY).await,
@@ -106,31 +139,30 @@ impl FullVaultRestore<'_> {
         if let Some(canary) = canary {
             canary.remove(false).await;
         }
-        let mut words = format!("cannot restore the snapshot to Vault: {error}");
-        let is_replaced =
-            self.secret.as_ref().is_some_and(|secret| secret.action == RestoreAction::Overwrite);
-        if let (Some(cluster), Some(before), true) =
-            (&self.reach.cluster, self.keys_before(), is_replaced)
-        {
-            let is_back = is_as_before
-                && matches!(self.start, InitialVaultState::Serving(_))
-                && cluster.put_keys(&before).await.is_ok();
-            words += if is_back {
-                "; the unsealer's previous keys were restored"
-            } else {
-                "; the unsealer now has the backup's keys"
-            };
+        let reverted = self.revert_unsealer_keys(is_as_before).await;
+        self.is_untouched = status.is_some_and(|status| status < 500) && reverted != Some(false);
+        let seal = &self.past.outline.seal;
+        if status == Some(400) && !seal.is_shamir() && error.to_string().contains("verify hash") {
+            let message = format!(
+                "Vault rejected the snapshot, because its seal cannot decrypt it: the snapshot \
+                 requires {seal}. Forcing the restore would leave Vault permanently sealed"
+            );
+            let remedy = "start empty Vault nodes with the `seal` stanza of the Vault that was backed \
+                 up, and restore to them";
+            return refusal(Code::WrongKey, message, remedy);
         }
-        let is_slow = !is_refused || words.contains("timeout");
-        refusal(
-            error.code(),
-            words,
-            if is_slow {
-                READ_TIMEOUT_REMEDY
-            } else {
-                "check the Vault log, then run the same command again"
-            },
-        )
+        let mut words = format!("cannot restore the snapshot to Vault: {error}");
+        words += match reverted {
+            Some(true) => "; the unsealer's previous keys were restored",
+            Some(false) => "; the unsealer now has the backup's keys",
+            None => "",
+        };
+        let remedy = match status {
+            Some(300..400) => "pass the address of each Vault node with --vault-address",
+            _ if !is_refused || words.contains("timeout") => READ_TIMEOUT_REMEDY,
+            _ => "check the Vault log, then run the same command again",
+        };
+        refusal(error.code(), words, remedy)
     }
 
     /// Initializes the first node and uploads the snapshot, skipping steps that an earlier run
@@ -146,15 +178,22 @@ impl FullVaultRestore<'_> {
                 first
             }
         };
-        nodes::wait_until_serving(&mut self.nodes[..1], &[&first, &self.keys], SETTLE_TIMEOUT)
-            .await?;
+        nodes::wait_until_serving(
+            &mut self.nodes[..1],
+            &[&first, &self.keys],
+            SETTLE_TIMEOUT,
+            None,
+        )
+        .await?;
         if SnapshotRetryPolicy::retry_briefly(async |_| {
             accepts_root_token(&self.reach.nodes, &first).await
         })
         .await?
         {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
-            self.sent_to = Some(self.send(&token, &[FORCE]).await?);
+            // With auto-unseal, Vault must confirm that its seal key decrypts the snapshot.
+            let path = if self.past.outline.seal.is_shamir() { FORCE } else { SNAPSHOT };
+            self.send(&token, &[path]).await?;
         }
         Ok(())
     }

@@ -1,0 +1,40 @@
+//! The flags that give access to the seal key of an auto-unsealed Vault.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use client::{Error, Result};
+use source_vault::SealAccess;
+use vault_format::vault::SealKey;
+
+/// Access to the seal key, shared by the `vault` commands and `restore`.
+#[derive(Debug, Args)]
+#[group(id = "seal", multiple = false)]
+pub(crate) struct SealArgs {
+    /// Vault server config (HCL or JSON) with the `seal "transit"` stanza that decrypts the
+    /// snapshot
+    #[arg(long, value_name = "FILE")]
+    seal_config: Option<PathBuf>,
+    /// File with the key of OpenBao's static seal
+    #[arg(long, value_name = "FILE")]
+    seal_key: Option<PathBuf>,
+    /// Shell command that decrypts its standard input with the Vault's KMS key
+    #[arg(long, value_name = "COMMAND")]
+    seal_command: Option<String>,
+}
+
+impl SealArgs {
+    /// Returns the seal key, if a flag was passed. `uses_client_variables` is whether `VAULT_ADDR`
+    /// and `VAULT_TOKEN` may describe the transit Vault.
+    pub(crate) fn load(&self, uses_client_variables: bool) -> Result<Option<Arc<dyn SealKey>>> {
+        let in_shell = |line| SealAccess::Command(vec!["sh".to_owned(), "-c".to_owned(), line]);
+        let config = self.seal_config.clone();
+        let access = config
+            .map(|file| SealAccess::Config { file, uses_client_variables })
+            .or(self.seal_key.clone().map(SealAccess::Key))
+            .or(self.seal_command.clone().map(in_shell));
+        let key = access.as_ref().map(SealAccess::load).transpose();
+        key.map_err(|error| Error::new(error.code, error.message).with_remedy(error.remedy))
+    }
+}

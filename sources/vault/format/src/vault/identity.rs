@@ -1,0 +1,199 @@
+//! Decodes Vault's identity store, which packs entities and groups into Snappy-compressed buckets.
+//! References are resolved to names, because a recreated entity, group or auth method gets a new ID.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::config_item::{ConfigItem, ConfigItemKind};
+use super::mounts::VaultMount;
+
+const BUCKET_BYTES_MAX: u64 = 256 << 20;
+
+/// An alias of an entity or group.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IdentityAlias {
+    /// Path of the auth method within its namespace, such as `auth/oidc/`.
+    pub mount: String,
+    pub name: String,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub custom_metadata: BTreeMap<String, String>,
+}
+
+#[derive(Message)]
+struct Bucket {
+    #[prost(message, repeated, tag = "2")]
+    items: Vec<BucketItem>,
+}
+
+#[derive(Message)]
+struct BucketItem {
+    #[prost(string, tag = "1")]
+    id: String,
+    #[prost(message, optional, tag = "2")]
+    message: Option<prost_types::Any>,
+}
+
+#[derive(Message)]
+struct StoredAlias {
+    #[prost(string, tag = "4")]
+    accessor: String,
+    #[prost(string, tag = "7")]
+    name: String,
+    #[prost(btree_map = "string, string", tag = "12")]
+    custom_metadata: BTreeMap<String, String>,
+}
+
+#[derive(Message)]
+struct LocalAliases {
+    #[prost(message, repeated, tag = "1")]
+    aliases: Vec<StoredAlias>,
+}
+
+#[derive(Message)]
+struct StoredEntity {
+    #[prost(message, repeated, tag = "1")]
+    aliases: Vec<StoredAlias>,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(btree_map = "string, string", tag = "4")]
+    metadata: BTreeMap<String, String>,
+    #[prost(string, repeated, tag = "8")]
+    policies: Vec<String>,
+    #[prost(bytes = "vec", repeated, tag = "10")]
+    mfa_secrets: Vec<Vec<u8>>,
+    #[prost(bool, tag = "11")]
+    disabled: bool,
+}
+
+#[derive(Message)]
+struct StoredGroup {
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(string, repeated, tag = "3")]
+    policies: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    parents: Vec<String>,
+    #[prost(string, repeated, tag = "5")]
+    entities: Vec<String>,
+    #[prost(btree_map = "string, string", tag = "6")]
+    metadata: BTreeMap<String, String>,
+    #[prost(message, optional, tag = "11")]
+    alias: Option<StoredAlias>,
+    #[prost(string, tag = "12")]
+    kind: String,
+}
+
+/// The entities, groups and local aliases of one namespace, by entity or group ID.
+#[derive(Default)]
+pub(super) struct IdentityStore {
+    entities: BTreeMap<String, StoredEntity>,
+    groups: BTreeMap<String, StoredGroup>,
+    local_aliases: BTreeMap<String, LocalAliases>,
+}
+
+fn unpack<T: Message + Default>(plain: &[u8], into: &mut BTreeMap<String, T>) -> Option<()> {
+    let mut bytes = Vec::new();
+    let bytes = match plain.strip_prefix(b"S") {
+        Some(packed) => {
+            let mut from = snap::read::FrameDecoder::new(packed).take(BUCKET_BYTES_MAX);
+            from.read_to_end(&mut bytes).ok()?;
+            &bytes
+        }
+        None => plain,
+    };
+    // A `.tmp` item is a cached copy of an entity from another cluster.
+    for item in Bucket::decode(bytes).ok()?.items.into_iter().filter(|of| !of.id.ends_with(".tmp"))
+    {
+        into.insert(item.id, T::decode(&item.message?.value[..]).ok()?);
+    }
+    Some(())
+}
+
+impl IdentityStore {
+    /// Reads a storage entry. Returns `None` for a bucket that cannot be decoded.
+    pub(super) fn add(&mut self, name: &str, plain: &[u8]) -> Option<()> {
+        match name.rsplit_once('/').map(|(folder, _)| folder) {
+            Some("packer/buckets") => unpack(plain, &mut self.entities),
+            Some("packer/group/buckets") => unpack(plain, &mut self.groups),
+            Some("packer/local-aliases/buckets") => unpack(plain, &mut self.local_aliases),
+            _ => Some(()),
+        }
+    }
+
+    pub(super) fn add_items(
+        &self,
+        mount: &VaultMount,
+        mounts: &[VaultMount],
+        items: &mut BTreeMap<String, ConfigItem>,
+    ) {
+        // An alias of a disabled auth method has no effect and is omitted.
+        let alias = |alias: &StoredAlias| {
+            let method = mounts.iter().find(|of| of.accessor == alias.accessor)?;
+            Some(IdentityAlias {
+                mount: method.path.strip_prefix(&mount.namespace)?.to_owned(),
+                name: alias.name.clone(),
+                custom_metadata: alias.custom_metadata.clone(),
+            })
+        };
+        let mut member_of: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        let mut subgroups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for (id, group) in &self.groups {
+            for entity in group.entities.iter().filter(|_| group.kind != "external") {
+                member_of.entry(entity).or_default().insert(group.name.clone());
+            }
+            for (parent_id, parent) in
+                group.parents.iter().filter_map(|of| self.groups.get_key_value(of))
+            {
+                member_of.entry(id).or_default().insert(parent.name.clone());
+                subgroups.entry(parent_id).or_default().insert(&group.name);
+            }
+        }
+        let mut add =
+            |kind: ConfigItemKind, id: &str, name: &str, fields, unsupported: Option<&str>| {
+                let fields = serde_json::from_value(fields).unwrap_or_default();
+                let mut item = ConfigItem {
+                    id: id.to_owned(),
+                    member_of: member_of.remove(id).unwrap_or_default(),
+                    unsupported: unsupported.map(str::to_owned),
+                    ..ConfigItem::new(kind, mount, fields)
+                };
+                let mut path = format!("{}{}/name/{name}", mount.path, kind.as_str());
+                if items.contains_key(&path) {
+                    path = format!("{}{}/id/{id}", mount.path, kind.as_str());
+                    item.unsupported = Some(format!("its name, {name}, is not unique"));
+                }
+                items.insert(path, item);
+            };
+        for (id, entity) in &self.entities {
+            let local = self.local_aliases.get(id).into_iter().flat_map(|of| &of.aliases);
+            let fields = json!({
+                "policies": entity.policies.iter().collect::<BTreeSet<_>>(),
+                "metadata": entity.metadata,
+                "disabled": entity.disabled,
+                "aliases": entity.aliases.iter().chain(local).filter_map(alias).collect::<BTreeSet<_>>(),
+            });
+            let unsupported = (!entity.mfa_secrets.is_empty())
+                .then_some("the entity has MFA secrets, which Vault's API cannot write");
+            add(ConfigItemKind::Entity, id, &entity.name, fields, unsupported);
+        }
+        for (id, group) in &self.groups {
+            // Vault updates the members of an external group at each login.
+            let is_external = group.kind == "external";
+            let members = group.entities.iter().filter(|_| !is_external);
+            let members = members.filter_map(|id| Some(&self.entities.get(id)?.name));
+            let fields = json!({
+                "type": if is_external { "external" } else { "internal" },
+                "policies": group.policies.iter().collect::<BTreeSet<_>>(),
+                "metadata": group.metadata,
+                "aliases": group.alias.iter().filter_map(alias).collect::<Vec<_>>(),
+                "member_entities": members.collect::<BTreeSet<_>>(),
+                "member_groups": subgroups.get(id.as_str()),
+            });
+            add(ConfigItemKind::Group, id, &group.name, fields, None);
+        }
+    }
+}

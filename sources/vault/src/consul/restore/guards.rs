@@ -1,0 +1,66 @@
+//! Refuses a Consul restore into the wrong cluster, or under a running Vault. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use point::restore::RestoreError;
+use proto_types::Code;
+use source_http::refusal;
+
+/// The key, below Vault's storage prefix, that the active Vault node locks.
+pub(super) const VAULT_LOCK: &str = "core/lock";
+/// A key that every Vault has below its storage prefix.
+pub(super) const VAULT_KEYRING: &str = "core/keyring";
+
+/// The checks that the user has turned off.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ConsulOverrides {
+    /// Allows a Consul cluster other than the backed-up one.
+    pub other_cluster: bool,
+    /// Allows replacing the storage of a running Vault.
+    pub running_vault: bool,
+}
+
+impl ConsulOverrides {
+    /// Fails if the clusters share no node. Consul has no cluster ID, but node IDs are random and
+    /// persistent. An empty set means that the nodes are unknown.
+    pub(super) fn require_same_cluster(
+        self,
+        address: &str,
+        backed_up: &BTreeSet<String>,
+        live: &BTreeSet<String>,
+    ) -> Result<(), RestoreError> {
+        let is_other = !backed_up.is_empty() && !live.is_empty() && backed_up.is_disjoint(live);
+        if self.other_cluster || !is_other {
+            return Ok(());
+        }
+        Err(refusal(
+            Code::WrongCluster,
+            format!(
+                "{address} has none of the nodes of the Consul cluster that was backed up; nothing \
+                 was changed"
+            ),
+            "check the address. To restore into this cluster anyway, pass --into-other-consul",
+        ))
+    }
+
+    /// Fails if a Vault holds its lock below `prefix`. Vault caches its storage, so it would keep
+    /// serving the old data, and write it back.
+    pub(super) fn require_no_vault(self, prefix: Option<&str>) -> Result<(), RestoreError> {
+        let Some(prefix) = prefix.filter(|_| !self.running_vault) else { return Ok(()) };
+        Err(refusal(
+            Code::Conflict,
+            format!(
+                "a running Vault stores its data in this Consul under {prefix:?}, and would keep \
+                 serving it from its cache; nothing was changed"
+            ),
+            "stop all Vault nodes, wait 30 s for their lock to expire, and run the restore again. \
+             To restore anyway, pass --allow-running-vault and restart Vault afterward",
+        ))
+    }
+}
+
+/// Returns Vault's storage prefix if `key` is the entry `name` below one.
+pub(super) fn vault_prefix(key: &[u8], name: &str) -> Option<String> {
+    let prefix = std::str::from_utf8(key).ok()?.strip_suffix(name)?;
+    (prefix.is_empty() || prefix.ends_with('/')).then(|| prefix.to_owned())
+}

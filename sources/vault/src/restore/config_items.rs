@@ -1,0 +1,388 @@
+//! Restores individual ACL policies, auth method roles, and identity entities and groups through
+//! Vault's API, and reads each one back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use point::restore::{ConflictPolicy, ItemOutcome, ItemReport, RestoreAction};
+use serde_json::{Value, json};
+use source_http::{BackedUpSource, ServerError, ServerPlanEntry};
+use vault_format::vault::{
+    ConfigFields, ConfigItem, ConfigItemKind, IdentityAlias, config_changes, normalize_role,
+};
+
+use super::kv::{KvClient, MODIFIED};
+
+/// For each kind of group member: its field in a backup, and in Vault's API.
+const MEMBERS: [(ConfigItemKind, &str, &str); 2] = [
+    (ConfigItemKind::Entity, "member_entities", "member_entity_ids"),
+    (ConfigItemKind::Group, "member_groups", "member_group_ids"),
+];
+
+/// The live state of a configuration item.
+#[derive(Default, PartialEq)]
+struct LiveConfigItem {
+    id: String,
+    fields: ConfigFields,
+    aliases: BTreeMap<IdentityAlias, String>,
+    /// Existing groups that had the item as a member in the backup, but no longer do.
+    left_groups: Vec<String>,
+}
+
+pub(super) struct PlannedConfigItem {
+    pub(super) line: ServerPlanEntry,
+    pub(super) failure: Option<String>,
+    item: ConfigItem,
+    live: Option<LiveConfigItem>,
+}
+
+/// Returns a predicate that tests whether an item is selected by a pattern that names its kind.
+pub(super) fn filter(
+    share: &mut BackedUpSource<'_>,
+) -> impl Fn(&str, &ConfigItem) -> bool + Send + use<> {
+    let all = share.request.choice.include.clone();
+    let filters = ConfigItemKind::ALL.map(|kind| {
+        let naming = all.globs().iter().enumerate().filter(|(_, glob)| kind.is_named_by(glob));
+        let naming: BTreeSet<usize> = naming.map(|(index, _)| index).collect();
+        share.request.choice.include = all.only(&naming);
+        (kind, (!naming.is_empty()).then(|| share.path_filter()))
+    });
+    share.request.choice.include = all;
+    move |path, item| {
+        let mut of_kind = filters.iter().filter(|(kind, _)| *kind == item.kind);
+        of_kind.any(|(_, filter)| filter.as_ref().is_some_and(|matches| matches(path.as_bytes())))
+    }
+}
+
+/// Explains how to select items that a broader pattern matches.
+pub(super) fn selection_hint(path: &str, item: &ConfigItem) -> String {
+    let folder = match item.kind {
+        ConfigItemKind::Entity | ConfigItemKind::Group => item.kind.as_str(),
+        _ => path[item.mount.len()..].split('/').next().unwrap_or_default(),
+    };
+    format!("restored only when selected by folder, as in --include {}{folder}", item.mount)
+}
+
+fn strings(value: &Value) -> impl Iterator<Item = &str> {
+    value.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// Vault's API for one configuration item.
+struct ConfigItemClient<'a> {
+    vault: &'a KvClient,
+    path: &'a str,
+    item: &'a ConfigItem,
+}
+
+impl ConfigItemClient<'_> {
+    fn is_identity(&self) -> bool {
+        matches!(self.item.kind, ConfigItemKind::Entity | ConfigItemKind::Group)
+    }
+
+    fn aliases(&self) -> Vec<IdentityAlias> {
+        let aliases = self.item.fields.get("aliases").cloned().unwrap_or_default();
+        serde_json::from_value(aliases).unwrap_or_default()
+    }
+
+    /// Reads an entity or group by `name` or `id`.
+    async fn identity(
+        &self,
+        kind: ConfigItemKind,
+        by: &str,
+        key: &str,
+    ) -> Result<Option<Value>, ServerError> {
+        self.vault.data(&format!("{}{}/{by}/{key}", self.item.mount, kind.as_str())).await
+    }
+
+    /// Returns the auth methods of the namespace, by paths such as `auth/oidc/`.
+    async fn auth_methods(&self) -> Result<BTreeMap<String, Value>, ServerError> {
+        let all = self.vault.data(&format!("{}sys/auth", self.item.namespace)).await?;
+        let all = all.iter().filter_map(Value::as_object).flatten();
+        Ok(all.map(|(path, method)| (format!("auth/{path}"), method.clone())).collect())
+    }
+
+    async fn read(&self) -> Result<Option<LiveConfigItem>, ServerError> {
+        let Some(data) = self.vault.data(self.path).await? else { return Ok(None) };
+        let fields = match self.item.kind {
+            ConfigItemKind::Policy => [("policy".to_owned(), data["policy"].clone())].into(),
+            ConfigItemKind::Role => {
+                let mut fields = normalize_role(serde_json::from_value(data).unwrap_or_default());
+                if self.item.fields.contains_key("role_id") {
+                    let id = self.vault.data(&format!("{}/role-id", self.path)).await?;
+                    fields.insert("role_id".to_owned(), id.unwrap_or_default()["role_id"].take());
+                }
+                fields
+            }
+            ConfigItemKind::Entity | ConfigItemKind::Group => {
+                return self.read_identity(&data).await.map(Some);
+            }
+        };
+        Ok(Some(LiveConfigItem { fields, ..LiveConfigItem::default() }))
+    }
+
+    async fn read_identity(&self, data: &Value) -> Result<LiveConfigItem, ServerError> {
+        let mut live = LiveConfigItem { id: text(&data["id"]), ..LiveConfigItem::default() };
+        let methods = self.auth_methods().await?;
+        for alias in data["aliases"].as_array().into_iter().flatten().chain([&data["alias"]]) {
+            let method = methods.iter().find(|(_, of)| of["accessor"] == alias["mount_accessor"]);
+            if let Some((mount, _)) = method {
+                let custom = serde_json::from_value(alias["custom_metadata"].clone());
+                let (mount, name) = (mount.clone(), text(&alias["name"]));
+                let found =
+                    IdentityAlias { mount, name, custom_metadata: custom.unwrap_or_default() };
+                live.aliases.insert(found, text(&alias["id"]));
+            }
+        }
+        for name in ["type", "metadata", "disabled"] {
+            live.fields.extend(data.get(name).map(|value| (name.to_owned(), value.clone())));
+        }
+        let policies: BTreeSet<&str> = strings(&data["policies"]).collect();
+        live.fields.insert("policies".to_owned(), json!(policies));
+        live.fields.insert("aliases".to_owned(), json!(live.aliases.keys().collect::<Vec<_>>()));
+        for (kind, field, ids) in MEMBERS.into_iter().filter(|_| data["type"] == "internal") {
+            let mut names = BTreeSet::new();
+            for id in strings(&data[ids]) {
+                names.extend(self.identity(kind, "id", id).await?.map(|of| text(&of["name"])));
+            }
+            live.fields.insert(field.to_owned(), json!(names));
+        }
+        for name in &self.item.member_of {
+            let group = self.identity(ConfigItemKind::Group, "name", name).await?;
+            if group.is_some_and(|of| !strings(&of[self.member_field()]).any(|id| id == live.id)) {
+                live.left_groups.push(name.clone());
+            }
+        }
+        Ok(live)
+    }
+
+    /// Returns the field in which a group lists members of this item's kind.
+    fn member_field(&self) -> &'static str {
+        MEMBERS[usize::from(self.item.kind == ConfigItemKind::Group)].2
+    }
+
+    /// Returns the reason that writing the item would not restore it, or would harm another item.
+    async fn obstacle(&self, live: Option<&LiveConfigItem>) -> Result<Option<String>, ServerError> {
+        let ConfigItem { kind, mount, engine, namespace, id, unsupported, .. } = self.item;
+        if let Some(why) = unsupported {
+            return Ok(Some(format!("{why}; it can only be restored with the full snapshot")));
+        }
+        if let Some(why) = self.vault.missing_namespace(namespace).await? {
+            return Ok(Some(why));
+        }
+        if *kind == ConfigItemKind::Role && live.is_none() {
+            let methods = self.auth_methods().await?;
+            let now = methods.get(&mount[namespace.len()..]).map(|of| text(&of["type"]));
+            return Ok(now.is_none_or(|now| now.trim_start_matches("ns_") != engine).then(|| {
+                format!(
+                    "no {engine} auth method is enabled at {mount}; enable and configure it first"
+                )
+            }));
+        }
+        if !self.is_identity() {
+            return Ok(None);
+        }
+        if live.is_none()
+            && let Some(renamed) = self.identity(*kind, "id", id).await?
+        {
+            return Ok(Some(format!("renamed to {}; rename it back first", renamed["name"])));
+        }
+        let (methods, kind) = (self.auth_methods().await?, kind.as_str());
+        for IdentityAlias { mount: method, name, .. } in self.aliases() {
+            let Some(accessor) = methods.get(&method).map(|of| &of["accessor"]) else {
+                return Ok(Some(format!(
+                    "its alias {name} needs {method}; enable that auth method first"
+                )));
+            };
+            // Vault would take the alias away from its current owner.
+            let query = json!({"alias_name": name, "alias_mount_accessor": accessor});
+            let KvClient { server, token } = self.vault;
+            let answer = server.post(&format!("{mount}lookup/{kind}"), Some(token), &query).await?;
+            let owner = answer.ok()?.body::<Value>().unwrap_or_default()["data"].take();
+            if owner["id"].as_str().is_some_and(|id| live.is_none_or(|live| live.id != id)) {
+                let owner = &owner["name"];
+                return Ok(Some(format!(
+                    "its alias {name} now belongs to the {kind} {owner}; delete that alias first"
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Writes the item's own fields.
+    async fn write(&self, live: Option<&LiveConfigItem>) -> Result<(), ServerError> {
+        let mut body = self.item.fields.clone();
+        // An update keeps the fields that it omits.
+        for name in live.iter().flat_map(|live| live.fields.keys()) {
+            body.entry(name.clone()).or_default();
+        }
+        body.retain(|name, _| match name.as_str() {
+            "aliases" | "member_entities" | "member_groups" => false,
+            // Vault rejects this field in an update, even if it is unchanged.
+            "local_secret_ids" => live.is_none(),
+            _ => true,
+        });
+        self.vault.post(self.path, &body).await
+    }
+
+    /// Writes the aliases and memberships of an entity or group. Members that do not exist are
+    /// omitted, and the comparison reports them.
+    async fn link(&self) -> Result<(), ServerError> {
+        let Some(live) = self.read().await? else { return Ok(()) };
+        let ConfigItem { kind, mount, fields, .. } = self.item;
+        let (wanted, methods) = (self.aliases(), self.auth_methods().await?);
+        let (aliases, KvClient { server, token }) =
+            (format!("{mount}{}-alias", kind.as_str()), self.vault);
+        for (alias, id) in &live.aliases {
+            if !wanted.iter().any(|of| (&of.mount, &of.name) == (&alias.mount, &alias.name)) {
+                let path = format!("{aliases}/id/{id}");
+                server.request(http::Method::DELETE, &path, Some(token)).send().await?.ok()?;
+            }
+        }
+        for alias in wanted.iter().filter(|alias| !live.aliases.contains_key(alias)) {
+            let accessor = methods.get(&alias.mount).map(|of| &of["accessor"]);
+            let body = json!({"name": alias.name, "mount_accessor": accessor,
+                "canonical_id": live.id, "custom_metadata": alias.custom_metadata});
+            self.vault.post(&aliases, &body).await?;
+        }
+        if fields.get("type").is_some_and(|of| of == "internal") {
+            let mut body = json!({});
+            for (kind, field, ids) in MEMBERS {
+                let mut found = Vec::new();
+                for name in fields.get(field).into_iter().flat_map(strings) {
+                    found
+                        .extend(self.identity(kind, "name", name).await?.map(|of| text(&of["id"])));
+                }
+                body[ids] = json!(found);
+            }
+            self.vault.post(self.path, &body).await?;
+        }
+        for name in &live.left_groups {
+            if let Some(group) = self.identity(ConfigItemKind::Group, "name", name).await? {
+                let field = self.member_field();
+                let ids: Vec<&str> = strings(&group[field]).chain([&*live.id]).collect();
+                self.vault.post(&format!("{mount}group/name/{name}"), &json!({field: ids})).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lists the changes that make the live item equal to the backup.
+fn differences(item: &ConfigItem, live: &LiveConfigItem) -> Vec<String> {
+    let groups = live.left_groups.iter().map(|name| format!("+ member of {name}"));
+    config_changes(&live.fields, &item.fields).into_iter().chain(groups).collect()
+}
+
+/// Describes what a recreated item lacks, because Vault's API cannot write it.
+fn recreation_caveat(item: &ConfigItem) -> &'static str {
+    match item.kind {
+        ConfigItemKind::Entity | ConfigItemKind::Group => "Vault assigns it a new ID",
+        ConfigItemKind::Role if item.engine == "approle" => "its secret IDs are not restored",
+        ConfigItemKind::Role | ConfigItemKind::Policy => "",
+    }
+}
+
+impl PlannedConfigItem {
+    pub(super) async fn plan(
+        vault: &KvClient,
+        (path, item): (String, ConfigItem),
+        policy: ConflictPolicy,
+    ) -> Result<Self, ServerError> {
+        let line =
+            |action, reason: &str| ServerPlanEntry::new(&path, item.kind.as_str(), action, reason);
+        let client = ConfigItemClient { vault, path: &path, item: &item };
+        let decide = async {
+            let live = client.read().await?;
+            let changes = live.as_ref().map(|live| differences(&item, live));
+            if changes.as_ref().is_some_and(Vec::is_empty) {
+                return Ok((line(RestoreAction::Unchanged, "matches the backup"), live));
+            }
+            let action = ServerPlanEntry::by_policy(policy);
+            let line = match (client.obstacle(live.as_ref()).await?, changes) {
+                (Some(why), changes) if changes.is_none() || action != RestoreAction::Skip => {
+                    line(RestoreAction::Refused, &why)
+                }
+                (_, Some(changes)) => ServerPlanEntry { changes, ..line(action, "differs") },
+                (_, None) => {
+                    let reason = format!("missing; {}", recreation_caveat(&item));
+                    line(RestoreAction::Create, reason.trim_end_matches("; "))
+                }
+            };
+            Ok::<_, ServerError>((line, live))
+        };
+        let (line, live) = match decide.await {
+            Err(error) if error.is_forbidden() => {
+                let why = "the token lacks read permission on this item, sys/auth or identity/";
+                (line(RestoreAction::Refused, why), None)
+            }
+            decided => decided?,
+        };
+        Ok(Self { line, failure: None, item, live })
+    }
+
+    fn client<'a>(&'a self, vault: &'a KvClient) -> ConfigItemClient<'a> {
+        ConfigItemClient { vault, path: &self.line.path, item: &self.item }
+    }
+
+    /// Returns the live item for the safety file, if the restore overwrites it.
+    pub(super) fn overwritten(&self) -> Option<ConfigItem> {
+        let live = self.live.as_ref().filter(|_| self.line.action == RestoreAction::Overwrite)?;
+        let (id, fields) = (live.id.clone(), live.fields.clone());
+        Some(ConfigItem { id, fields, member_of: BTreeSet::new(), ..self.item.clone() })
+    }
+
+    /// Reads the item back. Returns its report, and whether it was compared.
+    pub(super) async fn verify(&self, vault: &KvClient) -> (ItemReport, bool) {
+        let Self { line, item, .. } = self;
+        if let Some(failure) = &self.failure {
+            return (line.report_with(ItemOutcome::Failed, failure), false);
+        }
+        if !line.action.writes() && line.action != RestoreAction::Unchanged {
+            return (line.as_planned(), false);
+        }
+        let report = match self.client(vault).read().await {
+            Err(error) => return (line.report_with(ItemOutcome::NotCompared, error), false),
+            Ok(None) => line.report_with(ItemOutcome::NotEqual, "missing after the restore"),
+            Ok(Some(live)) => match differences(item, &live).join("; ") {
+                changes if !changes.is_empty() => line.report_with(
+                    ItemOutcome::NotEqual,
+                    format!("Vault (-) differs from the backup (+): {changes}"),
+                ),
+                _ if line.action == RestoreAction::Create => {
+                    line.report_with(ItemOutcome::Created, recreation_caveat(item))
+                }
+                _ => line.as_planned(),
+            },
+        };
+        (report, true)
+    }
+}
+
+/// Writes all items, and then their aliases and memberships, which may refer to any of them.
+pub(super) async fn apply(vault: &KvClient, all: &mut [PlannedConfigItem]) {
+    for one in all.iter_mut().filter(|one| one.line.action.writes()) {
+        let client = one.client(vault);
+        // These endpoints have no check-and-set. Reading again narrows the race window.
+        let is_as_planned = |now: &Option<LiveConfigItem>| {
+            now.as_ref().map(|of| &of.fields) == one.live.as_ref().map(|of| &of.fields)
+        };
+        one.failure = match client.read().await {
+            Ok(now) if !is_as_planned(&now) => Some(MODIFIED.to_owned()),
+            Ok(now) => client.write(now.as_ref()).await.err().map(|error| error.to_string()),
+            Err(error) => Some(error.to_string()),
+        };
+    }
+    for one in all.iter_mut().filter(|one| one.line.action.writes() && one.failure.is_none()) {
+        if one.client(vault).is_identity() {
+            one.failure = one.client(vault).link().await.err().map(|error| {
+                format!(
+                    "cannot restore its aliases and memberships: {error}; repeat the restore with \
+                     --on-conflict overwrite"
+                )
+            });
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Access to the seal key of an auto-unsealed Vault: a transit engine, OpenBao's static key, or a
+//! command that calls a key management service (KMS).
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use point::escape;
+use point::source::{SettingsFingerprint, SourceTable};
+use proto::input_file::{self, InputLimit};
+use proto_types::Code;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use vault_format::vault::{SealError, SealKey, SealWrappedValue, VaultSealConfig};
+use zeroize::Zeroizing;
+
+use super::seal_transit::TransitSeal;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// A seal encrypts only keys and checksums.
+const OUTPUT_BYTES_MAX: usize = 16 << 10;
+const COMMAND_REMEDY: &str = "check the command's credentials and its error output. It must read \
+     the ciphertext from standard input, and print the plaintext as raw bytes or base64";
+
+type Plaintext = Zeroizing<Vec<u8>>;
+
+/// The configured way to use a seal key.
+#[derive(Debug, Clone)]
+pub enum SealAccess {
+    /// A Vault server configuration with a `seal "transit"` stanza.
+    Config {
+        file: PathBuf,
+        /// Whether `VAULT_ADDR`, `VAULT_TOKEN` and the like describe the transit Vault. In a
+        /// restore, they describe the target instead.
+        uses_client_variables: bool,
+    },
+    /// The key file of OpenBao's static seal.
+    Key(PathBuf),
+    /// A program and its arguments, which decrypt standard input to standard output.
+    Command(Vec<String>),
+}
+
+enum LoadedSealKey {
+    Transit(Box<TransitSeal>),
+    Static(Plaintext),
+    Command(Vec<String>),
+}
+
+impl SealAccess {
+    /// Validates the seal settings of a source, reporting problems to `table`.
+    pub(crate) fn checked(
+        config: Option<PathBuf>,
+        key: Option<PathBuf>,
+        command: Option<Vec<String>>,
+        table: &mut SourceTable<'_>,
+    ) -> Option<Self> {
+        if command.as_ref().is_some_and(Vec::is_empty) {
+            table.problem("seal_command", "set this to a program and its arguments");
+        }
+        let [config, key] = [config, key].map(|path| Some(table.base.join(path?)));
+        let config = config.map(|file| Self::Config { file, uses_client_variables: true });
+        let mut given =
+            config.into_iter().chain(key.map(Self::Key)).chain(command.map(Self::Command));
+        let first = given.next();
+        if let Some(second) = given.next() {
+            let name = if matches!(second, Self::Key(_)) { "seal_key" } else { "seal_command" };
+            table.problem(name, "set only one of `seal_config`, `seal_key` and `seal_command`");
+        }
+        first
+    }
+
+    /// Records the settings on which a backup depends.
+    pub(crate) fn record_settings(&self, settings_hash: &mut SettingsFingerprint) {
+        match self {
+            Self::Config { file, .. } => settings_hash.add("seal_config", file),
+            Self::Key(file) => settings_hash.add("seal_key", file),
+            Self::Command(words) => {
+                words.iter().for_each(|word| settings_hash.add("seal_command", word));
+            }
+        }
+    }
+
+    /// Reads the configured files. No service is contacted until a snapshot is decrypted.
+    pub fn load(&self) -> Result<Arc<dyn SealKey>, SealError> {
+        Ok(Arc::new(match self {
+            Self::Config { file, uses_client_variables } => {
+                LoadedSealKey::Transit(Box::new(TransitSeal::read(file, *uses_client_variables)?))
+            }
+            Self::Key(file) => LoadedSealKey::Static(read_static_key(file)?),
+            Self::Command(words) => LoadedSealKey::Command(words.clone()),
+        }))
+    }
+}
+
+fn read_static_key(file: &Path) -> Result<Plaintext, SealError> {
+    let failed = |code, cause: &dyn std::fmt::Display| {
+        let message = format!("cannot read the seal key from {}: {cause}", escape::path(file));
+        SealError::new(code, message, "use the file that `current_key` names in the seal stanza")
+    };
+    let bytes = InputLimit::CREDENTIAL.read(file);
+    let bytes = bytes.map_err(|error| failed(input_file::error_code(&error), &error))?;
+    let text = bytes.trim_ascii();
+    let readings =
+        [Some(bytes.to_vec()), hex::decode(text).ok(), BASE64_STANDARD.decode(text).ok()];
+    let key = readings.into_iter().flatten().map(Zeroizing::new).find(|key| key.len() == 32);
+    key.ok_or_else(|| failed(Code::KeyTooShort, &"expected 32 bytes: raw, in hex or in base64"))
+}
+
+impl SealKey for LoadedSealKey {
+    fn decrypt(
+        &self,
+        seal: &VaultSealConfig,
+        value: &SealWrappedValue,
+    ) -> Result<Option<Plaintext>, SealError> {
+        match (self, seal.kind.as_str()) {
+            (Self::Transit(transit), "transit") => {
+                wait_for(transit.decrypt(value.kms_ciphertext())).map(Some)
+            }
+            (Self::Static(key), "static") => Ok(value.decrypt_with(key)),
+            (Self::Command(words), kind) if kind != "static" => {
+                let output = wait_for(run_command(words, seal, value))?;
+                Ok(if value.is_envelope() { value.decrypt_with(&output) } else { Some(output) })
+            }
+            _ => Err(SealError::new(
+                Code::InvalidArgument,
+                "the seal setting is for another type of seal",
+                seal.decryption_hint(),
+            )),
+        }
+    }
+}
+
+/// Runs `work` to completion on its own thread, so that the caller may or may not be in a runtime.
+fn wait_for(
+    work: impl Future<Output = Result<Plaintext, SealError>> + Send,
+) -> Result<Plaintext, SealError> {
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| {
+            SealError::new(Code::LocalIo, error, "check the limit on open files")
+        })?;
+        runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await }).map_err(|_| {
+            let message = format!("no response from the key service for {} s", TIMEOUT.as_secs());
+            SealError::new(Code::Unavailable, message, "check that the key service is reachable")
+        })?
+    };
+    std::thread::scope(|scope| scope.spawn(run).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Decrypts with the user's command. Errors omit its arguments and output, which may be secret.
+async fn run_command(
+    words: &[String],
+    seal: &VaultSealConfig,
+    value: &SealWrappedValue,
+) -> Result<Plaintext, SealError> {
+    let failed = |cause: &dyn std::fmt::Display| {
+        let message = format!("the seal command failed: {cause}");
+        SealError::new(Code::KeyMissing, message, COMMAND_REMEDY)
+    };
+    let (program, arguments) = words.split_first().ok_or_else(|| failed(&"it is empty"))?;
+    let mut child = tokio::process::Command::new(program)
+        .args(arguments)
+        .env("STRONGROOM_SEAL_TYPE", &seal.kind)
+        .env("STRONGROOM_SEAL_KEY_ID", value.key_id().unwrap_or_default())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|error| failed(&error))?;
+    if let Some(mut input) = child.stdin.take() {
+        // If the command exits without reading, its status is the better diagnosis.
+        let _ = input.write_all(value.kms_ciphertext()).await;
+    }
+    let mut output = Zeroizing::new(Vec::with_capacity(2 * OUTPUT_BYTES_MAX));
+    if let Some(printed) = child.stdout.take() {
+        let read = printed.take(OUTPUT_BYTES_MAX as u64).read_to_end(&mut output).await;
+        if read.map_err(|error| failed(&error))? == OUTPUT_BYTES_MAX {
+            return Err(failed(&"its output is too long"));
+        }
+    }
+    match child.wait().await.map_err(|error| failed(&error))? {
+        status if !status.success() => Err(failed(&status)),
+        _ if output.is_empty() => Err(failed(&"it printed nothing")),
+        _ => {
+            // A random key, a JSON array and a checksum list are not valid base64.
+            let mut text = output.clone();
+            text.retain(|byte| !byte.is_ascii_whitespace());
+            Ok(BASE64_STANDARD.decode(&*text).map_or(output, Zeroizing::new))
+        }
+    }
+}
