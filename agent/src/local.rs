@@ -41,6 +41,10 @@ const EVENT_INTERVAL_MILLIS: u64 = 50;
 const ENGINE_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How long sources that are not watched wait for a Vault or Consul snapshot before they are backed
+/// up without it.
+const PREFETCH_GRACE: Duration = Duration::from_secs(15);
+
 /// Time without progress after which the client receives the reason for the delay.
 const STALL_REPORT_DELAY: Duration = Duration::from_secs(1);
 
@@ -57,10 +61,18 @@ struct LocalServiceState {
     engine: EngineStatus,
     last_error: String,
     busy: bool,
+    /// Whether snapshots are being taken for the next backup.
+    is_prefetching: bool,
     /// Whether an on-demand backup is running or waiting for an automatic one.
     is_asked: bool,
     /// Error code of the failing backups, and the times of the first and the last failure.
     failing: Option<(Code, u64, u64)>,
+}
+
+impl LocalServiceState {
+    const fn is_busy(&self) -> bool {
+        self.busy || self.is_prefetching
+    }
 }
 
 /// Guard that marks an on-demand backup as active until it is dropped.
@@ -78,6 +90,8 @@ pub(crate) struct LocalAgentService {
     cluster: String,
     env: Env,
     engine: Arc<tokio::sync::Mutex<Engine>>,
+    /// Held during a backup of all sources, which releases the engine while it takes snapshots.
+    all_sources: Arc<tokio::sync::Mutex<()>>,
     /// The engine's client, which must be usable while the engine is locked.
     client: Arc<FleetClient>,
     heartbeat_sender: AgentHeartbeatSender,
@@ -109,6 +123,7 @@ impl LocalAgentService {
             disk: Arc::new(AgentDiskMonitor::under(engine.state_dir().to_owned())),
             heartbeat_sender,
             engine: Arc::new(tokio::sync::Mutex::new(engine)),
+            all_sources: Arc::default(),
             status: Arc::default(),
             stop,
             fatal,
@@ -141,9 +156,40 @@ impl LocalAgentService {
 
     /// Backs up all sources, regardless of the changes that watches reported.
     pub(crate) async fn back_up_all(&self) -> Result<v1::Point, BackupError> {
-        let request = BackupRequest::default();
-        let mut engine = self.engine.lock().await;
-        self.back_up(&mut engine, request, Arc::new(NoProgress)).await
+        let _turn = self.all_sources.lock().await;
+        let engine = self.engine.clone().lock_owned().await;
+        self.prefetch_and_back_up(engine, BackupRequest::default(), Arc::new(NoProgress)).await.0
+    }
+
+    /// Takes the snapshots while the engine is free for other backups, then backs up all sources.
+    async fn prefetch_and_back_up(
+        &self,
+        mut engine: OwnedMutexGuard<Engine>,
+        request: BackupRequest,
+        progress: Arc<dyn Progress>,
+    ) -> (Result<v1::Point, BackupError>, EngineStatus) {
+        if engine.benefits_from_prefetch() && !self.heartbeat_sender.is_standby() {
+            progress.on(ProgressEvent::begin(Phase::Scanning));
+            let (prefetch, has_waiting) =
+                (engine.prefetch(&progress), engine.has_waiting_sources());
+            drop(engine);
+            self.update_status(|status| status.is_prefetching = true);
+            let mut prefetch = std::pin::pin!(self.stop.run_until_cancelled(prefetch));
+            if tokio::time::timeout(PREFETCH_GRACE, &mut prefetch).await.is_err() {
+                if has_waiting {
+                    let others = BackupRequest { full: false, skips_prefetched: true, ..request };
+                    let mut engine = self.engine.lock().await;
+                    // The error is logged, and the backup of all sources reports its own.
+                    let _ = self.back_up(&mut engine, others, Arc::new(NoProgress)).await;
+                }
+                prefetch.await;
+            }
+            engine = self.engine.clone().lock_owned().await;
+            self.update_status(|status| status.is_prefetching = false);
+        }
+        let result = self.back_up(&mut engine, request, progress).await;
+        engine.discard_prefetched();
+        (result, engine.status())
     }
 
     /// Polls for key change requests, and returns whether a backup is needed to apply one.
@@ -217,10 +263,12 @@ impl LocalAgentService {
     async fn acquire_engine(
         &self,
         progress: &dyn Progress,
-    ) -> Result<OwnedMutexGuard<Engine>, ApiError> {
+    ) -> Result<(OwnedMutexGuard<()>, OwnedMutexGuard<Engine>), ApiError> {
         // Stay queued for the lock. Otherwise back-to-back change-triggered backups would starve
         // this one.
-        let mut engine = std::pin::pin!(self.engine.clone().lock_owned());
+        let mut engine = std::pin::pin!(async {
+            (self.all_sources.clone().lock_owned().await, self.engine.clone().lock_owned().await)
+        });
         let mut begun = Instant::now();
         loop {
             if let Ok(engine) = tokio::time::timeout(ENGINE_POLL_INTERVAL, &mut engine).await {
@@ -242,7 +290,7 @@ impl LocalAgentService {
     }
 
     fn is_busy(&self) -> bool {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner).busy
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).is_busy()
     }
 
     fn update_status(&self, change: impl FnOnce(&mut LocalServiceState)) {
@@ -368,19 +416,19 @@ impl LocalAgent for LocalAgentService {
         let local = self.clone();
         // Use a separate task, so that the backup continues if the client disconnects.
         let backup: BoxFuture<'static, ()> = Box::pin(async move {
-            let mut engine = match local.acquire_engine(&*progress).await {
+            let (turn, engine) = match local.acquire_engine(&*progress).await {
                 Ok(engine) => engine,
                 Err(error) => {
                     drop(asked);
                     return drop(last.send(Err(error.into())));
                 }
             };
-            let result = local.back_up(&mut engine, request, progress).await;
-            let EngineStatus { incomplete, read_failures, is_unconfirmed, .. } = engine.status();
+            let (result, status) = local.prefetch_and_back_up(engine, request, progress).await;
+            let EngineStatus { incomplete, read_failures, is_unconfirmed, .. } = status;
             let incomplete = [vec![incomplete], read_failures].concat().join("; ");
             // Release these first, so that the client can request another backup as soon as it gets
             // the result.
-            drop((engine, asked));
+            drop((turn, asked));
             let message = match &result {
                 Ok(point) => Ok(v1::BackupProgress {
                     phase: Phase::Done.as_str().to_owned(),
@@ -435,7 +483,7 @@ impl LocalAgent for LocalAgentService {
             cluster_name: self.cluster.clone(),
             epoch: status.engine.epoch,
             head_sequence: status.engine.head_sequence,
-            state: if status.busy { "backing-up" } else { "idle" }.to_owned(),
+            state: if status.is_busy() { "backing-up" } else { "idle" }.to_owned(),
             last_error: status.last_error.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             waits_for: self.client.current_error().map(|why| why.to_string()).unwrap_or_default(),

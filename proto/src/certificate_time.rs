@@ -7,7 +7,7 @@ use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
 /// Finds the TLS error among the causes of an error.
-pub(crate) fn find_tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e rustls::Error> {
+pub fn find_tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e rustls::Error> {
     // `source` of an I/O error skips the error that it wraps.
     let cause = |error: &&'e (dyn Error + 'static)| match error.downcast_ref::<std::io::Error>() {
         Some(io) => io.get_ref().map(|inner| inner as &(dyn Error + 'static)),

@@ -130,6 +130,7 @@ mod vault_kubevault;
 mod vault_lost;
 mod vault_seal;
 mod vault_secrets;
+mod vault_slow;
 mod vault_snapshot_verification;
 mod vault_state;
 mod warnings;

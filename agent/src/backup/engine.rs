@@ -11,6 +11,7 @@ mod commit;
 mod confirmation;
 mod keys;
 mod lost_keys;
+mod prefetch;
 mod report;
 mod retry;
 mod rewrap;
@@ -47,6 +48,7 @@ use crate::identity_secret::StateMirror;
 use cache::clear_spool;
 use confirmation::ConfirmationTracker;
 use keys::KeyRotationRequests;
+use prefetch::PrefetchedSources;
 use run::{BackupRun, BackupRunOutcome};
 use session::AgentSession;
 
@@ -61,6 +63,8 @@ pub struct BackupRequest {
     pub changes_only: bool,
     /// The backup immediately follows another, so expensive sources were just read.
     pub is_follow_up: bool,
+    /// Do not wait for snapshots that are still being prefetched.
+    pub skips_prefetched: bool,
 }
 
 /// A snapshot of the engine's status.
@@ -96,6 +100,8 @@ pub struct Engine {
     hints: Arc<VersionCache>,
     /// Watchers of the sources that report their changes.
     followers: ChangeWatchers,
+    /// Snapshots that were taken for the next backup.
+    prefetched: PrefetchedSources,
     /// Notifies subscribers of new backups.
     points: Arc<BackupNotifier>,
     /// Kept across errors, because reopening the session would fence off a newer agent.
@@ -180,6 +186,7 @@ impl Engine {
             has_pending_rewraps: false,
             hints: Arc::new(hints),
             followers,
+            prefetched: PrefetchedSources::default(),
             session: None,
             synced: false,
             previous: None,
@@ -289,7 +296,7 @@ impl Engine {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         self.runs += 1;
         let spool = self.home.spool(&format!("backup-{}", self.runs));
-        let is_partial = request.changes_only
+        let is_partial = (request.changes_only || request.skips_prefetched)
             && self.reported.is_some()
             && self.config.sources.iter().any(|source| source.settings.is_costly());
         let run = BackupRun {

@@ -142,6 +142,13 @@ pub trait SourceSettings: Any + Debug + Send + Sync {
         false
     }
 
+    /// Returns whether `open` takes a whole snapshot from a server that may be slow or not ready.
+    /// The agent opens such a source before the backup starts, so that it delays no other source.
+    /// `open` then sees only the source's own previous items.
+    fn is_prefetched(&self) -> bool {
+        false
+    }
+
     /// Returns whether a costly source must be read after all, because its keys have changed since
     /// the previous backup. Blocking.
     fn has_changed_keys(&self, _name: &str, _opening: &SourceOpenContext<'_>) -> bool {

@@ -66,13 +66,7 @@ fn chain_problem(error: &CertificateError) -> Option<&'static str> {
 /// Explains why the server's certificate was rejected. Returns `None` for all other errors.
 pub(super) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     const SUBJECT: &str = "the server's certificate";
-    // `source` of an I/O error skips the error that it wraps.
-    let mut causes =
-        std::iter::successors(Some(error), |&error| match error.downcast_ref::<std::io::Error>() {
-            Some(io) => io.get_ref().map(|inner| inner as &(dyn std::error::Error + 'static)),
-            None => error.source(),
-        });
-    let Error::InvalidCertificate(invalid) = causes.find_map(|error| error.downcast_ref())? else {
+    let Error::InvalidCertificate(invalid) = certificate_time::find_tls_error(error)? else {
         return None;
     };
     let trust = "Add its CA, or the certificate itself, to the CA file";

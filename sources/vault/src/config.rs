@@ -149,6 +149,10 @@ impl SourceSettings for VaultConfig {
         true
     }
 
+    fn is_prefetched(&self) -> bool {
+        true
+    }
+
     fn open(
         &self,
         name: &str,

@@ -57,7 +57,8 @@ impl KeyFile {
     pub(super) fn keys(&self, place: &str) -> UnsealKeySet {
         let root_token = self.root_token.clone().map(Zeroizing::new);
         let mut keys = UnsealKeySet { root_token, ..UnsealKeySet::default() };
-        for (number, key) in (1..).zip(self.unseal_keys_hex.iter().chain(&self.namespace_keys_hex)) {
+        for (number, key) in (1..).zip(self.unseal_keys_hex.iter().chain(&self.namespace_keys_hex))
+        {
             // An invalid key is skipped. Its absence shows when the keys are tried.
             let _ = keys.add_share(format!("key {number} of {place}"), key);
         }

@@ -19,7 +19,7 @@ use proto_types::{BundleId, LogTime, Sequence};
 use tokio_util::sync::CancellationToken;
 
 use super::session::AgentSession;
-use super::{BackupRequest, Engine};
+use super::{BackupRequest, Engine, prefetch};
 use crate::backup::BackupError;
 use crate::backup::assemble::{self, SourceSurvey};
 use crate::backup::changes::ItemListChanges;
@@ -199,7 +199,9 @@ impl BackupRun<'_> {
         let (progress, over) = (Arc::downgrade(&self.progress), CancellationToken::new());
         let _ends = over.clone().drop_guard();
         let is_partial = self.request.changes_only || self.request.is_follow_up;
-        let is_known = is_partial && self.engine.reported.is_some();
+        let (is_reported, skips_prefetched) =
+            (self.engine.reported.is_some(), self.request.skips_prefetched);
+        let prefetched = (!is_partial).then(|| self.engine.prefetched.clone());
         let survey = move |config: &SourceConfig| {
             let previous = previous.as_deref();
             let opening = SourceOpenContext {
@@ -214,7 +216,11 @@ impl BackupRun<'_> {
                 started,
                 spool: &spool,
             };
-            if is_known
+            let opened = prefetched.as_ref().and_then(|all| all.take(&config.name, previous));
+            let is_deferred =
+                skips_prefetched && config.settings.is_prefetched() && opened.is_none();
+            if (is_partial || is_deferred)
+                && is_reported
                 && config.settings.is_costly()
                 && !config.settings.has_changed_keys(&config.name, &opening)
                 && let Some(survey) =
@@ -223,7 +229,15 @@ impl BackupRun<'_> {
                 let nothing = MemorySource::new(&config.name, BTreeMap::new());
                 return Ok((Arc::new(nothing) as Arc<dyn Source>, survey, Vec::new()));
             }
-            let source = config.settings.open(&config.name, &opening)?;
+            let is_retry = is_partial && config.settings.is_prefetched() && {
+                let mut proofs = previous.iter().flat_map(|previous| &previous.current.proofs);
+                proofs.any(|proof| proof.source == config.name && !findings::was_read(&proof.state))
+            };
+            let source = match opened {
+                Some(opened) => opened?,
+                None if is_deferred || is_retry => prefetch::open_briefly(config, &opening)?,
+                None => config.settings.open(&config.name, &opening)?,
+            };
             let mut survey = SourceSurvey::begin(&config.name, previous);
             let listing = source.list(&mut |entry| survey.add(entry, previous))?;
             survey.carry_over(&listing.unknown, |path| source.selects(path), previous);

@@ -87,6 +87,10 @@ impl SourceSettings for ConsulConfig {
         true
     }
 
+    fn is_prefetched(&self) -> bool {
+        true
+    }
+
     fn open(
         &self,
         name: &str,

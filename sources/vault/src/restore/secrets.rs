@@ -85,6 +85,15 @@ async fn read_selected_secrets(
         refusal(error.code(), format!("cannot decrypt the backup's snapshot: {error}"), remedy)
     })?;
     let is_chosen = share.path_filter();
+    let globs = share.request.choice.include.globs();
+    let is_selected = |namespace: &&String| {
+        is_chosen(namespace.as_bytes()) || globs.iter().any(|glob| glob.starts_with(*namespace))
+    };
+    if let Some(namespace) = opened.catalog.sealed_namespaces.iter().find(is_selected) {
+        let words = format!("cannot restore from the namespace {namespace}, because it is sealed");
+        let remedy = "pass its unseal keys with --vault-keys, or select only other paths";
+        return Err(refusal(Code::KeyMissing, plain(&words), remedy));
+    }
     let paths = opened.catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
     let paths: Vec<String> = paths.cloned().collect();
     blocking(move || {

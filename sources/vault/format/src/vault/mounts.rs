@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::barrier::VaultPlaintext;
-use super::namespaces::{Namespace, NamespaceBarriers};
 use super::config_item::{ConfigFields, is_unset};
+use super::namespaces::{Namespace, NamespaceBarriers};
 use super::secret::KvSettings;
 use crate::core_entries::TABLES;
 use crate::{ArchiveError, ContentFingerprint};
