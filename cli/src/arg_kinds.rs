@@ -126,7 +126,7 @@ mod tests {
             let is_other = is_written
                 || places.contains(&id)
                 || verb.ends_with(" up")
-                || ["vault", "consul", "neuvector"].into_iter().any(is_foreign);
+                || ["vault", "seal_", "consul", "neuvector"].into_iter().any(is_foreign);
             let is_read = option.get_value_hint() == ValueHint::AnyPath && !is_other;
             if is_read && !matches!(value_kind(verb, option), Some(ArgValueKind::File(_))) {
                 found.push(format!("{verb}: {id}"));

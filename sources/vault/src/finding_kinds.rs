@@ -37,8 +37,8 @@ proto_types::finding_kinds! {
     KEYS_OUT_OF_REACH = "source-vault-keys-out-of-reach", Warning, ByItself,
         "set `keys_file` to a file with the unseal keys, or apply the permissions that \
          `strongroom agent rbac` prints. The agent's log shows the cause";
-    /// The source sets `seal_config`, `seal_key` or `seal_command`, but the key service is
-    /// unreachable, denies access or has another key. The snapshot is intact, but was not decrypted.
+    /// The seal key could not decrypt the snapshot, which is otherwise intact. The key service is
+    /// unreachable, denies access or has another key.
     SEAL_FAILED = "source-vault-seal-failed", Warning, ByItself,
         "check the seal setting and its credentials, and that the seal key still exists. The \
          agent's log shows the cause";
