@@ -97,7 +97,11 @@ impl AckJournal {
     /// Returns whether a deferred write is pending. It will include everything recorded so far.
     fn is_waiting(&mut self) -> bool {
         let Some(later) = &mut self.later else { return false };
-        matches!(later.done.try_recv(), Err(oneshot::error::TryRecvError::Empty))
+        if !matches!(later.done.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
+            // Awaiting a receiver that has yielded its result would panic.
+            self.later = None;
+        }
+        self.later.is_some()
     }
 
     /// Flushes the deferred write.
@@ -189,5 +193,16 @@ mod tests {
         later.done.await.expect("it was written");
         let heads = KnownHeads::load(&path).unwrap();
         assert_eq!(heads.cluster(CLUSTER).and_then(|known| known.head), Some(seen(2)));
+    }
+
+    #[tokio::test]
+    async fn journal_closes_after_a_deferred_write_has_finished() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut journal = journal_at(&directory.path().join("head.json"), Duration::ZERO);
+        let (ended, done) = oneshot::channel();
+        journal.later = Some(DeferredWrite { now: CancellationToken::new(), done });
+        ended.send(()).unwrap();
+        assert!(!journal.is_waiting());
+        journal.close().await;
     }
 }
