@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 15] = [
+const FILES: [&str; 14] = [
     "common",
     "fleet",
     "catalog",
@@ -20,7 +20,6 @@ const FILES: [&str; 15] = [
     "acts",
     "policy",
     "updates",
-    "tasks",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

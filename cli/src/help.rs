@@ -11,8 +11,7 @@ const EVERYDAY: [&str; 12] = [
 ];
 
 /// Listed by name only. A command that is in no list appears under "Other".
-const GROUPS: [(&str, &[&str]); 4] = [
-    ("Fleet tasks", &["drill", "report", "task"]),
+const GROUPS: [(&str, &[&str]); 3] = [
     ("Control plane", &["fleet", "coordinator", "node", "snapshot"]),
     ("Users and audit", &["login", "operator", "audit"]),
     ("Backup sources", &["source", "vault", "consul", "neuvector"]),

@@ -312,7 +312,6 @@ impl RawCluster {
             }],
             items: 1,
             logical_bytes: 1,
-            ..Default::default()
         }
     }
 
@@ -344,7 +343,6 @@ impl RawCluster {
             proofs: head.proofs.clone(),
             items: head.items,
             logical_bytes: head.logical_bytes,
-            ..Default::default()
         }
     }
 

@@ -178,7 +178,6 @@ impl Demo<'_> {
             proofs: Vec::new(),
             items: 0,
             logical_bytes: 0,
-            ..Default::default()
         };
         let answer = client
             .call("committing without the key bundle", |channel| {

@@ -53,7 +53,6 @@ mod source_kind;
 mod stored_versions;
 mod terminating;
 mod transport;
-mod validation;
 pub mod vendor;
 mod versions;
 mod volume;

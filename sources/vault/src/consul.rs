@@ -7,6 +7,5 @@ mod keys;
 pub mod restore;
 pub(crate) mod snapshot;
 mod source;
-mod validation;
 
 pub use config::{ConsulConfig, KIND};

@@ -123,7 +123,6 @@ impl ClusterRegister {
             proofs: head.proofs.clone(),
             items: head.items,
             logical_bytes: head.logical_bytes,
-            ..Default::default()
         }
     }
 }

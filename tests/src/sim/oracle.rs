@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use proto::v1;
 
 use super::retention::AcknowledgedHold;
-use super::tasks::SimTasks;
 use super::trace::Trace;
 
 /// A source's files by name.
@@ -51,12 +50,11 @@ struct OracleState {
 pub struct Oracle {
     inner: Arc<Mutex<OracleState>>,
     trace: Trace,
-    pub tasks: SimTasks,
 }
 
 impl Oracle {
     pub fn new(trace: Trace) -> Self {
-        Self { inner: Arc::default(), trace, tasks: SimTasks::default() }
+        Self { inner: Arc::default(), trace }
     }
 
     fn lock(&self) -> MutexGuard<'_, OracleState> {

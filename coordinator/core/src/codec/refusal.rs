@@ -137,6 +137,4 @@ refusal_kinds! {
     99 => UploadFirst {}
     110 => HoldStands {}
     120 => ClusterNameUnavailable { name: text }
-    130 => TaskUnknown { task: have }
-    131 => NoClusterSelected {}
 }

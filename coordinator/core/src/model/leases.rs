@@ -30,12 +30,10 @@ pub enum ReadPurpose {
     Restore,
     /// An export to a file.
     Export,
-    /// A drill. Below [`crate::MANAGEMENT_LEVEL`], also any other read.
+    /// A check that the backup can be decrypted.
     Drill,
     /// A coordinator snapshot that includes bundles.
     Snapshot,
-    /// Any other read, such as a diff.
-    Read,
 }
 
 impl ReadPurpose {
@@ -46,7 +44,6 @@ impl ReadPurpose {
             Self::Export => "export",
             Self::Drill => "drill",
             Self::Snapshot => "snapshot",
-            Self::Read => "read",
         }
     }
 }

@@ -91,15 +91,12 @@ impl State {
         }
     }
 
-    pub(super) fn all_policies(&self) -> impl Iterator<Item = Option<&RetentionPolicies>> {
+    fn all_policies(&self) -> impl Iterator<Item = Option<&RetentionPolicies>> {
         let waiting = self.pending_policies().map(|(_, policies)| Some(policies));
         std::iter::once(self.policies()).chain(waiting)
     }
 
-    pub(super) fn all_labels<'a>(
-        &'a self,
-        cluster: &'a Cluster,
-    ) -> impl Iterator<Item = &'a Labels> {
+    fn all_labels<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = &'a Labels> {
         let waiting = self.pending_labels(&cluster.id).map(|(_, labels)| labels);
         std::iter::once(&cluster.labels).chain(waiting)
     }

@@ -41,7 +41,6 @@ fn with_label_policy(
         clusters,
         keep: keep(rules),
         lines: [9; 7],
-        protection: Default::default(),
     });
     policies
 }
