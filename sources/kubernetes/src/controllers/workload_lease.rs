@@ -1,7 +1,7 @@
 //! The Kubernetes Lease that excludes concurrent restores into one workload, by users or agents.
 //!
 //! It is in the workload's namespace, where every restore can find it. A restore observes the Lease
-//! before it plans, and acquires it only if nobody has written it since. The plan therefore never
+//! before it plans, and acquires it only if it has not changed since. The plan therefore never
 //! describes a state that another restore has replaced.
 
 use std::time::{Duration, Instant};

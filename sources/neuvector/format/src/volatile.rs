@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::export::{CRD_DEFINED, cfg_type_of};
 
-/// Stands for a key's entire value.
+/// Represents a key's entire value.
 const WHOLE_VALUE: &[&str] = &[];
 /// Set when a controller starts and registers its webhooks.
 const WEBHOOK_STATE: &[&str] =

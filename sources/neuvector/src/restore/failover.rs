@@ -115,7 +115,7 @@ impl NeuVectorConnection<'_> {
     }
 
     /// Waits for a running import to write the API keys, and returns whether it did. Between its
-    /// purge and that write, an import cannot be told from wrong credentials. Passwords are not
+    /// purge and that write, an import looks the same as wrong credentials. Passwords are not
     /// retried, because failed logins lock the user.
     async fn await_api_keys(&self) -> Result<bool, RestoreError> {
         let (began, wait) = (Instant::now(), self.target.wait);

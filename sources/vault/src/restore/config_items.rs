@@ -276,7 +276,7 @@ fn differences(item: &ConfigItem, live: &LiveConfigItem) -> Vec<String> {
     config_changes(&live.fields, &item.fields).into_iter().chain(groups).collect()
 }
 
-/// Describes what a recreated item lacks, because Vault's API cannot write it.
+/// Describes the data that a recreated item loses, because Vault's API cannot write it.
 fn recreation_caveat(item: &ConfigItem) -> &'static str {
     match item.kind {
         ConfigItemKind::Entity | ConfigItemKind::Group => "Vault assigns it a new ID",

@@ -64,7 +64,7 @@ impl LiveKvSecret {
         }
     }
 
-    /// Returns whether a replay of `secret` was interrupted, and nobody has written a value since.
+    /// Returns whether a replay of `secret` was interrupted, and no value was written since.
     fn is_partial_replay_of(&self, secret: &KvSecret) -> bool {
         let empty = RawValue::from_string("{}".to_owned()).unwrap_or_default();
         let written = secret.version(Some(self.current)).and_then(|of| of.data.as_deref());
