@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 15] = [
     "common",
     "fleet",
     "catalog",
@@ -20,6 +20,7 @@ const FILES: [&str; 14] = [
     "acts",
     "policy",
     "updates",
+    "tasks",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -7,6 +7,13 @@ proto_types::finding_kinds! {
     AGENT_DISK_FULL = "agent-disk-full", Critical, ByItself,
         "free space on the disk that holds the agent's state_dir, or move state_dir to a larger \
          disk. The finding clears automatically. See docs/operations/disk-full.md";
+    /// An agent's `agent.toml` has changed, but cannot be applied. It is invalid, names an unusable
+    /// file or address, or changes a setting that needs a restart. The agent keeps running with its previous
+    /// configuration, and may fail to start with the new one.
+    AGENT_CONFIG_REJECTED = "agent-config-rejected", Warning, ByItself,
+        "find the cause in the agent's log (config_refused), and correct agent.toml. If the cause \
+         is outside the file, fix it and send SIGHUP (`systemctl reload strongroom-agent`). The \
+         finding clears automatically";
     /// A cluster's backups have failed for five minutes, although the coordinators and sources are
     /// reachable. New changes are not backed up.
     BACKUP_FAILING = "backup-failing", Critical, ByItself,
@@ -43,7 +50,7 @@ proto_types::finding_kinds! {
     /// only changes in a watched Kubernetes cluster trigger backups. This agent watches no
     /// cluster, or has a source that is not backed up when the cluster changes.
     BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
-        "add [backups] with schedule = \"30 2 * * *\" to agent.toml and restart the agent. If an \
+        "add [backups] with schedule = \"30 2 * * *\" to agent.toml. If an \
          external scheduler runs `strongroom backup now`, silence this finding with schedule = \
          \"never\"";
     /// A cluster key was missing, and the agent created a new one. The new cluster key decrypts all

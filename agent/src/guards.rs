@@ -20,7 +20,7 @@ use crate::backup_error::BackupError;
 use crate::backup_notifier::BackupNotifier;
 use crate::config::Config;
 use crate::finding_kinds::{
-    AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, POINTS_TOO_OLD,
+    AGENT_CONFIG_REJECTED, AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, POINTS_TOO_OLD,
 };
 use crate::local::LocalAgentService;
 use crate::{findings, scheduled};
@@ -28,8 +28,13 @@ use saved_state::{GuardStateFile, SavedGuardState};
 
 const GUARD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Findings about the agent itself, which clear when their cause is gone.
-const AGENT_FINDING_KINDS: [&FindingKind; 4] =
-    [&POINTS_TOO_OLD, &BACKUP_FAILING, &BACKUPS_NOT_SCHEDULED, &AGENT_DISK_FULL];
+const AGENT_FINDING_KINDS: [&FindingKind; 5] = [
+    &POINTS_TOO_OLD,
+    &BACKUP_FAILING,
+    &BACKUPS_NOT_SCHEDULED,
+    &AGENT_DISK_FULL,
+    &AGENT_CONFIG_REJECTED,
+];
 const HOUR_MILLIS: u64 = 3_600_000;
 
 /// Kind and subject of a finding.
@@ -81,6 +86,9 @@ async fn guard_loop(
     let host: Arc<dyn GuardHost> = Arc::new(service.clone());
     let mut holds = holds::GuardHolds::default();
     loop {
+        // A reload must not interrupt a restore, or come between a report and its record.
+        let mut all: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
+        let work = poll_guards_during(&mut all, env, service.delay_reload()).await;
         let (now, proved) = (env.clock.elapsed_millis(), points.last_complete());
         let found = guards.iter_mut().flat_map(|guard| guard.current_findings(now));
         let found = found.chain(agent_findings(service, config, env, proved, since));
@@ -127,6 +135,7 @@ async fn guard_loop(
             let acting = guard.act(&host);
             poll_guards_during(&mut others, env, acting).await?;
         }
+        drop(work);
         tokio::time::sleep(GUARD_POLL_INTERVAL).await;
     }
 }
@@ -144,7 +153,9 @@ fn agent_findings(
     let is_old = age > config.stale_after_hours.saturating_mul(HOUR_MILLIS);
     let too_old = is_old.then(|| findings::too_old(config.stale_after_hours, proved.is_some()));
     let failing = service.failing().map(|code| findings::failing(code.as_str()));
-    let found = [too_old, failing, service.disk().finding(), scheduled::nothing_due(config)];
+    let unscheduled =
+        scheduled::nothing_due(config).filter(|_| !service.assignment().has_schedule());
+    let found = [too_old, failing, service.disk().finding(), unscheduled, service.config_finding()];
     found.into_iter().flatten()
 }
 

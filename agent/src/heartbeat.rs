@@ -17,10 +17,14 @@ use proto::v1::{AgentProcess, AgentVersion, AttendRequest};
 use proto_types::{Code, Level, SessionId};
 use tokio::sync::Notify;
 
+use crate::assignment::Assignment;
 use crate::backup_error::BackupError;
+use crate::config::Config;
 use crate::readiness::SessionHealth;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay of the heartbeat that reports new schedules.
+const REPORT_DELAY: Duration = Duration::from_millis(250);
 /// Maximum backoff while the coordinators reject the agent. Each rejected request adds an audit
 /// event.
 const REJECTED_BACKOFF_MAX: Duration = Duration::from_secs(600);
@@ -43,6 +47,8 @@ pub(crate) struct AgentHeartbeatSender {
     client: Arc<FleetClient>,
     env: Env,
     process: AgentProcess,
+    /// Delivered by each response.
+    pub(crate) assignment: Assignment,
     waits: RetryLog,
     now: Arc<Mutex<AgentActivity>>,
 }
@@ -57,6 +63,8 @@ struct AgentActivity {
     error: Option<Code>,
     /// Whether the session with the coordinators has been opened.
     has_session: bool,
+    /// Whether the schedules have changed since the last heartbeat reported them.
+    has_new_schedules: bool,
 }
 
 impl AgentHeartbeatSender {
@@ -66,6 +74,7 @@ impl AgentHeartbeatSender {
         env: Env,
         directory: SessionId,
         place: SessionId,
+        assignment: Assignment,
     ) -> Self {
         // A sandbox may hide /proc/sys.
         let mut host_files = ["/proc/sys/kernel/hostname", "/etc/hostname"].into_iter();
@@ -79,7 +88,12 @@ impl AgentHeartbeatSender {
             acts: false,
         };
         let waits = RetryLog::new("another agent", env.clock.clone());
-        Self { client, env, process, waits, now: Arc::default() }
+        Self { client, env, process, assignment, waits, now: Arc::default() }
+    }
+
+    /// Returns the heartbeat of the same process for a new configuration.
+    pub(crate) fn reconfigured(&self, client: Arc<FleetClient>, config: &Config) -> Self {
+        Self { client, assignment: self.assignment.reconfigured(config), ..self.clone() }
     }
 
     /// Fails if this instance is on standby. Sends a heartbeat first unless there is a recent
@@ -120,6 +134,9 @@ impl AgentHeartbeatSender {
         let mut delay = HEARTBEAT_INTERVAL;
         let fleet = RetryLog::new("fleet", self.env.clock.clone());
         loop {
+            if self.with(|now| std::mem::take(&mut now.has_new_schedules)) {
+                delay = REPORT_DELAY;
+            }
             let _ = tokio::time::timeout(delay, retry_now.notified()).await;
             let result = self.send_heartbeat(false).await;
             match &result {
@@ -158,6 +175,7 @@ impl AgentHeartbeatSender {
             waits_ms: now.held.as_ref().map_or(0, |(since, _)| now_ms.saturating_sub(*since)),
             leaves,
             agent: Some(version()),
+            schedules: Some(self.assignment.report()),
         });
         let asked =
             self.client.call("checking whether this agent is the active instance", |channel| {
@@ -167,6 +185,11 @@ impl AgentHeartbeatSender {
         let held = match asked.await {
             Ok(answer) => {
                 self.client.add_members(answer.coordinators).await;
+                if let Some(assignment) = answer.assignment
+                    && self.assignment.update(assignment).await
+                {
+                    self.with(|now| now.has_new_schedules = true);
+                }
                 answer.held
             }
             // Older coordinators never put an agent on standby.

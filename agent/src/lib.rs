@@ -4,13 +4,16 @@
 //! This crate depends on the protocol and the encrypted bundle format, but never on coordinator
 //! internals (invariant L1).
 
+mod assignment;
 pub mod backup;
 mod backup_error;
 mod backup_notifier;
 mod certificate_reload;
 mod cluster_key;
 pub mod config;
+mod config_reload;
 mod disk_monitor;
+mod drill;
 pub mod finding_kinds;
 pub mod findings;
 mod guards;
@@ -22,12 +25,14 @@ mod key_polling;
 mod local;
 mod on_change;
 mod readiness;
+mod requests;
 mod run;
 mod scheduled;
 mod telemetry;
 mod upload;
 
+pub use config_reload::ConfigFile;
 pub use home::init;
 pub use local::SocketError;
-pub use run::{AgentError, run, run_in_pod};
+pub use run::{AgentError, run, run_in_pod, run_with_reload};
 pub use telemetry::METRICS;

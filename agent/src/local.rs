@@ -19,13 +19,16 @@ use proto::v1::local_agent_server::LocalAgent;
 use proto::{ApiError, local_socket, v1};
 use proto_types::{ClusterId, Code, LogTime, Sequence};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio::sync::{OwnedMutexGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use crate::backup::{BackupRequest, Engine, EngineStatus};
+use crate::assignment::Assignment;
+use crate::backup::{BackupOrigin, BackupRequest, Engine, EngineStatus};
 use crate::backup_error::BackupError;
+use crate::config::Config;
+use crate::config_reload::ConfigFile;
 use crate::disk_monitor::AgentDiskMonitor;
 use crate::heartbeat::AgentHeartbeatSender;
 use crate::identity_secret::StateMirror;
@@ -84,6 +87,13 @@ impl Drop for OnDemandBackupGuard {
     }
 }
 
+/// Exclusive access to an idle agent. No work starts until it is dropped.
+pub(crate) struct PausedAgent {
+    pub(crate) engine: OwnedMutexGuard<Engine>,
+    _all_sources: OwnedMutexGuard<()>,
+    _work: OwnedRwLockWriteGuard<()>,
+}
+
 /// The local service and its backup engine.
 #[derive(Clone)]
 pub(crate) struct LocalAgentService {
@@ -92,6 +102,9 @@ pub(crate) struct LocalAgentService {
     engine: Arc<tokio::sync::Mutex<Engine>>,
     /// Held during a backup of all sources, which releases the engine while it takes snapshots.
     all_sources: Arc<tokio::sync::Mutex<()>>,
+    /// Read-locked during work that continues while the engine is free, such as a drill.
+    work: Arc<RwLock<()>>,
+    config_file: Option<Arc<ConfigFile>>,
     /// The engine's client, which must be usable while the engine is locked.
     client: Arc<FleetClient>,
     heartbeat_sender: AgentHeartbeatSender,
@@ -113,6 +126,7 @@ impl LocalAgentService {
         heartbeat_sender: AgentHeartbeatSender,
         stop: CancellationToken,
         fatal: mpsc::Sender<BackupError>,
+        config_file: Option<Arc<ConfigFile>>,
     ) -> Self {
         Self {
             cluster,
@@ -124,10 +138,50 @@ impl LocalAgentService {
             heartbeat_sender,
             engine: Arc::new(tokio::sync::Mutex::new(engine)),
             all_sources: Arc::default(),
+            work: Arc::default(),
+            config_file,
             status: Arc::default(),
             stop,
             fatal,
         }
+    }
+
+    /// Delays a reload until the result is dropped. Do not call it while holding the engine, or
+    /// again from the same work.
+    pub(crate) async fn delay_reload(&self) -> RwLockReadGuard<'_, ()> {
+        self.work.read().await
+    }
+
+    /// Waits until no backup, drill or automatic restore is running.
+    pub(crate) async fn pause(&self) -> PausedAgent {
+        // Poll, because a queued writer would block automatic restores for the rest of a drill.
+        let work = loop {
+            match self.work.clone().try_write_owned() {
+                Ok(work) => break work,
+                Err(_) => tokio::time::sleep(ENGINE_POLL_INTERVAL).await,
+            }
+        };
+        let all_sources = self.all_sources.clone().lock_owned().await;
+        let engine = self.engine.clone().lock_owned().await;
+        PausedAgent { engine, _all_sources: all_sources, _work: work }
+    }
+
+    /// Returns the service for a new configuration, which `engine` already uses.
+    pub(crate) fn reconfigured(&self, engine: &Engine, config: &Config) -> Self {
+        // As at startup, the background tasks wait until the newest backup has been fetched.
+        self.update_status(|status| status.engine.cluster = None);
+        let client = engine.client().clone();
+        let heartbeat_sender = self.heartbeat_sender.reconfigured(client.clone(), config);
+        Self { client, heartbeat_sender, ..self.clone() }
+    }
+
+    /// Returns the finding for a config file that could not be applied.
+    pub(crate) fn config_finding(&self) -> Option<v1::Finding> {
+        self.config_file.as_ref()?.finding()
+    }
+
+    pub(crate) const fn heartbeat_sender(&self) -> &AgentHeartbeatSender {
+        &self.heartbeat_sender
     }
 
     /// Opens the session with the coordinators. The caller retries transient errors.
@@ -156,9 +210,23 @@ impl LocalAgentService {
 
     /// Backs up all sources, regardless of the changes that watches reported.
     pub(crate) async fn back_up_all(&self) -> Result<v1::Point, BackupError> {
+        self.back_up_all_for(BackupOrigin::Own).await
+    }
+
+    /// Like [`Self::back_up_all`], with the origin to record.
+    pub(crate) async fn back_up_all_for(
+        &self,
+        origin: BackupOrigin,
+    ) -> Result<v1::Point, BackupError> {
         let _turn = self.all_sources.lock().await;
         let engine = self.engine.clone().lock_owned().await;
-        self.prefetch_and_back_up(engine, BackupRequest::default(), Arc::new(NoProgress)).await.0
+        self.prefetch_and_back_up(
+            engine,
+            BackupRequest { origin, ..BackupRequest::default() },
+            Arc::new(NoProgress),
+        )
+        .await
+        .0
     }
 
     /// Takes the snapshots while the engine is free for other backups, then backs up all sources.
@@ -168,6 +236,7 @@ impl LocalAgentService {
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> (Result<v1::Point, BackupError>, EngineStatus) {
+        let started = self.env.clock.now();
         if engine.benefits_from_prefetch() && !self.heartbeat_sender.is_standby() {
             progress.on(ProgressEvent::begin(Phase::Scanning));
             let (prefetch, has_waiting) =
@@ -177,7 +246,8 @@ impl LocalAgentService {
             let mut prefetch = std::pin::pin!(self.stop.run_until_cancelled(prefetch));
             if tokio::time::timeout(PREFETCH_GRACE, &mut prefetch).await.is_err() {
                 if has_waiting {
-                    let others = BackupRequest { full: false, skips_prefetched: true, ..request };
+                    let others =
+                        BackupRequest { full: false, skips_prefetched: true, ..request.clone() };
                     let mut engine = self.engine.lock().await;
                     // The error is logged, and the backup of all sources reports its own.
                     let _ = self.back_up(&mut engine, others, Arc::new(NoProgress)).await;
@@ -189,12 +259,35 @@ impl LocalAgentService {
         }
         let result = self.back_up(&mut engine, request, progress).await;
         engine.discard_prefetched();
+        let is_complete = |proof: &v1::SourceProof| proof.state() == v1::ProofState::Proved;
+        if result.as_ref().is_ok_and(|point| point.proofs.iter().all(is_complete)) {
+            self.assignment().record_backup(started).await;
+        }
         (result, engine.status())
     }
 
     /// Polls for key change requests, and returns whether a backup is needed to apply one.
     pub(crate) async fn poll_key_requests(&self) -> Result<bool, BackupError> {
         self.engine.lock().await.poll_key_requests().await
+    }
+
+    /// Returns what the coordinators last asked of the agent.
+    pub(crate) const fn assignment(&self) -> &Assignment {
+        &self.heartbeat_sender.assignment
+    }
+
+    pub(crate) const fn client(&self) -> &Arc<FleetClient> {
+        &self.client
+    }
+
+    /// Returns the cluster's current signing key, after any running backup has ended.
+    pub(crate) async fn signing_key(&self) -> Arc<bundle::SigningKey> {
+        self.engine.lock().await.signing_key()
+    }
+
+    /// Returns the agent's epoch, or 0 before the first session.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).engine.epoch
     }
 
     /// Returns the cluster ID, once the coordinators have provided it.
@@ -488,6 +581,38 @@ impl LocalAgent for LocalAgentService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             waits_for: self.client.current_error().map(|why| why.to_string()).unwrap_or_default(),
         }))
+    }
+}
+
+/// Passes each request to the service of the current configuration.
+pub(crate) struct CurrentAgentService(pub(crate) watch::Receiver<LocalAgentService>);
+
+impl CurrentAgentService {
+    fn get(&self) -> LocalAgentService {
+        self.0.borrow().clone()
+    }
+}
+
+#[tonic::async_trait]
+impl LocalAgent for CurrentAgentService {
+    type BackupNowStream = ProgressStream;
+
+    async fn backup_now(
+        &self,
+        request: Request<v1::BackupNowRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let LocalAgentService { config_file, env, stop, .. } = self.get();
+        if let Some(file) = config_file {
+            stop.run_until_cancelled(file.wait_for_pending_change(&env)).await;
+        }
+        self.get().backup_now(request).await
+    }
+
+    async fn get_agent_status(
+        &self,
+        request: Request<v1::GetAgentStatusRequest>,
+    ) -> Result<Response<v1::GetAgentStatusResponse>, Status> {
+        self.get().get_agent_status(request).await
     }
 }
 

@@ -1,5 +1,8 @@
-//! The agent's lifecycle: loads keys, opens the coordinator session, serves the local socket and
-//! shuts down gracefully.
+//! The agent's lifecycle: loads keys, opens the coordinator session, serves the local socket,
+//! applies configuration changes and shuts down gracefully.
+//!
+//! A reload restarts only the background tasks. The directory lock, the listeners, the session and
+//! the heartbeat's identity stay, so the coordinators see no restart.
 //!
 //! A failure to reach the coordinators may be transient or be fixed elsewhere, and an agent that
 //! exited would take no more backups. The agent therefore logs the cause and retries. It exits on
@@ -12,28 +15,36 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use point::files::{HomeError, load_recovery_public};
 use point::retry_log::{RetryLog, retry_delays};
+use point::source::ChangeWatchers;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::serving::status_server::StatusServer;
+use proto::tls::TlsMaterial;
 use proto::v1::local_agent_server::LocalAgentServer;
 use proto::{ApiError, reload, renewal};
 use proto_types::Code;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::assignment::Assignment;
 use crate::backup::Engine;
 use crate::backup_error::BackupError;
+use crate::backup_notifier::BackupNotifier;
 use crate::config::Config;
+use crate::config_reload::{ConfigFile, ConfigWatcher};
 use crate::heartbeat::AgentHeartbeatSender;
 use crate::home::AgentHome;
 use crate::identity_secret::{IdentitySecret, StateMirror};
-use crate::local::{self, LocalAgentService, SocketError};
+use crate::local::{self, CurrentAgentService, LocalAgentService, PausedAgent, SocketError};
+use crate::requests;
 use crate::{certificate_reload, guards, key_polling, on_change, scheduled, telemetry};
 
 const SESSION_DELAY_MIN: Duration = Duration::from_millis(500);
 const SESSION_DELAY_MAX: Duration = Duration::from_secs(30);
 const REFUSED_DELAY_MAX: Duration = Duration::from_secs(120);
 const HELD_DELAY: Duration = Duration::from_secs(3);
+/// How long a reload waits for running work before it logs that.
+const PAUSE_REPORT_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for saving the state to the identity Secret at shutdown.
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -95,7 +106,17 @@ pub fn run(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), AgentError>> {
     // Box the future so that it is compiled once here, and not again in each caller.
-    Box::pin(serve(config, StateMirror::default(), env, shutdown))
+    Box::pin(serve(config, None, StateMirror::default(), env, shutdown))
+}
+
+/// Like [`run`], and also applies the changes to `file`, from which `config` was loaded.
+pub fn run_with_reload(
+    config: Config,
+    file: Arc<ConfigFile>,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), AgentError>> {
+    Box::pin(serve(config, Some(file), StateMirror::default(), env, shutdown))
 }
 
 /// Like [`run`], for an agent whose directory was loaded from `identity` and is mirrored to it.
@@ -105,123 +126,244 @@ pub fn run_in_pod(
     env: Env,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), AgentError>> {
-    Box::pin(serve(config, StateMirror(Some(identity)), env, shutdown))
+    Box::pin(serve(config, None, StateMirror(Some(identity)), env, shutdown))
+}
+
+/// A configuration with its certificate and its client for the coordinators.
+struct LoadedConfig {
+    config: Config,
+    tls: Arc<TlsMaterial>,
+    client: Arc<FleetClient>,
+}
+
+impl LoadedConfig {
+    fn new(config: Config, env: &Env) -> Result<Self, ApiError> {
+        let tls = Arc::new(config.tls.load()?);
+        let policy = RetryPolicy::default();
+        let (coordinators, met) =
+            (config.coordinators.clone(), config.state_dir.join(COORDINATORS_FILE));
+        let client = FleetClient::with_address_cache(env.clone(), coordinators, &tls, policy, met)?;
+        Ok(Self { config, tls, client })
+    }
+
+    /// Loads the replacement for this configuration. Keeps the connections if it can.
+    fn successor(&self, config: Config, env: &Env) -> Result<Self, ApiError> {
+        if (&config.tls, &config.coordinators) == (&self.config.tls, &self.config.coordinators) {
+            return Ok(Self { config, tls: self.tls.clone(), client: self.client.clone() });
+        }
+        let new = Self::new(config, env)?;
+        if new.tls.identity() != self.tls.identity() {
+            let message =
+                "the certificate in [tls] has a different identity: restart the agent to use it";
+            return Err(ApiError::new(Code::InvalidConfig, message));
+        }
+        if new.config.tls != self.config.tls {
+            // Fails if the certificate has expired, or the new CA file does not cover it.
+            new.tls.replace_from(&new.tls)?;
+        }
+        Ok(new)
+    }
+
+    /// Renews and reloads the certificate. Returns if the cluster was enrolled again with a new ID.
+    /// A new certificate ends the backoff of the `waiting` tasks.
+    async fn maintain_certificate(&self, mirror: &StateMirror, env: &Env, waiting: &[&Notify]) {
+        let (files, tls, client) = (&self.config.tls, &*self.tls, &*self.client);
+        // The coordinators record a renewal, so request one only if it can be saved.
+        let ask = move |request| async move {
+            let saved = mirror.save().await;
+            saved.map_err(|error| ApiError::new(error.code(), error.to_string()))?;
+            renewal::request_certificate(client, request).await
+        };
+        // This runs right after each renewal. A failed save is logged and retried periodically,
+        // and the previous certificate is still valid.
+        let look = move || async move {
+            let _ = mirror.save().await;
+            client.reconnect_if_ca_changed(tls.certificate_metadata().authority);
+            renewal::fetch_authorities(client).await
+        };
+        tokio::select! {
+            () = renewal::run_renewal_loop(env, files, tls, ask, look) => {}
+            () = reload::run(env, files, tls) => {}
+            () = telemetry::update_process_metrics(env, tls) => {}
+            () = certificate_reload::watch_certificate(env, files, tls, client, waiting) => {}
+        }
+    }
 }
 
 async fn serve(
     config: Config,
+    file: Option<Arc<ConfigFile>>,
     mirror: StateMirror,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(), AgentError> {
     let Some(home) = open_home(&config, &mirror, &env, &shutdown).await? else { return Ok(()) };
     let recovery = load_recovery_public(&config.recovery_key)?;
-    let tls = config.tls.load()?;
-    let policy = RetryPolicy::default();
-    let (coordinators, met) =
-        (config.coordinators.clone(), config.state_dir.join(COORDINATORS_FILE));
-    let client = FleetClient::with_address_cache(env.clone(), coordinators, &tls, policy, met)?;
-    let files = config.tls.clone();
-    // A new certificate ends the backoff of the session and of the heartbeat.
-    let (retry_session, retry_heartbeat) = (Notify::new(), Notify::new());
-    let certified = {
-        let (env, client) = (env.clone(), client.clone());
-        let waiting = [&retry_session, &retry_heartbeat];
-        let mirror = mirror.clone();
-        async move {
-            let (client, mirror, tls) = (&client, &mirror, &tls);
-            // The coordinators record a renewal, so request one only if it can be saved.
-            let ask = move |request| async move {
-                let saved = mirror.save().await;
-                saved.map_err(|error| ApiError::new(error.code(), error.to_string()))?;
-                renewal::request_certificate(client, request).await
-            };
-            // This runs right after each renewal. A failed save is logged and retried periodically,
-            // and the previous certificate is still valid.
-            let look = move || async move {
-                let _ = mirror.save().await;
-                client.reconnect_if_ca_changed(tls.certificate_metadata().authority);
-                renewal::fetch_authorities(client).await
-            };
-            tokio::select! {
-                () = renewal::run_renewal_loop(&env, &files, tls, ask, look) => {}
-                () = reload::run(&env, &files, tls) => {}
-                () = telemetry::update_process_metrics(&env, tls) => {}
-                () = certificate_reload::watch_certificate(&env, &files, tls, client, &waiting) => {}
-            }
-        }
-    };
-    let socket = config.socket.clone();
-    let cluster = config.cluster.clone();
+    let mut loaded = LoadedConfig::new(config, &env)?;
+    let (config, client) = (&loaded.config, &loaded.client);
+    let (cluster, socket) = (config.cluster.clone(), config.socket.clone());
     let (directory, place) = (home.instance(), home.location_id()?);
-    let heartbeat_sender = AgentHeartbeatSender::new(client.clone(), env.clone(), directory, place);
-    let _status_server = match config.metrics_listen {
-        Some(address) => {
-            let server = StatusServer::start(&env, address).await;
-            let server = server.map_err(|source| AgentError::Metrics { address, source })?;
-            telemetry::register_metrics(&cluster);
-            let heartbeat_sender = heartbeat_sender.clone();
-            server.set_readiness_check(move || heartbeat_sender.readiness());
-            Some(server)
-        }
-        None => None,
-    };
-    let engine = Engine::new(config.clone(), env.clone(), home, client, recovery)
+    let heartbeat_sender = AgentHeartbeatSender::new(
+        client.clone(),
+        env.clone(),
+        directory,
+        place,
+        Assignment::load(config, &env),
+    );
+    let mut status_server = None;
+    start_status_server(&mut status_server, config, &heartbeat_sender, &env).await?;
+    let engine = Engine::new(config.clone(), env.clone(), home, client.clone(), recovery)
         .map_err(AgentError::Fatal)?;
-    let (followers, points) = (engine.followers().clone(), engine.points().clone());
+    let mut watchers = (engine.followers().clone(), engine.points().clone());
     let listener = local::listen(&socket)?;
 
     let stop = shutdown.child_token();
     let (fatal, mut fatals) = mpsc::channel(1);
-    let service = LocalAgentService::new(
+    let current = watch::Sender::new(LocalAgentService::new(
         cluster.clone(),
         env.clone(),
         engine,
-        heartbeat_sender.clone(),
+        heartbeat_sender,
         stop.clone(),
         fatal,
-    );
-    on_change::watch_all(&followers, &env, &stop);
+        file.clone(),
+    ));
+    let mut config_watcher = file.and_then(|file| ConfigWatcher::new(file, &env));
     tracing::info!(cluster, socket = %socket.display(), "agent_ready");
-    if let Some(backups) = &config.backups {
-        let next = backups.schedule.format_upcoming(env.clock.now());
-        let within_seconds = backups.jitter_millis / 1000;
-        tracing::info!(next, within_seconds, "scheduled backups are enabled");
-    }
     let serving = tonic::transport::Server::builder()
-        .add_service(LocalAgentServer::new(service.clone()))
+        .add_service(LocalAgentServer::new(CurrentAgentService(current.subscribe())))
         .serve_with_incoming_shutdown(local::incoming(listener), stop.clone().cancelled_owned());
-    let watching = async {
-        let ended = tokio::select! {
-            error = establish_session(&service, &heartbeat_sender, &env, &retry_session) => Err(AgentError::Fatal(error)),
-            never = heartbeat_sender.run(&retry_heartbeat) => match never {},
-            never = mirror.save_periodically(&env) => match never {},
-            error = on_change::run_change_backups(&service, &followers) => Err(AgentError::Fatal(error)),
-            error = key_polling::poll_key_changes(&service, config.key_check) => Err(AgentError::Fatal(error)),
-            error = scheduled::run(&service, &config, &env) => Err(AgentError::Fatal(error)),
-            error = guards::run_guards(&service, &config, (&followers, &points), &env, &stop) => {
-                Err(AgentError::Fatal(error))
-            }
-            Some(error) = fatals.recv() => Err(AgentError::Fatal(error)),
-            () = certified => Err(AgentError::Registered),
-            () = stop.cancelled() => Ok(()),
-        };
+    let running = async {
         // A fatal error also stops the local server.
-        stop.cancel();
-        ended
+        let _stop_server = stop.clone().drop_guard();
+        let retry_heartbeat = Notify::new();
+        loop {
+            let service = current.borrow().clone();
+            let (watcher, server) = (config_watcher.as_mut(), &mut status_server);
+            let (next, mut paused) = tokio::select! {
+                error = Box::pin(run_tasks(&service, &loaded, &watchers, &mirror, &retry_heartbeat, &env)) => {
+                    return Err(error);
+                }
+                reload = prepare_reload(watcher, &loaded, &service, server, &env) => reload,
+                Some(error) = fatals.recv() => return Err(AgentError::Fatal(error)),
+                () = stop.cancelled() => return Ok(()),
+            };
+            loaded = next;
+            let engine = &mut *paused.engine;
+            engine.reconfigure(loaded.config.clone(), loaded.client.clone());
+            watchers = (engine.followers().clone(), engine.points().clone());
+            current.send_replace(service.reconfigured(engine, &loaded.config));
+            config_watcher.iter_mut().for_each(ConfigWatcher::accept);
+            // Report the new schedule at once.
+            retry_heartbeat.notify_one();
+        }
     };
-    let (served, watched) = futures::join!(serving, watching);
+    let (served, ran) = futures::join!(serving, running);
+    let service = current.borrow().clone();
     service.close().await;
     // Save before leaving, because the next pod may then start at once.
     if !matches!(tokio::time::timeout(FINAL_SAVE_TIMEOUT, mirror.save()).await, Ok(Ok(()))) {
         tracing::warn!("cannot save the latest state; the next pod starts from the previous save");
     }
-    heartbeat_sender.leave().await;
+    service.heartbeat_sender().leave().await;
     // Ignore errors: the next agent replaces a stale socket file.
     let _ = std::fs::remove_file(&socket);
     tracing::info!("agent_stopped");
-    watched?;
+    ran?;
     served.map_err(|source| AgentError::Serve { path: socket, source })
+}
+
+/// Runs the background tasks of one configuration until it is dropped or the agent must stop.
+async fn run_tasks(
+    service: &LocalAgentService,
+    loaded: &LoadedConfig,
+    (followers, points): &(ChangeWatchers, Arc<BackupNotifier>),
+    mirror: &StateMirror,
+    retry_heartbeat: &Notify,
+    env: &Env,
+) -> AgentError {
+    let (config, heartbeat_sender) = (&loaded.config, service.heartbeat_sender());
+    let stop = CancellationToken::new();
+    let _stop_watches = stop.clone().drop_guard();
+    on_change::watch_all(followers, env, &stop);
+    if let Some(backups) = &config.backups {
+        let next = backups.schedule.format_upcoming(env.clock.now());
+        let within_seconds = backups.jitter_millis / 1000;
+        tracing::info!(next, within_seconds, "scheduled backups are enabled");
+    }
+    let retry_session = Notify::new();
+    let waiting = [&retry_session, retry_heartbeat];
+    // Boxed, because these futures together would overflow the stack of a debug build.
+    AgentError::Fatal(tokio::select! {
+        error = Box::pin(establish_session(service, heartbeat_sender, env, &retry_session)) => error,
+        never = heartbeat_sender.run(retry_heartbeat) => match never {},
+        never = mirror.save_periodically(env) => match never {},
+        error = Box::pin(on_change::run_change_backups(service, followers)) => error,
+        error = Box::pin(key_polling::poll_key_changes(service, config.key_check)) => error,
+        error = Box::pin(scheduled::run(service, config, env)) => error,
+        error = Box::pin(requests::run(service, config, env)) => error,
+        error = Box::pin(guards::run_guards(service, config, (followers, points), env, &stop)) => error,
+        () = loaded.maintain_certificate(mirror, env, &waiting) => return AgentError::Registered,
+    })
+}
+
+/// Waits for a usable new configuration, and then for running work to finish. Every step that can
+/// fail happens here, while the agent still runs with the old configuration.
+async fn prepare_reload(
+    watcher: Option<&mut ConfigWatcher>,
+    loaded: &LoadedConfig,
+    service: &LocalAgentService,
+    status_server: &mut Option<StatusServer>,
+    env: &Env,
+) -> (LoadedConfig, PausedAgent) {
+    let Some(watcher) = watcher else { return std::future::pending().await };
+    loop {
+        let config = watcher.next_change(&loaded.config).await;
+        let next = match loaded.successor(config, env) {
+            Ok(next) => next,
+            Err(error) => {
+                watcher.reject(&error);
+                continue;
+            }
+        };
+        let mut pausing = std::pin::pin!(service.pause());
+        let paused = match tokio::time::timeout(PAUSE_REPORT_DELAY, &mut pausing).await {
+            Ok(paused) => paused,
+            Err(_) => {
+                tracing::info!(
+                    event = "config_reload_waiting",
+                    "configuration changed; waiting for the running backup, drill, automatic \
+                     restore or coordinator request to finish"
+                );
+                pausing.await
+            }
+        };
+        if watcher.is_outdated().await {
+            continue;
+        }
+        let heartbeat_sender = service.heartbeat_sender();
+        match start_status_server(status_server, &next.config, heartbeat_sender, env).await {
+            Ok(()) => return (next, paused),
+            Err(error) => watcher.reject(&error),
+        }
+    }
+}
+
+/// Starts the status server if it is configured and does not run yet.
+async fn start_status_server(
+    running: &mut Option<StatusServer>,
+    config: &Config,
+    heartbeat_sender: &AgentHeartbeatSender,
+    env: &Env,
+) -> Result<(), AgentError> {
+    let (None, Some(address)) = (&running, config.metrics_listen) else { return Ok(()) };
+    let server = StatusServer::start(env, address).await;
+    let server = server.map_err(|source| AgentError::Metrics { address, source })?;
+    telemetry::register_metrics(&config.cluster);
+    let heartbeat_sender = heartbeat_sender.clone();
+    server.set_readiness_check(move || heartbeat_sender.readiness());
+    *running = Some(server);
+    Ok(())
 }
 
 /// Opens the state directory. If the cluster key is in a Kubernetes Secret, retries while the API

@@ -17,7 +17,7 @@ use proto_types::{ClusterId, Code, LogTime};
 
 use crate::backup::{failed_sources, incomplete_sources};
 use crate::backup_error::BackupError;
-use crate::config::{BackupsConfig, Config};
+use crate::config::Config;
 use crate::local::LocalAgentService;
 
 pub(crate) use missing_schedule::finding as nothing_due;
@@ -37,7 +37,7 @@ const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WATCH_GRACE_MILLIS: u64 = 60_000;
 
 /// Returns the cluster's fixed offset from the scheduled times, which is less than `jitter_millis`.
-fn delay_millis(cluster: ClusterId, jitter_millis: u64) -> u64 {
+pub(crate) fn delay_millis(cluster: ClusterId, jitter_millis: u64) -> u64 {
     // The cluster ID is random, so its first bytes serve as a hash.
     let bytes: [u8; 8] = std::array::from_fn(|place| cluster.as_bytes()[place]);
     u64::from_le_bytes(bytes) % jitter_millis.max(1)
@@ -45,7 +45,7 @@ fn delay_millis(cluster: ClusterId, jitter_millis: u64) -> u64 {
 
 /// Returns the scheduled time for which a backup is due, given the time of the last completed run.
 /// Any number of missed runs result in one backup.
-fn due(
+pub(crate) fn due(
     schedule: &Schedule,
     delay_millis: u64,
     now: LogTime,
@@ -60,7 +60,7 @@ fn due(
 
 /// Runs backups as they become due. Returns only on a fatal error.
 pub(crate) async fn run(service: &LocalAgentService, config: &Config, env: &Env) -> BackupError {
-    if let Some(finding) = nothing_due(config) {
+    if let Some(finding) = nothing_due(config).filter(|_| !service.assignment().has_schedule()) {
         tracing::warn!(remedy = finding.remedy, "{}", finding.message);
     }
     match run_schedule(service, config, env).await {
@@ -119,7 +119,7 @@ async fn run_schedule(
             }
             continue;
         }
-        let wait = schedule.and_then(|backups| wait_millis(backups, delay, now));
+        let wait = schedule.and_then(|backups| wait_millis(&backups.schedule, delay, now));
         tokio::time::sleep(
             wait.map_or(CHECK_INTERVAL_MAX, Duration::from_millis).min(CHECK_INTERVAL_MAX),
         )
@@ -127,9 +127,10 @@ async fn run_schedule(
     }
 }
 
-fn wait_millis(backups: &BackupsConfig, delay: u64, now: LogTime) -> Option<u64> {
+/// Returns the time until the next scheduled backup.
+pub(crate) fn wait_millis(schedule: &Schedule, delay: u64, now: LogTime) -> Option<u64> {
     let shifted = LogTime::from_millis(now.as_millis().saturating_sub(delay));
-    backups.schedule.next(shifted).map(|next| next.millis_since(shifted))
+    schedule.next(shifted).map(|next| next.millis_since(shifted))
 }
 
 /// Reads the scheduled time of the last completed run. An unreadable file only causes one extra

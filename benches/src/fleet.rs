@@ -3,11 +3,13 @@
 //! cluster, directory and connections.
 
 mod agents;
+mod management;
 mod points;
 mod puts;
 mod rates;
 mod restart;
 mod retention;
+mod simulated_agent;
 mod snapshot_save;
 mod synthetic_state;
 mod transfer;
@@ -99,13 +101,34 @@ pub(crate) fn measure_retention(
     Ok(())
 }
 
+/// Measures and reports central management, with a new fleet for each number of agents.
+pub(crate) fn measure_management(
+    program: &StrongroomBinary,
+    work: &Path,
+    agent_counts: &[u16],
+    report: &mut BenchmarkReport,
+) -> Result<()> {
+    let directory = work.join("management");
+    for &count in agent_counts {
+        management::raise_open_file_limit(count)?;
+        let (runtime, fleet) = start_empty(program, &directory)?;
+        management::measure(&runtime, &fleet, count, &directory, report)?;
+        end(fleet, &directory)?;
+    }
+    Ok(())
+}
+
+fn start_empty(program: &StrongroomBinary, directory: &Path) -> Result<(Runtime, BenchFleet)> {
+    proto::tls::install_crypto_provider();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    Ok((runtime, BenchFleet::start(program, &directory.join("ours"))?))
+}
+
 fn start(
     program: &StrongroomBinary,
     directory: &Path,
 ) -> Result<(Runtime, BenchFleet, Option<EtcdBinaries>)> {
-    proto::tls::install_crypto_provider();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let fleet = BenchFleet::start(program, &directory.join("ours"))?;
+    let (runtime, fleet) = start_empty(program, directory)?;
     let etcd = EtcdBinaries::find();
     if etcd.is_none() {
         print_progress(&format!("etcd is {}", etcd::INSTALL_HINT));

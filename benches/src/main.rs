@@ -28,7 +28,7 @@ mod vault;
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::figure::BenchmarkReport;
@@ -74,6 +74,9 @@ struct PeersArgs {
     /// Also run `small-files`, `fleet` and `vault` with ten times as much data
     #[arg(long)]
     tenfold: bool,
+    /// Number of simulated agents in the `management` group (repeatable) [default: 500 and 2000]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=4000))]
+    agents: Vec<u16>,
     /// Keep the working directory and its logs
     #[arg(long)]
     keep: bool,
@@ -95,6 +98,8 @@ enum BenchmarkGroup {
     Fleet,
     /// Pruning 2,000 clusters of 200 backups; a year of backups with and without a policy
     Retention,
+    /// A policy change, a backup of all clusters and `status`, with 500 and 2,000 simulated agents
+    Management,
     /// One secret from a Vault snapshot of 100 MB, compared with restoring a scratch Vault
     Vault,
 }
@@ -106,6 +111,11 @@ fn main() -> Result<()> {
 }
 
 fn peers(arguments: &PeersArgs) -> Result<()> {
+    let wanted = |group| arguments.only.is_empty() || arguments.only.contains(&group);
+    ensure!(
+        arguments.agents.is_empty() || wanted(BenchmarkGroup::Management),
+        "--agents applies only to the `management` group"
+    );
     let program = match &arguments.strongroom {
         Some(path) => StrongroomBinary::at(path)?,
         None => StrongroomBinary::build()?,
@@ -125,7 +135,6 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
 
     let mut report = BenchmarkReport::new(arguments.json, machine::describe(&work)?);
     let mut memory = MemoryPeaks::default();
-    let wanted = |group| arguments.only.is_empty() || arguments.only.contains(&group);
     if wanted(BenchmarkGroup::Failover) {
         failover::measure(&program, &work, &mut report, &mut memory)?;
     }
@@ -147,6 +156,10 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     }
     if wanted(BenchmarkGroup::Retention) {
         fleet::measure_retention(&program, &work, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::Management) {
+        let counts = if arguments.agents.is_empty() { &[500, 2000] } else { &arguments.agents[..] };
+        fleet::measure_management(&program, &work, counts, &mut report)?;
     }
     if wanted(BenchmarkGroup::Vault) {
         vault::measure(&program, &work, arguments.tenfold, &mut report)?;

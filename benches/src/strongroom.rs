@@ -141,11 +141,13 @@ impl BenchFleet {
 
     fn write_coordinator_configs(&self) -> Result<()> {
         let recovery = RecoveryPublicHex::read(&self.directory.join("operator/recovery.pub"))?;
+        // All agents connect from one address.
         let mut common = format!(
             "[fleet]\nid = {FLEET_ID:?}\nname = \"benches\"\nrecovery_hpke = {:?}\n\
              recovery_signing = {:?}\n[raft]\nheartbeat_ms = {HEARTBEAT_MS}\n\
              election_timeout_min_ms = {ELECTION_TIMEOUT_MIN_MS}\n\
-             election_timeout_max_ms = {ELECTION_TIMEOUT_MAX_MS}\n",
+             election_timeout_max_ms = {ELECTION_TIMEOUT_MAX_MS}\n\
+             [limits]\nconnections_per_address_max = 8192\n",
             recovery.hpke, recovery.signing
         );
         for (at, address) in self.addresses().iter().enumerate() {

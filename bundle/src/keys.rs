@@ -8,7 +8,9 @@ use ed25519_dalek::Signer;
 use hpke::kem::X25519HkdfSha256;
 use hpke::{Kem, Serializable};
 use proto_types::env::Random;
-use proto_types::{PointStatement, SigningPublicKey, header_signing_input};
+use proto_types::{
+    ClusterId, DrillResult, FleetId, PointStatement, SigningPublicKey, header_signing_input,
+};
 use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, Zeroizing};
 
@@ -100,6 +102,10 @@ impl SigningKey {
     /// Signs a statement that a backup equals its predecessor.
     pub fn sign_statement(&self, statement: &PointStatement) -> [u8; 64] {
         self.0.sign(&statement.signing_input()).to_bytes()
+    }
+    /// Signs the result of a drill of the cluster.
+    pub fn sign_drill(&self, fleet: FleetId, cluster: ClusterId, result: &DrillResult) -> [u8; 64] {
+        self.0.sign(&result.signing_input(fleet, cluster)).to_bytes()
     }
     pub(crate) fn sign_raw(&self, input: &[u8]) -> [u8; 64] {
         self.0.sign(input).to_bytes()

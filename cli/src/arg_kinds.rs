@@ -59,7 +59,7 @@ pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
         (_, _, "token_file") => file(&[K::Token]),
         (_, _, "kubeconfig") => file(&[K::Kubeconfig]),
         (_, _, "policy") | ("policy", _, "file") => file(&[K::Policy]),
-        (_, "cluster enroll", "file") => file(&[K::ClusterList]),
+        (_, "cluster enroll", "file") | (_, "report", "expect") => file(&[K::ClusterList]),
         _ => None,
     }
 }

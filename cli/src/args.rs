@@ -56,7 +56,7 @@ pub enum Command {
     /// Enroll, list and manage clusters
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Manage retention policies
+    /// Manage policies for schedules, RPOs, drills and retention
     #[command(subcommand)]
     Policy(crate::commands::policy::PolicyCommand),
     /// Log in to a fleet with a token, or as the first admin
@@ -73,9 +73,16 @@ pub enum Command {
     Pending(pending::PendingCommand),
     /// Show the health of the fleet and the latest backup of each cluster
     Status(status::StatusArgs),
+    /// Report each cluster's RPO, last drill, retention and findings, for auditors
+    Report(crate::commands::report::ReportArgs),
     /// Create, list, compare, verify and export backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Check that a backup can be restored, and record the signed result
+    Drill(Box<crate::commands::drill::DrillArgs>),
+    /// List, show and cancel the backups and drills that agents were asked for
+    #[command(subcommand)]
+    Task(crate::commands::task::TaskCommand),
     /// List changes across clusters, newest first
     Changes(crate::commands::changes::ChangesArgs),
     /// Restore a backup, or selected objects and files from it
@@ -189,6 +196,12 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
     {
         let words = format!("the argument '--{one}' cannot be used with '--{other}'");
         return Err(command.error(ErrorKind::ArgumentConflict, words.replace('_', "-")));
+    }
+    if matches.get_one("output") == Some(&Format::Html)
+        && matches.subcommand_name() != Some("report")
+    {
+        let words = "only `strongroom report` supports the output format html; use table, wide, json or yaml";
+        return Err(command.error(ErrorKind::InvalidValue, words));
     }
     Ok(Cli {
         given: arg_kinds::classify_args(&command, &matches),

@@ -38,7 +38,7 @@ impl ErrorExt for Error {
         }
         let (code, message, remedy) = (self.code(), self.message(), self.remedy());
         let shown = match format {
-            Format::Table | Format::Wide => match remedy {
+            Format::Table | Format::Wide | Format::Html => match remedy {
                 // A full help page is printed without the `help:` label.
                 Some(remedy) if remedy.starts_with('\n') => {
                     format!("error[{}]: {}\n{remedy}", code, plain(message))

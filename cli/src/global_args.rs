@@ -68,6 +68,8 @@ pub enum Format {
     Json,
     /// The same data as JSON.
     Yaml,
+    /// A printable page; only for `report`.
+    Html,
 }
 
 impl Format {

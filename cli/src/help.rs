@@ -11,7 +11,8 @@ const EVERYDAY: [&str; 12] = [
 ];
 
 /// Listed by name only. A command that is in no list appears under "Other".
-const GROUPS: [(&str, &[&str]); 3] = [
+const GROUPS: [(&str, &[&str]); 4] = [
+    ("Fleet tasks", &["drill", "report", "task"]),
     ("Control plane", &["fleet", "coordinator", "node", "snapshot"]),
     ("Users and audit", &["login", "operator", "audit"]),
     ("Backup sources", &["source", "vault", "consul", "neuvector"]),

@@ -57,7 +57,7 @@ pub fn final_report(error: Option<&Error>, format: Format) -> Option<String> {
             format!("{}{}", yaml_separator(), yaml::from_json(&report).unwrap_or(report))
         }
         Format::Json => report,
-        Format::Table | Format::Wide => for_terminal(report, &std::io::stderr()),
+        Format::Table | Format::Wide | Format::Html => for_terminal(report, &std::io::stderr()),
     })
 }
 
@@ -88,6 +88,11 @@ impl Screen {
     /// Returns `true` if the output format is JSON or YAML.
     pub fn is_json(&self) -> bool {
         self.format.is_structured()
+    }
+
+    /// Returns `true` if the output format is HTML.
+    pub fn is_html(&self) -> bool {
+        self.format == Format::Html
     }
 
     /// Prints text, escaping terminal control characters. Newlines are kept, so pass untrusted

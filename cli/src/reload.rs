@@ -1,8 +1,9 @@
-//! Handles SIGHUP in a running server: reopens the log file, validates the config and reloads the
-//! certificate. Config changes take effect only after a restart, so the handler logs whether that
-//! restart would succeed.
+//! Handles SIGHUP in a running server: reopens the log file, checks the config and reloads the
+//! certificate. `agent run` applies config changes. Other servers need a restart, so their handler
+//! logs whether that restart would succeed.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use client::Result;
 use proto::input_file::InputLimit;
@@ -21,15 +22,7 @@ pub fn handler(
         move || config.as_ref().map(|path| InputLimit::CONFIG.read(path).unwrap_or_default());
     let begun_with = read();
     move || {
-        match log_file::reopen() {
-            Ok(ReopenOutcome::Reopened) => {
-                tracing::info!(event = "log_reopened", "reopened the log file")
-            }
-            Ok(ReopenOutcome::Same | ReopenOutcome::NoFile) => {}
-            Err(error) => {
-                tracing::warn!(%error, "cannot reopen the log file; still writing to the previous one")
-            }
-        }
+        reopen_log();
         match check() {
             Err(error) => tracing::warn!(
                 event = "config_refused",
@@ -41,9 +34,30 @@ pub fn handler(
             }
             Ok(()) => tracing::warn!(
                 event = "config_changed",
-                "configuration changed and is valid; restart the service to apply it (`systemctl restart`)"
+                "configuration changed and is valid; restart the service (`systemctl restart`) or the pod to apply it"
             ),
         }
         proto::reload::request();
+    }
+}
+
+/// Returns the reload handler of `agent run`.
+pub(crate) fn agent_handler(config: Arc<agent::ConfigFile>) -> impl Fn() + Send + 'static {
+    move || {
+        reopen_log();
+        config.request_reload();
+        proto::reload::request();
+    }
+}
+
+fn reopen_log() {
+    match log_file::reopen() {
+        Ok(ReopenOutcome::Reopened) => {
+            tracing::info!(event = "log_reopened", "reopened the log file")
+        }
+        Ok(ReopenOutcome::Same | ReopenOutcome::NoFile) => {}
+        Err(error) => {
+            tracing::warn!(%error, "cannot reopen the log file; still writing to the previous one")
+        }
     }
 }

@@ -7,6 +7,7 @@ mod fleet;
 mod health_summary;
 mod point;
 pub(crate) mod policy;
+pub(crate) mod protection;
 pub(crate) mod restore;
 
 pub use audit::entry_rows;

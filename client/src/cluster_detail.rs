@@ -44,6 +44,8 @@ pub struct ClusterDetailView {
 pub struct ClusterPolicyView {
     /// `None` if no policy file is applied.
     pub file: Option<String>,
+    /// The time zone of that file.
+    pub time_zone: Option<String>,
     #[serde(flatten)]
     pub verdict: ClusterVerdictView,
 }
@@ -51,13 +53,13 @@ pub struct ClusterPolicyView {
 const RECENT_BACKUPS: u64 = 5;
 
 async fn policy(client: &Client, name: &str, stale: bool) -> Result<Option<ClusterPolicyView>> {
-    let file = match client.get_policies(stale).await {
+    let (file, time_zone) = match client.get_policies(stale).await {
         Err(error) if error.code() == Code::UnsupportedVersion => return Ok(None),
-        found => found?.in_force.map(|set| set.file),
+        found => found?.in_force.map(|set| (set.file, set.time_zone)).unzip(),
     };
     let detail = RetentionScope { cluster: Some(name.to_owned()), points: false };
     let verdict = client.evaluate_retention(None, &detail, stale).await?.clusters.pop();
-    Ok(verdict.map(|verdict| ClusterPolicyView { file, verdict }))
+    Ok(verdict.map(|verdict| ClusterPolicyView { file, time_zone, verdict }))
 }
 
 impl Client {

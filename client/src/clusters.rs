@@ -17,6 +17,7 @@ use crate::backup::non_empty_hex;
 use crate::datetime::{self, format_millis};
 use crate::policies::RetentionScope;
 use crate::policies::views::{RetentionChangeView, VerdictsView};
+use crate::protection::ProtectionView;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
 
@@ -46,6 +47,8 @@ pub struct ClusterView {
     pub revoked: bool,
     /// The state of its agent; `None` if the coordinators are too old to report it.
     pub agent: Option<AgentView>,
+    /// Its schedules, RPO and drills; `None` if the coordinators are too old to report them.
+    pub protection: Option<ProtectionView>,
 }
 
 impl From<&v1::Cluster> for ClusterView {
@@ -63,6 +66,7 @@ impl From<&v1::Cluster> for ClusterView {
             registered: format_millis(cluster.registered_ms),
             revoked: cluster.revoked,
             agent: cluster.agent.as_ref().map(AgentView::from),
+            protection: ProtectionView::of(cluster),
         }
     }
 }
@@ -76,6 +80,11 @@ impl ClusterView {
             Some(agent) if agent.last_seen.is_some() => "running",
             _ => "-",
         }
+    }
+
+    /// Returns the RPO that the cluster's policies set.
+    pub fn rpo_ms(&self) -> Option<u64> {
+        self.protection.as_ref()?.rpo_ms
     }
 
     pub fn agent_has_stopped(&self) -> bool {

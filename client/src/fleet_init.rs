@@ -195,7 +195,10 @@ fn describe_retention(file: Option<&PolicyFile>, is_from_snapshot: bool) -> Stri
             false => "all backups are kept until you run `strongroom policy apply`".to_owned(),
         };
     };
-    let all = file.policies.list.iter().map(|policy| format!("{} ({})", policy.name, policy.keep));
+    let all = file.policies.list.iter().map(|policy| match policy.keep.rules().next() {
+        Some(_) => format!("{} ({})", policy.name, policy.keep),
+        None => format!("{} (prunes nothing)", policy.name),
+    });
     let tests = if file.tests() > 0 {
         "; the policy file's tests were skipped because there are no clusters yet"
     } else {

@@ -1,10 +1,12 @@
-//! Checks, previews and applies retention policies.
+//! Checks, previews and applies policies.
 
 pub(crate) mod file;
 pub(crate) mod protection;
 mod selectors;
+pub mod setting_changes;
 pub mod views;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use crate::datetime::format_millis;
 use crate::policies::views::{
     ClusterVerdictView, PolicySetView, RetentionChangeView, VerdictsView,
 };
+use crate::protection::{PolicyRolloutView, PolicySettingView, ProtectionView};
 use crate::selector::Selector;
 use crate::{Client, Result, Session};
 
@@ -44,6 +47,8 @@ pub struct PolicyCheckView {
     pub tests: usize,
     /// Whether the tests were run. If so, they passed.
     pub tests_run: bool,
+    /// The schedules, RPOs and drills of all policies.
+    pub settings: Vec<PolicySettingView>,
 }
 
 /// The result of applying a policy file.
@@ -53,6 +58,8 @@ pub struct PolicyApplyView {
     pub change: RetentionChangeView,
     pub policies: PolicySetView,
     pub diff: VerdictsView,
+    /// The state of the agents right after the change, if it sets a schedule, RPO or drill.
+    pub rollout: Option<PolicyRolloutView>,
 }
 
 /// The active and pending policies.
@@ -69,6 +76,8 @@ pub struct PolicyShowView {
     pub frozen: bool,
     pub restored: bool,
     pub stale: bool,
+    /// The state of all agents, or of those that the name or selector selects.
+    pub rollout: Option<PolicyRolloutView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterVerdictView>,
     /// The clusters that match `--selector`.
@@ -93,6 +102,7 @@ pub async fn check(path: &Path, offline: bool, session: &Session) -> Result<Poli
     Ok(PolicyCheckView {
         tests: file.tests(),
         tests_run: !offline,
+        settings: setting_changes::settings(&file, None),
         time_zone: file.policies.zone.name().to_owned(),
         policies: file.policies.list.len(),
         file: file.policies.file,
@@ -110,9 +120,11 @@ pub async fn diff(
     file::warn(&file, session.observer());
     let client = session.connect()?;
     let mut view = client.evaluate_retention(Some(Change::File(message)), scope, false).await?;
+    let clusters = client.select_clusters(selector, false).await?;
     if !selector.is_empty() {
-        view.retain(&client.select_clusters(selector, false).await?);
+        view.retain(&clusters);
     }
+    client.add_setting_changes(&mut view, &clusters, &file).await?;
     client.check_selectors(&file).await?;
     Ok(view)
 }
@@ -174,6 +186,24 @@ impl Client {
         Ok(view)
     }
 
+    /// Adds the changes that `file` makes to the schedules, RPOs and drills of the view's clusters.
+    async fn add_setting_changes(
+        &self,
+        view: &mut VerdictsView,
+        clusters: &[v1::Cluster],
+        file: &PolicyFile,
+    ) -> Result<()> {
+        let mut protections = clusters.iter().filter_map(|cluster| cluster.protection.as_ref());
+        let active = match protections.any(|protection| !protection.settings.is_empty()) {
+            true => self.get_policies(false).await?.in_force.unwrap_or_default(),
+            false => v1::PolicySet::default(),
+        };
+        let names: BTreeSet<&String> = view.clusters.iter().map(|row| &row.cluster).collect();
+        let clusters = clusters.iter().filter(|cluster| names.contains(&cluster.name));
+        view.setting_changes = Some(setting_changes::between(clusters, &active.time_zone, file));
+        Ok(())
+    }
+
     /// Validates a policy file and runs its tests on the coordinators.
     async fn check_policies(&self, file: &v1::PolicyFile) -> Result<v1::CheckPoliciesResponse> {
         let checked = self.call("checking the policy file", |channel| {
@@ -191,12 +221,14 @@ impl Client {
         let policies =
             PolicySetView::from(self.check_policies(&file).await?.policies.unwrap_or_default());
         self.check_selectors(read).await?;
-        let diff = self
+        let mut diff = self
             .evaluate_retention(Some(Change::File(file.clone())), &RetentionScope::default(), false)
             .await?;
-        if !read.policies.list.is_empty() {
+        let clusters = self.clusters(false).await?;
+        self.add_setting_changes(&mut diff, &clusters, read).await?;
+        if read.policies.list.iter().any(|policy| policy.keep.rules().next().is_some()) {
             let level = self.brief_status(false).await?.level;
-            if let Some(gap) = protection::gap(level, self.clusters(false).await?.iter()) {
+            if let Some(gap) = protection::gap(level, clusters.iter()) {
                 self.observer().warn(&gap);
             }
         }
@@ -204,7 +236,18 @@ impl Client {
         let request = v1::ApplyPoliciesRequest { write_id, file: Some(file) };
         let change =
             rpc!(self, "applying the policy file", PoliciesClient::apply_policies, request).await?;
-        Ok(PolicyApplyView { change: change.into(), policies, diff })
+        let mut rollout = None;
+        if policies.policies.iter().any(|policy| !policy.settings.is_empty()) {
+            // The file is already applied, so a failure here must not fail the command.
+            match self.clusters(false).await {
+                Ok(clusters) => rollout = PolicyRolloutView::of(&clusters),
+                Err(error) => self.observer().warn(&format!(
+                    "cannot read the state of the agents: {}. Run `strongroom policy show`",
+                    error.message()
+                )),
+            }
+        }
+        Ok(PolicyApplyView { change: change.into(), policies, diff, rollout })
     }
 
     /// Returns the active and pending policies.
@@ -232,18 +275,24 @@ impl Client {
         {
             self.observer().warn(&selectors::unused_policy(&policy.name));
         }
-        let cluster = match detail.cluster {
+        let mut cluster = match detail.cluster {
             Some(_) => self.evaluate_retention(None, detail, stale).await?.clusters.pop(),
             None => None,
         };
+        let mut selected = self.select_clusters(selector, stale).await?;
+        selected.retain(|row| cluster.as_ref().is_none_or(|only| only.cluster == row.name));
         let mut clusters = Vec::new();
         if !selector.is_empty() {
-            let selected = self.select_clusters(selector, stale).await?;
             let mut verdicts = self.evaluate_retention(None, detail, stale).await?;
             verdicts.retain(&selected);
             clusters = verdicts.clusters;
         }
+        let by_name: BTreeMap<_, _> = selected.iter().map(|row| (&row.name, row)).collect();
+        for view in cluster.iter_mut().chain(&mut clusters) {
+            view.protection = by_name.get(&view.cluster).and_then(|row| ProtectionView::of(row));
+        }
         Ok(PolicyShowView {
+            rollout: PolicyRolloutView::of(&selected),
             since: found.in_force.as_ref().map(|_| format_millis(found.since_ms)),
             since_ms: found.since_ms,
             in_force: found.in_force.map(PolicySetView::from),

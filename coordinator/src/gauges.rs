@@ -26,7 +26,9 @@ const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of distinct finding kinds per cluster. Agents choose the kinds, and a metric
 /// series is never removed.
 const KINDS_MAX: usize = 128;
-/// Label for all kinds beyond the limit.
+/// Maximum number of distinct source names per cluster, for the same reason.
+const SOURCES_MAX: usize = 2 * coordinator_core::limits::PROOFS_MAX;
+/// Label for all kinds or sources beyond the limit.
 const OTHER: &str = "other";
 
 /// Refreshes the gauges until the future is dropped.
@@ -87,8 +89,11 @@ async fn refresh_state(shared: &ServiceContext) {
             let heard = |id| {
                 last_heartbeat(&parts.agent_heartbeats, id, clock.now(), clock.elapsed_millis())
             };
-            for (name, figures) in overview.clusters(&state, heard) {
+            for (name, figures) in overview.clusters(&state, clock.now(), heard) {
                 telemetry::cluster(&name, figures.as_ref());
+            }
+            for ((cluster, source), time) in overview.sources(&state) {
+                telemetry::source_backup(cluster, source, time);
             }
             for (which, count) in overview.findings(&state) {
                 telemetry::open_findings(&which, count);
@@ -129,6 +134,8 @@ struct GaugeTracker {
     clusters: BTreeSet<String>,
     standing: BTreeSet<FindingSeries>,
     kinds: BTreeMap<FindingScopeLabel, BTreeSet<String>>,
+    /// Every source label that was ever reported, by cluster name.
+    sources: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl GaugeTracker {
@@ -136,6 +143,7 @@ impl GaugeTracker {
     fn clusters(
         &mut self,
         state: &State,
+        now: LogTime,
         heard: impl Fn(ClusterId) -> Option<LogTime>,
     ) -> BTreeMap<String, Option<ClusterGauges>> {
         let mut stored: BTreeMap<ClusterId, u64> = BTreeMap::new();
@@ -152,6 +160,7 @@ impl GaugeTracker {
             };
             let party =
                 state.principal(&PrincipalId::Agent(id)).filter(|party| !party.is_revoked());
+            let (plan, now) = (state.protection_plan(cluster), now.max(state.log_time()));
             let figures = ClusterGauges {
                 registered: cluster.registered,
                 proved: state.newest_proved_point(&id).map(|point| point.committed),
@@ -160,11 +169,37 @@ impl GaugeTracker {
                 findings: SEVERITIES.map(findings),
                 agent_seen: heard(id).max(state.newest_point(&id).map(|point| point.committed)),
                 certificate_ends: party.map(|party| party.ends).filter(|at| *at > LogTime::ZERO),
+                rpo_ms: plan.rpo_ms,
+                drill_passed: state.drills(&id).last_passed().map(|drill| drill.recorded),
+                is_drill_overdue: plan
+                    .drill_interval_ms
+                    .is_some_and(|interval_ms| state.is_drill_overdue(cluster, interval_ms, now)),
             };
             self.clusters.insert(cluster.name.clone());
             by_cluster.insert(cluster.name.clone(), Some(figures));
         }
         by_cluster
+    }
+
+    /// Returns the time from which each source's RPO counts, by cluster name and source label, or
+    /// `None` for a source that is gone. Sources that share a label report the oldest time.
+    fn sources(&mut self, state: &State) -> BTreeMap<(String, String), Option<LogTime>> {
+        let known = self.sources.iter().flat_map(|(cluster, labels)| {
+            labels.iter().map(|label| ((cluster.clone(), label.clone()), None))
+        });
+        let mut times: BTreeMap<_, Option<LogTime>> = known.collect();
+        for cluster in state.clusters() {
+            let labels = self.sources.entry(cluster.name.clone()).or_default();
+            let coverage = state.backup_coverage(cluster);
+            for (source, open) in coverage.sources.iter().filter(|(name, _)| !name.is_empty()) {
+                let has_label = labels.len() < SOURCES_MAX || labels.contains(source);
+                let label = if has_label { source } else { OTHER }.to_owned();
+                labels.insert(label.clone());
+                let time = times.entry((cluster.name.clone(), label)).or_default();
+                *time = Some(time.map_or(open.since, |other| other.min(open.since)));
+            }
+        }
+        times
     }
 
     /// Returns the number of open findings per series. A series is returned once with 0 after its
@@ -212,7 +247,8 @@ mod tests {
     #[test]
     fn metrics_report_cluster_until_it_is_deleted() {
         let (state, mut overview) = (fleet(), GaugeTracker::default());
-        let figures = overview.clusters(&state, |_| None).remove("c1").flatten().unwrap();
+        let figures =
+            overview.clusters(&state, LogTime::ZERO, |_| None).remove("c1").flatten().unwrap();
         let newest = Some(LogTime::from_millis(1_000_000));
         assert_eq!(
             (figures.proved, Some(figures.registered), figures.agent_seen),
@@ -221,12 +257,25 @@ mod tests {
         let bytes: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
         assert_eq!((figures.points, figures.stored_bytes), (state.status()[0].points, bytes));
         let later = Some(LogTime::from_millis(2_000_000));
-        let figures = overview.clusters(&state, |_| later).remove("c1").flatten().unwrap();
+        let figures =
+            overview.clusters(&state, LogTime::ZERO, |_| later).remove("c1").flatten().unwrap();
         assert_eq!((figures.proved, figures.agent_seen), (None, later));
 
-        let gone = overview.clusters(&State::default(), |_| None);
+        let gone = overview.clusters(&State::default(), LogTime::ZERO, |_| None);
         assert_eq!(gone, [("c1".to_owned(), None)].into());
-        assert_eq!(overview.clusters(&State::default(), |_| None), BTreeMap::new());
+        assert_eq!(overview.clusters(&State::default(), LogTime::ZERO, |_| None), BTreeMap::new());
+    }
+
+    #[test]
+    fn metrics_limit_source_labels_and_reset_removed_sources() {
+        let mut overview = GaugeTracker::default();
+        let former = (0..SOURCES_MAX).map(|number| format!("former-{number}"));
+        overview.sources.insert("c1".to_owned(), former.collect());
+        let times = overview.sources(&fleet());
+        let reported = times.iter().filter(|(_, time)| time.is_some());
+        assert_eq!(reported.map(|((_, source), _)| source).collect::<Vec<_>>(), [OTHER]);
+        let gone = overview.sources(&State::default());
+        assert!(gone.len() == SOURCES_MAX + 1 && gone.values().all(Option::is_none), "{gone:?}");
     }
 
     #[test]

@@ -29,5 +29,8 @@ pub(crate) async fn install_initial_policies(
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let policies = Arc::new(PolicyFile::parse(&name, &text)?.policies);
     let command = Command::SetPolicies(SetPolicies { policies });
+    if command.level() > state.level() {
+        return Ok(());
+    }
     raft.propose_here(core_request(None, command)).await.map(drop)
 }

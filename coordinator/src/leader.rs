@@ -9,6 +9,7 @@ use coordinator_core::{
     ClearFinding, Command, ExpireLeases, ExpireSessions, InitFleet, Outcome, PerformAct,
     RecoveryPublicKey, limits,
 };
+use futures::future::try_join_all;
 use proto::ApiError;
 use proto_types::Code;
 
@@ -20,6 +21,7 @@ use crate::initial_policies;
 use crate::key_maintenance;
 use crate::membership;
 use crate::missing_bundles::MissingBundleMonitor;
+use crate::policy_enforcement;
 use crate::raft::{RaftNode, core_request};
 use crate::redundancy;
 use crate::silent_agents::SilenceWatch;
@@ -149,5 +151,7 @@ async fn round(
     for command in silence.pending_commands(config.findings, &state, now) {
         raft.propose_here(core_request(None, command)).await?;
     }
+    let enforced = policy_enforcement::due_commands(&raft.local().state, now).into_iter();
+    try_join_all(enforced.map(|command| raft.propose_here(core_request(None, command)))).await?;
     first_policies
 }

@@ -37,6 +37,9 @@ mod open_storage;
 mod peer_heartbeat;
 mod peer_monitor;
 mod peers;
+mod policy_enforcement;
+#[cfg(test)]
+mod policy_enforcement_tests;
 pub mod policy_file;
 mod raft;
 pub mod recover;

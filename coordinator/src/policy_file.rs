@@ -10,7 +10,7 @@ use proto::ApiError;
 use proto::input_file::InputLimit;
 use proto_types::Code;
 
-pub use coordinator_core::{RetentionRule, RetentionRuleSet};
+pub use coordinator_core::{DRILL_INTERVALS, RetentionRule, RetentionRuleSet};
 use expectations::PolicyExpectation;
 
 /// The policy file that the name `default` selects.

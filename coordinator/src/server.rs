@@ -24,6 +24,7 @@ use proto::v1::keys_server::KeysServer;
 use proto::v1::peer_server::PeerServer;
 use proto::v1::policies_server::PoliciesServer;
 use proto::v1::restore_server::RestoreServer;
+use proto::v1::tasks_server::TasksServer;
 use proto::v1::updates_server::UpdatesServer;
 use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
@@ -56,7 +57,7 @@ use crate::revocation::RevocationService;
 use crate::service::{
     ActsService, AuditService, BackupService, CatalogService, EnrollmentService, FleetService,
     JOIN_BYTES_MAX, JoinService, KeysService, LocalControl, PeerService, PoliciesService,
-    RestoreService, ServiceComponents, ServiceContext, SessionPool, UpdatesService,
+    RestoreService, ServiceComponents, ServiceContext, SessionPool, TasksService, UpdatesService,
     UploadAdmission,
 };
 use crate::{
@@ -410,6 +411,10 @@ async fn router(shared: &ServiceContext) -> Result<Router, ApiError> {
         .add_service(with_client_auth(
             shared,
             PoliciesServer::new(PoliciesService(shared.clone())).max_decoding_message_size(limit),
+        ))
+        .add_service(with_client_auth(
+            shared,
+            TasksServer::new(TasksService(shared.clone())).max_decoding_message_size(limit),
         ))
         .add_service(with_client_auth(
             shared,

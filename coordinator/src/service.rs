@@ -25,11 +25,13 @@ mod members;
 mod pagination;
 mod peer;
 mod policies;
+mod protection;
 mod restore;
 mod selection;
 mod session_pool;
 mod snapshot;
 mod stored_text;
+mod tasks;
 mod updates;
 mod upload_lease;
 
@@ -46,7 +48,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use proto::env::Env;
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, Code, Level, NodeId};
+use proto_types::{ClusterId, Code, Level, LogTime, NodeId};
 use storage::snapshots::SnapshotStore;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -85,6 +87,7 @@ pub(crate) use peer::PeerService;
 pub(crate) use policies::PoliciesService;
 pub(crate) use restore::RestoreService;
 pub(crate) use session_pool::SessionPool;
+pub(crate) use tasks::TasksService;
 pub(crate) use updates::UpdatesService;
 
 /// A peer that does not report its status within this time is shown as unreachable.
@@ -187,6 +190,11 @@ impl ServiceContext {
     /// Returns the state to read from. It is confirmed by a quorum unless `stale` is set (R4).
     async fn view(&self, stale: bool) -> Result<AppliedStateView, ApiError> {
         if stale { Ok(self.raft.local()) } else { self.raft.read().await }
+    }
+
+    /// Returns the time from which the ages of backups and drills are measured.
+    fn now(&self, state: &State) -> LogTime {
+        self.env.clock.now().max(state.log_time())
     }
 
     fn read_info(&self, view: &AppliedStateView, stale: bool) -> v1::ReadInfo {

@@ -61,6 +61,9 @@ impl SilenceWatch {
             // A revoked agent is not expected to report.
             let party = state.principal(&PrincipalId::Agent(cluster.id));
             let is_expected = !party.is_some_and(|party| party.is_revoked());
+            // A longer RPO allows a longer silence.
+            let rpo_ms = state.protection_plan(cluster).rpo_ms.filter(|_| after_ms > 0);
+            let after_ms = after_ms.max(rpo_ms.unwrap_or(0));
             let of = |silent_ms| severity(silent_ms, after_ms).filter(|_| is_expected);
             // Raise the finding only for silence that this process observed, but keep an open
             // finding while it may still be true.

@@ -52,6 +52,10 @@ proto::metric_names! {
     CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Encrypted size of a cluster's backups, excluding replicas, by `member_cluster`.";
     CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Open findings of a cluster, by `member_cluster` and severity.";
     AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "Time at which a cluster's agent last contacted this coordinator or committed a backup, by `member_cluster`; 0 if never. An agent contacts only one coordinator, so use the maximum.";
+    CLUSTER_RPO Gauge "strongroom_cluster_rpo_seconds" "The RPO that a cluster's policies set, by `member_cluster`; 0 if there is none.";
+    SOURCE_BACKUP Gauge "strongroom_cluster_source_backup_timestamp_seconds" "Commit time of the last backup that read a source completely, by `member_cluster` and `source`; the time the source was added if there is none; NaN after it is removed.";
+    DRILL_PASSED Gauge "strongroom_cluster_drill_passed_timestamp_seconds" "Time at which a cluster last passed a drill, by `member_cluster`; 0 if never.";
+    DRILL_OVERDUE Gauge "strongroom_cluster_drill_overdue" "1 if a cluster has not passed a drill within the interval that its policies set, by `member_cluster`.";
     FINDINGS_STANDING Gauge "strongroom_findings_standing" "Open findings, by kind, severity and scope (`member_cluster`, `peer`, or neither for the fleet); absent until the first is raised, 0 after the last is cleared.";
     FINDINGS Gauge "strongroom_findings" "Open findings, by severity (info, warning, critical), as applied on this coordinator.";
     BUNDLES Gauge "strongroom_bundles" "Bundles stored on this coordinator.";
@@ -332,6 +336,9 @@ pub(crate) struct ClusterGauges {
     pub(crate) agent_seen: Option<LogTime>,
     /// Expiry of the agent's certificate, if the fleet issued it and has not revoked it.
     pub(crate) certificate_ends: Option<LogTime>,
+    pub(crate) rpo_ms: Option<u64>,
+    pub(crate) drill_passed: Option<LogTime>,
+    pub(crate) is_drill_overdue: bool,
 }
 
 /// The scope label of a findings gauge.
@@ -362,6 +369,9 @@ pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
         (CLUSTER_POINTS, number(&|figures| as_f64(figures.points))),
         (CLUSTER_BYTES, number(&|figures| as_f64(figures.stored_bytes))),
         (AGENT_SEEN, number(&|figures| figures.agent_seen.map_or(0.0, seconds))),
+        (CLUSTER_RPO, number(&|figures| as_f64(figures.rpo_ms.unwrap_or(0)) / 1000.0)),
+        (DRILL_PASSED, number(&|figures| figures.drill_passed.map_or(0.0, seconds))),
+        (DRILL_OVERDUE, number(&|figures| f64::from(figures.is_drill_overdue))),
     ] {
         gauge!(metric, &[member()]).set(value);
     }
@@ -371,6 +381,12 @@ pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
     }
     let ends = figures.and_then(|figures| figures.certificate_ends).map_or(f64::NAN, seconds);
     gauge!(CERTIFICATE_EXPIRY.name, &[member(), ("party", "agent".to_owned())]).set(ends);
+}
+
+/// Updates the time of a source's last complete backup. It becomes NaN after the source is removed.
+pub(crate) fn source_backup(cluster: String, source: String, time: Option<LogTime>) {
+    let labels = [("member_cluster", cluster), ("source", source)];
+    gauge!(SOURCE_BACKUP, &labels).set(time.map_or(f64::NAN, seconds));
 }
 
 pub(crate) fn findings(severity: Severity, count: u64) {

@@ -23,6 +23,31 @@ tests:
               runbook_url: "https://docs.example.com/strongroom/operations/alerts.md#strongroomclusternotbackedup"
       - {eval_time: 41m, alertname: StrongroomClusterNotBackedUp}
 
+  - name: an RPO replaces the two days and applies to each source
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_newest_point_timestamp_seconds{job="strongroom", instance="a", member_cluster="harbour"}', values: 0+60x30}
+      - {series: 'strongroom_cluster_rpo_seconds{job="strongroom", instance="a", member_cluster="harbour"}', values: 7200x30}
+      - {series: 'strongroom_cluster_source_backup_timestamp_seconds{job="strongroom", instance="a", member_cluster="harbour", source="vault"}', values: -10800x19 1200x10}
+      - {series: 'strongroom_cluster_source_backup_timestamp_seconds{job="strongroom", instance="a", member_cluster="harbour", source="removed"}', values: NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN}
+      - {series: 'strongroom_newest_point_timestamp_seconds{job="strongroom", instance="a", member_cluster="weekly"}', values: -259200x30}
+      - {series: 'strongroom_cluster_rpo_seconds{job="strongroom", instance="a", member_cluster="weekly"}', values: 604800x30}
+      - {series: 'strongroom_newest_point_timestamp_seconds{job="strongroom", instance="a", member_cluster="no-rpo"}', values: 0+60x30}
+      - {series: 'strongroom_cluster_rpo_seconds{job="strongroom", instance="a", member_cluster="no-rpo"}', values: 0x30}
+      - {series: 'strongroom_cluster_source_backup_timestamp_seconds{job="strongroom", instance="a", member_cluster="no-rpo", source="vault"}', values: -259200x30}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: StrongroomClusterNotBackedUp}
+      - eval_time: 10m
+        alertname: StrongroomClusterNotBackedUp
+        exp_alerts:
+          - exp_labels: {severity: critical, job: strongroom, member_cluster: harbour}
+            exp_annotations:
+              summary: "Cluster harbour has had no complete backup for 3h 10m 0s"
+              description: "Run `strongroom backup list --cluster harbour` and check the agent's log."
+              runbook: docs/operations/alerts.md#strongroomclusternotbackedup
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomclusternotbackedup"
+      - {eval_time: 21m, alertname: StrongroomClusterNotBackedUp}
+
   - name: one agent stops, one switches coordinators, and one has never run
     interval: 1m
     input_series:
@@ -271,6 +296,8 @@ tests:
       - {series: 'strongroom_snapshot_timestamp_seconds{job="strongroom", instance="a"}', values: _x20 0x40}
       - {series: 'strongroom_snapshot_scheduled{job="strongroom", instance="a"}', values: _x20 0x40}
       - {series: 'strongroom_findings{job="strongroom", instance="a"}', values: _x20 0x40}
+      - {series: 'strongroom_cluster_rpo_seconds{job="strongroom", instance="a", member_cluster="harbour"}', values: _x20 0x40}
+      - {series: 'strongroom_cluster_points{job="strongroom", instance="a", member_cluster="harbour"}', values: _x20 0x40}
     alert_rule_test:
       - {eval_time: 14m, alertname: StrongroomMetricsAbsent}
       - eval_time: 15m

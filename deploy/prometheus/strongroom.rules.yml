@@ -11,7 +11,18 @@ groups:
       # All coordinators report the same cluster and finding metrics, so these rules need only one to be up.
       - alert: StrongroomClusterNotBackedUp
         # If the cluster has no complete backup, the age is measured from its registration.
-        expr: time() - max by (job, member_cluster) (strongroom_newest_point_timestamp_seconds) > 2 * 86400
+        # With an RPO, the oldest source is compared with it. Otherwise the limit is two days.
+        expr: |
+          time() - min by (job, member_cluster) (
+            max by (job, member_cluster) (strongroom_newest_point_timestamp_seconds)
+            or (
+              max by (job, member_cluster, source) (strongroom_cluster_source_backup_timestamp_seconds)
+              and on (job, member_cluster) strongroom_cluster_rpo_seconds > 0
+            )
+          ) > (
+            max by (job, member_cluster) (strongroom_cluster_rpo_seconds > 0)
+            or group by (job, member_cluster) (strongroom_newest_point_timestamp_seconds) * 2 * 86400
+          )
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -167,6 +178,11 @@ groups:
             and count by (job) (strongroom_snapshot_timestamp_seconds)
             and count by (job) (strongroom_snapshot_scheduled)
             and (count by (job) (strongroom_findings_standing) or max by (job) (strongroom_findings) == 0)
+            and (
+              count by (job) (strongroom_cluster_rpo_seconds)
+              and (count by (job) (strongroom_cluster_source_backup_timestamp_seconds) or max by (job) (strongroom_cluster_points) == 0)
+              or max by (job) (strongroom_level) < 8
+            )
           )
         for: 15m
         labels: {severity: warning}

@@ -115,6 +115,17 @@ pub async fn verify_opened(
     report: &mut VerifyReport,
     progress: Arc<dyn Progress>,
 ) -> Result<(), PointError> {
+    report.blobs_opened = decrypt_all(point, progress).await?;
+    report.origin_proven = point.origin() == BundleOrigin::Proven;
+    report.freshness_proven = point.freshness().map(|freshness| freshness == Freshness::Proven);
+    Ok(())
+}
+
+/// Downloads and decrypts every blob and secret of a backup, and returns their number.
+pub async fn decrypt_all(
+    point: &OpenedPoint,
+    progress: Arc<dyn Progress>,
+) -> Result<u64, PointError> {
     let mut wanted = Vec::new();
     let mut secrets = 0;
     let mut seen = std::collections::HashSet::new();
@@ -144,10 +155,7 @@ pub async fn verify_opened(
             Ok::<_, PointError>(())
         })
         .await?;
-    report.blobs_opened = blobs + secrets;
-    report.origin_proven = point.origin() == BundleOrigin::Proven;
-    report.freshness_proven = point.freshness().map(|freshness| freshness == Freshness::Proven);
-    Ok(())
+    Ok(blobs + secrets)
 }
 
 /// Checks that the backup's manifests and key files are among its bundles and have the right kinds.

@@ -5,6 +5,7 @@
 //! internals or on a specific kind of source (invariant L1).
 
 pub mod diff;
+pub mod drill;
 pub mod encrypt;
 pub mod escape;
 pub mod export;

@@ -13,6 +13,7 @@ mod memory;
 mod pieces;
 mod secret_location;
 mod unmatched;
+mod validation;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -37,6 +38,7 @@ pub use pieces::{
 };
 pub use secret_location::{KubeConnection, SecretLocation};
 pub use unmatched::unmatched;
+pub use validation::{SourceValidator, ValidationError, ValidationInput, ValidationResult};
 
 /// The way in which an entry's content is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

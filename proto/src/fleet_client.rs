@@ -100,7 +100,7 @@ const GENERATION_FILE: &str = "generation.met";
 
 /// Idle time after which the client starts a new session. Coordinators expire a session after a
 /// day.
-const SESSION_IDLE_MS: u64 = 60 * 60 * 1000;
+const SESSION_IDLE_MS: u64 = 12 * 60 * 60 * 1000;
 
 impl FleetClient {
     /// Creates a client that connects on first use. Fails if `addresses` is empty.

@@ -9,6 +9,7 @@ pub mod authority;
 pub mod ca_rotation;
 pub mod certificate_time;
 pub mod channel;
+pub mod drill;
 pub mod env;
 pub mod error;
 pub mod fleet_client;

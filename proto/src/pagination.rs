@@ -72,6 +72,7 @@ macro_rules! paged {
 paged! {
     ListClustersRequest without stale, ListClustersResponse: clusters;
     ListClusterStatusesRequest without stale, ListClusterStatusesResponse: clusters;
+    ListClusterHistoriesRequest without stale, ListClusterHistoriesResponse: clusters;
     ListFindingsRequest without stale, ListFindingsResponse: findings;
     ListHoldsRequest without stale, ListHoldsResponse: holds;
     ListEnrolmentsRequest without stale, ListEnrolmentsResponse: parties, tokens, waiting;

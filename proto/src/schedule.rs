@@ -7,6 +7,8 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use proto_types::LogTime;
 
+use crate::v1;
+
 /// The syntax hint appended to errors about a pattern.
 const SYNTAX_HINT: &str =
     "use five cron fields (minute hour day month weekday), such as \"30 2 * * *\"";
@@ -14,6 +16,7 @@ const SYNTAX_HINT: &str =
 /// A cron pattern in a time zone.
 #[derive(Debug, Clone)]
 pub struct Schedule {
+    pattern: String,
     cron: Cron,
     zone: TimeZone,
 }
@@ -48,11 +51,41 @@ impl Schedule {
                 )
             })?
         };
-        let schedule = Self { cron, zone };
+        let schedule = Self { pattern: fields.join(" "), cron, zone };
         match schedule.next(LogTime::ZERO) {
             Some(_) => Ok(schedule),
             None => Err(refused("the schedule never runs, because that date does not exist")),
         }
+    }
+
+    /// Returns the pattern, with single spaces between its fields, and the time zone's name.
+    pub fn to_message(&self) -> v1::CronSchedule {
+        let time_zone = self.zone.iana_name().unwrap_or("UTC").to_owned();
+        v1::CronSchedule { pattern: self.pattern.clone(), time_zone }
+    }
+
+    /// Returns the longest time between two runs of a five-field pattern, in milliseconds.
+    ///
+    /// Every day with runs has the same ones, so it checks those of two days, and then each midnight
+    /// and each change of the UTC offset in a leap year.
+    pub fn longest_interval_millis(&self) -> u64 {
+        const DAY_MILLIS: u64 = 86_400_000;
+        let start = LogTime::from_millis(1_830_297_600_000); // 2028-01-01
+        let (first, end) = (self.next(start), start.plus_millis(400 * DAY_MILLIS));
+        let runs = std::iter::successors(first, |time| self.next(*time));
+        let runs =
+            runs.take_while(|time| time.millis_since(first.unwrap_or(start)) < 2 * DAY_MILLIS);
+        let midnight = self.zoned(start).and_then(|time| time.start_of_day().ok());
+        let midnights = std::iter::successors(midnight, |day| day.tomorrow().ok());
+        let changes =
+            self.zoned(start).into_iter().flat_map(|time| self.zone.following(time.timestamp()));
+        let changes = changes.map(|change| change.timestamp().to_zoned(TimeZone::UTC));
+        let within = |time: Zoned| millis(&time).filter(|time| *time < end);
+        let boundaries = midnights.map_while(within).chain(changes.map_while(within));
+        let boundaries =
+            boundaries.flat_map(|time| [LogTime::from_millis(time.as_millis() - 1000), time]);
+        let interval = |time| Some(self.next(time)?.millis_since(self.last(time)?));
+        runs.chain(boundaries).filter_map(interval).max().unwrap_or(u64::MAX)
     }
 
     /// Formats the next few run times after `now`, which are easier to check than the pattern.
@@ -155,6 +188,23 @@ mod tests {
             assert!(problem.starts_with(key) && problem.contains("use "), "{problem}");
         }
     }
+
+    #[test]
+    fn longest_interval_includes_weekends_months_and_dst() {
+        for (pattern, zone, hours) in [
+            ("0 * * * *", "UTC", 1),
+            ("0 9,17 * * *", "UTC", 16),
+            ("0 0,1,22 * * *", "UTC", 21),
+            ("0 * * * 1-5", "UTC", 49),
+            ("0 4 1 * *", "UTC", 31 * 24),
+            ("0 * * 1-11 *", "UTC", 31 * 24 + 1),
+            ("0 12 * * *", "Europe/Berlin", 25),
+        ] {
+            let longest = Schedule::parse(pattern, zone).unwrap().longest_interval_millis();
+            assert_eq!(longest, hours * 3_600_000, "{pattern}");
+        }
+    }
+
     #[test]
     fn a_schedule_runs_as_written_or_is_rejected() {
         let often = |pattern: &str| {

@@ -264,6 +264,16 @@ impl TlsMaterial {
         self.own.current().certified.cert.first().map(|der| der.to_vec()).unwrap_or_default()
     }
 
+    /// Signs `message` with the current certificate's key.
+    pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, ApiError> {
+        let provider = rustls::crypto::ring::default_provider();
+        let schemes = provider.signature_verification_algorithms.supported_schemes();
+        let signer = self.own.current().certified.key.choose_scheme(&schemes);
+        signer
+            .and_then(|signer| signer.sign(message).ok())
+            .ok_or_else(|| unusable("the private key", "it cannot sign"))
+    }
+
     /// Validates a replacement certificate. Fails with `UNAUTHENTICATED` unless it has the same
     /// identity, matches `key` and is currently trusted.
     pub fn validate_replacement(

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use proto::identity::{Identity, Principal as Who, Role};
+use proto::v1::tasks_client::TasksClient;
 use proto::{ApiError, v1};
 use proto_types::env::SystemRandom;
 use proto_types::{BundleId, Code, FleetId, NodeId};
@@ -34,6 +35,7 @@ async fn bad_credentials_are_rejected_with_a_reason() {
     assert_unauthenticated_rejected(&fleet).await;
     assert_other_cluster_denied(&fleet, &harbour, &other, &point).await;
     assert_roles_enforced(&fleet).await;
+    assert_task_roles_enforced(&fleet, &harbour, &other).await;
     // Authorized clients are unaffected.
     status(&fleet.operator(Role::Viewer), &address).await.expect("viewers may look");
     harbour.backup(&address, &[TestFileContent::file("a", b"and on")]).await;
@@ -193,6 +195,39 @@ async fn assert_roles_enforced(fleet: &Fleet) {
     let node = fleet.pki.issue("rogue-node", Who::Coordinator(NodeId::new(9)));
     let refused = status(&TestPrincipal::from_files(&node), &address).await;
     assert_refused("a node's status", refused, Code::PermissionDenied, &["role viewer"]);
+}
+
+async fn assert_task_roles_enforced(fleet: &Fleet, harbour: &RawCluster, other: &RawCluster) {
+    let client = |party: &TestPrincipal| TasksClient::new(party.channel(&fleet.address(1)));
+    let (viewer, admin) = (fleet.operator(Role::Viewer), fleet.operator(Role::Admin));
+    let denied = Code::PermissionDenied;
+    for party in [&viewer, &other.party] {
+        let (write_id, kind) = (Some(party.write_id()), v1::TaskKind::Backup.into());
+        let request = v1::CreateTaskRequest { write_id, kind, ..Default::default() };
+        let refused = client(party).create_task(request).await.answer();
+        assert_refused("creating a task", refused, denied, &["role operator"]);
+        let request = v1::CancelTaskRequest { write_id: Some(party.write_id()), id: 1 };
+        let refused = client(party).cancel_task(request).await.answer();
+        assert_refused("canceling a task", refused, denied, &["role operator"]);
+    }
+    let request = v1::RecordDrillRequest {
+        write_id: Some(viewer.write_id()),
+        cluster: harbour.name.clone(),
+        ..Default::default()
+    };
+    let refused = client(&viewer).record_drill(request).await.answer();
+    assert_refused("recording a drill", refused, denied, &["role operator"]);
+    let mut agent = client(&other.party);
+    let refused = agent.get_task(v1::GetTaskRequest { id: 1 }).await.answer();
+    assert_refused("an agent reads a task", refused, denied, &["role viewer"]);
+    let refused = agent.list_tasks(v1::ListTasksRequest::default()).await.answer();
+    assert_refused("an agent lists tasks", refused, denied, &["role viewer"]);
+    let request = v1::ListClusterHistoriesRequest::default();
+    let refused = agent.list_cluster_histories(request).await.answer();
+    assert_refused("an agent lists histories", refused, denied, &["role viewer"]);
+    let request = v1::UpdateTaskRequest { write_id: Some(admin.write_id()), ..Default::default() };
+    let refused = client(&admin).update_task(request).await.answer();
+    assert_refused("an admin runs a task", refused, denied, &["agent"]);
 }
 
 /// A revocation cannot take effect on an isolated coordinator until it reaches a peer that has it.

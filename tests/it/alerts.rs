@@ -25,6 +25,8 @@ use tests::{Agent, Fleet, RawCluster, TestFleetSettings};
 
 /// Panels that are empty on a healthy fleet. A fault below fills each of them.
 const EMPTY_WHEN_HEALTHY: [&str; 2] = ["fleet/Findings", "cluster/Findings"];
+const TILES_BY_RPO: [&str; 3] =
+    ["fleet/Worst backup age", "fleet/Age of last complete backup", "cluster/Last complete backup"];
 /// Values for Grafana's user-selected and built-in variables.
 const VARIABLES: [(&str, &str); 6] = [
     ("$job", "strongroom"),
@@ -154,7 +156,9 @@ fn query_problem(
     [plain, labelled]: &[Vec<Series>; 2],
 ) -> Option<&'static str> {
     let all = || plain.iter().chain(labelled);
-    if EMPTY_WHEN_HEALTHY.contains(&query.place.as_str()) {
+    // These tiles have separate queries for clusters with an RPO, and this fleet has none.
+    let needs_rpo = TILES_BY_RPO.contains(&&*query.place) && !query.expression.contains(" unless ");
+    if needs_rpo || EMPTY_WHEN_HEALTHY.contains(&query.place.as_str()) {
         return all().next().map(|_| "not empty");
     }
     if plain.is_empty() || labelled.is_empty() || all().any(|series| !series.value.is_finite()) {

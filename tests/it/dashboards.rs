@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use proto::metric::{COMMON, Metric, MetricKind};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tests::grafana::{dashboards, panels, queries};
 use tests::prometheus::{self, list, rules};
 use tests::skip::skip;
@@ -164,4 +164,51 @@ fn dashboards_promtool_accepts_config_and_rule_tests() {
         let output = [done.stdout, done.stderr].concat();
         assert!(done.status.success(), "{}", String::from_utf8_lossy(&output));
     }
+}
+
+#[test]
+fn dashboards_check_each_source_against_its_rpo() {
+    if let Err(why) = prometheus::available() {
+        return skip("dashboards_check_each_source_against_its_rpo", &why);
+    }
+    // The queries run at hour 100. Each row has an RPO, the last backup and the oldest source.
+    let clusters = [("late", 2, 100, 97), ("weekly", 168, 28, 28), ("plain", 0, 99, 1)];
+    let series = clusters.into_iter().flat_map(|(cluster, rpo, backup, source)| {
+        let metrics = [
+            ("rpo_seconds", "", rpo),
+            ("newest_proved_point_timestamp_seconds", "", backup),
+            ("source_backup_timestamp_seconds", ", source='vault'", source),
+        ];
+        metrics.map(|(name, labels, hours)| {
+            let labels = format!("job='strongroom', member_cluster='{cluster}'{labels}");
+            let values = format!("{}x1", hours * 3600);
+            json!({"series": format!("strongroom_cluster_{name}{{{labels}}}"), "values": values})
+        })
+    });
+    let cases = [
+        ("fleet/Not backed up", 0, "{}", 1),
+        ("fleet/Age of last complete backup", 0, "{member_cluster='late'}", 3 * 3600),
+        ("fleet/Age of last complete backup", 1, "{member_cluster='plain'}", 3600),
+        ("fleet/Age of last complete backup", 2, "{member_cluster='weekly'}", 72 * 3600),
+        ("cluster/Last complete backup", 0, "{}", 3 * 3600),
+        ("cluster/Age of last complete backup", 2, "{}", 2 * 3600),
+    ];
+    let cases = cases.map(|(place, number, labels, value)| {
+        let query = queries().into_iter().filter(|query| query.place == place).nth(number);
+        let expression = query.expect(place).expression.replace("$job", "strongroom");
+        let (expression, samples) = (
+            expression.replace("$member_cluster", "late"),
+            json!([{"labels": labels, "value": value}]),
+        );
+        json!({"expr": expression, "eval_time": "100h", "exp_samples": samples})
+    });
+    let series: Vec<_> = series.collect();
+    let test = json!({"interval": "100h", "input_series": series, "promql_expr_test": cases});
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let tests = json!({"evaluation_interval": "100h", "tests": [test]});
+    std::fs::write(&file, tests.to_string()).expect("written");
+    let done = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output();
+    let done = done.expect("promtool runs");
+    let output = [done.stdout, done.stderr].concat();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&output));
 }

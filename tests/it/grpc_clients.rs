@@ -110,6 +110,52 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     }
 }
 
+#[tokio::test]
+async fn grpc_python_backup_waits_and_names_failed_clusters() {
+    if let Err(why) = clients_available() {
+        return tests::skip::skip("grpc_python_backup_waits_and_names_failed_clusters", &why);
+    }
+    let python = client("python").expect("a client");
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
+    let mut agents = Vec::new();
+    for name in ["harbour", "quay"] {
+        let mut agent = EnrolledAgent::in_directory(&fleet, name);
+        let token = cluster_token(&fleet, &[name, "--label", "env=prod"]).await;
+        let _ = agent.enroll(&token, &[]).await.success();
+        agent.start().await;
+        let _ = agent.backup().await.success();
+        agents.push(agent);
+    }
+    std::fs::remove_dir_all(agents[1].directory.with_extension("source")).expect("removed");
+    let user = enroll_operator(&fleet, "pipeline", "operator", &[]).await;
+    let status = fleet.json(0, &["status"]).await;
+    // Nothing listens on the first address.
+    let nobody = tests::ports::Port::reserve();
+    let back_up = async |target: &[&str]| {
+        let mut command = Command::new(&python);
+        command.arg(workspace().join("deploy/examples/python/backup.py"));
+        command.env("PYTHONPATH", workspace().join("proto"));
+        command.args([status["fleet_id"].as_str().expect("an id"), text(&user)]);
+        command.arg(nobody.address()).arg(fleet.hosts[0].address()).args(target);
+        Cli::finish(command).await
+    };
+
+    let (named, selected, unmatched, untargeted) = tokio::join!(
+        back_up(&["--cluster", "harbour"]),
+        back_up(&["-l", "env=prod"]),
+        back_up(&["-l", "env=lab"]),
+        back_up(&[])
+    );
+    assert!(named.success().stdout.starts_with("harbour@"));
+    assert!(selected.exit == 1 && selected.stdout.starts_with("harbour@"), "{selected:?}");
+    assert!(!selected.stdout.contains("quay"), "{selected:?}");
+    assert!(selected.stderr.contains("the backup failed for quay ("), "{selected:?}");
+    assert!(unmatched.exit == 1 && unmatched.stderr.contains("CreateTask failed"), "{unmatched:?}");
+    assert_eq!(untargeted.exit, 2, "{untargeted:?}");
+    let listed = fleet.json(0, &["task", "list"]).await;
+    assert_eq!(listed["tasks"].as_array().expect("tasks").len(), 2, "{listed}");
+}
+
 #[test]
 fn grpc_page_matches_tested_python_client() {
     let read = |path| std::fs::read_to_string(workspace().join(path)).expect("a file");

@@ -168,10 +168,10 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     let mut founded =
         BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
     let file = founded.directory().join("fleet.yaml");
-    std::fs::write(&file, FLEET.replace("keep: {last: 1,", "rpo: 1h\n    keep: {"))
+    std::fs::write(&file, FLEET.replace("keep: {last: 1,", "rto: 1h\n    keep: {"))
         .expect("written");
     let refused = founded.init(&["--policy", text(&file)]).await;
-    refused.assert_refused("a key of later", Code::InvalidConfig, &["fleet.yaml line 6", "rpo"]);
+    refused.assert_refused("a key of later", Code::InvalidConfig, &["fleet.yaml line 6", "rto"]);
     assert!(!founded.hosts[0].directory().exists());
     let made = founded.init(&["--policy", "default"]).await.success().json();
     assert!(made["keeps"].as_str().is_some_and(|keeps| keeps.contains("daily: 30")), "{made}");

@@ -71,6 +71,7 @@ async fn retention_keeps_the_same_backups_as_restic() {
         let local: jiff::civil::DateTime = time.parse().expect("a time");
         let millis = local.to_zoned(zone.clone()).expect("it exists").timestamp().as_millisecond();
         RetentionCandidate {
+            is_requested: false,
             committed: LogTime::from_millis(millis.cast_unsigned()),
             proofs: &proofs,
         }

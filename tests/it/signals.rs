@@ -31,7 +31,9 @@ async fn signals_trigger_reloads_without_terminating_the_process() {
         (fleet.node(1).process_id(), fleet.node(1).log(), fleet.node(1).config()),
         (agent.process_id(), agent.log(), agent.config()),
     ];
-    for (process, log, config) in &servers {
+    for ((process, log, config), changed) in
+        servers.iter().zip(["config_changed", "config_reloaded"])
+    {
         for signal in [Signal::USR2, Signal::ALARM, Signal::PROF, Signal::XFSZ, Signal::XCPU] {
             send_signal(*process, signal);
         }
@@ -50,15 +52,15 @@ async fn signals_trigger_reloads_without_terminating_the_process() {
         send_signal(*process, Signal::USR1);
         log.wait_for("log_reopened", |_| true).await;
 
-        // An invalid config, which would prevent a restart, is reported. So is a valid config that
-        // has changed.
+        // An invalid config, which would prevent a restart, is reported. The agent applies a valid
+        // change, and the coordinator asks for a restart.
         let text = std::fs::read_to_string(config).expect("a config");
         std::fs::write(config, format!("typo = 1\n{text}")).expect("written");
         send_signal(*process, Signal::HUP);
         log.wait_for("config_refused", |event| event.field("error").contains("typo")).await;
         std::fs::write(config, format!("# new\n{text}")).expect("written");
         send_signal(*process, Signal::HUP);
-        log.wait_for("config_changed", |_| true).await;
+        log.wait_for(changed, |_| true).await;
     }
     // Replace the certificate with a new one for the same principal, as external tooling would.
     let node = proto::identity::Principal::Coordinator(proto_types::NodeId::new(1));

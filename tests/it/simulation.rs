@@ -51,7 +51,7 @@ fn simulation_leader_without_quorum_does_not_block_elections() {
 
 #[test]
 fn simulation_eight_seeds_lose_nothing_and_recover() {
-    let mut pruned = 0;
+    let (mut pruned, mut task_runs) = (0, 0);
     // Run two at a time, because build machines have two cores.
     for seeds in (3..=10).collect::<Vec<u64>>().chunks(2) {
         let runs: Vec<_> = seeds.iter().map(|seed| run(*seed)).collect();
@@ -65,7 +65,9 @@ fn simulation_eight_seeds_lose_nothing_and_recover() {
             );
             assert!(report.totals.0 > 0, "seed {} acknowledged nothing", report.seed);
             pruned += report.pruned;
+            task_runs += report.task_runs;
         }
     }
     assert!(pruned > 0, "retention pruned nothing");
+    assert!(task_runs > 0, "no task was run");
 }

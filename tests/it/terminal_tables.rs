@@ -51,9 +51,12 @@ const COMMANDS: &[&str] = &[
     "policy show",
     "policy show --cluster harbour",
     "policy show --cluster harbour --points",
+    "report --expect DIR/clusters.yaml",
     "source discover --kubeconfig DIR/kubeconfig",
     "status",
     "status -o wide",
+    "task list",
+    "task show TASK",
     "vault get FIXTURES/VAULT/one-term.snap secret/app/db --keys FIXTURES/VAULT/shares-1.json",
     "vault list FIXTURES/VAULT/one-term.snap --keys FIXTURES/VAULT/shares-1.json",
 ];
@@ -143,7 +146,7 @@ async fn populate(fleet: &BootstrappedFleet) -> (EnrolledAgent, String) {
     let (list, tokens) = (directory.join("clusters.yaml"), directory.join("tokens"));
     fleet.json(0, &["cluster", "enroll", "--file", text(&list), "--out", text(&tokens)]).await;
 
-    write("short.yaml", "version: 1\npolicies: [{name: short, clusters: {}, keep: {daily: 1}}]\n");
+    write("short.yaml", "policies: [{name: short, clusters: {}, rpo: 7d, keep: {daily: 1}}]\n");
     fleet.json(0, &["policy", "apply", text(&directory.join("short.yaml"))]).await;
     let has_finding =
         async || fleet.json(0, &["finding", "list"]).await.to_string().contains("database");
@@ -171,10 +174,14 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     results.push(("cluster delete", terminal::same_rows(delete_and_cancel).await));
     // Add the hold only now, because a cluster with a hold cannot be deleted.
     fleet.json(0, &["backup", "hold", "harbour@2", "--until", "90d"]).await;
+    // The drill is recorded whether or not it passes.
+    let task = cli.json(&["drill", "--cluster", "harbour", "--no-wait"]).await["task"].to_string();
+    let _ = cli.run(&["task", "show", &task, "--wait"]).await;
     for &line in COMMANDS {
         let expand = |word: &str| {
             let word =
                 word.replace("ACT", &act).replace("VAULT", "vault/format/tests/fixtures/vault");
+            let word = word.replace("TASK", &task);
             let fixtures = workspace().join("sources");
             word.replace("DIR", text(fleet.directory())).replace("FIXTURES", text(&fixtures))
         };

@@ -312,6 +312,7 @@ impl RawCluster {
             }],
             items: 1,
             logical_bytes: 1,
+            ..Default::default()
         }
     }
 
@@ -343,6 +344,7 @@ impl RawCluster {
             proofs: head.proofs.clone(),
             items: head.items,
             logical_bytes: head.logical_bytes,
+            ..Default::default()
         }
     }
 

@@ -19,6 +19,7 @@ pub mod oracle;
 pub mod retention;
 pub mod rollback;
 pub mod snapshot;
+pub mod tasks;
 pub mod trace;
 pub mod workload;
 pub mod world;
@@ -87,6 +88,8 @@ pub struct SimReport {
     pub totals: (u64, u64, u64),
     /// Number of backups that retention pruned.
     pub pruned: u64,
+    /// Number of task runs whose backup was acknowledged.
+    pub task_runs: u64,
     /// Number of states checked.
     pub states: u64,
     /// Number of faults by kind.
@@ -139,6 +142,7 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> SimReport {
             simulated: (world.now, healed),
             totals: world.oracle.totals(),
             pruned: world.checks.pruned(),
+            task_runs: world.oracle.tasks.acknowledged_runs(),
             states: world.checks.count(),
             faults: std::mem::take(&mut faults.counts),
         };
@@ -225,6 +229,7 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
         }
     }
     faults.end(world);
+    world.oracle.tasks.stop();
     let begun = world.now;
     world.admin_queue.submit(SimAdminRequest::ConfirmTime);
     while world.oracle.failure().is_none() {

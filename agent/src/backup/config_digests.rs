@@ -57,6 +57,11 @@ impl SourceConfigDigests {
         tables
     }
 
+    /// Replaces the current settings after a reload.
+    pub(super) fn set_sources(&mut self, sources: &[SourceConfig]) {
+        self.now = sources.iter().map(|source| (source.name.clone(), digest(source))).collect();
+    }
+
     fn changed(&self) -> impl Iterator<Item = &str> {
         let changed = self.now.iter().filter(move |of| self.read.get(of.0) != Some(of.1));
         changed.map(|(name, _)| name.as_str())

@@ -53,8 +53,9 @@ use run::{BackupRun, BackupRunOutcome};
 use session::AgentSession;
 
 /// Options for one backup.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct BackupRequest {
+    pub origin: BackupOrigin,
     /// Upload limit in bytes per second. 0 uses the agent's configured limit.
     pub limit_bytes_per_second: u64,
     /// Write a full manifest and re-encrypt all data.
@@ -65,6 +66,16 @@ pub struct BackupRequest {
     pub is_follow_up: bool,
     /// Do not wait for snapshots that are still being prefetched.
     pub skips_prefetched: bool,
+}
+
+/// The initiator of a backup.
+#[derive(Debug, Clone, Default)]
+pub enum BackupOrigin {
+    /// The agent or a user on its host.
+    #[default]
+    Own,
+    /// The coordinators, through a policy's schedule or these tasks.
+    Requested { tasks: Vec<u64> },
 }
 
 /// A snapshot of the engine's status.
@@ -142,6 +153,17 @@ pub struct Engine {
     status: EngineStatus,
 }
 
+/// Sorts the sources in the order of a manifest, and creates their watchers.
+fn prepare_sources(mut config: Config, env: &Env) -> (Config, ChangeWatchers) {
+    config.sources.sort_by(|a, b| a.name.cmp(&b.name));
+    let followers = config
+        .sources
+        .iter()
+        .filter_map(|source| Some((source.name.clone(), source.settings.change_watcher(env)?)));
+    let followers = followers.collect();
+    (config, followers)
+}
+
 impl Engine {
     /// Creates an engine for an opened home directory.
     ///
@@ -159,13 +181,7 @@ impl Engine {
             ApiError::new(Code::LocalIo, format!("cannot open the agent's cache: {error}"))
         })?;
         let ack_journal = AckJournal::new(env.clone(), KnownHeads::load(&home.heads())?);
-        let mut config = config;
-        // Manifests are sorted by source.
-        config.sources.sort_by(|a, b| a.name.cmp(&b.name));
-        let followers = config.sources.iter().filter_map(|source| {
-            Some((source.name.clone(), source.settings.change_watcher(&env)?))
-        });
-        let followers = followers.collect();
+        let (config, followers) = prepare_sources(config, &env);
         let emptied = EmptiedSourceDetector::load(&config.state_dir, &config.sources);
         // A pod's identity Secret omits a large ledger, whose losses have been reported.
         let has_run = !emptied.is_new() && home.mirror().0.is_none();
@@ -203,6 +219,18 @@ impl Engine {
             has_missed: false,
             status: EngineStatus::default(),
         })
+    }
+
+    /// Switches to another configuration of the same cluster and directory, with new watchers and a
+    /// new notifier. The session stays, because opening another would fence off a newer agent.
+    pub(crate) fn reconfigure(&mut self, config: Config, client: Arc<FleetClient>) {
+        (self.config, self.followers) = prepare_sources(config, &self.env);
+        self.client = client;
+        self.points = Arc::default();
+        self.emptied = EmptiedSourceDetector::load(&self.config.state_dir, &self.config.sources);
+        self.tables.set_sources(&self.config.sources);
+        // Announce the newest backup again, and clear the findings of removed sources.
+        (self.synced, self.reported) = (false, None);
     }
 
     /// Returns the coordinator client.
@@ -257,6 +285,11 @@ impl Engine {
         })
     }
 
+    /// Returns the cluster's current signing key.
+    pub(crate) fn signing_key(&self) -> Arc<bundle::SigningKey> {
+        self.home.signing_key()
+    }
+
     /// Announces the newest backup to subscribers.
     fn announce_point(&self, committed_ms: u64, is_partial: bool) {
         if let Some(previous) = &self.previous {
@@ -306,6 +339,7 @@ impl Engine {
             progress: progress.clone(),
             spool: spool.clone(),
             started: self.env.clock.now(),
+            skipped_sources: std::sync::OnceLock::new(),
         };
         let outcome = match run.run(previous).await {
             Ok(outcome) => outcome,

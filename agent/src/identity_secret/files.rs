@@ -49,8 +49,14 @@ const SMALL_FILES: [&str; 14] = [
 
 /// Files that grow with the cluster. Without them, the agent derives most of their content from its
 /// backups and findings.
-const GROWING_FILES: [&str; 4] =
-    ["state/losses.json", "state/emptied.json", "state/controllers.json", "state/restoring.json"];
+const GROWING_FILES: [&str; 5] = [
+    "state/losses.json",
+    "state/emptied.json",
+    "state/controllers.json",
+    "state/restoring.json",
+    // The coordinators decide its size. It changes only with a policy, or together with `head.json`.
+    "state/policy.json",
+];
 
 /// A growing file is omitted above this size, because a Secret holds at most 1 MiB.
 const GROWING_BYTES_MAX: usize = 192 << 10;

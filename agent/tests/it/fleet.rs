@@ -543,7 +543,7 @@ impl Backup for FakeCoordinator {
         _: Request<v1::AttendRequest>,
     ) -> Result<Response<v1::AttendResponse>, Status> {
         let held = self.state.lock().unwrap().held.clone();
-        Ok(Response::new(v1::AttendResponse { held, coordinators: Vec::new() }))
+        Ok(Response::new(v1::AttendResponse { assignment: None, held, coordinators: Vec::new() }))
     }
 
     async fn report_findings(

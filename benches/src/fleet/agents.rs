@@ -7,6 +7,7 @@ use agent::backup::{BackupRequest, Engine};
 use agent::config::Config;
 use agent::home::AgentHome;
 use anyhow::{Context, Result};
+use futures::{StreamExt, TryStreamExt, stream};
 use point::progress::NoProgress;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -15,11 +16,16 @@ use proto_types::ClusterId;
 use proto_types::env::SystemRandom;
 
 use super::rates::DurableWriter;
+use crate::interrupt;
 use crate::progress::print_progress;
 use crate::strongroom::{BenchFleet, directory_source};
 
 /// Size of the file in bytes.
 pub(super) const ITEM_BYTES: usize = 1024;
+/// The key and value of every cluster's label.
+pub(super) const LABEL: (&str, &str) = ("env", "prod");
+/// Number of clusters that are set up at a time.
+pub(super) const CONCURRENT_SETUPS: usize = 32;
 
 /// Returns the name of the cluster with this number.
 pub(super) fn name(number: usize) -> String {
@@ -31,19 +37,29 @@ pub(super) fn name(number: usize) -> String {
 pub(super) async fn enroll(fleet: &BenchFleet, numbers: std::ops::Range<usize>) -> Result<()> {
     print_progress(&format!("enrolling {} clusters", numbers.len()));
     let operator = fleet.client(fleet.addresses())?;
-    for number in numbers {
-        let name = name(number);
-        let directory = fleet.agent_directory(&name);
-        let source = directory.join("source");
-        std::fs::create_dir_all(&source)?;
-        let made = agent::init(&directory, &SystemRandom)?;
-        let request = v1::RegisterClusterRequest {
-            write_id: Some(operator.next_write_id()),
-            name: name.clone(),
-            signing_key: made.signing_public.as_bytes().to_vec().into(),
-            ..Default::default()
-        };
-        let registered = operator
+    let enrolling = stream::iter(numbers).map(|number| enroll_one(fleet, &operator, number));
+    enrolling.buffer_unordered(CONCURRENT_SETUPS).try_collect().await
+}
+
+async fn enroll_one(fleet: &BenchFleet, operator: &FleetClient, number: usize) -> Result<()> {
+    interrupt::check()?;
+    let name = name(number);
+    let directory = fleet.agent_directory(&name);
+    let source = directory.join("source");
+    std::fs::create_dir_all(&source)?;
+    let made = agent::init(&directory, &SystemRandom)?;
+    // Concurrent writes cannot share a write session, because they may arrive out of order.
+    let session_id = fastrand::u128(..).to_le_bytes().to_vec().into();
+    let write_id = v1::WriteId { session_id, sequence: 1 };
+    let request = v1::RegisterClusterRequest {
+        write_id: Some(write_id),
+        name: name.clone(),
+        signing_key: made.signing_public.as_bytes().to_vec().into(),
+        labels: [(LABEL.0.to_owned(), LABEL.1.to_owned())].into(),
+        ..Default::default()
+    };
+    let registered =
+        operator
             .call("registering a cluster", |channel| {
                 let request = request.clone();
                 async move {
@@ -51,16 +67,14 @@ pub(super) async fn enroll(fleet: &BenchFleet, numbers: std::ops::Range<usize>) 
                 }
             })
             .await?;
-        let cluster = registered.cluster.context("registration returned no cluster")?;
-        let id = ClusterId::from_slice(&cluster.cluster_id)?.to_string();
-        let mut coordinators = fleet.addresses();
-        let first = number % coordinators.len();
-        coordinators.rotate_left(first);
-        let socket = Path::new("unused.sock");
-        let sources = directory_source(&source);
-        fleet.configure(&directory, &id, &name, &sources, socket, &coordinators)?;
-    }
-    Ok(())
+    let cluster = registered.cluster.context("registration returned no cluster")?;
+    let id = ClusterId::from_slice(&cluster.cluster_id)?.to_string();
+    let mut coordinators = fleet.addresses();
+    let first = number % coordinators.len();
+    coordinators.rotate_left(first);
+    let socket = Path::new("unused.sock");
+    let sources = directory_source(&source);
+    fleet.configure(&directory, &id, &name, &sources, socket, &coordinators)
 }
 
 /// An agent's configuration, state directory and client.

@@ -15,8 +15,8 @@ use proto_types::env::{Clock, SystemClock};
 use proto_types::{BundleId, ClusterId, Epoch, FleetId, PointStatement, Sequence};
 use tokio::task::JoinSet;
 
-use super::CLUSTER_COUNT;
 use super::agents::{self, BenchAgentParts};
+use super::{CLUSTER_COUNT, simulated_agent};
 use crate::interrupt;
 use crate::strongroom::BenchFleet;
 
@@ -39,7 +39,7 @@ impl UnchangedPointWriter {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(client.next_write_id()),
             instance_id: home.instance().as_bytes().to_vec().into(),
-            agent: None,
+            agent: Some(simulated_agent::version()),
         };
         let session = client
             .call("opening the session", |channel| {
@@ -62,8 +62,23 @@ impl UnchangedPointWriter {
         Ok(Self { home, client, statement, head })
     }
 
+    /// Returns the agent's client.
+    pub(super) fn client(&self) -> Arc<FleetClient> {
+        self.client.clone()
+    }
+
+    /// Returns the epoch of the agent's session.
+    pub(super) fn epoch(&self) -> u64 {
+        self.statement.epoch.get()
+    }
+
     /// Commits one backup.
     pub(super) async fn commit(&mut self) -> Result<()> {
+        self.commit_for_tasks(Vec::new()).await
+    }
+
+    /// Commits one backup that ends the agent's runs of these tasks.
+    pub(super) async fn commit_for_tasks(&mut self, tasks: Vec<u64>) -> Result<()> {
         self.statement.sequence = self.statement.sequence.next();
         self.statement.taken = SystemClock.now();
         let signature = self.home.signing_key().sign_statement(&self.statement);
@@ -79,6 +94,9 @@ impl UnchangedPointWriter {
             proofs: self.head.proofs.clone(),
             items: self.head.items,
             logical_bytes: self.head.logical_bytes,
+            requested: !tasks.is_empty(),
+            tasks,
+            skipped_sources: Vec::new(),
         };
         self.client
             .call("committing a backup", |channel| {

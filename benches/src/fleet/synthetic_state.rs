@@ -161,6 +161,7 @@ fn statement(
         key_bundle: head.key_bundle,
     };
     Ok(CommitPoint {
+        origin: None,
         cluster,
         epoch: statement.epoch,
         lease: None,

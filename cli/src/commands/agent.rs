@@ -45,6 +45,8 @@ pub enum AgentCommand {
   strongroom agent enroll --token-file edge.token --dir /var/lib/strongroom/agent --name edge-7")]
     Enroll(EnrollArgs),
     /// Run an agent until it receives SIGINT or SIGTERM
+    ///
+    /// The agent reloads its config file when the file changes, and on SIGHUP.
     #[command(after_help = "Examples:
   # Run an agent in the foreground
   strongroom agent run --config /var/lib/strongroom/agent/agent.toml")]
@@ -274,16 +276,14 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
 }
 
 async fn serve(arguments: RunArgs, context: &Context) -> Result<()> {
-    let path = arguments.config.clone();
-    let reload = reload::handler(Some(arguments.config.clone()), move || {
-        Ok(agent::config::Config::load(&path).map(drop)?)
-    });
-    let ending = signals::listen(arguments.stop_with_stdin, reload)?;
-    let config = agent::config::Config::load(&arguments.config)?;
+    let file = agent::ConfigFile::new(&arguments.config);
+    let ending = signals::listen(arguments.stop_with_stdin, reload::agent_handler(file.clone()))?;
+    let config = file.load()?;
     open_file_limit::raise();
     let files = OwnedDirectory::new(&config.state_dir);
     files.restore_ownership();
-    let ended = ending.run_server(agent::run(config, context.env.clone(), ending.token())).await;
+    let agent = agent::run_with_reload(config, file, context.env.clone(), ending.token());
+    let ended = ending.run_server(agent).await;
     files.restore_ownership();
     ended.map_err(|error| files.add_ownership_hint(error))
 }

@@ -29,7 +29,7 @@ use crate::views::{point_rows, revoked_line, show_with_warnings};
 /// Commands for backups.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Take a backup with the agent on this machine, and wait until it is committed
+    /// Take a backup of selected clusters or with the local agent, and wait until it is committed
     Now(now::NowArgs),
     /// List backups, newest first
     List(ListArgs),

@@ -1,7 +1,7 @@
 //! `strongroom cluster`: manages the clusters that the fleet backs up.
 
 pub(super) mod enroll;
-mod enroll_file;
+pub(super) mod enroll_file;
 pub(super) mod erased;
 mod keys;
 mod label;
@@ -25,7 +25,7 @@ use crate::views::cluster_rows;
 pub enum ClusterCommand {
     /// List clusters
     List(ListArgs),
-    /// Show a cluster's agent, backups, sources, retention, protected backups and problems
+    /// Show a cluster's agent, backups, sources, policies, drills, protected backups and problems
     #[command(alias = "describe")]
     Show(show::ShowArgs),
     /// Create a one-time token that enrolls a cluster's agent (requires the admin role)

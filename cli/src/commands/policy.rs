@@ -1,4 +1,4 @@
-//! `strongroom policy`: manages retention policies.
+//! `strongroom policy`: manages the policies that set schedules, RPOs, drills and retention.
 
 mod show;
 
@@ -13,21 +13,22 @@ use proto_types::count;
 use crate::context::Context;
 use crate::selector::SelectorArgs;
 use crate::views::policy::{PolicySetText, RetentionChangeText, VerdictsText};
+use crate::views::protection::{describe_rollout, setting_rows};
 
-/// Commands for retention policies.
+/// Commands for policies.
 #[derive(Debug, Subcommand)]
 pub enum PolicyCommand {
     /// Validate a policy file and run its `tests:` section, without applying the file
     Check(CheckArgs),
-    /// Preview a policy file: show the changed rules and the backups that would be pruned
+    /// Preview a policy file: show the changed settings and the backups that would be pruned
     Diff(DiffArgs),
-    /// Replace all retention policies with those in a file (requires the admin role)
+    /// Replace all policies with those in a file (requires the admin role)
     ///
-    /// Increasing retention takes effect immediately. Reducing retention takes effect after a
-    /// delay, three days by default. If you have several admins, a second admin must approve the
-    /// reduction first.
+    /// Schedules, RPOs, drills and increased retention take effect immediately. Reducing retention
+    /// takes effect after a delay, three days by default. If you have several admins, a second
+    /// admin must approve the reduction first.
     Apply(ApplyArgs),
-    /// Show the active policies, or the rules that apply to a cluster
+    /// Show the active policies or those of a cluster, and whether the agents have applied them
     Show(show::ShowArgs),
     /// Print the default policy file
     #[command(after_help = "Examples:
@@ -121,8 +122,11 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
         };
         let policies = if view.policies == 1 { "policy" } else { "policies" };
         format!(
-            "{}: {} {policies}, time zone {}, {tests}\n",
-            view.file, view.policies, view.time_zone
+            "{}{}: {} {policies}, time zone {}, {tests}\n",
+            setting_rows(view.settings.iter(), &view.file),
+            view.file,
+            view.policies,
+            view.time_zone
         )
     })
 }
@@ -151,7 +155,18 @@ async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         let zone = context.now.time_zone();
         let (policies, diff) = (view.policies.describe(), view.diff.describe(zone));
-        format!("{policies}\n{diff}\n{}", view.change.describe(&view.policies.file, zone))
+        let mut text =
+            format!("{policies}\n{diff}\n{}", view.change.describe(&view.policies.file, zone));
+        if !view.change.counts && view.diff.setting_changes.iter().any(|all| !all.is_empty()) {
+            text += "Until then, the old and new schedules both run, and the shorter RPO and drill \
+                     interval apply.\n";
+        }
+        text.extend(view.rollout.as_ref().map(describe_rollout));
+        if view.rollout.as_ref().is_some_and(|rollout| !rollout.pending.is_empty()) {
+            text +=
+                "Agents apply a change within seconds. Run `strongroom policy show` to check.\n";
+        }
+        text
     })
 }
 

@@ -178,6 +178,7 @@ impl Demo<'_> {
             proofs: Vec::new(),
             items: 0,
             logical_bytes: 0,
+            ..Default::default()
         };
         let answer = client
             .call("committing without the key bundle", |channel| {

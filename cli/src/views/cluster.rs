@@ -1,6 +1,7 @@
 //! Text and JSON output for clusters and their agents.
 
 use client::clusters::ClusterView;
+use client::datetime;
 use point::escape::plain;
 
 use crate::output::TextTable;
@@ -38,22 +39,30 @@ pub fn cluster_rows(clusters: &[ClusterView]) -> String {
     if clusters.is_empty() {
         return NO_CLUSTERS.to_owned();
     }
+    let mut protections = clusters.iter().filter_map(|cluster| cluster.protection.as_ref());
+    let mut wide = vec!["EPOCH", "SIGNING KEY", "ID"];
+    if protections.all(|protection| protection.settings.is_empty()) {
+        wide.extend(["RPO", "POLICY STATUS"]);
+    }
     let mut rows = TextTable::new(&[
         "NAME",
         "LAST BACKUP",
         "AGENT",
         "SEEN",
         "VERSION",
+        "RPO",
+        "POLICY STATUS",
         "EPOCH",
         "LABELS",
         "SIGNING KEY",
         "ID",
     ])
-    .wide_only(&["EPOCH", "SIGNING KEY", "ID"]);
+    .wide_only(&wide);
     let mut clusters: Vec<&ClusterView> = clusters.iter().collect();
     clusters.sort_by_key(|cluster| &cluster.name);
     for cluster in clusters {
         let labels: Vec<String> = cluster.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        let status = cluster.protection.as_ref().and_then(|protection| protection.status);
         rows.push([
             cluster.name.clone(),
             match cluster.head_sequence {
@@ -63,6 +72,8 @@ pub fn cluster_rows(clusters: &[ClusterView]) -> String {
             cluster.state().to_owned(),
             cluster.last_seen(),
             cluster.agent_version(),
+            cluster.rpo_ms().map_or("-".to_owned(), datetime::duration),
+            status.map_or("-", |status| status.as_str()).to_owned(),
             cluster.epoch.to_string(),
             if labels.is_empty() { "-".to_owned() } else { labels.join(",") },
             cluster.signing_key_fingerprint.chars().take(16).collect(),

@@ -77,6 +77,15 @@ fn format_clock_offset(millis: Option<i64>) -> String {
     format!("{sign}{}.{} s", millis / 1000, millis % 1000 / 100)
 }
 
+/// Formats a cluster's RPO and whether it is met.
+fn rpo_cell(status: &ClusterStatusView, now: LogTime) -> String {
+    match status.cluster.rpo_ms().map(datetime::duration) {
+        Some(rpo) if status.is_backed_up(now) => format!("{rpo} met"),
+        Some(rpo) => format!("{rpo} missed"),
+        None => "-".to_owned(),
+    }
+}
+
 /// Renders [`StatusView`] as text.
 pub(crate) trait StatusText {
     /// The facts that `status --watch` reports a change of. Ages, log positions and disk figures change all the time.
@@ -110,6 +119,7 @@ impl StatusText for StatusView {
                 &cluster.labels,
                 cluster.state(),
                 cluster.agent_version(),
+                cluster.rpo_ms(),
                 newest,
                 points,
             )
@@ -266,29 +276,32 @@ impl StatusText for StatusView {
         if self.clusters.is_empty() {
             return NO_CLUSTERS.to_owned();
         }
+        let has_rpo = self.clusters.iter().any(|status| status.cluster.rpo_ms().is_some());
         let mut rows = TextTable::new(&[
             "CLUSTER",
             "LAST BACKUP",
             "COMMITTED",
             "AGE",
             "STATUS",
+            "RPO",
             "AGENT",
             "SEEN",
             "VERSION",
             "BACKUPS",
             "STORED",
         ])
-        .wide_only(&["COMMITTED"]);
+        .wide_only(if has_rpo { &["COMMITTED"] } else { &["COMMITTED", "RPO"] });
         let mut shown: Vec<&ClusterStatusView> = self.clusters.iter().collect();
         shown.sort_by_key(|status| &status.cluster.name);
         let mut cut = String::new();
         if !all && shown.len() > CLUSTERS_SHOWN_MAX {
             cut = format!(
                 "showing the {CLUSTERS_SHOWN_MAX} of {} clusters that have gone longest without a complete \
-                 backup; use --all to list all\n",
-                shown.len()
+                 backup{}; use --all to list all\n",
+                shown.len(),
+                if has_rpo { ", relative to their RPO" } else { "" }
             );
-            shown.sort_by_key(|status| (status.cluster.revoked, status.last_good_backup_ms()));
+            shown.sort_by_cached_key(|status| (status.cluster.revoked, status.freshness_rank(now)));
             shown.truncate(CLUSTERS_SHOWN_MAX);
             shown.reverse();
         }
@@ -312,6 +325,7 @@ impl StatusText for StatusView {
                 committed,
                 age,
                 proof,
+                rpo_cell(status, now),
                 status.cluster.state().to_owned(),
                 status.cluster.last_seen(),
                 status.cluster.agent_version(),

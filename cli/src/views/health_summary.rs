@@ -117,6 +117,38 @@ mod tests {
         );
     }
 
+    /// Sets an RPO, and adds a source with this age.
+    fn with_rpo(mut status: v1::ClusterStatus, rpo_ms: u64, age_ms: u64) -> v1::ClusterStatus {
+        let (source, last_complete_ms) = ("vault".to_owned(), NOW - age_ms);
+        let rpo_missed = age_ms > rpo_ms;
+        let sources = vec![v1::SourceFreshness { source, last_complete_ms, age_ms, rpo_missed }];
+        status.cluster.as_mut().unwrap().protection =
+            Some(v1::ClusterProtection { rpo_ms, sources, ..Default::default() });
+        status
+    }
+
+    #[test]
+    fn each_source_is_checked_against_its_rpo() {
+        const HOUR_MS: u64 = DAY_MS / 24;
+        let weekly = with_rpo(cluster("weekly", Some(2 * DAY_MS)), 7 * DAY_MS, 2 * DAY_MS);
+        let summary = of(vec![weekly.clone()]).summary;
+        assert_eq!(summary, "the only cluster has a complete backup within the RPO");
+
+        let hourly = with_rpo(cluster("hourly", Some(60_000)), 2 * HOUR_MS, 3 * HOUR_MS);
+        // The only backup within the RPO is empty.
+        let mut emptied = with_rpo(cluster("emptied", Some(4 * HOUR_MS)), HOUR_MS, 0);
+        emptied.newest =
+            Some(v1::Point { items: 0, ..point("emptied", 2, 0, v1::ProofState::Proved) });
+        let health = of(vec![weekly, cluster("old", Some(25 * HOUR_MS)), hourly, emptied]);
+        assert_eq!(
+            health.summary,
+            "3 of 4 clusters have no complete backup within the RPO (24 hours if none is set): \
+             emptied, hourly, old"
+        );
+        let problem = "cluster hourly does not meet its RPO of 2h: vault was last backed up 3h ago";
+        assert_eq!((health.needs[1].severity, &*health.needs[1].what), ("critical", problem));
+    }
+
     #[test]
     fn needs_are_sorted_by_severity_and_truncated() {
         let finding = |kind: &str, severity: v1::Severity, since_ms| v1::Finding {

@@ -10,6 +10,7 @@ use jiff::tz::TimeZone;
 use point::escape::plain;
 use proto_types::{LogTime, count};
 
+use super::protection::setting_rows;
 use crate::output::TextTable;
 
 pub(crate) use prune_preview::{ClusterVerdictText, VerdictsText};
@@ -59,20 +60,27 @@ impl PolicySetText for PolicySetView {
                 policy.name.clone(),
                 if terms.is_empty() { "all".to_owned() } else { terms.join(" ") },
                 policy.clusters.to_string(),
-                rules_text(policy.keep.iter()),
-                policy.points_most.to_string(),
+                if policy.keep.is_empty() {
+                    "-".to_owned()
+                } else {
+                    rules_text(policy.keep.iter())
+                },
+                policy.points_most.map_or("-".to_owned(), |most| most.to_string()),
             ]);
         }
         let unnamed = match self.unnamed_clusters {
             0 => String::new(),
             clusters => {
                 format!(
-                    "; all backups are kept for {} that no policy selects",
+                    "; all backups are kept for {} without a `keep` rule",
                     count(clusters, "cluster")
                 )
             }
         };
-        format!("{}time zone: {}{unnamed}\n", rows.render(), self.time_zone)
+        let settings = self.policies.iter().flat_map(|policy| &policy.settings);
+        let settings = setting_rows(settings, &self.file);
+        let gap = if settings.is_empty() { "" } else { "\n" };
+        format!("{}{gap}{settings}time zone: {}{unnamed}\n", rows.render(), self.time_zone)
     }
 }
 

@@ -45,6 +45,8 @@ coordinator up --check --config @
 coordinator join --dir new --listen ADDRESS --token-file @
 coordinator move --address ADDRESS --config @
 coordinator recover --force-single --config @
+drill --cluster a --to-kubernetes --kubeconfig k {--kek,--recovery-key,--share} @
+drill --cluster a --to-kubernetes --recovery-key recovery.key --kubeconfig @
 fleet init --dir new --listen ADDRESS --name a --recovery-key @
 fleet init --dir new --listen ADDRESS --name a --recovery-key k/recovery.pub {--settings,--policy} @
 fleet init --dir new --listen ADDRESS --recovery-key recovery.key --from-snapshot @streamed
@@ -72,6 +74,7 @@ operator enroll --dir new --token-file @
 operator recover --dir new --recovery-key recovery.key --config @
 operator recover --dir new --config c/coordinator.toml {--recovery-key,--share} @
 policy {check,diff,apply} @
+report --expect @
 restore --to new --recovery-key recovery.key {--from,--partial --from} @streamed
 restore --to new --from point.srx {--kek,--recovery-key,--share} @
 RESTORE --to-kubernetes --kubeconfig @

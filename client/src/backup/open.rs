@@ -162,7 +162,7 @@ impl BackupLocation {
         match self {
             Self::File { path, partial } => open_export_file(session, path, *partial).await,
             Self::Fleet { cluster, selector, .. } => {
-                find_in_fleet(session, cluster, *selector, ReadPurpose::Drill).await
+                find_in_fleet(session, cluster, *selector, ReadPurpose::Read).await
             }
         }
     }
@@ -180,7 +180,7 @@ pub(crate) async fn find_for_inspection(
     cluster: &str,
     selector: PointSelector,
 ) -> Result<LocatedPoint> {
-    let store = lease_point(session, client, cluster, selector, ReadPurpose::Drill).await?;
+    let store = lease_point(session, client, cluster, selector, ReadPurpose::Read).await?;
     Ok(LocatedPoint { store, heads, from_file: false })
 }
 

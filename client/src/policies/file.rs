@@ -36,7 +36,8 @@ pub(super) fn warn(file: &PolicyFile, observer: &dyn Observer) {
     if all.iter().any(|policy| policy.clusters.0.is_empty() && counts_periods(&policy.keep)) {
         return;
     }
-    for policy in all.iter().filter(|policy| !counts_periods(&policy.keep)) {
+    let pruning = all.iter().filter(|policy| policy.keep.rules().next().is_some());
+    for policy in pruning.filter(|policy| !counts_periods(&policy.keep)) {
         observer.warn(&format!(
             "policy {} has no period rule: after a pause longer than `within`, the next backup causes all \
              earlier ones to be pruned, except those kept by `last`. Add a rule such as daily: 14",

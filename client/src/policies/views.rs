@@ -1,12 +1,14 @@
 //! Serializable types that describe retention policies and the backups that they keep or prune.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::policy_file::{RetentionRule, RetentionRuleSet};
 use proto::v1;
 use serde::Serialize;
 
 use crate::datetime::format_millis;
+use crate::policies::setting_changes::SettingChangeView;
+use crate::protection::{PolicySettingView, ProtectionView};
 
 /// One rule of a policy.
 #[derive(Debug, Clone, Serialize)]
@@ -39,7 +41,7 @@ pub struct LabelTermView {
     pub negated: bool,
 }
 
-/// One retention policy.
+/// One policy.
 #[derive(Debug, Serialize)]
 pub struct PolicyView {
     pub name: String,
@@ -47,7 +49,9 @@ pub struct PolicyView {
     /// Number of clusters that the policy currently selects.
     pub clusters: u64,
     pub keep: Vec<RuleView>,
-    pub points_most: u64,
+    /// `None` if the policy has no retention rules.
+    pub points_most: Option<u64>,
+    pub settings: Vec<PolicySettingView>,
 }
 
 /// All policies of one file.
@@ -75,8 +79,9 @@ impl From<v1::PolicySet> for PolicySetView {
                 name: policy.name,
                 selector: policy.selector.into_iter().map(term).collect(),
                 clusters: policy.clusters,
+                points_most: (!keep.is_empty()).then(|| sum.max_points()),
                 keep,
-                points_most: sum.max_points(),
+                settings: policy.settings.into_iter().map(PolicySettingView::from).collect(),
             }
         };
         Self {
@@ -118,8 +123,8 @@ impl From<v1::RetentionChange> for RetentionChangeView {
 #[derive(Debug, Serialize)]
 pub struct EffectiveRetentionView {
     pub labels: BTreeMap<String, String>,
-    /// This field and the next two are `None` if no policy selects the cluster, which then keeps
-    /// all backups.
+    /// This field and the next two are `None` if no policy sets `keep` for the cluster, which then
+    /// keeps all backups.
     pub time_zone: Option<String>,
     pub keep: Option<BTreeMap<String, u64>>,
     pub points_most: Option<u64>,
@@ -178,6 +183,9 @@ pub struct ClusterVerdictView {
     /// The result for each backup, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub verdicts: Vec<PointVerdictView>,
+    /// The cluster's schedules, RPO and drills. Set only by `policy show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection: Option<ProtectionView>,
 }
 
 /// The retention results for all requested clusters.
@@ -190,6 +198,9 @@ pub struct VerdictsView {
     pub bundles_freed: u64,
     pub bytes_freed: u64,
     pub clusters: Vec<ClusterVerdictView>,
+    /// The changes to schedules, RPOs and drills. Set only for a policy file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setting_changes: Option<Vec<SettingChangeView>>,
 }
 
 impl VerdictsView {
@@ -213,6 +224,7 @@ impl VerdictsView {
                 bytes_freed: verdict.bytes_freed,
                 labels_act: Some(verdict.labels_act).filter(|act| *act != 0),
                 verdicts: Vec::new(),
+                protection: None,
             });
         }
         let Some(cluster) = self.clusters.last_mut() else { return };
@@ -227,7 +239,8 @@ impl VerdictsView {
 
     /// Keeps only the clusters that are `selected`, and recomputes the totals.
     pub fn retain(&mut self, selected: &[v1::Cluster]) {
-        self.clusters.retain(|view| selected.iter().any(|cluster| cluster.name == view.cluster));
+        let names: BTreeSet<&String> = selected.iter().map(|cluster| &cluster.name).collect();
+        self.clusters.retain(|view| names.contains(&view.cluster));
         self.clusters.sort_by(|one, other| one.cluster.cmp(&other.cluster));
         self.keeps_less = self.clusters.iter().any(|cluster| cluster.keeps_less);
         self.points_going = self.clusters.iter().map(|cluster| cluster.points_going).sum();

@@ -1,9 +1,9 @@
 //! The health summary at the end of `strongroom status`: the problems, most severe last, then one
-//! sentence on whether every cluster has a recent complete backup.
+//! sentence on whether every cluster has a complete backup within its RPO.
 
 use std::collections::BTreeSet;
 
-use coordinator::finding_kinds::COORDINATOR_SILENT;
+use coordinator::finding_kinds::{COORDINATOR_SILENT, RPO_MISSED};
 use jiff::tz::TimeZone;
 use proto_types::{LogTime, count};
 use serde::Serialize;
@@ -12,12 +12,11 @@ use crate::clusters::ClusterView;
 use crate::datetime;
 use crate::findings::FindingView;
 use crate::name_list::first_names;
+use crate::protection::{AgentPolicyStatus, SourceFreshnessView};
 use crate::status::{ClusterStatusView, NodeView, StatusView};
 
-/// Age at which a complete backup is no longer considered recent.
+/// Age at which a complete backup is no longer recent, for a cluster without an RPO.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-
-const GOOD_BACKUP: &str = "complete backup from the last 24 hours";
 
 /// A problem or notice that needs the user's attention.
 #[derive(Debug, Clone, Serialize)]
@@ -38,8 +37,8 @@ pub struct HealthProblem {
 #[derive(Debug, Clone, Serialize)]
 pub struct HealthSummary {
     pub summary: String,
-    /// Clusters that are not revoked and have no complete backup from the last 24 hours, worst
-    /// first.
+    /// Clusters that are not revoked and have no complete backup within their RPO or, without one,
+    /// from the last 24 hours. Worst first.
     pub clusters_behind: Vec<String>,
     /// Other clusters whose newest backup is empty or damaged, or that have an open data loss
     /// finding.
@@ -54,13 +53,63 @@ impl ClusterStatusView {
         let good = self.newest_proved.as_ref().filter(|point| point.condition() == "complete");
         good.map(|point| point.committed_ms)
     }
+
+    /// Returns the age of the newest good backup or, with an RPO, of its oldest source.
+    fn backup_age_ms(&self, now: LogTime) -> Option<u64> {
+        let age_ms = now.millis_since(LogTime::from_millis(self.last_good_backup_ms()?));
+        let with_rpo = self.cluster.protection.iter().filter(|it| it.rpo_ms.is_some());
+        Some(with_rpo.flat_map(|it| &it.sources).map(|it| it.age_ms).fold(age_ms, u64::max))
+    }
+
+    /// Returns whether the cluster meets its RPO or, without one, has a good backup from the last
+    /// 24 hours.
+    pub fn is_backed_up(&self, now: LogTime) -> bool {
+        let limit_ms = self.cluster.rpo_ms().unwrap_or(DAY_MS - 1);
+        self.backup_age_ms(now).is_some_and(|age_ms| age_ms <= limit_ms)
+    }
+
+    /// Returns a sort key: clusters without a good backup come first, and then those whose backup
+    /// is oldest relative to their RPO.
+    pub fn freshness_rank(&self, now: LogTime) -> u64 {
+        let Some(age_ms) = self.backup_age_ms(now) else { return 0 };
+        let limit_ms = self.cluster.rpo_ms().unwrap_or(DAY_MS);
+        let scaled = u128::from(age_ms) * u128::from(DAY_MS) / u128::from(limit_ms);
+        (u64::MAX - 1).saturating_sub(u64::try_from(scaled).unwrap_or(u64::MAX))
+    }
+}
+
+/// Describes a source that has missed its RPO. The age is exact enough to compare with the RPO.
+fn late_source(source: &SourceFreshnessView) -> String {
+    let unit_ms = if source.age_ms < 600_000 { 1000 } else { 60_000 };
+    let age = datetime::duration(source.age_ms - source.age_ms % unit_ms);
+    match source.last_complete {
+        Some(_) => format!("{} was last backed up {age} ago", source.source),
+        None => format!("{} has no complete backup", source.source),
+    }
 }
 
 fn cluster_problem(status: &ClusterStatusView, now: LogTime) -> HealthProblem {
-    const NOW: &str = "`strongroom backup now` on the agent's host";
+    let ClusterView { name, protection, .. } = &status.cluster;
+    let missed_rpo = status.cluster.rpo_ms().filter(|_| !status.is_backed_up(now));
+    let runs_tasks = protection
+        .as_ref()
+        .is_some_and(|it| it.rpo_ms.is_some() && it.status != Some(AgentPolicyStatus::Unsupported));
+    let (back_up, schedule) = match runs_tasks {
+        true => (
+            format!("`strongroom backup now --cluster {name}`"),
+            format!("check the schedules with `strongroom policy show {name}`"),
+        ),
+        false => (
+            "`strongroom backup now` on the agent's host".to_owned(),
+            "set a schedule in agent.toml".to_owned(),
+        ),
+    };
+    let late: Vec<_> =
+        protection.iter().flat_map(|it| it.late_sources()).map(late_source).collect();
     let is_unseen =
         status.newest_proved.as_ref().is_some_and(|point| point.status() == "unchecked");
     let good = match (&status.newest_proved, status.last_good_backup_ms()) {
+        (_, Some(_)) if !late.is_empty() => first_names(&late),
         (Some(point), Some(ms)) => {
             let age = datetime::age(LogTime::from_millis(ms), now);
             format!("the last complete backup, {}, is {age} old", point.point)
@@ -71,30 +120,34 @@ fn cluster_problem(status: &ClusterStatusView, now: LogTime) -> HealthProblem {
         _ => "no complete backup".to_owned(),
     };
     let (what, help) = match status.newest.as_ref().map(|point| (&point.point, point.condition())) {
-        None => ("no backups yet".to_owned(), format!("run {NOW}")),
+        None => ("no backups yet".to_owned(), format!("run {back_up}")),
         Some(_) if is_unseen => {
             (good, "run `strongroom fleet bundles status` to check the bucket".to_owned())
         }
         Some((newest, "empty")) => (
             format!("{good}; {newest} is empty"),
-            format!("check that the sources are mounted and have content, then run {NOW}"),
+            format!("check that the sources are mounted and have content, then run {back_up}"),
         ),
         Some((newest, "damaged")) => {
-            (format!("{good}; {newest} is damaged"), format!("run {NOW} for a new full backup"))
+            (format!("{good}; {newest} is damaged"), format!("run {back_up} for a new full backup"))
         }
-        Some((_, "complete")) => (good, format!("run {NOW}, and set a schedule in agent.toml")),
+        Some((_, "complete")) => (good, format!("run {back_up}, and {schedule}")),
         Some((newest, status)) => (
             format!("{good}; {newest} {}{status}", if status == "failed" { "" } else { "is " }),
             format!(
-                "run `strongroom backup show {newest}` to see the cause, fix it, then run {NOW}"
+                "run `strongroom backup show {newest}` to see the cause, fix it, then run {back_up}"
             ),
         ),
     };
+    let is_critical = missed_rpo.is_some() || status.last_good_backup_ms().is_none();
     HealthProblem {
-        severity: if status.last_good_backup_ms().is_some() { "warning" } else { "critical" },
-        what: format!("cluster {}: {what}", status.cluster.name),
+        severity: if is_critical { "critical" } else { "warning" },
+        what: match missed_rpo.map(datetime::duration) {
+            Some(rpo) => format!("cluster {name} does not meet its RPO of {rpo}: {what}"),
+            None => format!("cluster {name}: {what}"),
+        },
         help,
-        place: (1, status.last_good_backup_ms().unwrap_or(0)),
+        place: (1, status.freshness_rank(now)),
     }
 }
 
@@ -145,19 +198,26 @@ fn finding_problem(finding: &FindingView, zone: &TimeZone) -> HealthProblem {
 
 /// Builds the summary sentence. `suspect` clusters have a recent good backup, but their newest one
 /// is empty, damaged or has lost data.
-fn sentence(all: usize, behind: &[String], suspect: &[String], revoked: usize) -> String {
+fn sentence(
+    counted: &[&ClusterStatusView],
+    behind: &[String],
+    suspect: &[String],
+    revoked: usize,
+) -> String {
+    let all = counted.len();
+    let good = match counted.iter().filter(|it| it.cluster.rpo_ms().is_some()).count() {
+        0 => "complete backup from the last 24 hours",
+        with_rpo if with_rpo == all => "complete backup within the RPO",
+        _ => "complete backup within the RPO (24 hours if none is set)",
+    };
     let mut sentence = match (all, behind) {
         (0, _) if revoked == 0 => return "no clusters are enrolled".to_owned(),
         (0, _) => return "all clusters are revoked, so none is being backed up".to_owned(),
-        (1, []) => format!("the only cluster has a {GOOD_BACKUP}"),
-        (1, [one]) => format!("the only cluster, {one}, has no {GOOD_BACKUP}"),
-        (_, []) => format!("all {all} clusters have a {GOOD_BACKUP}"),
-        (_, [one]) => format!("1 of {all} clusters has no {GOOD_BACKUP}: {one}"),
-        _ => format!(
-            "{} of {all} clusters have no {GOOD_BACKUP}: {}",
-            behind.len(),
-            first_names(behind)
-        ),
+        (1, []) => format!("the only cluster has a {good}"),
+        (1, [one]) => format!("the only cluster, {one}, has no {good}"),
+        (_, []) => format!("all {all} clusters have a {good}"),
+        (_, [one]) => format!("1 of {all} clusters has no {good}: {one}"),
+        _ => format!("{} of {all} clusters have no {good}: {}", behind.len(), first_names(behind)),
     };
     if !suspect.is_empty() {
         sentence = format!(
@@ -175,10 +235,9 @@ impl HealthSummary {
     /// Builds the summary. `now` is wall-clock time.
     pub fn of(status: &StatusView, zone: &TimeZone, now: LogTime) -> Self {
         let now = now.max(LogTime::from_millis(status.log_time_ms));
-        let is_fresh = |ms| now.millis_since(LogTime::from_millis(ms)) < DAY_MS;
         let counted: Vec<_> = status.clusters.iter().filter(|c| !c.cluster.revoked).collect();
         let mut behind = counted.clone();
-        behind.retain(|cluster| !cluster.last_good_backup_ms().is_some_and(is_fresh));
+        behind.retain(|cluster| !cluster.is_backed_up(now));
         let losses = status.findings.iter().filter(|finding| !finding.held_points.is_empty());
         let losses: BTreeSet<&String> = losses.filter_map(|f| f.cluster.as_ref()).collect();
         let has_bad_newest = |cluster: &ClusterStatusView| {
@@ -189,13 +248,13 @@ impl HealthSummary {
         };
         let mut suspect = counted.clone();
         suspect.retain(|cluster| {
-            cluster.last_good_backup_ms().is_some_and(is_fresh)
+            cluster.is_backed_up(now)
                 && (has_bad_newest(cluster) || losses.contains(&cluster.cluster.name))
         });
         suspect.sort_by_key(|cluster| &cluster.cluster.name);
         let clusters_with_loss: Vec<String> =
             suspect.iter().map(|c| c.cluster.name.clone()).collect();
-        behind.sort_by_key(|cluster| (cluster.last_good_backup_ms(), &cluster.cluster.name));
+        behind.sort_by_cached_key(|cluster| (cluster.freshness_rank(now), &cluster.cluster.name));
         let clusters_behind: Vec<String> = behind.iter().map(|c| c.cluster.name.clone()).collect();
 
         let voters = status.nodes.iter().filter(|node| node.voter);
@@ -214,13 +273,19 @@ impl HealthSummary {
         needs.extend(suspect.iter().filter(|c| has_bad_newest(c)).map(|c| cluster_problem(c, now)));
         let stopped = counted.iter().map(|c| &c.cluster).filter(|c| c.agent_has_stopped());
         needs.extend(stopped.map(stopped_agent_problem));
-        needs.extend(status.findings.iter().map(|finding| finding_problem(finding, zone)));
+        // The problem of a cluster that is behind already names its late sources.
+        let described: BTreeSet<&String> = clusters_behind.iter().collect();
+        let findings = status.findings.iter().filter(|finding| {
+            finding.kind != RPO_MISSED.name
+                || !finding.cluster.as_ref().is_some_and(|name| described.contains(name))
+        });
+        needs.extend(findings.map(|finding| finding_problem(finding, zone)));
         needs.sort_by_key(|need| {
             (need.severity != "critical", need.severity != "warning", need.place)
         });
 
         let description = sentence(
-            counted.len(),
+            &counted,
             &clusters_behind,
             &clusters_with_loss,
             status.clusters.len() - counted.len(),

@@ -6,9 +6,10 @@
 use crate::command::{Command, LogContext, Request};
 use crate::handlers::context::ApplyContext;
 use crate::handlers::{
-    agents, audit, authority, bucket, clusters, commit, enrollment, findings, fleet,
+    agents, audit, authority, bucket, clusters, commit, drills, enrollment, findings, fleet,
     forced_recovery, holders, holds, join_tokens, keys, leases, levels, members, node_address,
-    pending_changes, policies, pruning, sessions, snapshot_restore, snapshots, time, uploads,
+    pending_changes, policies, pruning, sessions, snapshot_restore, snapshots, tasks, time,
+    uploads,
 };
 use crate::model::{ApplyResult, Outcome, Refusal};
 use crate::state::State;
@@ -104,5 +105,11 @@ fn execute(
         Command::SetLabels(command) => policies::set_labels(state, context, sender, command),
         Command::RemovePoints(command) => pruning::remove(state, context, command),
         Command::RecordAgent(command) => agents::record(state, command),
+        Command::RecordSchedules(command) => agents::record_schedules(state, command),
+        Command::CreateTask(command) => tasks::create(state, context, sender, command),
+        Command::UpdateTask(command) => tasks::update(state, context, command),
+        Command::CancelTask(command) => tasks::cancel(state, context, *command),
+        Command::ExpireTask(command) => tasks::expire(state, context, *command),
+        Command::RecordDrill(command) => drills::record(state, context, sender, command),
     }
 }

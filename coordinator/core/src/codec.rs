@@ -16,12 +16,14 @@ mod convert;
 mod delayed;
 mod enrollment;
 mod erasure;
+mod history;
 mod keys;
 mod outcome;
 mod refusal;
 mod request;
 mod retention;
 mod state;
+mod tasks;
 mod wire;
 
 use std::io;

@@ -20,6 +20,7 @@ mod pending_changes;
 mod retention;
 mod snapshots;
 mod table;
+mod tasks;
 
 use proto_types::{LogIndex, LogTime, SessionId};
 
@@ -41,6 +42,7 @@ pub use retention::*;
 pub use snapshots::*;
 pub use table::Command;
 pub(crate) use table::with_wire_commands;
+pub use tasks::*;
 
 /// The payload of one Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]

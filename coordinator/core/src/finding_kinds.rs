@@ -59,6 +59,19 @@ proto_types::finding_kinds! {
          agent is healthy and the cluster rarely changes, set a backup schedule or raise \
          findings.agent_silent_after_hours on the coordinators; if the cluster no longer exists, \
          run `strongroom cluster revoke NAME`";
+    /// A source has had no complete backup for longer than the RPO (recovery point objective) in
+    /// its cluster's policies. If you lost it now, you would lose more changes than the policy allows.
+    RPO_MISSED = "rpo-missed", Critical, ByItself,
+        "run `strongroom cluster show NAME` to check the agent, its schedules and the other \
+         findings, then run `strongroom backup now --cluster NAME`";
+    /// The last drill of a cluster failed, so that backup may not be restorable. The subject is
+    /// `validate` for a drill by the agent, and `restore` for a restore into a scratch cluster.
+    DRILL_FAILED = "drill-failed", Critical, ByItself,
+        "read the output of the drill or the agent's log, fix the cause, and repeat the drill";
+    /// A cluster has not passed a drill within the interval that its policies set.
+    DRILL_OVERDUE = "drill-overdue", Warning, ByItself,
+        "run `strongroom drill --cluster NAME` to see why; upgrade the agent if its version does \
+         not support drills";
     /// No scheduled snapshot of the coordinators' state has succeeded for two days
     /// (`snapshots.stale_after_hours`). That state is their index of clusters and backups. New
     /// backups are still stored, but if you lost all coordinators now, you could restore only what

@@ -16,3 +16,6 @@ pub const CATALOG_LEVEL: Level = Level::new(8);
 /// From this level on, reusable enrollment tokens can approve clusters automatically, and tokens can
 /// be revoked.
 pub(crate) const TOKEN_MANAGEMENT_LEVEL: Level = Level::new(8);
+
+/// From this level on, policies set schedules, RPOs and drills, and agents run tasks.
+pub const MANAGEMENT_LEVEL: Level = Level::new(8);

@@ -163,3 +163,28 @@ pub const VERIFIED_RUNS_MAX: usize = 512;
 pub const HELD_PER_FINDING_MAX: usize = 64;
 /// Maximum length of an agent's version number.
 pub const AGENT_VERSION_BYTES_MAX: usize = 64;
+
+/// Maximum length of a cron pattern, and of the name of its time zone.
+pub const SCHEDULE_BYTES_MAX: usize = 63;
+/// Maximum number of schedules that policies give one cluster: those of the active and pending files.
+pub const SCHEDULES_MAX: usize = 2 * POLICIES_MAX;
+/// Maximum number of tasks. The oldest ended tasks are dropped.
+pub const TASKS_MAX: usize = 1000;
+/// Maximum number of runs in all tasks.
+pub const TASK_RUNS_MAX: usize = 20_000;
+/// Maximum number of pending and running runs of one cluster.
+pub const OPEN_RUNS_PER_CLUSTER_MAX: usize = 8;
+/// Maximum number of clusters that a task selects by ID.
+pub const TASK_CLUSTERS_NAMED_MAX: usize = 256;
+/// The range of a task's TTL.
+pub const TASK_TTL_MS: std::ops::RangeInclusive<u64> = 10_000..=24 * 60 * 60 * 1000;
+/// The default TTL of a task.
+pub const TASK_TTL_MS_DEFAULT: u64 = 5 * 60 * 1000;
+/// Maximum number of drill records per cluster. The audit log has all of them.
+pub const DRILLS_MAX: usize = 16;
+/// Maximum size of the user certificate in a drill record.
+pub const DRILL_CERTIFICATE_BYTES_MAX: usize = 4096;
+/// Maximum size of the signature in a drill record.
+pub const DRILL_SIGNATURE_BYTES_MAX: usize = 1024;
+/// Maximum number of recorded backup gaps per cluster.
+pub const BACKUP_GAPS_MAX: usize = 32;

@@ -15,9 +15,11 @@ mod members;
 mod pending_changes;
 mod policies;
 pub(crate) mod preconditions;
+pub(crate) mod protection;
 pub(crate) mod query;
 mod snapshots;
 pub(crate) mod sole_admin;
+mod tasks;
 pub(crate) mod updates;
 
 use std::sync::Arc;
@@ -28,11 +30,11 @@ use proto_types::{
 };
 
 use crate::model::{
-    ActDelay, AuditLog, Authority, BundleHomeState, BundleRow, CaRotationState, Cluster,
-    DelayedRow, EnrollToken, Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold,
-    JoinToken, KeyManagementState, ManualSnapshot, NodeRow, ObjectRow, PendingEnrollment, PointRow,
-    PrincipalId, PrincipalRow, ReadLease, RetentionState, Session, SnapshotRestoreRow, SnapshotRow,
-    TimeFreeze, UploadLease, VoterChangeRow,
+    ActDelay, AgentSchedules, AuditLog, Authority, BackupCoverage, BundleHomeState, BundleRow,
+    CaRotationState, Cluster, DelayedRow, DrillHistory, EnrollToken, Erasure, Finding, FindingKey,
+    Fleet, ForcedRecoveryRow, Hold, JoinToken, KeyManagementState, ManualSnapshot, NodeRow,
+    ObjectRow, PendingEnrollment, PointRow, PrincipalId, PrincipalRow, ReadLease, RetentionState,
+    Session, SnapshotRestoreRow, SnapshotRow, TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
 };
 
 /// The state of the whole fleet. Clones share structure and are cheap.
@@ -89,6 +91,11 @@ pub struct State {
     /// Pending and rejected agent enrollments.
     pub(crate) waiting: OrdMap<ClusterId, Arc<PendingEnrollment>>,
     pub(crate) retention: RetentionState,
+    pub(crate) tasks: TaskTable,
+    pub(crate) coverage: OrdMap<ClusterId, Arc<BackupCoverage>>,
+    pub(crate) drills: OrdMap<ClusterId, Arc<DrillHistory>>,
+    /// Only for agents that follow a schedule.
+    pub(crate) agent_schedules: OrdMap<ClusterId, Arc<AgentSchedules>>,
 }
 
 impl State {

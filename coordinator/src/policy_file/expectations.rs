@@ -54,7 +54,7 @@ impl PolicyExpectation {
         let name = &cluster.name;
         self.keep.iter().find_map(|(rule, wanted)| {
             match RetentionPlan::of(Some(policies), &cluster.labels) {
-                RetentionPlan::Everything => Some(format!("no policy matches {name}")),
+                RetentionPlan::Everything => Some(format!("no policy sets `keep` for {name}")),
                 RetentionPlan::Rules(keep, _) if keep.get(*rule) == *wanted => None,
                 RetentionPlan::Rules(keep, _) => Some(format!(
                     "{name} has {}: {}, expected {}",

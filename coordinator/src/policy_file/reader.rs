@@ -1,6 +1,8 @@
 //! Converts a policy file's YAML tree to policies. It continues after a problem, so that all
 //! problems are reported together.
 
+mod protection;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::limits::{POLICIES_MAX, SELECTOR_BYTES_MAX};
@@ -45,6 +47,15 @@ impl<'a> YamlMapFields<'a> {
 /// Quotes and truncates user input for an error message.
 fn quoted(text: &str) -> String {
     format!("{:?}", &text[..text.floor_char_boundary(64)])
+}
+
+/// Parses a duration of whole seconds, up to the longest that a policy can hold.
+fn duration_seconds(text: &str) -> Option<u64> {
+    let span = text.to_lowercase().parse::<Span>().ok();
+    let length = span.and_then(|s| s.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+    let seconds = length.filter(|length| length.subsec_nanos() == 0);
+    let seconds = seconds.and_then(|length| u64::try_from(length.as_secs()).ok());
+    seconds.filter(|seconds| *seconds <= RetentionRule::Within.max_value())
 }
 
 impl PolicyFileReader {
@@ -114,7 +125,7 @@ impl PolicyFileReader {
     fn file(&mut self, file: &str, root: &YamlNode) -> Option<PolicyFile> {
         let known = ["version", "time_zone", "policies", "tests"];
         let fields = self.fields(root, "a policy file", &known)?;
-        if let Some(version) = self.required(&fields, "version", "1")
+        if let Some(version) = fields.get("version")
             && self.text(version, "version").is_some_and(|number| number != "1")
         {
             return self.refuse(version.line, "unsupported version; only version 1 is supported");
@@ -123,7 +134,9 @@ impl PolicyFileReader {
             Some(name) => self.zone(name),
             None => Some(PolicyTimeZone::of(&TimeZone::UTC)),
         };
-        let list = self.required(&fields, "policies", "[]").and_then(|list| self.policies(list));
+        let list = self.required(&fields, "policies", "[]");
+        let zone_name = zone.as_ref().map_or("UTC", PolicyTimeZone::name);
+        let list = list.and_then(|list| self.policies(list, zone_name));
         let tests = fields.get("tests").and_then(|tests| self.list(tests, "tests"));
         let tests = tests.unwrap_or_default().iter().filter_map(|test| self.test(test)).collect();
         let policies = RetentionPolicies { file: file.to_owned(), zone: zone?, list: list? };
@@ -144,22 +157,22 @@ impl PolicyFileReader {
         })
     }
 
-    fn policies(&mut self, node: &YamlNode) -> Option<Vec<RetentionPolicyDefinition>> {
+    fn policies(&mut self, node: &YamlNode, zone: &str) -> Option<Vec<RetentionPolicyDefinition>> {
         let (mut all, mut bytes) = (Vec::<RetentionPolicyDefinition>::new(), 0);
         let list = self.list(node, "policies")?;
         if let Some(surplus) = list.get(POLICIES_MAX) {
             return self.refuse(surplus.line, format!("more than {POLICIES_MAX} policies"));
         }
         for node in list {
-            let Some(policy) = self.policy(node) else { continue };
+            let Some(policy) = self.policy(node, zone) else { continue };
             if all.iter().any(|other| other.name == policy.name) {
                 self.refuse::<()>(node.line, format!("two policies are named {}", policy.name));
             }
-            bytes += policy.clusters.bytes();
+            bytes += policy.bytes();
             if bytes > SELECTOR_BYTES_MAX {
                 let what = format!(
-                    "the selectors exceed {SELECTOR_BYTES_MAX} bytes; select the clusters by a \
-                     shared label instead of a long list"
+                    "the selectors and schedules exceed {SELECTOR_BYTES_MAX} bytes; select the clusters \
+                     by a shared label instead of a long list"
                 );
                 return self.refuse(node.line, what);
             }
@@ -168,11 +181,31 @@ impl PolicyFileReader {
         Some(all)
     }
 
-    fn policy(&mut self, node: &YamlNode) -> Option<RetentionPolicyDefinition> {
-        let fields = self.fields(node, "a policy", &["name", "clusters", "keep"])?;
+    fn policy(&mut self, node: &YamlNode, zone: &str) -> Option<RetentionPolicyDefinition> {
+        let known = ["name", "clusters", "keep", "schedule", "rpo", "drill"];
+        let fields = self.fields(node, "a policy", &known)?;
         let name = self.required(&fields, "name", "production").and_then(|name| self.name(name));
         let clusters = self.required(&fields, "clusters", "{}").and_then(|c| self.selector(c));
-        let node = self.required(&fields, "keep", "{daily: 14}")?;
+        let protection = self.protection(&fields, zone);
+        let is_kept_by_others = fields.get("keep").is_none() && protection.lines != [0; 3];
+        let (keep, lines) = match is_kept_by_others {
+            true => Default::default(),
+            false => self.required(&fields, "keep", "{daily: 14}").and_then(|it| self.keep(it))?,
+        };
+        Some(RetentionPolicyDefinition {
+            name: name?,
+            clusters: clusters?,
+            keep,
+            lines,
+            protection,
+        })
+    }
+
+    /// Parses a policy's retention rules, and returns them with their lines.
+    fn keep(
+        &mut self,
+        node: &YamlNode,
+    ) -> Option<(RetentionRuleSet, [u32; RetentionRule::ALL.len()])> {
         let problems = self.problems.len();
         let (mut keep, mut lines) = (RetentionRuleSet::default(), [0; RetentionRule::ALL.len()]);
         for (rule, number, line) in self.rules(node)? {
@@ -189,7 +222,7 @@ impl PolicyFileReader {
             };
             return self.refuse(node.line, what);
         }
-        Some(RetentionPolicyDefinition { name: name?, clusters: clusters?, keep, lines })
+        Some((keep, lines))
     }
 
     fn name(&mut self, node: &YamlNode) -> Option<String> {
@@ -227,11 +260,7 @@ impl PolicyFileReader {
                 as `min`, such as 90min, and months as days, such as 180d";
             return self.refuse(node.line, format!("{} {what}", quoted(text)));
         }
-        let span = text.to_lowercase().parse::<Span>().ok();
-        let length = span.and_then(|s| s.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
-        let seconds = length.filter(|length| length.subsec_nanos() == 0);
-        let seconds = seconds.and_then(|length| u64::try_from(length.as_secs()).ok());
-        seconds.filter(|seconds| *seconds <= RetentionRule::Within.max_value()).or_else(|| {
+        duration_seconds(text).or_else(|| {
             let what = "is not a valid duration for within; use a value such as 30min, 36h, 7d or 2w, up to \
                 36500d (write months and years as days)";
             self.refuse(node.line, format!("{} {what}", quoted(text)))

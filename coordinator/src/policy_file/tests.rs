@@ -84,6 +84,22 @@ fn policy_files_accept_equivalent_formats() {
 }
 
 #[test]
+fn protection_settings_need_no_version_or_keep() {
+    let policy =
+        |settings| parse(&format!("policies:\n  - name: a\n    clusters: {{}}\n    {settings}"));
+    let file = policy("schedule: '0 * * * *'\n    rpo: 90m\n    drill: weekly").unwrap();
+    let settings = &file.policies.list[0].protection;
+    assert_eq!((&*settings.schedule, settings.lines), ("0 * * * *", [4, 5, 6]));
+    assert_eq!((settings.rpo_seconds, settings.drill_seconds), (5400, 7 * 86_400));
+    assert_eq!(kept(&file, ""), "everything");
+    for alone in ["schedule: '0 3 * * *'", "rpo: 1d", "drill: 36h"] {
+        assert!(policy(alone).unwrap().policies.are_valid(), "{alone}");
+    }
+    // A backup takes time, so the RPO must be longer than the interval.
+    assert!(policy("schedule: '0 * * * *'\n    rpo: 1h").is_err());
+}
+
+#[test]
 fn the_example_is_a_policy_file() {
     assert_eq!(parse(include_str!("../../../deploy/fleet.yaml")).unwrap().tests(), 2);
 }
@@ -103,7 +119,7 @@ fn what_fails_validation_reports_its_line() {
     let test = |test| format!("{}tests:\n  - {test}\n", keep("{daily: 1}"));
     for (text, expected) in [
         (String::new(), &["line 1:", "map"][..]),
-        ("policies: []".into(), &["line 1:", "missing version"]),
+        ("version: 1".into(), &["line 1:", "missing policies"]),
         ("version: 2\npolicies: []".into(), &["line 1:", "unsupported"]),
         ("version: 1\npolicies:".into(), &["policies", "list"]),
         ("version: 1\nversion: 1".into(), &["line 2:", "YAML", "duplicate"]),
@@ -112,7 +128,17 @@ fn what_fails_validation_reports_its_line() {
         (FLEET.replace("Berlin", "Bonn"), &["line 3:", "\"Europe/Bonn\""]),
         (FLEET.replace("production", "everywhere"), &["line 8:", "everywhere"]),
         (FLEET.replace("production", "Prod"), &["line 8: \"Prod\""]),
-        (format!("{FLEET}    rpo: 15m\n"), &["line 14:", "\"rpo\"", "name"]),
+        (format!("{FLEET}    rto: 15m\n"), &["line 14:", "\"rto\"", "name"]),
+        (format!("{FLEET}    rpo: 0s\n"), &["line 14: \"0s\"", "rpo"]),
+        (format!("{FLEET}    rpo: 15\n"), &["line 14: \"15\"", "rpo"]),
+        (format!("{FLEET}    drill: 59min\n"), &["line 14: \"59min\"", "at least 1h"]),
+        (format!("{FLEET}    schedule: often\n"), &["line 14:"]),
+        (format!("{FLEET}    schedule: '* * * * * *'\n"), &["line 14:", "five cron fields"]),
+        (
+            format!("{FLEET}    schedule: '0 3 * * *'\n    rpo: 2h\n"),
+            &["line 14: the schedule cannot meet the RPO of 2h on line 15"],
+        ),
+        ("policies:\n  - {name: a, clusters: {}}".into(), &["line 2:", "missing keep"]),
         (format!("{FLEET}drill: 1\n"), &["line 14:", "\"drill\""]),
         (FLEET.replace("    clusters: {}\n", ""), &["line 5:", "missing clusters"]),
         (one("", "{daily: 1}"), &["clusters", "{env: prod}"]),
@@ -147,7 +173,7 @@ fn what_fails_validation_reports_its_line() {
         );
         assert!(!refused.to_lowercase().contains("options"), "{refused}");
     }
-    let both = parse(&format!("{FLEET}    rpo: 15m\n    drill: x\n")).unwrap_err();
+    let both = parse(&format!("{FLEET}    rpo: x\n    drill: x\n")).unwrap_err();
     assert!(both.contains("line 14") && both.contains("line 15"), "{both}");
 }
 

@@ -68,6 +68,7 @@ fn commit(id: BundleId, carried: Vec<u8>) -> EntryBytes {
         wraps: id,
     };
     let commit = CommitPoint {
+        origin: None,
         cluster: ClusterId::from_bytes([2; 16]),
         epoch: Epoch::new(1),
         lease: None,

@@ -1,14 +1,15 @@
 //! Handler for agent heartbeats (`Attend`).
 //!
-//! The response tells an agent whether it is active or on standby. A finding is open for as long as
-//! two agents run from copies of the same directory.
+//! The response tells an agent whether it is active or on standby, and carries its schedules and
+//! tasks. A finding is open for as long as two agents run from copies of the same directory.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::{AGENT_COPIED, CLUSTER_UNKNOWN};
 use coordinator_core::{
-    AgentVersion, Command, FindingHandle, FindingScope, PROTECTION_LEVEL, RecordAgent, State,
+    AgentVersion, Cluster, Command, FindingHandle, FindingScope, MANAGEMENT_LEVEL,
+    PROTECTION_LEVEL, RecordAgent, RecordSchedules, State,
 };
 use futures::future::join_all;
 use proto::ApiError;
@@ -17,13 +18,14 @@ use proto::v1::{
 };
 use proto_types::{ClusterId, Code, Level, NodeId};
 
-use super::{ServiceContext, convert, members, unknown_cluster_error};
+use super::{ServiceContext, convert, members, protection, unknown_cluster_error};
 use crate::active_agent::{copies, preferred_agent};
 use crate::raft::core_request;
 
 const HOST_CHARS_MAX: usize = 64;
 /// Timeout for fetching the agent heartbeats that another coordinator has received.
 const PEER_DEADLINE: Duration = Duration::from_millis(800);
+const RECORD_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Describes an agent by host, address and start time, so that a user can locate it.
 fn describe_agent(process: &AgentProcess, address: &str) -> String {
@@ -139,6 +141,7 @@ impl ServiceContext {
             }
             return Ok(AttendResponse {
                 held: String::new(),
+                assignment: self.exchange_assignment(cluster, message.schedules).await,
                 coordinators: self.client_addresses(),
             });
         };
@@ -155,7 +158,25 @@ impl ServiceContext {
         if are_both_there && !is_open && !message.leaves {
             self.propose_finding(finding.raise(&held).into()).await;
         }
-        Ok(AttendResponse { held, coordinators: self.client_addresses() })
+        Ok(AttendResponse { held, coordinators: self.client_addresses(), assignment: None })
+    }
+
+    /// Records the schedules that an agent follows if they have changed, and returns its assignment.
+    async fn exchange_assignment(
+        &self,
+        cluster: ClusterId,
+        reported: Option<v1::AgentSchedules>,
+    ) -> Option<v1::AgentAssignment> {
+        let (state, schedules) =
+            (self.raft.local().state, protection::reported_schedules(reported?));
+        let row = state.cluster(&cluster).filter(|_| state.level() >= MANAGEMENT_LEVEL)?;
+        if state.agent_schedules(&cluster).cloned().unwrap_or_default() != schedules {
+            let command = Command::RecordSchedules(RecordSchedules { cluster, schedules });
+            // The heartbeat must succeed without a quorum, and the next one repeats the report.
+            let recording = self.propose_checked(core_request(None, command));
+            let _ = tokio::time::timeout(RECORD_DEADLINE, recording).await;
+        }
+        Some(protection::assignment(&state, row))
     }
 
     /// Records the version of a cluster's agent if it has changed.
@@ -174,18 +195,27 @@ impl ServiceContext {
         }
     }
 
-    /// Adds the state of their agents to these clusters.
+    /// Adds the state of their agents and policies to these clusters.
     pub(super) fn add_agents<'a>(
         &self,
         state: &State,
         clusters: impl Iterator<Item = &'a mut v1::Cluster>,
     ) {
-        let (now_ms, clock) = (self.env.clock.elapsed_millis(), self.env.clock.now());
         for cluster in clusters {
             let id = ClusterId::from_slice(&cluster.cluster_id).ok();
-            let row = id.and_then(|id| state.cluster(&id));
-            cluster.agent = row.map(|row| self.heartbeats.status(state, row, now_ms, clock));
+            let Some(row) = id.and_then(|id| state.cluster(&id)) else { continue };
+            let (agent, is_offline) = self.agent_status(state, row);
+            cluster.agent = Some(agent);
+            cluster.protection = protection::of_cluster(state, row, is_offline, self.now(state));
         }
+    }
+
+    /// Returns the state of a cluster's agent, and whether it has stopped or never run.
+    pub(super) fn agent_status(&self, state: &State, cluster: &Cluster) -> (v1::AgentStatus, bool) {
+        let (now_ms, clock) = (self.env.clock.elapsed_millis(), self.env.clock.now());
+        let agent = self.heartbeats.status(state, cluster, now_ms, clock);
+        let is_offline = agent.stopped || agent.last_seen_ms == 0;
+        (agent, is_offline)
     }
 
     /// Raises or clears a finding. A failure is only logged, because the next heartbeat from either

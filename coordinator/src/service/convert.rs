@@ -64,6 +64,7 @@ pub(super) fn cluster_as(row: &Cluster, revoked: bool) -> v1::Cluster {
         next_sequence: row.next_sequence().get(),
         revoked,
         agent: None,
+        protection: None,
     }
 }
 
@@ -221,11 +222,14 @@ pub(super) fn scope(cluster: &[u8], node: u64) -> Result<FindingScope, ApiError>
     }
 }
 
-pub(super) fn purpose(value: v1::ReadPurpose) -> Result<ReadPurpose, ApiError> {
+pub(super) fn purpose(state: &State, value: v1::ReadPurpose) -> Result<ReadPurpose, ApiError> {
     match value {
         v1::ReadPurpose::Restore => Ok(ReadPurpose::Restore),
         v1::ReadPurpose::Export => Ok(ReadPurpose::Export),
-        v1::ReadPurpose::Drill => Ok(ReadPurpose::Drill),
+        v1::ReadPurpose::Read if state.level() >= coordinator_core::MANAGEMENT_LEVEL => {
+            Ok(ReadPurpose::Read)
+        }
+        v1::ReadPurpose::Drill | v1::ReadPurpose::Read => Ok(ReadPurpose::Drill),
         v1::ReadPurpose::Snapshot => Ok(ReadPurpose::Snapshot),
         v1::ReadPurpose::Unspecified => Err(invalid("purpose: missing")),
     }

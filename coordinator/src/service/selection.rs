@@ -81,7 +81,10 @@ impl ClusterFilter {
 
     /// Returns the matching clusters, ordered by ID.
     pub(super) fn clusters<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Cluster> {
-        state.clusters().filter(|cluster| self.matches(cluster))
+        // Every agent looks up its own cluster after each backup, so this must not scan the fleet.
+        let one = self.one.and_then(|id| state.cluster(&id));
+        let all = self.one.is_none().then(|| state.clusters()).into_iter().flatten();
+        one.into_iter().chain(all).filter(|cluster| self.matches_labels(&cluster.labels))
     }
 }
 

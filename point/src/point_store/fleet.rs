@@ -84,7 +84,15 @@ impl FleetPointStore {
             ..Default::default()
         };
         let signing_key = SigningPublicKey::from_slice(&about.signing_key)?;
-        let lease = ReadLease::take(client.clone(), request).await?;
+        let lease = match ReadLease::take(client.clone(), request.clone()).await {
+            // Older coordinators know a plain read only as a drill.
+            Err(error) if purpose == ReadPurpose::Read && error.code() == Code::InvalidArgument => {
+                let purpose = ReadPurpose::Drill.into();
+                ReadLease::take(client.clone(), v1::OpenReadLeaseRequest { purpose, ..request })
+                    .await
+            }
+            taken => taken,
+        }?;
         Ok(Self { client, info, signing_key, lease, offered_as: selector.offered_as() })
     }
 

@@ -11,6 +11,7 @@ use crate::encrypt::EncryptError;
 use crate::escape;
 use crate::export::ExportError;
 use crate::opened::PointError;
+use crate::source::ValidationError;
 
 /// An error that prevented or interrupted a restore.
 #[derive(Debug, thiserror::Error)]
@@ -84,6 +85,12 @@ pub enum RestoreError {
     /// A blocking task panicked.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
+}
+
+impl From<RestoreError> for ValidationError {
+    fn from(error: RestoreError) -> Self {
+        Self::new(error.code(), error)
+    }
 }
 
 const fn advice(is_fixed: bool) -> &'static str {

@@ -21,6 +21,7 @@ use toml::de::{DeValue, Error, ValueDeserializer};
 use super::loss::LossRules;
 use super::{
     ChangeWatcher, GuardContext, SecretLocation, Source, SourceError, SourceGuard, SourceIssue,
+    SourceValidator,
 };
 use crate::diff::DiffRenderer;
 use crate::patterns::{PatternError, Patterns};
@@ -51,6 +52,8 @@ pub struct SourceKind {
     pub loss: LossRules,
     /// Finding kinds specific to this kind.
     pub findings: &'static [FindingKind],
+    /// Validates its items in a drill, if decrypting them is not enough.
+    pub validator: Option<SourceValidator>,
 }
 
 /// Describes items that only one kind of source produces.

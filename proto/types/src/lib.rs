@@ -6,6 +6,7 @@
 mod address;
 mod admin_admission;
 mod code;
+mod drill;
 pub mod env;
 mod file_text;
 mod finding;
@@ -25,6 +26,7 @@ pub const CARRIED_BYTES_MAX: u64 = 11 << 10;
 pub use address::{AddressError, check_address, check_advertised, split_address};
 pub use admin_admission::AdminAdmission;
 pub use code::Code;
+pub use drill::{DrillDepth, DrillResult};
 pub use file_text::file_text;
 pub use finding::{FindingEnd, FindingKind, Severity};
 pub use header::{

@@ -26,6 +26,7 @@ pub const KIND: SourceKind = SourceKind {
     identity: None,
     loss: FILE_RULES,
     findings: finding_kinds::ALL,
+    validator: None,
 };
 
 /// Settings of a directory source. Patterns match paths relative to `path`.

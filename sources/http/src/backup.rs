@@ -12,7 +12,7 @@ use point::restore::{
     RestoreError, RestoreItemSelection, RestoreOptions, SafetyCopy, SafetyFile, TargetFit,
     contents, qualified_path, read_pieces,
 };
-use point::source::{Source, list_all};
+use point::source::{Source, ValidationError, ValidationInput, list_all};
 use proto_types::Code;
 use vault_format::{Product, Snapshot};
 use zeroize::Zeroizing;
@@ -63,6 +63,28 @@ impl<'p> BackedUpSource<'p> {
                 Err(refusal(Code::InvalidArgument, words, "choose one with --source"))
             }
         }
+    }
+
+    /// Returns the source that a drill validates, if it has an origin that satisfies `is_home`.
+    pub fn for_drill(
+        input: &ValidationInput<'p>,
+        is_home: fn(&SnapshotOrigin) -> bool,
+    ) -> Option<Self> {
+        input.items().into_iter().find_map(|(_, root)| {
+            let origin = SnapshotOrigin::of(root).filter(is_home)?;
+            Some(Self { point: input.point, origin, request: RestoreOptions::default(), root })
+        })
+    }
+
+    /// Downloads the snapshot for a drill, and checks that a server would accept its format.
+    pub async fn drill_snapshot(&self, spool: &Path) -> Result<Snapshot, ValidationError> {
+        let product = if self.origin.consul.is_empty() { Product::Vault } else { Product::Consul };
+        if self.item(file_of(product)).is_none() {
+            return Err(ValidationError::new(Code::Damaged, "the backup has no snapshot"));
+        }
+        let snapshot = self.snapshot_in(spool).await?;
+        snapshot.require_exact(product).map_err(unusable_snapshot)?;
+        Ok(snapshot)
     }
 
     /// Returns whether the whole source is selected, rather than some entries of its snapshot.
@@ -119,6 +141,11 @@ impl<'p> BackedUpSource<'p> {
 
     /// Downloads the snapshot into a spool and validates it.
     pub async fn snapshot(&self) -> Result<Snapshot, RestoreError> {
+        self.snapshot_in(&std::env::temp_dir()).await
+    }
+
+    /// Like [`Self::snapshot`], with the spool in `directory`.
+    async fn snapshot_in(&self, directory: &Path) -> Result<Snapshot, RestoreError> {
         let found =
             [Product::Vault, Product::Consul].into_iter().find_map(|p| self.item(file_of(p)));
         let Some((_, item)) = found else {
@@ -126,7 +153,7 @@ impl<'p> BackedUpSource<'p> {
              of them";
             return Err(refusal(Code::InvalidArgument, "the backup has no snapshot", remedy));
         };
-        let mut spool = Spool::begin(&std::env::temp_dir()).map_err(ServerError::Spool)?;
+        let mut spool = Spool::begin(directory).map_err(ServerError::Spool)?;
         for pieces in item.content.chunks(CHUNKS_PER_BATCH) {
             let bytes = read_pieces(self.point, pieces).await?;
             let written = blocking(move || spool.write_all(&bytes).map(|()| spool)).await;

@@ -53,6 +53,7 @@ mod source_kind;
 mod stored_versions;
 mod terminating;
 mod transport;
+mod validation;
 pub mod vendor;
 mod versions;
 mod volume;

@@ -23,6 +23,7 @@ mod recreate_journal;
 mod reference;
 mod rejections;
 mod safety;
+mod scratch;
 mod server_defaults;
 mod status;
 mod terminating_objects;
@@ -53,6 +54,7 @@ use plan::KubePlan;
 pub use plan::PlannedObject;
 pub use reference::{ObjectReference, default_namespace};
 pub(crate) use safety::PointObjects;
+pub use scratch::ScratchCluster;
 
 /// A Kubernetes cluster to restore into.
 #[derive(Debug, Clone)]

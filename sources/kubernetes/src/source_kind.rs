@@ -32,6 +32,7 @@ pub const KIND: SourceKind = SourceKind {
     identity: Some(CLUSTER_ITEM),
     loss: super::loss::RULES,
     findings: finding_kinds::ALL,
+    validator: Some(|input| Box::pin(super::validation::validate(input))),
 };
 
 impl SourceSettings for KubernetesConfig {

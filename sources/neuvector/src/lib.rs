@@ -17,6 +17,7 @@ mod rbac;
 pub mod restore;
 mod source;
 mod source_kind;
+mod validation;
 mod watch;
 
 pub use config::NeuVectorConfig;

@@ -25,6 +25,7 @@ pub const KIND: SourceKind = SourceKind {
     identity: None,
     loss: super::items::LOSS_RULES,
     findings: finding_kinds::ALL,
+    validator: Some(|input| Box::pin(super::validation::validate(input))),
 };
 
 impl SourceSettings for NeuVectorConfig {

@@ -29,6 +29,7 @@ pub const KIND: SourceKind = SourceKind {
     identity: None,
     loss: super::records::LOSS_RULES,
     findings: finding_kinds::ALL,
+    validator: Some(|input| Box::pin(super::validation::validate(input))),
 };
 
 /// Settings of a Vault source. They override the values in its AppBinding.

@@ -7,5 +7,6 @@ mod keys;
 pub mod restore;
 pub(crate) mod snapshot;
 mod source;
+mod validation;
 
 pub use config::{ConsulConfig, KIND};

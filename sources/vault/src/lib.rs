@@ -25,6 +25,7 @@ mod seal_stanza;
 mod seal_transit;
 mod snapshot;
 mod source;
+mod validation;
 
 pub use app_bindings::{AppBinding, app_bindings};
 pub use binding::BindingName;

@@ -123,6 +123,7 @@ impl ClusterRegister {
             proofs: head.proofs.clone(),
             items: head.items,
             logical_bytes: head.logical_bytes,
+            ..Default::default()
         }
     }
 }

@@ -15,7 +15,7 @@ use super::oracle::Oracle;
 use super::retention::{
     RetentionPolicy, invariant_b2_held_backups_stay, invariant_b2_pruning_is_allowed,
 };
-use super::rollback;
+use super::{rollback, tasks};
 
 /// Number of states kept for comparison with those that lagging coordinators apply.
 const STATES_KEPT: usize = 3000;
@@ -148,6 +148,7 @@ impl InvariantChecker {
             problems.extend(invariant_k3_points_name_their_predecessor(&inner.points, state));
             problems.extend(invariant_b2_held_backups_stay(&self.oracle.holds(), state));
             if let Some(before) = &inner.newest {
+                problems.extend(tasks::check_runs(&inner.points, &before.state, state));
                 match invariant_b2_pruning_is_allowed(self.policy, &before.state, state) {
                     Ok(pruned) => inner.pruned += pruned,
                     Err(problem) => problems.push(problem),

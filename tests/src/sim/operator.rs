@@ -166,6 +166,10 @@ pub async fn operate(admin: SimAdmin, env: Env, seed: u64) {
         let clusters = admin.admin_queue.lock().clusters.clone();
         if !clusters.is_empty() {
             admin.read(&clusters[random.usize(..clusters.len())], &client).await;
+            if random.u8(0..8) == 0 {
+                let created = admin.oracle.tasks.create(&client).await;
+                admin.trace.note(format!("task: {:?}", created.map_err(|error| error.code())));
+            }
         }
     }
 }

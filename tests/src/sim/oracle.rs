@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use proto::v1;
 
 use super::retention::AcknowledgedHold;
+use super::tasks::SimTasks;
 use super::trace::Trace;
 
 /// A source's files by name.
@@ -50,11 +51,12 @@ struct OracleState {
 pub struct Oracle {
     inner: Arc<Mutex<OracleState>>,
     trace: Trace,
+    pub tasks: SimTasks,
 }
 
 impl Oracle {
     pub fn new(trace: Trace) -> Self {
-        Self { inner: Arc::default(), trace }
+        Self { inner: Arc::default(), trace, tasks: SimTasks::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, OracleState> {

@@ -52,7 +52,9 @@ impl RetentionPolicy {
     /// Returns the rule that keeps `point`. `all` are the cluster's backups, oldest first.
     fn rule_keeping(self, point: &PointRow, all: &[&PointRow]) -> Option<&'static str> {
         let time = |point: &PointRow| point.committed.as_millis();
-        if all.iter().filter(|other| other.sequence > point.sequence).count() < self.last {
+        // Invariant M1: only the agent's own backups displace one of its own.
+        let newer = all.iter().filter(|other| other.sequence > point.sequence);
+        if newer.filter(|other| point.is_requested || !other.is_requested).count() < self.last {
             return Some("last");
         }
         if time(all.last()?) - time(point) <= self.within * 1000 {

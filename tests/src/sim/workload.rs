@@ -1,11 +1,12 @@
 //! The agent of a simulated cluster. It runs the production backup engine on a small directory that
 //! changes between backups. Its directories are real, and everything else is simulated.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use agent::backup::{BackupRequest, Engine};
+use agent::backup::{BackupOrigin, BackupRequest, Engine};
 use agent::config::Config;
 use agent::home::AgentHome;
 use point::files::load_recovery_public;
@@ -19,6 +20,7 @@ use proto_types::Code;
 
 use super::oracle::{Oracle, SimSourceFiles};
 use super::retention::HOLDING_FINDING;
+use super::tasks::start_runs;
 use super::trace::Trace;
 
 /// Plaintext marker that is in every source file and must not be in any coordinator file (invariant
@@ -154,7 +156,7 @@ pub async fn back_up(
         Err(error) => return SimAgentExit::Refused(error),
     };
     let mut files = site.files();
-    let mut held = None;
+    let (mut held, mut epoch, mut ended_tasks) = (None, None, BTreeSet::new());
     loop {
         tokio::time::sleep(Duration::from_millis(random.u64(200..3000))).await;
         let now = Duration::from_millis(env.clock.now().as_millis());
@@ -170,11 +172,23 @@ pub async fn back_up(
         site.set_times(&written, SystemTime::UNIX_EPOCH + now);
         let content = Arc::new(files.clone());
         let full = !is_append_only && random.u8(0..20) == 0;
-        let request = BackupRequest { full, ..BackupRequest::default() };
+        let tasks = match epoch {
+            Some(epoch) => {
+                start_runs(&oracle, &client, (&site.cluster, epoch), &mut ended_tasks).await
+            }
+            None => Vec::new(),
+        };
+        let origin = match tasks.is_empty() {
+            true => BackupOrigin::Own,
+            false => BackupOrigin::Requested { tasks: tasks.clone() },
+        };
+        let request = BackupRequest { origin, full, ..BackupRequest::default() };
         match engine.run(request, Arc::new(NoProgress)).await {
             Ok(point) => {
                 trace.note(format!("acknowledged {}@{}", site.cluster, point.sequence));
                 oracle.record_point(&site.cluster, &point, content);
+                oracle.tasks.record_backup(&site.cluster, &tasks);
+                epoch = Some(point.epoch);
                 if has_holds && random.u8(0..6) == 0 {
                     let moved = move_hold(&client, held.replace(point.sequence), &point).await;
                     if moved == Err(Code::InvalidArgument) {

@@ -364,6 +364,9 @@ impl SimWorld {
         if objects::is_migrating(&newest.state) {
             return Some("bundles are on their way from one home to the other".to_owned());
         }
+        if let Some(open) = super::tasks::open_task(&newest.state) {
+            return Some(open);
+        }
         let clusters: BTreeSet<&str> =
             self.agents.iter().map(|agent| agent.site.cluster.as_str()).collect();
         clusters.into_iter().find_map(|cluster| {

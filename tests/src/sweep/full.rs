@@ -22,7 +22,7 @@ const SKIPPED_COORDINATOR_FILES: [&str; 7] =
 /// All entries that an agent's directory may contain. Those that [`agent::sweep_directory`] does
 /// not cover are caches or state that is rebuilt, lists for users, or files that the product does
 /// not own.
-const KNOWN_AGENT_FILES: [&str; 16] = [
+const KNOWN_AGENT_FILES: [&str; 17] = [
     "kek.key",
     "signing.key",
     "instance",
@@ -33,6 +33,7 @@ const KNOWN_AGENT_FILES: [&str; 16] = [
     "emptied.json",
     "losses.json",
     "tables.json",
+    "policy.json",
     "spool",
     "lock",
     "agent.toml",

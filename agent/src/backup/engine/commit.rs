@@ -17,6 +17,7 @@ use proto::v1::backup_client::BackupClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, PointStatement, Sequence};
 
+use super::BackupOrigin;
 use super::confirmation::CommittedBackup;
 use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
 use crate::backup::BackupError;
@@ -257,7 +258,16 @@ impl BackupRun<'_> {
             v1::commit_point_request::Content::Changed(changed) => changed.manifest_id.clone(),
             v1::commit_point_request::Content::Unchanged(_) => parent.clone().unwrap_or_default(),
         };
+        let (requested, tasks) = match &self.request.origin {
+            BackupOrigin::Own => (false, Vec::new()),
+            // A task is done only when every source has been read.
+            BackupOrigin::Requested { .. } if self.request.skips_prefetched => (true, Vec::new()),
+            BackupOrigin::Requested { tasks } => (true, tasks.clone()),
+        };
         let request = v1::CommitPointRequest {
+            requested,
+            tasks,
+            skipped_sources: self.skipped_sources.get().cloned().unwrap_or_default(),
             write_id: Some(self.engine.client.next_write_id()),
             epoch: self.session.epoch.get(),
             lease_id,

@@ -22,7 +22,7 @@ impl Engine {
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
-        let mut point = self.run_confirmed(request, progress.clone()).await?;
+        let mut point = self.run_confirmed(request.clone(), progress.clone()).await?;
         // An item was renamed during the backup. The next backup finds it under its new name.
         for _ in 0..FOLLOW_UP_BACKUPS_MAX {
             if !std::mem::take(&mut self.has_missed) {
@@ -30,7 +30,7 @@ impl Engine {
             }
             match self
                 .run_confirmed(
-                    BackupRequest { full: false, is_follow_up: true, ..request },
+                    BackupRequest { full: false, is_follow_up: true, ..request.clone() },
                     progress.clone(),
                 )
                 .await
@@ -46,7 +46,7 @@ impl Engine {
             self.refresh_recovery_key();
             match self
                 .run_confirmed(
-                    BackupRequest { full: false, is_follow_up: true, ..request },
+                    BackupRequest { full: false, is_follow_up: true, ..request.clone() },
                     progress,
                 )
                 .await
@@ -72,7 +72,7 @@ impl Engine {
     ) -> Result<v1::Point, BackupError> {
         let mut first_at: Option<String> = None;
         loop {
-            let result = self.run_with_retry(request, progress.clone()).await;
+            let result = self.run_with_retry(request.clone(), progress.clone()).await;
             let is_denied = matches!(result, Err(BackupError::Denied { .. }));
             if is_denied {
                 self.drop_unconfirmed_session();
@@ -99,7 +99,7 @@ impl Engine {
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
-        match self.run_once(request, progress.clone()).await {
+        match self.run_once(request.clone(), progress.clone()).await {
             // The coordinators were restored from a snapshot and do not know this session. No newer
             // agent has replaced this one, so it opens a new session.
             Err(error) if error.code() == Code::SessionExpired => {

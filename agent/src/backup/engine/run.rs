@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bundle::BundleIdentity;
 use point::encrypt::known_blobs::KnownBlobs;
@@ -38,6 +38,8 @@ pub(super) struct BackupRun<'a> {
     pub(super) progress: Arc<dyn Progress>,
     pub(super) spool: PathBuf,
     pub(super) started: LogTime,
+    /// The sources that are as in the previous backup, because this run does not read them.
+    pub(super) skipped_sources: OnceLock<Vec<String>>,
 }
 
 /// A source, its comparison with the previous backup and its listing issues, or the reason why it
@@ -154,6 +156,8 @@ impl BackupRun<'_> {
                 }
             }
         }
+        let skipped = surveys.iter().filter(|survey| survey.is_as_last && !survey.is_failed);
+        self.skipped_sources.get_or_init(|| skipped.map(|it| it.source.clone()).collect());
         let _closer = SourceCloseGuard(sources.clone());
         let previous =
             previous.map(|p| Arc::into_inner(p).ok_or(EncryptError::Lost)).transpose()?;

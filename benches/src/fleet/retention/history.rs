@@ -176,6 +176,7 @@ impl HistoryGenerator<'_> {
         let proofs = vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }];
         let (items, logical_bytes) = (1, BODY_BYTES as u64);
         let commit = CommitPoint {
+            origin: None,
             cluster,
             epoch,
             lease,

@@ -56,10 +56,11 @@ pub(in crate::fleet) fn measure(
     let points: Vec<&PointRow> = state.points(&cluster.id).collect();
     let first = state.log_time().as_millis() - u64::from(POINTS) * HOUR_MS;
     let times = (0..).map(|hour| LogTime::from_millis(first + hour * HOUR_MS));
-    let year = points
-        .iter()
-        .zip(times)
-        .map(|(p, committed)| RetentionCandidate { committed, proofs: &p.proofs });
+    let year = points.iter().zip(times).map(|(p, committed)| RetentionCandidate {
+        committed,
+        proofs: &p.proofs,
+        is_requested: false,
+    });
     let policies = PolicyFile::parse("default", DEFAULT)?.policies;
     let mut kept = BTreeSet::new();
     let keep = policies.list.first().context("the default has a policy")?.keep;

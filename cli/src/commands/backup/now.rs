@@ -1,20 +1,22 @@
-//! `strongroom backup now`: triggers a backup through the local agent's Unix socket.
+//! `strongroom backup now`: asks for a backup through the coordinators, or through the local agent's
+//! Unix socket.
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use client::backup::PointView;
 use client::backup::{self, BackupOptions, BackupReport};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 
+use crate::commands::task::TaskArgs;
 use crate::context::Context;
 use crate::output::count;
 use crate::size;
 
 /// Selects the agent. The flags are mutually exclusive.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
+#[group(multiple = false)]
 pub struct AgentArgs {
     /// Path to the agent's Unix socket
     #[arg(long, env = "STRONGROOM_SOCKET", value_name = "PATH")]
@@ -26,18 +28,26 @@ pub struct AgentArgs {
 
 /// Arguments of `backup now`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("clusters").args(TaskArgs::TARGET_FLAGS).multiple(true)
+    .conflicts_with_all(["socket", "config", "limit_rate", "full"])))]
 #[command(after_help = "Examples:
+  # Back up one cluster, from any machine
+  strongroom backup now --cluster harbour
+  # Back up all production clusters
+  strongroom backup now -l env=prod
   # Take a backup on the agent's host
   strongroom backup now --config /etc/strongroom/agent.toml
   # Upload everything again, at a limited rate
   strongroom backup now --config /etc/strongroom/agent.toml --full --limit-rate 16MiB")]
 pub struct NowArgs {
     #[command(flatten)]
+    task: TaskArgs,
+    #[command(flatten)]
     agent: AgentArgs,
-    /// Maximum upload rate per second, such as 16MiB [default: the agent's setting]
+    /// Maximum upload rate per second of the local agent, such as 16MiB [default: the agent's setting]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub limit_rate: Option<u64>,
-    /// Take a full backup: encrypt and upload all data again
+    /// Take a full backup with the local agent: encrypt and upload all data again
     #[arg(long)]
     pub full: bool,
 }
@@ -51,10 +61,17 @@ struct NowView<'a> {
 }
 
 pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
+    if let Some(request) = arguments.task.request(proto::v1::TaskKind::Backup)? {
+        return arguments.task.run(&request, context).await;
+    }
     let socket = match (arguments.agent.socket, &arguments.agent.config) {
         (Some(socket), _) => socket,
         (None, Some(config)) => agent::config::Config::load(config)?.socket,
-        (None, None) => return Err(Error::usage("pass --socket or --config")),
+        (None, None) => {
+            return Err(Error::usage("no cluster, --config or --socket is given").with_remedy(
+                "pass --cluster, -l or --all; on an agent's host, pass --config or --socket",
+            ));
+        }
     };
     context.set_interrupt_message(
         "interrupted: if the agent has started the backup, it continues. Check with `strongroom backup list`",

@@ -25,6 +25,11 @@ fn read(path: &Path) -> Result<Vec<ClusterListEntry>> {
     let text = InputLimit::CLUSTER_LIST
         .read_text(path)
         .map_err(|error| Error::io("read", path, &error))?;
+    parse(path, &text)
+}
+
+/// Parses the content of the file at `path`.
+pub(crate) fn parse(path: &Path, text: &str) -> Result<Vec<ClusterListEntry>> {
     let wrong = |why: String| {
         Error::new(Code::InvalidConfig, format!("{}: {why}", escape::path(path))).with_remedy(
             "the file must contain a `clusters:` list; each entry has a `name:` and optional \
@@ -32,8 +37,8 @@ fn read(path: &Path) -> Result<Vec<ClusterListEntry>> {
         )
     };
     // Omit the source snippet, because a file passed by mistake may contain secrets.
-    let file: ClusterListFile = serde_saphyr::from_str(&text)
-        .map_err(|error| wrong(error.without_snippet().to_string()))?;
+    let file: ClusterListFile =
+        serde_saphyr::from_str(text).map_err(|error| wrong(error.without_snippet().to_string()))?;
     let mut names = BTreeSet::new();
     for entry in &file.clusters {
         check_cluster_name(&entry.name).map_err(|error| wrong(error.to_string()))?;

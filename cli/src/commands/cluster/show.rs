@@ -13,6 +13,7 @@ use crate::commands::backup::hold::hold_rows;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::views::policy::{ClusterVerdictText, labels_text};
+use crate::views::protection::describe_protection;
 use crate::views::{
     self, ClusterText, describe_problems, point_rows, revoked_line, show_with_warnings,
 };
@@ -90,7 +91,13 @@ fn describe(view: &ClusterDetailView, zone: &TimeZone, now: LogTime) -> String {
         }
         text += &format!("\nSources in the newest backup:\n{}", rows.render());
     }
-    if let Some(ClusterPolicyView { file, verdict }) = &view.policy {
+    if let Some(protection) = &cluster.protection {
+        let active =
+            view.policy.as_ref().and_then(|it| it.file.as_deref().zip(it.time_zone.as_deref()));
+        let section = describe_protection(protection, active.unwrap_or_default(), zone);
+        text += &format!("\nSchedules, RPO and drills:\n{section}");
+    }
+    if let Some(ClusterPolicyView { file, verdict, .. }) = &view.policy {
         text += &format!(
             "\nRetention:\n{}",
             verdict.describe_rule_origins(file.as_deref().unwrap_or_default(), zone)

@@ -1,14 +1,16 @@
-//! `strongroom policy show`: shows the active retention policies, and which of a cluster's backups
-//! they keep or prune.
+//! `strongroom policy show`: shows the active policies, whether the agents have applied them, and
+//! which of a cluster's backups they keep or prune.
 
 use clap::Args;
 use client::policies::RetentionScope;
+use client::policies::views::ClusterVerdictView;
 use client::{Result, datetime};
 use proto_types::LogTime;
 
 use crate::context::Context;
 use crate::selector::ClusterArgs;
 use crate::views::policy::{ClusterVerdictText, PolicySetText};
+use crate::views::protection::{describe_protection, describe_rollout};
 
 /// Arguments of `policy show`.
 #[derive(Debug, Args)]
@@ -42,9 +44,14 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let zone = context.now.time_zone();
     let since = datetime::local(LogTime::from_millis(view.since_ms), zone);
     context.screen.show(&view, |view| {
-        let file = view.in_force.as_ref().map_or("", |set| &set.file);
+        let active = view.in_force.as_ref().map_or(("", ""), |set| (&*set.file, &*set.time_zone));
+        let describe = |cluster: &ClusterVerdictView| {
+            let protection = cluster.protection.as_ref();
+            let protection = protection.map(|it| describe_protection(it, active, zone));
+            cluster.describe_rule_origins(active.0, zone) + &protection.unwrap_or_default()
+        };
         let clusters = view.cluster.iter().chain(&view.clusters);
-        let clusters: Vec<String> = clusters.map(|cluster| cluster.describe_rule_origins(file, zone)).collect();
+        let clusters: Vec<String> = clusters.map(describe).collect();
         let mut text = match &view.in_force {
             _ if !clusters.is_empty() => clusters.join("\n"),
             Some(set) => {
@@ -55,6 +62,10 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
                      for a starting point\n"
                 .to_owned(),
         };
+        let rollout = view.rollout.as_ref().filter(|_| view.cluster.is_none());
+        if let Some(lines) = rollout.map(describe_rollout).filter(|lines| !lines.is_empty()) {
+            text += &format!("\n{lines}");
+        }
         if let Some((set, act)) = view.waiting.as_ref().zip(view.act) {
             let file = &set.file;
             text += &format!("{file} is pending as change {act}: run `strongroom pending show {act}`\n");

@@ -7,6 +7,7 @@ use proto_types::{LogTime, count};
 
 use super::{RuleText, labels_text, rules_text};
 use crate::output::TextTable;
+use crate::views::protection::describe_setting_changes;
 use crate::views::size;
 
 /// Maximum number of sequence number ranges in a table cell.
@@ -86,7 +87,7 @@ impl ClusterVerdictText for ClusterVerdictView {
         let all = count(self.points, "backup");
         let Some((name, most)) = self.now.time_zone.as_ref().zip(self.now.points_most) else {
             return format!(
-                "{head}: no policy selects this cluster, so all backups are kept ({all})\n{points}"
+                "{head}: no policy sets `keep` for this cluster, so all backups are kept ({all})\n{points}"
             );
         };
         let mut rows = TextTable::new(&["KEEP", "POLICY", "DEFINED IN", "OVERRIDES"]);
@@ -143,9 +144,12 @@ impl VerdictsText for VerdictsView {
             }
             points += &cluster.point_rows(zone);
         }
-        let mut text = match rows.is_empty() {
+        let mut text =
+            describe_setting_changes(self.setting_changes.as_deref().unwrap_or_default());
+        text += &match rows.is_empty() {
             true => {
-                format!("nothing changes for {}\n", count(self.clusters.len() as u64, "cluster"))
+                let clusters = count(self.clusters.len() as u64, "cluster");
+                format!("retention is unchanged for {clusters}\n")
             }
             false => rows.render(),
         };

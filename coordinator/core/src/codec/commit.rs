@@ -4,7 +4,8 @@ use prost::{Message, Oneof};
 use proto_types::{Epoch, LogTime, NodeId, Sequence};
 
 use super::DecodeError;
-use super::convert::{ENTRY, wire_value};
+use super::convert::{ENTRY, WireValue, wire_value};
+use super::tasks::WireCommitOrigin;
 use super::wire::{
     FieldLocation, WireId, WireProof, array, id, id_or_none, ids, present, put_ids, put_or_none,
 };
@@ -33,6 +34,8 @@ pub(super) struct WireCommitPoint {
     items: u64,
     #[prost(uint64, tag = "11")]
     logical_bytes: u64,
+    #[prost(message, optional, tag = "12")]
+    origin: Option<WireCommitOrigin>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -110,6 +113,7 @@ fn put_commit(commit: &CommitPoint) -> WireCommitPoint {
         proofs: commit.proofs.iter().map(WireProof::put).collect(),
         items: commit.items,
         logical_bytes: commit.logical_bytes,
+        origin: commit.origin.to_wire(),
     }
 }
 
@@ -139,6 +143,7 @@ fn get_commit(wire: WireCommitPoint) -> Result<CommitPoint, DecodeError> {
         proofs: proofs.collect::<Result<_, _>>()?,
         items: wire.items,
         logical_bytes: wire.logical_bytes,
+        origin: WireValue::from_wire(at("origin"), wire.origin)?,
     })
 }
 

@@ -85,6 +85,11 @@ macro_rules! wire_messages {
             $($done)* $name $tag (message, optional) Option<$type>;
         ] $($rest)*);
     };
+    (@parse $head:tt [$($done:tt)*] list<$type:ident> $name:ident = $tag:tt; $($rest:tt)*) => {
+        wire_messages!(@parse $head [
+            $($done)* $name $tag (message, repeated) Vec<$type>;
+        ] $($rest)*);
+    };
     (@parse $head:tt [$($done:tt)*] optional $kind:ident $name:ident = $tag:tt; $($rest:tt)*) => {
         wire_messages!(@parse $head [
             $($done)* $name $tag ($kind, optional) Option<wire_messages!(@type $kind)>;
@@ -140,7 +145,7 @@ macro_rules! unchanged {
     )* };
 }
 
-unchanged!(bool, u32, u64, String, Vec<u8>, BTreeMap<String, String>);
+unchanged!(bool, u32, u64, String, Vec<u8>, Vec<String>, BTreeMap<String, String>);
 
 /// Implements [`WireValue`] for wrappers of `u64`. An optional value is stored as 0 if it is `None`.
 macro_rules! numbers {
@@ -213,3 +218,18 @@ impl<T: WireValue<W>, W> WireValue<W> for Box<T> {
         T::from_wire(at, wire).map(Box::new)
     }
 }
+
+/// Implements [`WireValue`] for lists of messages, which `wire_messages` declares as `list<Wire>`.
+macro_rules! wire_lists {
+    ($($domain:ty as $wire:ty),*) => { $(
+        $crate::codec::convert::wire_value!(
+            Vec<$domain> as Vec<$wire>,
+            |list| list.iter().map($crate::codec::convert::WireValue::to_wire).collect(),
+            |at, wire| {
+                let item = |wire| $crate::codec::convert::WireValue::from_wire(at, wire);
+                wire.into_iter().map(item).collect()
+            }
+        );
+    )* };
+}
+pub(super) use wire_lists;

@@ -127,4 +127,8 @@ outcome_kinds! {
     121 => PointsRemoved { removed: done }
     122 => AgentRecorded {}
     123 => EnrollTokenRevoked {}
+    130 => TaskCreated { task: index }
+    131 => TaskUpdated { is_running: flag }
+    132 => TaskRunsEnded { ended: done }
+    133 => DrillRecorded {}
 }

@@ -137,4 +137,6 @@ refusal_kinds! {
     99 => UploadFirst {}
     110 => HoldStands {}
     120 => ClusterNameUnavailable { name: text }
+    130 => TaskUnknown { task: have }
+    131 => NoClusterSelected {}
 }

@@ -6,7 +6,10 @@ use proto_types::LogTime;
 
 use super::convert::{ENTRY, WireValue};
 use super::wire::{self, FieldLocation, WireId, id_or_none, present};
-use super::{DecodeError, audit, bucket, commands, commit, delayed, enrollment, keys, retention};
+use super::{
+    DecodeError, audit, bucket, commands, commit, delayed, enrollment, history, keys, retention,
+    tasks,
+};
 use crate::command::{Command, Request, with_wire_commands};
 
 /// Generates the request message, its `oneof` of commands, and the conversions of [`Command`].

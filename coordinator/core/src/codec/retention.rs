@@ -11,8 +11,9 @@ use super::wire::{FieldLocation, WireId, id};
 use super::{DecodeError, delayed};
 use crate::command::{RemovePoints, SetLabels, SetPolicies};
 use crate::model::{
-    ActivePolicies, PolicySelector, PolicySelectorTerm, PolicyTimeZone, RetentionPolicies,
-    RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState, SequenceRange,
+    ActivePolicies, PolicySelector, PolicySelectorTerm, PolicyTimeZone, ProtectionSettings,
+    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState,
+    SequenceRange,
 };
 
 const DATA_NAME: &str = "policy";
@@ -46,10 +47,26 @@ struct WirePolicy {
     /// The policy file line of each value in `keep`.
     #[prost(uint32, repeated, tag = "4")]
     lines: Vec<u32>,
+    /// Absent if the policy sets only retention.
+    #[prost(message, optional, tag = "5")]
+    protection: Option<WireProtection>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireTerm {
+struct WireProtection {
+    #[prost(string, tag = "1")]
+    schedule: String,
+    #[prost(uint64, tag = "2")]
+    rpo_seconds: u64,
+    #[prost(uint64, tag = "3")]
+    drill_seconds: u64,
+    /// The policy file line of each of the fields above.
+    #[prost(uint32, repeated, tag = "4")]
+    lines: Vec<u32>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireTerm {
     #[prost(string, tag = "1")]
     key: String,
     /// Sorted in ascending order.
@@ -63,17 +80,42 @@ wire_value!(SetPolicies as WirePolicies, |command| put_policies(&command.policie
     Ok(SetPolicies { policies: get_policies(&wire)? })
 });
 
+pub(super) fn put_term(key: &str, term: &PolicySelectorTerm) -> WireTerm {
+    let values = term.values.iter().cloned().collect();
+    WireTerm { key: key.to_owned(), values, is_negated: term.is_negated }
+}
+
+pub(super) fn get_term(wire: &WireTerm) -> (String, PolicySelectorTerm) {
+    let values = wire.values.iter().cloned().collect();
+    (wire.key.clone(), PolicySelectorTerm { values, is_negated: wire.is_negated })
+}
+
+fn put_protection(settings: &ProtectionSettings) -> Option<WireProtection> {
+    (!settings.is_empty()).then(|| WireProtection {
+        schedule: settings.schedule.clone(),
+        rpo_seconds: settings.rpo_seconds,
+        drill_seconds: settings.drill_seconds,
+        lines: settings.lines.to_vec(),
+    })
+}
+
+fn get_protection(wire: Option<&WireProtection>) -> Option<ProtectionSettings> {
+    let Some(wire) = wire else { return Some(ProtectionSettings::default()) };
+    Some(ProtectionSettings {
+        schedule: wire.schedule.clone(),
+        rpo_seconds: wire.rpo_seconds,
+        drill_seconds: wire.drill_seconds,
+        lines: wire.lines.as_slice().try_into().ok()?,
+    })
+}
+
 pub(super) fn put_policies(policies: &RetentionPolicies) -> WirePolicies {
-    let term = |(key, term): (&String, &PolicySelectorTerm)| WireTerm {
-        key: key.clone(),
-        values: term.values.iter().cloned().collect(),
-        is_negated: term.is_negated,
-    };
     let policy = |policy: &RetentionPolicyDefinition| WirePolicy {
         name: policy.name.clone(),
-        terms: policy.clusters.0.iter().map(term).collect(),
+        terms: policy.clusters.0.iter().map(|(key, term)| put_term(key, term)).collect(),
         keep: RetentionRule::ALL.map(|rule| policy.keep.get(rule)).to_vec(),
         lines: policy.lines.to_vec(),
+        protection: put_protection(&policy.protection),
     };
     let (changes, offsets) = policies.zone.offsets().iter().copied().unzip();
     WirePolicies {
@@ -86,18 +128,15 @@ pub(super) fn put_policies(policies: &RetentionPolicies) -> WirePolicies {
 }
 
 pub(super) fn get_policies(wire: &WirePolicies) -> Result<Arc<RetentionPolicies>, DecodeError> {
-    let term = |wire: &WireTerm| {
-        let values = wire.values.iter().cloned().collect();
-        (wire.key.clone(), PolicySelectorTerm { values, is_negated: wire.is_negated })
-    };
     let policy = |wire: &WirePolicy| {
         let numbers = RetentionRule::ALL.into_iter().zip(&wire.keep);
         Some(RetentionPolicyDefinition {
             name: wire.name.clone(),
-            clusters: PolicySelector(wire.terms.iter().map(term).collect()),
+            clusters: PolicySelector(wire.terms.iter().map(get_term).collect()),
             keep: numbers
                 .fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, *number)),
             lines: wire.lines.as_slice().try_into().ok()?,
+            protection: get_protection(wire.protection.as_ref())?,
         })
     };
     let read = || {

@@ -11,7 +11,8 @@
 //! snapshot records, the CA, join tokens, the audit log, principals, enrollment tokens, pending
 //! enrollments, the delay for pending changes, pending changes, former recovery keys, attested
 //! shares, key rotation orders, lineages, holds, key erasures, former CAs, principals that have
-//! migrated to the current CA, and retention policies.
+//! migrated to the current CA, policies, tasks, task runs, backup coverage, drills and agent
+//! schedules.
 
 use std::borrow::Cow;
 use std::io::{Read, Write};
@@ -33,6 +34,7 @@ use required_bundles::{RequiredBundlesDecoder, RequiredBundlesEncoder};
 use rows::{StateRow, WireEnd, WireRow};
 
 mod joining;
+mod management;
 mod point;
 mod required_bundles;
 mod rows;
@@ -172,6 +174,7 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     if state.retention != RetentionState::default() {
         writer.row(StateRow::Retention(retention::put_row(&state.retention)))?;
     }
+    management::rows(state).try_for_each(|row| writer.row(row))?;
     let rows = writer.rows;
     writer.row(StateRow::End(WireEnd { rows }))?;
     writer.flush()
@@ -507,6 +510,11 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
             }
             state.retention = retention::get_row(&row)?;
         }
+        StateRow::Task(_)
+        | StateRow::TaskRun(_)
+        | StateRow::Coverage(_)
+        | StateRow::Drills(_)
+        | StateRow::AgentSchedules(_) => management::add(state, row)?,
         // `read` handles these rows.
         StateRow::Point(_) | StateRow::End(_) => {
             return Err(contradiction("unexpected row after the last row"));

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use prost::Message;
 use proto_types::{
-    BundleId, BundleKind, ClusterId, DekId, FleetId, LeaseId, Level, NodeId, SessionId, Severity,
-    SigningPublicKey,
+    BundleId, BundleKind, ClusterId, DekId, DrillDepth, FleetId, LeaseId, Level, NodeId, SessionId,
+    Severity, SigningPublicKey,
 };
 
 use super::DecodeError;
@@ -14,7 +14,7 @@ use super::convert::wire_value;
 use crate::command::UploadEnd;
 use crate::model::{
     AgentInstanceId, BundleHome, BundlePrefix, ClockJump, FindingKey, FindingScope, NodeState,
-    OperatorRole, Proof, ProofState, ReadPurpose, RecoveryPublicKey,
+    OperatorRole, Proof, ProofState, ReadPurpose, RecoveryPublicKey, TaskKind, TaskRunState,
 };
 
 /// The data type and field name to report in a decoding error.
@@ -138,7 +138,10 @@ macro_rules! wire_words {
 
 wire_words! {
     UploadEnd { Abandoned = 1 Failed = 2 }
-    ReadPurpose { Restore = 1 Export = 2 Drill = 3 Snapshot = 4 }
+    ReadPurpose { Restore = 1 Export = 2 Drill = 3 Snapshot = 4 Read = 5 }
+    TaskKind { Backup = 1 Drill = 2 }
+    TaskRunState { Pending = 1 Running = 2 Succeeded = 3 Failed = 4 Expired = 5 Canceled = 6 Unsupported = 7 }
+    DrillDepth { Decrypt = 1 Validate = 2 Restore = 3 }
     Severity { Info = 1 Warning = 2 Critical = 3 }
     NodeState { Admitted = 1 Removed = 2 }
     BundleHome { Disks = 1 Bucket = 2 }

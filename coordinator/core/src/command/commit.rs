@@ -1,6 +1,6 @@
 //! The command that commits a backup.
 
-use proto_types::{BundleId, ClusterId, Epoch, LeaseId, LogTime, NodeId, Sequence};
+use proto_types::{BundleId, ClusterId, Epoch, LeaseId, LogIndex, LogTime, NodeId, Sequence};
 
 use crate::model::{BundlePrefix, DroppedBundles, Proof, ProofState};
 
@@ -28,6 +28,19 @@ pub struct CommitPoint {
     pub items: u64,
     /// Total plaintext size of the items.
     pub logical_bytes: u64,
+    /// `None` below [`crate::MANAGEMENT_LEVEL`], and if it would be the default.
+    pub origin: Option<CommitOrigin>,
+}
+
+/// Why a backup was taken, and which sources it did not read.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CommitOrigin {
+    /// Whether a task or a policy's schedule asked for the backup.
+    pub is_requested: bool,
+    /// The running tasks that succeed if the backup is complete.
+    pub tasks: Vec<LogIndex>,
+    /// Sources that are as in the previous backup, because they were not read.
+    pub skipped_sources: Vec<String>,
 }
 
 impl CommitPoint {
@@ -65,7 +78,8 @@ impl CommitPoint {
         }
     }
 
-    /// Returns an upper bound on the log entry's size in bytes, excluding inline bundles.
+    /// Returns an upper bound on the log entry's size in bytes, excluding inline bundles and
+    /// the origin.
     ///
     /// `apply` rejects commits above [`crate::limits::COMMIT_BYTES_MAX`]. An agent checks this
     /// before it encrypts a repack that would drop too many bundles at once.

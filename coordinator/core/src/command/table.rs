@@ -17,7 +17,9 @@ use super::audit::{
     Act, added_node_subject, always, by_others, cluster_subject, finding_subject, if_refused,
     keys_act, keys_subject, principal_subject, retention_set, token_label,
 };
-use crate::levels::{CATALOG_LEVEL, PROTECTION_LEVEL, RETENTION_LEVEL, TOKEN_MANAGEMENT_LEVEL};
+use crate::levels::{
+    CATALOG_LEVEL, MANAGEMENT_LEVEL, PROTECTION_LEVEL, RETENTION_LEVEL, TOKEN_MANAGEMENT_LEVEL,
+};
 use crate::model::{AuditSubject, BundleHome, DelayedAct, EnrollGrant, Outcome, ReadPurpose};
 use crate::state::State;
 // The table refers to the payload type of every command.
@@ -153,7 +155,10 @@ commands! {
     CommitPoint(Box<CommitPoint>) {
         wire: message commit::WireCommitPoint = 22,
         name: "commit_point",
-        level: Level::new(if command.has_inline_bundles() { 2 } else { 1 }),
+        level: match command.origin {
+            Some(_) => MANAGEMENT_LEVEL,
+            None => Level::new(if command.has_inline_bundles() { 2 } else { 1 }),
+        },
         audit: always("commit-point"),
         subject: AuditSubject {
             sequence: Some(command.sequence),
@@ -165,7 +170,7 @@ commands! {
     OpenReadLease(OpenReadLease) {
         wire: message commands::WireOpenReadLease = 23,
         name: "open_read_lease",
-        level: Level::new(1),
+        level: if command.purpose == ReadPurpose::Read { MANAGEMENT_LEVEL } else { Level::new(1) },
         audit: always("open-read-lease"),
         subject: {
             let purpose = match command.purpose {
@@ -173,6 +178,7 @@ commands! {
                 ReadPurpose::Export => "export",
                 ReadPurpose::Drill => "drill",
                 ReadPurpose::Snapshot => "snapshot",
+                ReadPurpose::Read => "read",
             };
             let sequence = Some(command.sequence);
             AuditSubject { sequence, ..AuditSubject::cluster(command.cluster) }.with_text(purpose)
@@ -644,11 +650,17 @@ commands! {
     SetPolicies(SetPolicies) {
         wire: message retention::WirePolicies = 120,
         name: "set_policies",
-        level: RETENTION_LEVEL,
+        level: match command.policies.list.iter().all(|policy| policy.protection.is_empty()) {
+            true => RETENTION_LEVEL,
+            false => MANAGEMENT_LEVEL,
+        },
         audit: always("apply-policy"),
         subject: {
             let policies = command.policies.list.iter();
-            let policies = policies.map(|policy| format!("{} ({})", policy.name, policy.keep));
+            let policies = policies.map(|policy| {
+                let rules = format!("{}{}", policy.keep, policy.protection);
+                format!("{} ({})", policy.name, rules.trim_start_matches(", "))
+            });
             AuditSubject::text(&retention_set(outcome, policies))
         },
     }
@@ -683,5 +695,69 @@ commands! {
         level: PROTECTION_LEVEL,
         audit: if_refused("record-agent"),
         subject: AuditSubject::cluster(command.cluster),
+    }
+
+    /// Records the schedules that a cluster's agent follows.
+    RecordSchedules(RecordSchedules) {
+        wire: message history::WireRecordSchedules = 130,
+        name: "record_schedules",
+        level: MANAGEMENT_LEVEL,
+        audit: if_refused("record-schedules"),
+        subject: AuditSubject::cluster(command.cluster),
+    }
+
+    /// Asks the agents of the selected clusters for a backup or a drill.
+    CreateTask(CreateTask) {
+        wire: message tasks::WireCreateTask = 131,
+        name: "create_task",
+        level: MANAGEMENT_LEVEL,
+        audit: always("create-task"),
+        subject: match command.clusters.as_slice() {
+            [cluster] => AuditSubject::cluster(*cluster),
+            _ => AuditSubject::default(),
+        },
+    }
+
+    /// Starts, renews or fails an agent's run of a task.
+    UpdateTask(UpdateTask) {
+        wire: message tasks::WireUpdateTask = 132,
+        name: "update_task",
+        level: MANAGEMENT_LEVEL,
+        audit: if command.error.is_empty() { if_refused("start-task") } else { always("fail-task") },
+        subject: AuditSubject::cluster(command.cluster)
+            .with_text(format!("task {} {}", command.task, command.error).trim_end()),
+    }
+
+    /// Cancels the runs of a task that have not started.
+    CancelTask(TaskRef) {
+        wire: message tasks::WireTaskRef = 133,
+        name: "cancel_task",
+        level: MANAGEMENT_LEVEL,
+        audit: always("cancel-task"),
+        subject: AuditSubject::text(&format!("task {}", command.task)),
+    }
+
+    /// Ends the runs of a task whose agents have been offline for too long. Proposed by the leader.
+    ExpireTask(TaskRef) {
+        wire: message tasks::WireTaskRef = 134,
+        name: "expire_task",
+        level: MANAGEMENT_LEVEL,
+        audit: always("expire-task"),
+        subject: AuditSubject::text(&format!("task {}", command.task)),
+    }
+
+    /// Records the signed result of a drill.
+    RecordDrill(Box<RecordDrill>) {
+        wire: message history::WireRecordDrill = 135,
+        name: "record_drill",
+        level: MANAGEMENT_LEVEL,
+        audit: always("record-drill"),
+        subject: {
+            let result = &command.result;
+            let verdict = if result.has_passed() { "passed" } else { &result.error };
+            let (depth, items, ms) = (result.depth.as_str(), result.items, result.duration_ms);
+            AuditSubject { sequence: Some(result.sequence), ..AuditSubject::cluster(command.cluster) }
+                .with_text(&format!("{depth}, {items} items, {ms} ms: {verdict}"))
+        },
     }
 }

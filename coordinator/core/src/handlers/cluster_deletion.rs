@@ -6,7 +6,7 @@
 use proto_types::{BundleId, ClusterId, LogIndex, Sequence};
 
 use super::context::ApplyContext;
-use super::{enrollment, holds, leases, pending_queue};
+use super::{enrollment, holds, leases, pending_queue, tasks};
 use crate::levels::{CATALOG_LEVEL, RETENTION_LEVEL};
 use crate::model::{
     BundleFacts, BundleHome, Event, FindingScope, ObjectRow, PrincipalId, PrunedObject,
@@ -52,6 +52,10 @@ pub(crate) fn delete_cluster(
         context.events.push(Event::FindingCleared { key });
     }
     holds::forget(state, cluster);
+    tasks::forget(state, *cluster);
+    state.coverage.remove(cluster);
+    state.drills.remove(cluster);
+    state.agent_schedules.remove(cluster);
     state.succession.moved.remove(&PrincipalId::Agent(*cluster));
     enrollment::revoke_deleted(state, &PrincipalId::Agent(*cluster));
     state.clusters.remove(cluster);

@@ -14,12 +14,13 @@ use imbl::OrdSet;
 use proto_types::{BundleId, PointStatement, Sequence};
 
 use super::context::ApplyContext;
-use super::{bucket, leases, lineage};
+use super::{bucket, leases, lineage, tasks};
 use crate::command::{CommitContent, CommitPoint};
+use crate::levels::MANAGEMENT_LEVEL;
 use crate::limits;
 use crate::model::{
     BundleRow, Cluster, ClusterHead, Event, Field, LeaseEnd, Limit, Outcome, PointRow, Proof,
-    ProofState, Refusal, check_limit, is_word,
+    ProofState, Refusal, TaskKind, TaskRunState, check_limit, is_word,
 };
 use crate::state::State;
 use crate::state::preconditions::{require_cluster, require_epoch, require_fleet};
@@ -277,7 +278,11 @@ fn install(
         logical_bytes: command.logical_bytes,
         stored_bytes_added,
         statement: prepared.statement,
+        is_requested: command.origin.as_ref().is_some_and(|origin| origin.is_requested),
     };
+    if state.level >= MANAGEMENT_LEVEL {
+        record_origin(state, &cluster, &row, command);
+    }
     let outcome = committed_outcome(&row);
     cluster.head = ClusterHead { sequence: row.sequence, manifest: Some(row.manifest) };
     state.clusters.insert(cluster.id, Arc::new(cluster));
@@ -294,4 +299,25 @@ fn install(
     // Other uploads are based on the previous head and can never be committed, so release them now.
     leases::supersede_uploads(state, context, &command.cluster);
     outcome
+}
+
+/// Updates the cluster's backup coverage, and the runs that asked for the backup. Call it before
+/// the backup is added.
+fn record_origin(state: &mut State, cluster: &Cluster, row: &PointRow, command: &CommitPoint) {
+    let origin = command.origin.clone().unwrap_or_default();
+    let mut coverage = state.backup_coverage(cluster).into_owned();
+    let sources = row.proofs.iter().map(|Proof { source, state }| {
+        (source.as_str(), *state == ProofState::Proved && !origin.skipped_sources.contains(source))
+    });
+    coverage.record(row.committed, sources);
+    state.coverage.insert(cluster.id, Arc::new(coverage));
+    for task in origin.tasks {
+        let backup = (row.sequence, row.committed);
+        // After an incomplete backup, the agent may still take a complete one, or fails the run.
+        if let Some(run) = tasks::link_backup(state, (cluster.id, task), TaskKind::Backup, backup)
+            && row.is_proved()
+        {
+            run.state = TaskRunState::Succeeded;
+        }
+    }
 }

@@ -277,6 +277,9 @@ fn import_snapshot(
     state.act_delay = snapshot.act_delay;
     state.holds = snapshot.holds;
     state.retention = RetentionState { withdrawn: OrdMap::new(), ..snapshot.retention };
+    // Tasks are not restored, and agents report their schedules again.
+    state.coverage = snapshot.coverage;
+    state.drills = snapshot.drills;
     state.erasures = snapshot.erasures;
     // Drop the old coordinators from the CA rotation state. The new ones have certificates from the
     // newest CA.

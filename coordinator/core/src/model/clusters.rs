@@ -5,7 +5,7 @@ use std::fmt;
 
 use proto_types::{BundleId, ClusterId, Epoch, Level, LogTime, Sequence, SigningPublicKey};
 
-use crate::levels::PROTECTION_LEVEL;
+use crate::levels::{MANAGEMENT_LEVEL, PROTECTION_LEVEL};
 use crate::limits::AGENT_VERSION_BYTES_MAX;
 
 /// An ID that an agent generates at startup, which distinguishes agent instances of one cluster.
@@ -79,6 +79,11 @@ impl Cluster {
     /// Returns the sequence number of the next backup.
     pub fn next_sequence(&self) -> Sequence {
         self.head.sequence.max(self.sequence_floor).next()
+    }
+
+    /// Whether the cluster has an agent that is too old to follow schedules and run tasks.
+    pub fn has_outdated_agent(&self) -> bool {
+        self.instance.is_some() && self.agent.as_ref().is_none_or(|it| it.level < MANAGEMENT_LEVEL)
     }
 
     /// Whether the cluster's agent detects mass deletion and mass overwrite.

@@ -30,10 +30,12 @@ pub enum ReadPurpose {
     Restore,
     /// An export to a file.
     Export,
-    /// A check that the backup can be decrypted.
+    /// A drill. Below [`crate::MANAGEMENT_LEVEL`], also any other read.
     Drill,
     /// A coordinator snapshot that includes bundles.
     Snapshot,
+    /// Any other read, such as a diff.
+    Read,
 }
 
 impl ReadPurpose {
@@ -44,6 +46,7 @@ impl ReadPurpose {
             Self::Export => "export",
             Self::Drill => "drill",
             Self::Snapshot => "snapshot",
+            Self::Read => "read",
         }
     }
 }

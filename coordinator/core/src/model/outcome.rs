@@ -267,6 +267,14 @@ pub enum Outcome {
     ActDelaySet { delay_ms: u64 },
     /// The agent's version is recorded.
     AgentRecorded,
+    /// The task was created with this ID.
+    TaskCreated { task: LogIndex },
+    /// The agent's run is now running, or has ended.
+    TaskUpdated { is_running: bool },
+    /// This many runs of the task were canceled or have expired.
+    TaskRunsEnded { ended: u64 },
+    /// The drill's result is recorded.
+    DrillRecorded,
     /// The backup is held.
     PointHeld {
         /// The hold's expiry time, which may be later than requested.

@@ -73,6 +73,8 @@ pub struct PointRow {
     /// For an unchanged backup, the cluster's signature over the [`proto_types::PointStatement`].
     /// Such a backup has no files of its own. Readers verify the signature.
     pub statement: Option<[u8; 64]>,
+    /// Whether a task or a policy's schedule asked for the backup.
+    pub is_requested: bool,
 }
 
 impl PointRow {

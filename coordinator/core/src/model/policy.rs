@@ -1,10 +1,11 @@
-//! Retention policies and their label selectors.
+//! Policies and their label selectors.
 //!
 //! Policies are additive: for each rule, a cluster gets the largest value among the policies that
 //! select it. A cluster that no policy selects keeps all backups.
 
 mod calendar;
 mod keep;
+mod protection;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,7 @@ use crate::limits::{POLICIES_MAX, POLICY_TEXT_BYTES_MAX, SELECTOR_BYTES_MAX};
 pub(crate) use calendar::CalendarPeriod;
 pub use calendar::PolicyTimeZone;
 pub use keep::{RetentionRule, RetentionRuleSet};
+pub use protection::{CronSchedule, DRILL_INTERVALS, ProtectionSettings};
 
 /// A cluster's labels, by key.
 pub type Labels = BTreeMap<String, String>;
@@ -36,10 +38,20 @@ pub struct RetentionPolicyDefinition {
     pub name: String,
     /// Selects the clusters to which the policy applies.
     pub clusters: PolicySelector,
-    /// The retention rules.
+    /// The retention rules. If there are none, the policy does not affect retention.
     pub keep: RetentionRuleSet,
     /// The file line of each rule, in the order of [`RetentionRule::ALL`].
     pub lines: [u32; RetentionRule::ALL.len()],
+    pub protection: ProtectionSettings,
+}
+
+impl RetentionPolicyDefinition {
+    /// Returns an upper bound on the encoded size of the parts that vary most.
+    pub fn bytes(&self) -> usize {
+        let protection = &self.protection;
+        self.clusters.bytes()
+            + if protection.is_empty() { 0 } else { protection.schedule.len() + 32 }
+    }
 }
 
 /// A label selector. It matches the clusters that satisfy every term.
@@ -49,7 +61,7 @@ pub struct PolicySelector(pub BTreeMap<String, PolicySelectorTerm>);
 /// A selector's requirement for one label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PolicySelectorTerm {
-    /// The label must have one of these values.
+    /// The label must have one of these values, or any value if there are none.
     pub values: BTreeSet<String>,
     /// Inverts the requirement: the label must be absent or have none of the values.
     pub is_negated: bool,
@@ -64,12 +76,18 @@ pub enum RetentionPlan<'a> {
     Rules(RetentionRuleSet, &'a PolicyTimeZone),
 }
 
+impl PolicySelectorTerm {
+    /// Returns whether a label's value, or its absence, meets the requirement.
+    pub fn matches(&self, value: Option<&String>) -> bool {
+        value.is_some_and(|value| self.values.is_empty() || self.values.contains(value))
+            != self.is_negated
+    }
+}
+
 impl PolicySelector {
     /// Returns whether the selector matches `labels`.
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|(key, term)| {
-            labels.get(key).is_some_and(|value| term.values.contains(value)) != term.is_negated
-        })
+        self.0.iter().all(|(key, term)| term.matches(labels.get(key)))
     }
 
     /// Returns an upper bound on the selector's encoded size.
@@ -97,6 +115,7 @@ impl RetentionPolicies {
             let same = |that: &RetentionPolicyDefinition| {
                 (&that.name, &that.clusters, that.keep)
                     == (&policy.name, &policy.clusters, policy.keep)
+                    && that.protection.has_same_values(&policy.protection)
             };
             other.list.iter().any(same)
         };
@@ -108,14 +127,19 @@ impl RetentionPolicies {
         let names: BTreeSet<&str> = self.list.iter().map(|policy| &*policy.name).collect();
         let is_valid = |policy: &RetentionPolicyDefinition| {
             is_word(&policy.name, POLICY_TEXT_BYTES_MAX)
-                && policy.keep.has_time_based_rule()
+                && policy.protection.is_valid()
+                && match policy.keep.rules().next() {
+                    Some(_) => policy.keep.has_time_based_rule(),
+                    None => !policy.protection.is_empty(),
+                }
                 && policy.keep.rules().all(|(rule, number)| number <= rule.max_value())
         };
         self.file.len() <= POLICY_TEXT_BYTES_MAX
             && self.list.len() <= POLICIES_MAX
             && names.len() == self.list.len()
             && self.list.iter().all(is_valid)
-            && self.list.iter().map(|p| p.clusters.bytes()).sum::<usize>() <= SELECTOR_BYTES_MAX
+            && self.list.iter().map(RetentionPolicyDefinition::bytes).sum::<usize>()
+                <= SELECTOR_BYTES_MAX
     }
 }
 
@@ -126,6 +150,7 @@ impl<'a> RetentionPlan<'a> {
             let keep = policies
                 .matching(labels)
                 .map(|policy| policy.keep)
+                .filter(RetentionRuleSet::has_time_based_rule)
                 .reduce(RetentionRuleSet::merged_with)?;
             Some(Self::Rules(keep, &policies.zone))
         };

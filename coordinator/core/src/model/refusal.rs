@@ -341,6 +341,12 @@ pub enum Refusal {
          changes"
     )]
     ActUnknown { act: LogIndex },
+    #[error("task {task} does not exist: run `strongroom task list` to list the recent tasks")]
+    TaskUnknown { task: LogIndex },
+    #[error(
+        "no cluster is selected: run `strongroom cluster list` to see the clusters and their labels"
+    )]
+    NoClusterSelected,
     #[error(
         "this change must be requested by one admin and approved by another: ask another admin"
     )]
@@ -440,9 +446,11 @@ impl Refusal {
             | Self::HoldStands => Code::Conflict,
             Self::SecondAdminNeeded => Code::PermissionDenied,
             Self::AlreadyEnrolled { .. } => Code::AlreadyExists,
-            Self::NotEnrolled { .. } | Self::NobodyWaits { .. } | Self::ActUnknown { .. } => {
-                Code::NothingMatches
-            }
+            Self::NotEnrolled { .. }
+            | Self::NobodyWaits { .. }
+            | Self::ActUnknown { .. }
+            | Self::TaskUnknown { .. }
+            | Self::NoClusterSelected => Code::NothingMatches,
         }
     }
 }
@@ -531,6 +539,9 @@ words! {
         AgentVersion = 123, "agent version", "use 1 to 64 printable ASCII characters", InvalidArgument;
         /// A cluster name that an agent chose and that no admin reviews.
         UnreviewedClusterName = 124, "cluster name", "32 hexadecimal digits could be mistaken for a cluster ID; choose another name", InvalidArgument;
+        Task = 130, "task", "use a TTL from 10 seconds to one day, name at most 256 clusters, and select a backup only for a drill of one cluster", InvalidArgument;
+        Drill = 131, "drill result", "name an existing backup with its manifest, use an error of at most 200 bytes, and sign the result", InvalidArgument;
+        Schedules = 132, "list of schedules", "use at most 96 schedules of at most 63 printable ASCII characters", InvalidArgument;
         Policies = 120, "set of policies", "run `strongroom policy check` for details", InvalidArgument;
         /// A retention change that was requested directly as a pending change, instead of with its
         /// own command.
@@ -568,6 +579,8 @@ words! {
         ActsWaiting = 51, "the number of pending changes", "cancel some first", LimitReached;
         /// Backup ranges in one prune command.
         Removed = 120, "the number of backup ranges in one prune command", "send several commands", TooLarge;
+        Tasks = 130, "the number of open tasks", "wait until some end, or cancel them", LimitReached;
+        TaskRuns = 131, "the number of clusters in all open tasks", "wait until some tasks end, or select fewer clusters", LimitReached;
         Holds = 110, "the number of held backups in this cluster", "hold fewer backups", LimitReached;
     }
     second remedy: /** What to do about it. */

@@ -8,7 +8,8 @@ use proto_types::LogTime;
 use super::rules::{BackupGrade, KeepReason};
 use super::verdicts::RetentionVerdicts;
 use crate::model::{
-    CalendarPeriod, PointRow, PolicyTimeZone, RetentionPlan, RetentionRule, RetentionRuleSet,
+    CalendarPeriod, PointRow, PolicyTimeZone, ReadPurpose, RetentionPlan, RetentionRule,
+    RetentionRuleSet,
 };
 
 impl<'a> RetentionVerdicts<'a> {
@@ -80,6 +81,8 @@ impl VerdictExplainer<'_> {
             KeepReason::BeforeShrinking => {
                 "the largest backup before the cluster shrank".to_owned()
             }
+            KeepReason::Drilled => "newest backup that passed a drill".to_owned(),
+            KeepReason::Read(ReadPurpose::Read) => "being read".to_owned(),
             KeepReason::Read(purpose) => format!("being read: {}", purpose.as_str()),
             KeepReason::StandsIn => "replaces a backup that has missing bundles".to_owned(),
             KeepReason::Awaited => {

@@ -18,11 +18,13 @@ pub struct RetentionCandidate<'a> {
     pub committed: LogTime,
     /// The status of each source.
     pub proofs: &'a [Proof],
+    /// Whether a task or a policy's schedule asked for the backup.
+    pub is_requested: bool,
 }
 
 impl<'a> From<&'a PointRow> for RetentionCandidate<'a> {
     fn from(point: &'a PointRow) -> Self {
-        Self { committed: point.committed, proofs: &point.proofs }
+        Self { committed: point.committed, proofs: &point.proofs, is_requested: point.is_requested }
     }
 }
 
@@ -48,6 +50,8 @@ pub enum KeepReason<'a> {
     Finding(&'a str),
     /// It is the largest recent backup of a cluster that has shrunk.
     BeforeShrinking,
+    /// It is the newest backup that passed a drill.
+    Drilled,
     /// It is being read.
     Read(ReadPurpose),
     /// The rules would select it in place of a backup that has missing bundles.
@@ -114,8 +118,16 @@ pub fn evaluate_rules<'a>(
     if let Some((at, _)) = whole.filter(is_passed) {
         note(at, KeepReason::LastWhole);
     }
-    for ((at, _), _) in newest_first().zip(0..keep.get(RetentionRule::Last)) {
-        note(at, KeepReason::Rule(RetentionRule::Last));
+    // Requested backups are kept in addition, so that they cannot displace the agent's own.
+    let (last, mut own) = (keep.get(RetentionRule::Last), 0);
+    for (position, (at, point)) in (0..).zip(newest_first()) {
+        if own == last {
+            break;
+        }
+        if position < last || !point.is_requested {
+            note(at, KeepReason::Rule(RetentionRule::Last));
+        }
+        own += u64::from(!point.is_requested);
     }
     let within_ms = keep.get(RetentionRule::Within).saturating_mul(1000);
     let is_within = |(_, point): &(usize, &RetentionCandidate<'_>)| {

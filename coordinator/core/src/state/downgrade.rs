@@ -10,7 +10,7 @@ use std::sync::Arc;
 use proto_types::{Level, Sequence};
 
 use super::State;
-use crate::model::{Cluster, Session};
+use crate::model::{Cluster, PointRow, ReadLease, ReadPurpose, Session, TaskTable};
 
 /// The feature level that every released CLI can read.
 pub const FIRST_RELEASE_LEVEL: Level = Level::new(6);
@@ -28,7 +28,22 @@ impl State {
         let sessions = self.sessions.iter().map(|(id, session)| (*id, without_results(session)));
         // A restore discards all enrollment tokens.
         let tokens = self.enrol_tokens.iter().filter(|(_, token)| !token.grant.is_auto_approved());
+        // Without policies, the origin of a backup has no effect.
+        let mut points = self.points.clone();
+        for (key, row) in self.points.iter().filter(|(_, row)| row.is_requested) {
+            points.insert(*key, Arc::new(PointRow { is_requested: false, ..(**row).clone() }));
+        }
+        let reads = self.reads.iter().map(|(id, lease)| match lease.purpose {
+            ReadPurpose::Read => (*id, ReadLease { purpose: ReadPurpose::Drill, ..lease.clone() }),
+            _ => (*id, lease.clone()),
+        });
         let state = Self {
+            points,
+            reads: reads.collect(),
+            // A restore discards tasks and agent schedules, and can derive the coverage.
+            tasks: TaskTable::default(),
+            agent_schedules: imbl::OrdMap::new(),
+            coverage: imbl::OrdMap::new(),
             enrol_tokens: tokens.map(|(hash, token)| (*hash, Arc::clone(token))).collect(),
             level: self.level.min(FIRST_RELEASE_LEVEL),
             clusters: clusters.collect(),
@@ -36,7 +51,7 @@ impl State {
             manual_snapshot: None,
             ..self.clone()
         };
-        // This also excludes policies. Without one no backup was pruned, so each backup still has the
+        // This also excludes drills and policies. Without a policy no backup was pruned, so each backup still has the
         // parent that level 6 requires.
         (!has_newer_content && state == state.first_release_tables()).then_some(state)
     }

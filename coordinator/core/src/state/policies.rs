@@ -91,12 +91,15 @@ impl State {
         }
     }
 
-    fn all_policies(&self) -> impl Iterator<Item = Option<&RetentionPolicies>> {
+    pub(super) fn all_policies(&self) -> impl Iterator<Item = Option<&RetentionPolicies>> {
         let waiting = self.pending_policies().map(|(_, policies)| Some(policies));
         std::iter::once(self.policies()).chain(waiting)
     }
 
-    fn all_labels<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = &'a Labels> {
+    pub(super) fn all_labels<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> impl Iterator<Item = &'a Labels> {
         let waiting = self.pending_labels(&cluster.id).map(|(_, labels)| labels);
         std::iter::once(&cluster.labels).chain(waiting)
     }

@@ -233,6 +233,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     let numbered = numbered.chain(crate::retention_changes::commands().into_iter().zip(12_001..));
     let numbered = numbered.chain(crate::retention_safety::commands().into_iter().zip(13_001..));
     let numbered = numbered.chain(crate::reusable_tokens::commands().into_iter().zip(12_701..));
+    let numbered = numbered.chain(crate::tasks::commands().into_iter().zip(14_001..));
     let carried = ("commit_point-carried", crate::inline_bundles::sample());
     let manual = ("record_manual_snapshot", Command::RecordManualSnapshot(LogIndex::new(41)));
     let numbered = numbered.chain([(carried, 8801), (manual, 12_602)]);
@@ -365,6 +366,10 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("agent_recorded".to_owned(), Outcome::AgentRecorded),
         ("enrol_token_revoked".to_owned(), Outcome::EnrollTokenRevoked),
         ("points_removed".to_owned(), Outcome::PointsRemoved { removed: 5 }),
+        ("task_created".to_owned(), Outcome::TaskCreated { task: index }),
+        ("task_updated".to_owned(), Outcome::TaskUpdated { is_running: true }),
+        ("task_runs_ended".to_owned(), Outcome::TaskRunsEnded { ended: 3 }),
+        ("drill_recorded".to_owned(), Outcome::DrillRecorded),
     ];
     let refused = |(name, refusal)| (format!("refused-{name}"), Outcome::Refused(refusal));
     outcomes.extend(refusals().into_iter().map(refused));
@@ -438,6 +443,8 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
         ("second_admin_needed", Refusal::SecondAdminNeeded),
         ("act_not_due", Refusal::ActNotDue { act: LogIndex::new(7) }),
         ("act_blocked", Refusal::ActBlocked { act: LogIndex::new(7) }),
+        ("task_unknown", Refusal::TaskUnknown { task: LogIndex::new(7) }),
+        ("no_cluster_selected", Refusal::NoClusterSelected),
         ("hold_stands", Refusal::HoldStands),
         ("cluster_name_unavailable", Refusal::ClusterNameUnavailable { name: "one".to_owned() }),
     ]
@@ -608,7 +615,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
     }
     // Every command needs a sample. The exhaustive match fails to compile until a new command is
     // listed.
-    let mut seen = [false; 54];
+    let mut seen = [false; 60];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -665,9 +672,15 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::RemovePoints(_) => 50,
             Command::RecordAgent(_) => 51,
             Command::RevokeEnrollToken(_) => 53,
+            Command::RecordSchedules(_) => 54,
+            Command::CreateTask(_) => 55,
+            Command::UpdateTask(_) => 56,
+            Command::CancelTask(_) => 57,
+            Command::ExpireTask(_) => 58,
+            Command::RecordDrill(_) => 59,
         }] = true;
     }
-    assert_eq!(seen, [true; 54]);
+    assert_eq!(seen, [true; 60]);
 }
 
 #[test]
@@ -691,6 +704,7 @@ fn frozen_outcomes_of_version_1_are_read_and_written() {
             .chain(44..=54)
             .chain(55..=58)
             .chain([110, 120, 121, 122, 123])
+            .chain(130..=133)
             .collect()
     );
 }
@@ -714,6 +728,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let retention = crate::retention_changes::state();
     let protected = crate::retention_safety::state();
     let auto_approve = crate::reusable_tokens::state();
+    let tasks = crate::tasks::state();
     let samples = [
         ("state", &state),
         ("state-members", &members),
@@ -733,6 +748,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
         ("state-retention", &retention),
         ("state-protected", &protected),
         ("state-auto-approve", &auto_approve),
+        ("state-tasks", &tasks),
     ];
     let samples = samples.map(|(name, state)| (name.to_owned(), state_bytes(state)));
     assert_matches_fixtures("state.hex", &samples);
@@ -755,6 +771,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     assert!(codec::read_state(&mut &frozen["state-retention"][..]).unwrap() == retention);
     assert!(codec::read_state(&mut &frozen["state-protected"][..]).unwrap() == protected);
     assert!(codec::read_state(&mut &frozen["state-auto-approve"][..]).unwrap() == auto_approve);
+    assert!(codec::read_state(&mut &frozen["state-tasks"][..]).unwrap() == tasks);
     assert!(state.uploads().count() > 0 && state.reads().count() > 0);
     assert!(state.findings().count() > 0 && state.session(&session(6)).is_some());
 }

@@ -71,7 +71,9 @@ const SAMPLE_LEVELS: [(u16, &str); 5] = [
     (3, "hold_point keys-erased keys-succeed_authority keys-show_authority keys-end_authority"),
     (7, "set_policies set_labels set_labels-remove remove_points"),
     (8, "record_manual_snapshot record_agent raise_finding-held remove_points-verified \
-         create_enrol_token-auto revoke_enrol_token"),
+         create_enrol_token-auto revoke_enrol_token record_schedules create_task create_task-drill \
+         update_task update_task-failed cancel_task expire_task record_drill record_drill-user \
+         commit_point-origin set_policies-protection open_read_lease-read"),
 ];
 
 /// A released command never changes its level, because older versions read exactly this set of
@@ -83,8 +85,9 @@ fn level_of_each_command_is_frozen() {
         let pinned = SAMPLE_LEVELS.iter().find(|(_, names)| names.split(' ').any(|n| n == name));
         let (level, _) = pinned.unwrap_or_else(|| panic!("add {name} to SAMPLE_LEVELS"));
         assert_eq!(request.command.level(), Level::new(*level), "{name}");
-        // Level 1 commands have tags up to 35, and have no inline bundles or backup holds.
-        let is_extended = ["commit_point-carried", "raise_finding-held"].contains(&name.as_str());
+        // Level 1 commands have tags up to 35, and have none of the later fields or values.
+        let is_extended =
+            ["-carried", "-held", "-origin", "-read"].iter().any(|it| name.ends_with(it));
         let is_old = command_tag(&tag) <= 35 && !is_extended;
         assert_eq!(request.command.level() == ONE, is_old, "{name}");
     }

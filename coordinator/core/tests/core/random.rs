@@ -7,21 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator_core::{
     AcquireEpoch, Actor, AnnounceObject, ApplyResult, AuditSender, BundleHome, ClearFinding,
     Command, EndReadLease, EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey,
-    FindingScope, LogContext, Outcome, RETENTION_LEVEL, RaiseFinding, RaiseLevel, RecordHolders,
-    RecordObjects, RemovePoints, RenewLease, Request, RetentionRule, SequenceRange, SetBundleHome,
-    State, UploadEnd, apply, codec, majority,
+    FindingScope, LogContext, MANAGEMENT_LEVEL, Outcome, RETENTION_LEVEL, RaiseFinding, RaiseLevel,
+    RecordHolders, RecordObjects, RemovePoints, RenewLease, Request, RetentionRule, SequenceRange,
+    SetBundleHome, State, TaskKind, TaskRef, UploadEnd, apply, codec, majority,
 };
 use proptest::prelude::{
     Just, ProptestConfig, Strategy, any, prop, prop_assert, prop_oneof, proptest,
 };
 use proptest::strategy::ValueTree;
-use proto_types::{BundleId, BundleKind, DekId, LeaseId, LogIndex, LogTime, NodeId, Severity};
+use proto_types::{
+    BundleId, BundleKind, DekId, DrillDepth, LeaseId, Level, LogIndex, LogTime, NodeId, Severity,
+};
 
+use crate::drills::{drill, signed};
 use crate::retention::{everywhere, set};
 use crate::scenario::{
     CommitDraft, CoreTestWorld, HOUR_MS, cluster, dek, instance, lease, open_read, open_upload,
     seq, session,
 };
+use crate::tasks::{agent_at, requested, schedules, task_of, update};
 
 /// One random step. Indexes are taken modulo the number of available choices.
 #[derive(Debug, Clone)]
@@ -47,6 +51,7 @@ enum RandomAction {
     Announce { n: u8, lease: u8, which: u8 },
     Objects { present: u32, absent: u32, gone: bool },
     Remove { n: u8, first: u8, more: u8 },
+    Task { n: u8, step: u8 },
 }
 
 fn action() -> impl Strategy<Value = RandomAction> {
@@ -55,6 +60,7 @@ fn action() -> impl Strategy<Value = RandomAction> {
     prop_oneof![
         1 => any::<bool>().prop_map(|bucket| RandomAction::Home { bucket }),
         1 => Just(RandomAction::Settle),
+        8 => (n.clone(), 0..12_u8).prop_map(|(n, step)| RandomAction::Task { n, step }),
         5 => (n.clone(), 0..3_u8, 0..6_u8).prop_map(|(n, first, more)| RandomAction::Remove { n, first, more }),
         8 => (n.clone(), id.clone(), 0..4_u8)
             .prop_map(|(n, lease, which)| RandomAction::Announce { n, lease, which }),
@@ -205,11 +211,36 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
                 vec![SequenceRange { first: seq(first.into()), last: seq((first + more).into()) }];
             Command::RemovePoints(RemovePoints { cluster: cluster(n), runs, verified: Vec::new() })
         }
+        RandomAction::Task { n, step } => task_command(world, n, step),
         RandomAction::ClockBack { ms } => {
             world.now_ms = world.now_ms.saturating_sub(ms);
             return None;
         }
     })
+}
+
+/// Returns a command that creates a task, or that refers to the newest one.
+fn task_command(world: &CoreTestWorld, n: u8, step: u8) -> Command {
+    let task = world.state.tasks().next_back().map_or(LogIndex::new(1), |(id, _)| id);
+    match step {
+        0 | 1 => Command::CreateTask(task_of(TaskKind::Backup, &[])),
+        2 => Command::CreateTask(task_of(TaskKind::Drill, &[n])),
+        3..=5 => update(n, world.epoch(n), task, ""),
+        6 => update(n, world.epoch(n), task, "busy"),
+        7 => Command::CancelTask(TaskRef { task }),
+        8 => Command::ExpireTask(TaskRef { task }),
+        9 => schedules(&format!("{n} * * * *")),
+        10 => {
+            let result = drill(
+                world,
+                n.into(),
+                DrillDepth::Validate,
+                ["", "damaged"][world.index as usize % 2],
+            );
+            Command::RecordDrill(Box::new(signed(result, Some(task))))
+        }
+        _ => requested(world, &[task]).command(),
+    }
 }
 
 fn draft(world: &CoreTestWorld, n: u8, lease: LeaseId, repack: bool) -> CommitDraft {
@@ -274,6 +305,7 @@ impl AppliedStep<'_> {
         self.leases_match_events_and_pin_bundles();
         self.only_unused_objects_are_deleted();
         self.refusals_change_nothing();
+        self.ended_runs_never_change();
         self.snapshot_round_trips();
         if let Outcome::Committed { cluster, sequence, .. } = self.applied.outcome
             && self.before.cluster(&cluster).is_some_and(|before| before.head.sequence < sequence)
@@ -389,6 +421,15 @@ impl AppliedStep<'_> {
             assert!(self.before.clusters().eq(self.after.clusters()));
             assert!(self.before.bundles().eq(self.after.bundles()));
             assert!(self.before.findings().eq(self.after.findings()));
+            assert!(self.before.tasks().eq(self.after.tasks()));
+            assert_eq!(self.before.drills(&cluster(1)), self.after.drills(&cluster(1)));
+        }
+    }
+
+    fn ended_runs_never_change(&self) {
+        for (task, _) in self.before.tasks() {
+            let mut ended = self.before.runs_of_task(task).filter(|(_, run)| !run.state.is_open());
+            assert!(ended.all(|run| self.after.runs_of_task(task).any(|after| after == run)));
         }
     }
 
@@ -429,7 +470,10 @@ struct RecordedEntry {
     applied: ApplyResult,
 }
 
-fn run(actions: &[(RandomAction, Option<(u8, u8)>)]) -> (CoreTestWorld, Vec<RecordedEntry>) {
+fn run(
+    level: Level,
+    actions: &[(RandomAction, Option<(u8, u8)>)],
+) -> (CoreTestWorld, Vec<RecordedEntry>) {
     let mut world = CoreTestWorld::empty();
     let mut log = Vec::new();
     let mut setup = vec![crate::scenario::init_fleet()];
@@ -438,7 +482,8 @@ fn run(actions: &[(RandomAction, Option<(u8, u8)>)]) -> (CoreTestWorld, Vec<Reco
         let acquire = AcquireEpoch { cluster: cluster(n), instance: instance(0) };
         setup.push(Command::AcquireEpoch(acquire));
     }
-    setup.push(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
+    setup.push(Command::RaiseLevel(RaiseLevel { to: level }));
+    setup.extend([1, 2].map(|n| agent_at(n, level)));
     setup.push(set(everywhere(&[(RetentionRule::Hourly, 1)])));
     let setup_len = setup.len();
     for at in 0..setup_len + actions.len() {
@@ -493,8 +538,9 @@ proptest! {
     #[test]
     fn invariant_r1_random_actions_keep_every_invariant_and_replay(
         actions in prop::collection::vec((action(), sender()), 1..80),
+        level in prop_oneof![Just(RETENTION_LEVEL), Just(MANAGEMENT_LEVEL)],
     ) {
-        let (world, log) = run(&actions);
+        let (world, log) = run(level, &actions);
         prop_assert!(replay(State::new(), &log) == world.state);
         // A node that starts from a snapshot of the first half reaches the same state.
         let (first, rest) = log.split_at(log.len() / 2);
@@ -513,7 +559,7 @@ fn random_actions_reach_commits_and_refusals() {
     let (mut commits, mut refusals, mut deepest, mut gone) = (0, 0, 0, 0);
     for _ in 0..20 {
         let actions = strategy.new_tree(&mut runner).unwrap().current();
-        let (world, log) = run(&actions);
+        let (world, log) = run(RETENTION_LEVEL, &actions);
         for entry in &log {
             commits += usize::from(matches!(entry.applied.outcome, Outcome::Committed { .. }));
             refusals += usize::from(entry.applied.outcome.refusal().is_some());

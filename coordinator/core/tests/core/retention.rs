@@ -25,7 +25,13 @@ pub(crate) fn keep(rules: &[(RetentionRule, u64)]) -> RetentionRuleSet {
 /// Returns one policy that applies to all clusters, in UTC.
 pub(crate) fn everywhere(rules: &[(RetentionRule, u64)]) -> RetentionPolicies {
     let (name, clusters) = ("everywhere".to_owned(), PolicySelector::default());
-    let list = vec![RetentionPolicyDefinition { name, clusters, keep: keep(rules), lines: [5; 7] }];
+    let list = vec![RetentionPolicyDefinition {
+        protection: Default::default(),
+        name,
+        clusters,
+        keep: keep(rules),
+        lines: [5; 7],
+    }];
     RetentionPolicies { file: "fleet.yaml".to_owned(), zone: zone("UTC"), list }
 }
 

@@ -41,6 +41,7 @@ fn with_label_policy(
         clusters,
         keep: keep(rules),
         lines: [9; 7],
+        protection: Default::default(),
     });
     policies
 }

@@ -236,8 +236,10 @@ fn retained_points(
     keep: RetentionRuleSet,
     zone: &PolicyTimeZone,
 ) -> Vec<SimulatedPoint> {
-    let all: Vec<_> =
-        points.iter().map(|p| RetentionCandidate { committed: p.1, proofs: &p.2 }).collect();
+    let all: Vec<_> = points
+        .iter()
+        .map(|p| RetentionCandidate { committed: p.1, proofs: &p.2, is_requested: false })
+        .collect();
     let mut places = BTreeSet::new();
     evaluate_rules(&all, keep, zone, &mut |at, _| _ = places.insert(at));
     places.into_iter().map(|at| points[at].clone()).collect()

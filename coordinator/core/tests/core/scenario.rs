@@ -295,6 +295,7 @@ impl CommitDraft {
         let key_bundle = head.map_or(BundleId::ZERO, |head| head.key_bundle);
         Self {
             commit: CommitPoint {
+                origin: None,
                 cluster: cluster(n),
                 epoch: world.epoch(n),
                 lease,

@@ -1,10 +1,13 @@
 //! Handler for `CommitPoint`: validates the content of a new backup and commits it.
 
-use coordinator_core::{AddedBundle, ChangedContent, Command, CommitContent, CommitPoint, Outcome};
+use coordinator_core::{
+    AddedBundle, ChangedContent, Command, CommitContent, CommitOrigin, CommitPoint,
+    MANAGEMENT_LEVEL, Outcome,
+};
 use proto::{ApiError, v1};
 use proto_types::{
-    BundleId, CARRIED_BYTES_MAX, ClusterId, Code, Epoch, LeaseId, LogTime, Sequence, SignedHeader,
-    count,
+    BundleId, CARRIED_BYTES_MAX, ClusterId, Code, Epoch, LeaseId, LogIndex, LogTime, Sequence,
+    SignedHeader, count,
 };
 
 use super::BackupService;
@@ -27,6 +30,7 @@ impl BackupService {
             convert::bundle_id(&message.parent_manifest_id, "parent_manifest_id")?
         };
         let command = Command::CommitPoint(Box::new(CommitPoint {
+            origin: self.origin(&message),
             cluster,
             epoch: Epoch::new(message.epoch),
             lease,
@@ -68,6 +72,21 @@ impl BackupService {
             level: u32::from(state.level().get()),
             coordinators: self.0.complete_client_addresses(),
         })
+    }
+
+    fn origin(&self, message: &v1::CommitPointRequest) -> Option<CommitOrigin> {
+        let tasks = message.tasks.iter().take(coordinator_core::limits::OPEN_RUNS_PER_CLUSTER_MAX);
+        let sources = message.proofs.iter().map(|proof| &proof.source);
+        let origin = CommitOrigin {
+            is_requested: message.requested,
+            tasks: tasks.copied().map(LogIndex::new).collect(),
+            skipped_sources: sources
+                .filter(|it| message.skipped_sources.contains(it))
+                .cloned()
+                .collect(),
+        };
+        let is_recorded = self.0.raft.local().state.level() >= MANAGEMENT_LEVEL;
+        (is_recorded && origin != CommitOrigin::default()).then_some(origin)
     }
 
     /// Converts `BundleNotDurable` to `StaleHead` if the newest backup has lost bundles. Waiting

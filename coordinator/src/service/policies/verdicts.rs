@@ -10,7 +10,7 @@ use coordinator_core::{
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, LogIndex, LogTime};
 
-use crate::service::convert;
+use crate::service::{convert, protection};
 
 /// Number of backups per message. Each takes a few hundred bytes.
 const POINTS_PER_MESSAGE: usize = 1000;
@@ -136,12 +136,15 @@ pub(super) fn policy_set(state: &State, policies: &RetentionPolicies) -> v1::Pol
         v1::Policy {
             name: policy.name.clone(),
             selector: terms.collect(),
+            settings: protection::settings(policy).collect(),
             keep: rules(policy).map(|(_, rule)| rule).collect(),
             clusters: state.clusters().filter(|c| policy.clusters.matches(&c.labels)).count()
                 as u64,
         }
     };
-    let unnamed = state.clusters().filter(|c| policies.matching(&c.labels).next().is_none());
+    let unnamed = state
+        .clusters()
+        .filter(|c| RetentionPlan::of(Some(policies), &c.labels) == RetentionPlan::Everything);
     v1::PolicySet {
         file: policies.file.clone(),
         time_zone: policies.zone.name().to_owned(),

@@ -26,6 +26,7 @@ pub const KIND: SourceKind = SourceKind {
     identity: None,
     loss: LossRules { is_stream: true, ..FILE_RULES },
     findings: &[],
+    validator: None,
 };
 
 /// Placeholder for the path of the file that the program writes.

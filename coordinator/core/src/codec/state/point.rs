@@ -47,6 +47,7 @@ fn put_point(point: &PointRow, needs: &[u8], out: &mut Vec<u8>) {
     put_number(20, u64::from(point.generation), out);
     put_bytes(21, needs, out);
     put_number(53, u64::from(point.lineage), out);
+    put_number(54, u64::from(point.is_requested), out);
 }
 
 fn put_proof(tag: u32, proof: &Proof, out: &mut Vec<u8>) {
@@ -122,9 +123,11 @@ pub(super) fn decode(row: &[u8]) -> Option<(PointRow, &[u8])> {
         statement: fields.array_or_none(19)?,
         generation: fields.number(20)?.try_into().ok()?,
         lineage: 0,
+        is_requested: false,
     };
     let needs = fields.bytes(21)?;
     point.lineage = fields.number(53)?.try_into().ok()?;
+    point.is_requested = Some(fields.number(54)?).filter(|flag| *flag <= 1)? == 1;
     fields.end()?;
     Some((point, needs))
 }
@@ -246,6 +249,7 @@ mod tests {
             logical_bytes: 0,
             stored_bytes_added: 0,
             statement: None,
+            is_requested: false,
         }
     }
 
@@ -275,6 +279,7 @@ mod tests {
             logical_bytes: 1 << 40,
             stored_bytes_added: 1 << 20,
             statement: Some([7; 64]),
+            is_requested: true,
             ..blank()
         }
     }

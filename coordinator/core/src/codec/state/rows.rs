@@ -16,7 +16,8 @@ use super::super::wire::{
     nodes, present, put_ids, put_nodes, put_or_none,
 };
 use super::super::{
-    DecodeError, agents, audit, bucket, ca_rotation, delayed, enrollment, erasure, keys, retention,
+    DecodeError, agents, audit, bucket, ca_rotation, delayed, enrollment, erasure, history, keys,
+    retention, tasks,
 };
 use super::joining::WireJoinToken;
 use crate::model::{
@@ -30,7 +31,7 @@ use crate::state::State;
 pub(super) struct WireRow {
     #[prost(
         oneof = "StateRow",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 21, 23, 24, 26, 27, 28, 32, 40, 41, 42, 43, 44, 45, 46, 47, 53, 54, 55, 56, 110, 111, 112, 113, 120, 124"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 21, 23, 24, 26, 27, 28, 32, 40, 41, 42, 43, 44, 45, 46, 47, 53, 54, 55, 56, 110, 111, 112, 113, 120, 124, 130, 131, 132, 133, 134"
     )]
     pub(super) row: Option<StateRow>,
 }
@@ -113,6 +114,16 @@ pub(super) enum StateRow {
     Moved(ca_rotation::WireMigratedPrincipal),
     #[prost(message, tag = "120")]
     Retention(retention::WireRetention),
+    #[prost(message, tag = "130")]
+    Task(tasks::WireTaskEntry),
+    #[prost(message, tag = "131")]
+    TaskRun(tasks::WireTaskRunEntry),
+    #[prost(message, tag = "132")]
+    Coverage(history::WireCoverageEntry),
+    #[prost(message, tag = "133")]
+    Drills(history::WireDrillsEntry),
+    #[prost(message, tag = "134")]
+    AgentSchedules(history::WireRecordSchedules),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -418,6 +429,9 @@ pub(super) struct WirePoint {
     pub(super) needs: Vec<u8>,
     #[prost(uint32, tag = "53")]
     lineage: u32,
+    /// 1 if a task or a policy's schedule asked for the backup.
+    #[prost(uint64, tag = "54")]
+    requested: u64,
 }
 
 /// Reference encoder that the output of [`super::point`] must match.
@@ -446,6 +460,7 @@ pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> StateRow {
         generation: point.generation,
         needs: needs.to_vec(),
         lineage: point.lineage,
+        requested: point.is_requested.into(),
     })
 }
 
@@ -478,6 +493,10 @@ pub(super) fn get_point(wire: WirePoint) -> Result<PointRow, DecodeError> {
         stored_bytes_added: wire.stored_bytes_added,
         statement: array_or_none(at("statement"), &wire.statement)?,
         generation: wire.generation,
+        is_requested: present(
+            at("requested"),
+            (wire.requested <= 1).then_some(wire.requested == 1),
+        )?,
         lineage: wire.lineage,
     })
 }

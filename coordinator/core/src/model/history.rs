@@ -1,0 +1,144 @@
+//! State rows that show how well a cluster has been protected: when each source was last backed up,
+//! the longest gaps between backups, and the drills. They outlive the backups that retention prunes.
+
+use std::collections::BTreeMap;
+
+use proto_types::{DrillDepth, DrillResult, LogTime, Sequence};
+
+use super::policy::CronSchedule;
+use crate::limits::{BACKUP_GAPS_MAX, DRILLS_MAX};
+
+/// When the sources of a cluster were backed up completely.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct BackupCoverage {
+    /// Gaps before this time were not recorded. Zero before the first backup.
+    pub known_since: LogTime,
+    /// The sources of the newest backup. Before the first backup, one source with an empty name.
+    pub sources: BTreeMap<String, SourceCoverage>,
+    /// The gaps that are longer than every later one, oldest first. The longest gap since any time
+    /// is therefore the first that ended after it.
+    pub gaps: Vec<BackupGap>,
+}
+
+/// The start of a source's open gap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SourceCoverage {
+    /// Log time of the source's last complete backup or, if it has none, of its addition.
+    pub since: LogTime,
+    /// Whether the source has a complete backup.
+    pub is_backed_up: bool,
+}
+
+/// A time during which a source had no new complete backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupGap {
+    pub source: String,
+    pub duration_ms: u64,
+    /// `None` if the gap is still open.
+    pub ended: Option<LogTime>,
+}
+
+impl BackupCoverage {
+    /// Records a backup with these sources, each with whether it was read completely.
+    pub(crate) fn record<'a>(
+        &mut self,
+        now: LogTime,
+        sources: impl Iterator<Item = (&'a str, bool)>,
+    ) {
+        let mut before = std::mem::take(&mut self.sources);
+        // A cluster is protected from its first backup on, however long after its registration.
+        if before.remove("").is_some() {
+            self.known_since = now;
+        }
+        for (source, is_complete) in sources {
+            let added = SourceCoverage { since: now, is_backed_up: is_complete };
+            let open = if is_complete { None } else { before.remove(source) };
+            self.sources.insert(source.to_owned(), open.unwrap_or(added));
+        }
+        // The remaining sources were backed up or removed.
+        for (source, open) in before {
+            let duration_ms = now.millis_since(open.since);
+            self.add_gap(BackupGap { source, duration_ms, ended: Some(now) });
+        }
+    }
+
+    fn add_gap(&mut self, gap: BackupGap) {
+        self.gaps.retain(|earlier| earlier.duration_ms > gap.duration_ms);
+        self.gaps.push(gap);
+        if self.gaps.len() > BACKUP_GAPS_MAX {
+            // Merge the two most similar neighbors. The result may overstate a gap, but hides none.
+            let difference =
+                |at: &usize| self.gaps[at - 1].duration_ms - self.gaps[*at].duration_ms;
+            let at = (1..self.gaps.len()).min_by_key(difference).unwrap_or(1);
+            self.gaps[at - 1].ended = self.gaps.remove(at).ended;
+        }
+    }
+
+    /// Returns the longest gap that is open or ended at or after `since`.
+    pub fn longest_gap(&self, since: LogTime, now: LogTime) -> Option<BackupGap> {
+        let open = self.sources.iter().map(|(source, open)| BackupGap {
+            source: source.clone(),
+            duration_ms: now.millis_since(open.since),
+            ended: None,
+        });
+        let ended = self.gaps.iter().find(|gap| gap.ended >= Some(since)).cloned();
+        ended.into_iter().chain(open).max_by_key(|gap| gap.duration_ms)
+    }
+}
+
+/// The signed result of a drill.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Drill {
+    pub result: DrillResult,
+    /// Log time of the record.
+    pub recorded: LogTime,
+    /// The user who ran the drill, or empty for the cluster's agent.
+    pub user: String,
+    /// The user's certificate (DER), or the cluster's public signing key.
+    pub signer: Vec<u8>,
+    pub signature: Vec<u8>,
+}
+
+/// The recent drills of a cluster, oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct DrillHistory(pub Vec<Drill>);
+
+impl DrillHistory {
+    /// Returns the most recent drill that passed.
+    pub fn last_passed(&self) -> Option<&Drill> {
+        self.0.iter().rfind(|drill| drill.result.has_passed())
+    }
+
+    /// Returns the backups that retention keeps: for each depth, the newest that passed a drill at
+    /// least that thorough.
+    pub fn kept_backups(&self) -> impl Iterator<Item = Sequence> {
+        self.kept_positions().map(|at| self.0[at].result.sequence)
+    }
+
+    fn kept_positions(&self) -> impl Iterator<Item = usize> {
+        DrillDepth::ALL.into_iter().filter_map(|depth| {
+            let results = self.0.iter().map(|drill| &drill.result).enumerate();
+            let passed = results.filter(|(_, result)| result.has_passed() && result.depth >= depth);
+            passed.max_by_key(|(_, result)| result.sequence).map(|(at, _)| at)
+        })
+    }
+
+    /// Adds a drill. At the limit, drops the oldest record that retention and scheduling do not use.
+    pub(crate) fn add(&mut self, drill: Drill) {
+        self.0.push(drill);
+        if self.0.len() > DRILLS_MAX {
+            let last_passed = self.0.iter().rposition(|drill| drill.result.has_passed());
+            let needed: Vec<usize> = self.kept_positions().chain(last_passed).collect();
+            self.0.remove((0..DRILLS_MAX).find(|at| !needed.contains(at)).unwrap_or(0));
+        }
+    }
+}
+
+/// The schedules that an agent reports to be following.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct AgentSchedules {
+    /// The schedule in its own config.
+    pub own: Option<CronSchedule>,
+    /// The schedules from policies, sorted.
+    pub central: Vec<CronSchedule>,
+}

@@ -1,0 +1,145 @@
+//! Tests for drill records: signatures, the finding, the history limit and retention.
+
+use coordinator_core::limits::DRILLS_MAX;
+use coordinator_core::{
+    Command, Field, Outcome, RecordDrill, Refusal, RetentionRule, TaskKind, TaskRunState,
+};
+use ed25519_dalek::Signer;
+use proto_types::{DrillDepth, DrillResult, LogIndex, LogTime};
+
+use crate::retention::{activate_policies, admin, everywhere, numbers, prune};
+use crate::scenario::{CoreTestWorld, FLEET, bundle, cluster, seq, signing_key};
+use crate::tasks::{create, runs, start, task_of, world};
+use DrillDepth::{Decrypt, Restore, Validate};
+
+/// Returns the result of a drill of this backup of cluster 1.
+pub(crate) fn drill(world: &CoreTestWorld, n: u64, depth: DrillDepth, error: &str) -> DrillResult {
+    let point = world.state.point(&cluster(1), seq(n));
+    DrillResult {
+        sequence: seq(n),
+        manifest: point.map_or(bundle("none"), |point| point.manifest),
+        depth,
+        items: 7,
+        duration_ms: 1500,
+        finished: LogTime::from_millis(world.now_ms),
+        error: error.to_owned(),
+    }
+}
+
+/// Signs a result with the key of cluster 1.
+pub(crate) fn signed(result: DrillResult, task: Option<LogIndex>) -> RecordDrill {
+    let signature =
+        signing_key(1).sign(&result.signing_input(FLEET, cluster(1))).to_bytes().to_vec();
+    RecordDrill { cluster: cluster(1), result, certificate: Vec::new(), signature, task }
+}
+
+fn command(record: RecordDrill) -> Command {
+    Command::RecordDrill(Box::new(record))
+}
+
+/// Records a drill one second later: by a user if it is a restore, and otherwise by the agent.
+fn record(world: &mut CoreTestWorld, n: u64, depth: DrillDepth, error: &str) {
+    world.now_ms += 1000;
+    let record = signed(drill(world, n, depth, error), None);
+    let outcome = match depth {
+        Restore => admin(world, "ann", command(RecordDrill { certificate: vec![1], ..record })),
+        _ => world.ok(command(record)),
+    };
+    assert_eq!(outcome, Outcome::DrillRecorded);
+}
+
+#[test]
+fn drill_needs_its_backup_and_a_valid_signature() {
+    let mut world = world();
+    let good = signed(drill(&world, 1, Validate, ""), None);
+    let changes: [fn(&mut RecordDrill); 11] = [
+        |it| it.result.depth = Decrypt,
+        |it| it.result.items += 1,
+        |it| it.result.duration_ms += 1,
+        |it| it.result.finished = LogTime::ZERO,
+        |it| it.result.error = "damaged".to_owned(),
+        |it| it.signature.clear(),
+        |it| {
+            it.signature =
+                signing_key(2).sign(&it.result.signing_input(FLEET, cluster(1))).to_bytes().to_vec()
+        },
+        |it| (it.certificate, it.signature) = (vec![1], vec![2]),
+        |it| *it = signed(DrillResult { depth: Restore, ..it.result.clone() }, None),
+        |it| *it = signed(DrillResult { manifest: bundle("m2"), ..it.result.clone() }, None),
+        |it| *it = signed(DrillResult { error: "a\nb".to_owned(), ..it.result.clone() }, None),
+    ];
+    for change in changes {
+        let mut bad = good.clone();
+        change(&mut bad);
+        assert_eq!(world.refused(command(bad)), Refusal::InvalidField { field: Field::Drill });
+    }
+    let unknown = world.refused(command(signed(drill(&world, 2, Validate, ""), None)));
+    assert_eq!(unknown, Refusal::PointUnknown { cluster: cluster(1), sequence: seq(2) });
+    world.ok(command(good.clone()));
+    world.ok(command(good));
+    record(&mut world, 1, Restore, "");
+    assert!(world.state.drills(&cluster(1)).0.iter().map(|it| &*it.user).eq(["", "ann"]));
+}
+
+#[test]
+fn signed_drill_bytes_are_frozen() {
+    let input = drill(&world(), 1, Validate, "no").signing_input(FLEET, cluster(1));
+    let [sequence, items, duration, finished] = [1, 7, 1500, 1_000_000].map(u64::to_le_bytes);
+    let ids = [[0xf1; 16], [1; 16]].concat();
+    let head =
+        [&b"strongroom drill result v1\0"[..], &ids, &sequence, bundle("m1").as_bytes()].concat();
+    assert_eq!(input, [&head[..], &[2], &items, &duration, &finished, b"no"].concat());
+}
+
+#[test]
+fn drill_record_ends_its_run() {
+    let mut world = world();
+    for (error, end) in [("", TaskRunState::Succeeded), ("damaged", TaskRunState::Failed)] {
+        let task = create(&mut world, task_of(TaskKind::Drill, &[1]));
+        start(&mut world, task);
+        for error in [error, "too late"] {
+            world.ok(command(signed(drill(&world, 1, Validate, error), Some(task))));
+            assert_eq!(runs(&world, task), [(end, 1)]);
+        }
+    }
+}
+
+#[test]
+fn failed_drill_is_a_finding_until_one_passes() {
+    let mut world = world();
+    for (depth, error, open) in [
+        (Decrypt, "damaged", &["validate"][..]),
+        (Restore, "damaged", &["restore", "validate"]),
+        (Validate, "", &["restore"]),
+        (Restore, "", &[]),
+    ] {
+        record(&mut world, 1, depth, error);
+        let found = world.state.findings().filter(|(key, _)| key.kind == "drill-failed");
+        assert_eq!(found.map(|(key, _)| &*key.subject).collect::<Vec<_>>(), open);
+    }
+}
+
+#[test]
+fn retention_keeps_the_last_backup_that_passed() {
+    let mut world = world();
+    activate_policies(&mut world, everywhere(&[(RetentionRule::Within, 1)]));
+    for _ in 0..5 {
+        world.now_ms += 10_000;
+        world.commit_delta(1);
+    }
+    for (n, depth) in [(1, Restore), (3, Validate), (2, Validate)] {
+        record(&mut world, n, depth, "");
+    }
+    // Failed drills neither keep a backup nor displace the records that do.
+    for _ in 0..2 * DRILLS_MAX {
+        record(&mut world, 4, Validate, "damaged");
+    }
+    let history = world.state.drills(&cluster(1));
+    assert_eq!(history.0.len(), DRILLS_MAX);
+    assert_eq!(history.last_passed().unwrap().result.sequence, seq(2));
+    prune(&mut world);
+    assert_eq!(numbers(&world), [1, 3, 6]);
+    record(&mut world, 6, Restore, "");
+    prune(&mut world);
+    assert_eq!(numbers(&world), [6]);
+}

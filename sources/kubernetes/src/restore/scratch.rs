@@ -1,0 +1,122 @@
+//! The restore target of a drill: a scratch cluster, in which the restore starts no workloads.
+
+use bundle::Item;
+use point::opened::OpenedPoint;
+use point::restore::{
+    ConflictPolicy, PlannedItemView, RestoreAction, RestoreError, RestoreOptions, RestoreStep,
+    RestoreTarget, TargetFit, TargetRestore,
+};
+use proto_types::Code;
+use serde_json::Value;
+
+use super::KubernetesTarget;
+use crate::KubeConnection;
+use crate::api::{ApiFailure, KubeApi};
+use crate::name::KindName;
+
+const HELD_BACK: &str = "held back";
+
+/// A scratch cluster whose identity has been read.
+#[derive(Debug, Clone)]
+pub struct ScratchCluster {
+    /// The cluster's name in the kubeconfig.
+    pub name: String,
+    /// The UID of its `kube-system` namespace.
+    pub uid: String,
+    target: KubernetesTarget,
+    allows_workloads: bool,
+}
+
+impl ScratchCluster {
+    /// Reads the cluster's identity. Changes nothing.
+    pub async fn connect(
+        connection: KubeConnection,
+        allows_workloads: bool,
+    ) -> Result<Self, ApiFailure> {
+        let api = KubeApi::connect(&connection).await?;
+        let (name, uid) = (api.name().to_owned(), api.cluster_uid().await?);
+        let (namespaces, into_cluster) = (Default::default(), Some(name.clone()));
+        let target = KubernetesTarget { connection, namespaces, into_cluster };
+        Ok(Self { name, uid, target, allows_workloads })
+    }
+
+    /// Fails if the cluster no longer responds.
+    pub async fn check_reachable(&self) -> Result<(), ApiFailure> {
+        KubeApi::connect(&self.target.connection).await?.cluster_uid().await.map(drop)
+    }
+
+    /// Returns whether the backup has a source that was read from this cluster.
+    pub async fn is_origin_of(&self, point: &OpenedPoint) -> Result<bool, RestoreError> {
+        Ok(!KubernetesTarget::sources_in(point, &self.uid).await?.is_empty())
+    }
+
+    /// Returns the kind of a planned object, such as `apps/Deployment`, if it is held back.
+    pub fn held_back_kind(planned: &PlannedItemView<'_>) -> Option<String> {
+        let name =
+            crate::ObjectName::parse(planned.path).filter(|_| planned.reason == HELD_BACK)?;
+        Some(name.kind.to_string())
+    }
+}
+
+impl RestoreTarget for ScratchCluster {
+    fn kind(&self) -> &'static str {
+        self.target.kind()
+    }
+
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy == ConflictPolicy::Skip
+    }
+
+    fn fit(&self, item: &Item) -> TargetFit {
+        self.target.fit(item)
+    }
+
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
+        Box::pin(async move {
+            let mut restore = self.target.plan_objects(point, request).await?;
+            // The plan has its own connection, for which the kubeconfig was read again.
+            if restore.plan.api.cluster_uid().await? != self.uid {
+                let source = "the kubeconfig now points to another cluster; nothing was changed";
+                let (code, source) = (Code::InvalidArgument, source.into());
+                return Err(RestoreError::Target { code, remedy: None, source });
+            }
+            for object in &mut restore.plan.objects {
+                if !self.allows_workloads && !is_inert(&object.name.kind, &object.bytes) {
+                    (object.action, object.reason) = (RestoreAction::Skip, HELD_BACK.to_owned());
+                }
+            }
+            Ok(Box::new(restore) as Box<dyn TargetRestore>)
+        })
+    }
+}
+
+/// Returns whether an object is known to start no pod and to affect nothing outside its cluster.
+///
+/// Unknown kinds are not inert: an operator may run pods for any custom resource. Provisioners run
+/// pods for volumes, controllers publish DNS records for Ingresses and load balancers, and webhooks
+/// and APIServices send requests to backends that are not running or belong to production.
+fn is_inert(kind: &KindName, content: &[u8]) -> bool {
+    match (kind.group.as_str(), kind.kind.as_str()) {
+        ("", "Service") => serde_json::from_slice::<Value>(content).is_ok_and(|service| {
+            let mut annotations =
+                service["metadata"]["annotations"].as_object().into_iter().flatten();
+            service["spec"]["type"] != "LoadBalancer"
+                && service["spec"]["externalIPs"].is_null()
+                && !annotations.any(|(key, _)| key.starts_with("external-dns."))
+        }),
+        ("", "Namespace" | "ConfigMap" | "Secret" | "ServiceAccount" | "PodTemplate")
+        | ("", "ResourceQuota" | "LimitRange")
+        | ("apiextensions.k8s.io", "CustomResourceDefinition")
+        | ("rbac.authorization.k8s.io" | "flowcontrol.apiserver.k8s.io", _)
+        | ("networking.k8s.io", "NetworkPolicy" | "IngressClass" | "ServiceCIDR")
+        | ("node.k8s.io", "RuntimeClass")
+        | ("policy", "PodDisruptionBudget")
+        | ("scheduling.k8s.io", "PriorityClass")
+        | ("storage.k8s.io", "StorageClass") => true,
+        _ => false,
+    }
+}
