@@ -201,6 +201,12 @@ impl LocalAgentService {
         result
     }
 
+    /// Replaces a session that the coordinators no longer know, as after a snapshot restore.
+    pub(crate) async fn reopen_session(&self) -> Result<(), BackupError> {
+        self.engine.lock().await.forget_session();
+        Box::pin(self.ensure_session()).await
+    }
+
     /// Backs up the changes in watched sources.
     pub(crate) async fn back_up_changes(&self) -> Result<v1::Point, BackupError> {
         let request = BackupRequest { changes_only: true, ..BackupRequest::default() };

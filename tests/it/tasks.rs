@@ -196,3 +196,22 @@ async fn task_and_policy_show_released_agents_as_unsupported() {
         assert!(protection.sources[0].last_complete_ms > 0);
     }
 }
+
+#[tokio::test]
+async fn task_runs_after_the_coordinators_are_restored() {
+    let mut fleet = Fleet::start().await;
+    let _agent = enroll(&fleet, "harbour", "env=prod").await;
+    let (cli, key) = (fleet.admin_cli(), fleet.recovery_files());
+    let snapshot = fleet.scratch("files").join("fleet.snapshot");
+    let (snapshot, key) = (snapshot.to_str().unwrap(), key.to_str().unwrap());
+    cli.json(&["snapshot", "save", snapshot, "--include-bundles"]).await;
+    fleet.stop_all().await;
+    for id in tests::fleet::NODES {
+        std::fs::remove_dir_all(fleet.node(id).data()).unwrap();
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    cli.json(&["snapshot", "restore", snapshot, "--recovery-key", key]).await;
+    let task = cli.json(&["backup", "now", "--cluster", "harbour"]).await;
+    assert_eq!(states(&task), json!({"harbour": "succeeded"}));
+}

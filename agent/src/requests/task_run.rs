@@ -79,6 +79,11 @@ impl<'a> TaskRuns<'a> {
                 Err(error) if error.code() == Code::StaleEpoch => return Err(error.into()),
                 Err(error) => {
                     tracing::warn!(task = task.id, %error, "cannot start the task; retrying");
+                    if error.code() == Code::SessionExpired
+                        && let Err(error) = self.service.reopen_session().await
+                    {
+                        tracing::warn!(%error, "cannot open a new session");
+                    }
                     tokio::time::sleep(RETRY_DELAY).await;
                     break;
                 }

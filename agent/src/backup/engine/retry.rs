@@ -104,9 +104,7 @@ impl Engine {
             // agent has replaced this one, so it opens a new session.
             Err(error) if error.code() == Code::SessionExpired => {
                 tracing::warn!(%error, "the agent's session expired; opening a new session");
-                self.session = None;
-                self.synced = false;
-                self.client.new_session();
+                self.forget_session();
                 self.run_once(request, progress).await
             }
             // The lease expired because renewals did not get through, or a clock was changed.

@@ -102,6 +102,13 @@ impl Engine {
         Ok(())
     }
 
+    /// Drops a session that the coordinators no longer know, so that the next use opens a new one.
+    pub(crate) fn forget_session(&mut self) {
+        self.session = None;
+        self.synced = false;
+        self.client.new_session();
+    }
+
     /// Opens the session and returns the newest backup.
     async fn open_session(&mut self) -> Result<Option<v1::Point>, BackupError> {
         let response = match self.request_session().await {
