@@ -35,7 +35,9 @@ tests:
       - {series: 'strongroom_newest_point_timestamp_seconds{job="strongroom", instance="a", member_cluster="no-rpo"}', values: 0+60x30}
       - {series: 'strongroom_cluster_rpo_seconds{job="strongroom", instance="a", member_cluster="no-rpo"}', values: 0x30}
       - {series: 'strongroom_cluster_source_backup_timestamp_seconds{job="strongroom", instance="a", member_cluster="no-rpo", source="vault"}', values: -259200x30}
+      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="rpo-missed", member_cluster="harbour", severity="critical"}', values: 1x19 0x10}
     alert_rule_test:
+      - {eval_time: 10m, alertname: StrongroomFindingCritical}
       - {eval_time: 9m, alertname: StrongroomClusterNotBackedUp}
       - eval_time: 10m
         alertname: StrongroomClusterNotBackedUp

@@ -51,7 +51,8 @@ groups:
           runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomagentbackupsfail"
 
       - alert: StrongroomFindingCritical
-        expr: max by (job, kind, member_cluster, peer) (strongroom_findings_standing{severity="critical"}) > 0
+        # StrongroomClusterNotBackedUp already reports a missed RPO.
+        expr: max by (job, kind, member_cluster, peer) (strongroom_findings_standing{severity="critical", kind!="rpo-missed"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -50,11 +50,11 @@ async fn missed_rpo_is_shown_until_the_next_backup() {
         metrics::value(&address, &series).await
     };
 
-    set_rpo("1s");
-    assert_prints(&cli, &["policy", "check", file], &["production rpo: 1s fleet.yaml line 7"])
+    set_rpo("5s");
+    assert_prints(&cli, &["policy", "check", file], &["production rpo: 5s fleet.yaml line 7"])
         .await;
     let applied = cli.json(&["policy", "apply", file]).await;
-    let change = json!({"name": "rpo", "from": [], "to": ["1s"], "clusters": ["harbour"]});
+    let change = json!({"name": "rpo", "from": [], "to": ["5s"], "clusters": ["harbour"]});
     assert_eq!(
         (&applied["counts"], &applied["diff"]["setting_changes"][1]),
         (&json!(true), &change)
@@ -62,11 +62,11 @@ async fn missed_rpo_is_shown_until_the_next_backup() {
     assert!(!applied.to_string().contains("period rule"), "{applied}");
     until_true("the RPO is missed", has_finding).await;
     until_true("the policy is applied", async || protection().await["status"] == "applied").await;
-    let missed = ["1s missed", "critical cluster harbour does not meet its RPO of 1s"];
+    let missed = ["5s missed", "critical cluster harbour does not meet its RPO of 5s"];
     let text = assert_prints(&cli, &["status"], &missed).await;
     assert_eq!(summary(&text), "the only cluster, harbour, has no complete backup within the RPO");
     let details = [
-        "rpo: 1s production fleet.yaml line 7 7d in everywhere (line 4)",
+        "rpo: 5s production fleet.yaml line 7 7d in everywhere (line 4)",
         "schedule: \"0 0 29 2 *\" (UTC) yearly fleet.yaml line 10",
         "policy status applied agent schedule none last drill none",
     ];
@@ -79,16 +79,20 @@ async fn missed_rpo_is_shown_until_the_next_backup() {
     let of_source = format!(",source={}", late["source"]);
     let backed_up = async || metric("source_backup_timestamp_seconds", &of_source).await;
     let first = until("the source has a metric", backed_up).await;
-    until_true("the RPO is exported", async || metric("rpo_seconds", "").await == Some(1.0)).await;
+    until_true("the RPO is exported", async || metric("rpo_seconds", "").await == Some(5.0)).await;
     assert_eq!(metric("drill_overdue", "").await, Some(0.0));
 
-    // A backup meets an RPO of one second only briefly, so relax it afterwards.
-    agent.backup().await;
+    // A backup meets this RPO only briefly, so repeat it, and relax the RPO for the later checks.
+    until_true("a backup clears the finding", async || {
+        agent.backup().await;
+        !has_finding().await
+    })
+    .await;
     until_true("the metric advances", async || backed_up().await > Some(first)).await;
     let renewed = protection().await["sources"][0].take();
     assert!(renewed["last_complete"].as_str() > late["last_complete"].as_str(), "{renewed}");
     set_rpo("2h");
-    assert_prints(&cli, &["policy", "apply", file], &["rpo: 1s -> 2h for 1 cluster: harbour"])
+    assert_prints(&cli, &["policy", "apply", file], &["rpo: 5s -> 2h for 1 cluster: harbour"])
         .await;
     until_true("the finding clears", async || !has_finding().await).await;
     let text = assert_prints(&cli, &["status"], &["2h met"]).await;
