@@ -59,7 +59,7 @@ pub(crate) async fn run(
             Err(error) if is_backup_defect(error.code) => {
                 tracing::warn!(task = task.id, %error, "the drill cannot read the backup");
                 let error = error_text(error.code, &[]);
-                CheckOutcome { depth: DrillDepth::Validate, items: 0, error }
+                CheckOutcome { depth: DrillDepth::Decrypt, items: 0, error }
             }
             Err(error) => return Err(ApiError::new(error.code, error.message)),
         };

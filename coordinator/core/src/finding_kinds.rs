@@ -64,8 +64,9 @@ proto_types::finding_kinds! {
     RPO_MISSED = "rpo-missed", Critical, ByItself,
         "run `strongroom cluster show NAME` to check the agent, its schedules and the other \
          findings, then run `strongroom backup now --cluster NAME`";
-    /// The last drill of a cluster failed, so that backup may not be restorable. The subject is
+    /// A drill of a cluster failed, so that backup may not be restorable. The subject is
     /// `validate` for a drill by the agent, and `restore` for a restore into a scratch cluster.
+    /// It clears when the same or a newer backup passes such a drill with at least the same depth.
     DRILL_FAILED = "drill-failed", Critical, ByItself,
         "read the output of the drill or the agent's log, fix the cause, and repeat the drill";
     /// A cluster has not passed a drill within the interval that its policies set.

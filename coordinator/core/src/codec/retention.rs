@@ -230,14 +230,19 @@ pub(super) struct WireRetention {
     /// Sorted by change ID.
     #[prost(message, repeated, tag = "6")]
     withdrawn: Vec<delayed::WireActRow>,
+    /// By policy name. Empty below level 8.
+    #[prost(btree_map = "string, uint64", tag = "7")]
+    drills_since_ms: std::collections::BTreeMap<String, u64>,
 }
 
 pub(super) fn put_row(row: &RetentionState) -> WireRetention {
     let in_force = row.in_force.as_ref();
+    let drills_since = in_force.into_iter().flat_map(|in_force| &in_force.drills_since);
     WireRetention {
         policies: in_force.map(|in_force| put_policies(&in_force.policies)),
         by: in_force.map(|in_force| in_force.by.clone()).unwrap_or_default(),
         since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
+        drills_since_ms: drills_since.map(|(name, at)| (name.clone(), at.as_millis())).collect(),
         demoted_ms: row.demoted.as_millis(),
         knows_founder: row.knows_founder,
         withdrawn: row.withdrawn.iter().map(|(act, row)| delayed::put_row(*act, row)).collect(),
@@ -249,8 +254,11 @@ pub(super) fn get_row(wire: &WireRetention) -> Result<RetentionState, DecodeErro
     let since = LogTime::from_millis(wire.since_ms);
     let withdrawn = wire.withdrawn.iter().cloned().map(delayed::get_row);
     let withdrawn = withdrawn.map(|row| row.map(|(act, row)| (act, Arc::new(row))));
+    let drills_since = wire.drills_since_ms.iter();
+    let drills_since = drills_since.map(|(name, ms)| (name.clone(), LogTime::from_millis(*ms)));
+    let (by, drills_since) = (wire.by.clone(), drills_since.collect());
     let row = RetentionState {
-        in_force: policies.map(|policies| ActivePolicies { policies, by: wire.by.clone(), since }),
+        in_force: policies.map(|policies| ActivePolicies { policies, by, since, drills_since }),
         demoted: LogTime::from_millis(wire.demoted_ms),
         knows_founder: wire.knows_founder,
         withdrawn: withdrawn.collect::<Result<_, _>>()?,

@@ -1,4 +1,4 @@
-//! Records the results of drills, and keeps a finding open while the last drill has failed.
+//! Records the results of drills, and keeps a finding open while a failure is unresolved.
 
 use std::sync::Arc;
 
@@ -26,7 +26,9 @@ pub(crate) fn record(
     let (invalid, sequence) = (Refusal::InvalidField { field: Field::Drill }, result.sequence);
     let point =
         state.point(id, sequence).ok_or(Refusal::PointUnknown { cluster: *id, sequence })?;
+    let requested = task.and_then(|task| state.task(task)?.sequence);
     if point.manifest != result.manifest
+        || requested.is_some_and(|requested| requested != sequence)
         || !tasks::is_error_text(&result.error)
         || certificate.len() > DRILL_CERTIFICATE_BYTES_MAX
         || signature.len() > DRILL_SIGNATURE_BYTES_MAX
@@ -49,7 +51,6 @@ pub(crate) fn record(
         return Ok(Outcome::DrillRecorded);
     }
     let (result, signature, recorded) = (result.clone(), signature.clone(), context.now);
-    update_finding(state, context, *id, &result);
     if let Some(task) = *task
         && let Some(run) =
             tasks::link_backup(state, (*id, task), TaskKind::Drill, (sequence, recorded))
@@ -60,6 +61,7 @@ pub(crate) fn record(
     }
     let drills = Arc::make_mut(state.drills.entry(*id).or_default());
     drills.add(Drill { result, recorded, user, signer, signature });
+    update_finding(state, context, *id, &command.result);
     Ok(Outcome::DrillRecorded)
 }
 
@@ -74,7 +76,10 @@ fn update_finding(
     let subject = result.depth.max(DrillDepth::Validate).as_str();
     let finding = FindingHandle::new(&DRILL_FAILED, FindingScope::Cluster(cluster), subject);
     if result.has_passed() {
-        findings::end(state, context, finding.key());
+        if state.drills(&cluster).unresolved_failure(result.depth == DrillDepth::Restore).is_none()
+        {
+            findings::end(state, context, finding.key());
+        }
         return;
     }
     let message = format!("the drill of backup {} failed: {}", result.sequence, result.error);

@@ -85,8 +85,20 @@ pub(crate) fn put_policies(
     policies: &Arc<RetentionPolicies>,
     by: &str,
 ) {
-    let in_force = ActivePolicies { policies: policies.clone(), by: by.to_owned(), since: now };
-    state.retention.in_force = Some(in_force);
+    let drills_since = state.active_policies().into_iter().flat_map(|old| {
+        let kept = drill_policies(&old.policies)
+            .filter(|name| drill_policies(policies).any(|new| new == *name));
+        kept.map(|name| (name.to_owned(), old.drills_required_since(name)))
+    });
+    let (drills_since, policies) = (drills_since.collect(), policies.clone());
+    state.retention.in_force =
+        Some(ActivePolicies { policies, by: by.to_owned(), since: now, drills_since });
+}
+
+/// Returns the names of the policies that require drills.
+fn drill_policies(policies: &RetentionPolicies) -> impl Iterator<Item = &str> {
+    let drilling = policies.list.iter().filter(|policy| policy.protection.drill_seconds > 0);
+    drilling.map(|policy| policy.name.as_str())
 }
 
 /// Replaces the cluster's labels.

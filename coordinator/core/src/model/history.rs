@@ -109,6 +109,24 @@ impl DrillHistory {
         self.0.iter().rfind(|drill| drill.result.has_passed())
     }
 
+    /// Returns the position of the most recent failure that no later drill has resolved, among the
+    /// restores or among the agent's drills. Only a pass that is at least as thorough, of the same
+    /// or a newer backup, resolves a failure.
+    pub(crate) fn unresolved_failure(&self, is_restore: bool) -> Option<usize> {
+        let results = |from: usize| {
+            let all = self.0.iter().map(|drill| &drill.result).enumerate().skip(from);
+            all.filter(move |(_, result)| (result.depth == DrillDepth::Restore) == is_restore)
+        };
+        let unresolved = results(0).rfind(|(at, failed)| {
+            !results(*at).any(|(_, later)| {
+                later.has_passed()
+                    && later.sequence >= failed.sequence
+                    && later.depth >= failed.depth
+            })
+        });
+        unresolved.map(|(at, _)| at)
+    }
+
     /// Returns the backups that retention keeps: for each depth, the newest that passed a drill at
     /// least that thorough.
     pub fn kept_backups(&self) -> impl Iterator<Item = Sequence> {
@@ -123,12 +141,15 @@ impl DrillHistory {
         })
     }
 
-    /// Adds a drill. At the limit, drops the oldest record that retention and scheduling do not use.
+    /// Adds a drill. At the limit, drops the oldest record that retention, scheduling and
+    /// the finding do not use.
     pub(crate) fn add(&mut self, drill: Drill) {
         self.0.push(drill);
         if self.0.len() > DRILLS_MAX {
             let last_passed = self.0.iter().rposition(|drill| drill.result.has_passed());
-            let needed: Vec<usize> = self.kept_positions().chain(last_passed).collect();
+            let failed = [false, true].into_iter().filter_map(|it| self.unresolved_failure(it));
+            let needed: Vec<usize> =
+                self.kept_positions().chain(last_passed).chain(failed).collect();
             self.0.remove((0..DRILLS_MAX).find(|at| !needed.contains(at)).unwrap_or(0));
         }
     }

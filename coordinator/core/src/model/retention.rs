@@ -1,5 +1,6 @@
 //! Retention settings, holds and ranges of backups.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -54,6 +55,15 @@ pub struct ActivePolicies {
     pub by: String,
     /// Log time at which the policies took effect.
     pub since: LogTime,
+    /// For each policy that already required drills before `since`, the time at which it began to.
+    pub(crate) drills_since: BTreeMap<String, LogTime>,
+}
+
+impl ActivePolicies {
+    /// Returns the time since which the policy with this name has required drills.
+    pub(crate) fn drills_required_since(&self, policy: &str) -> LogTime {
+        self.drills_since.get(policy).copied().unwrap_or(self.since)
+    }
 }
 
 /// An inclusive range of sequence numbers.

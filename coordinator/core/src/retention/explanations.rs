@@ -88,7 +88,7 @@ impl VerdictExplainer<'_> {
             KeepReason::Awaited => {
                 "a pending or recently withdrawn change would keep it".to_owned()
             }
-            KeepReason::NoPolicy => "no policy matches the cluster".to_owned(),
+            KeepReason::NoPolicy => "no policy sets `keep` for the cluster".to_owned(),
             KeepReason::Unrenewed => "held by its agent, which has not reported since".to_owned(),
             KeepReason::NoneWhole => "every backup of the cluster has missing bundles".to_owned(),
             KeepReason::Restored => "the finding `restored` is open".to_owned(),

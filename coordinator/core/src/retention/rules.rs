@@ -60,7 +60,7 @@ pub enum KeepReason<'a> {
     NoneWhole,
     /// A pending or recently withdrawn change would keep it.
     Awaited,
-    /// No policy selects its cluster.
+    /// No policy sets `keep` for its cluster.
     NoPolicy,
     /// Time is frozen.
     Frozen,

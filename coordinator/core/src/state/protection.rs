@@ -87,13 +87,17 @@ impl State {
     }
 
     /// Returns whether a cluster has gone noticeably longer than `interval_ms` without passing a
-    /// drill. Before the first one, the time counts from the start of the policies or the cluster.
+    /// drill. Before the first one, the time counts from when a policy began to require drills, or
+    /// from the cluster's registration if that is later.
     pub fn is_drill_overdue(&self, cluster: &Cluster, interval_ms: u64, now: LogTime) -> bool {
-        let required = self.active_policies().map_or(now, |it| it.since).max(cluster.registered);
         let allowed_ms = (interval_ms / 10).max(DRILL_GRACE_MS_MIN);
         match self.drills(&cluster.id).last_passed() {
             Some(drill) => now.millis_since(drill.recorded) > interval_ms + allowed_ms,
-            None => now.millis_since(required) > allowed_ms,
+            None => self.active_policies().is_some_and(|active| {
+                let policies = active.policies.matching(&cluster.labels);
+                let since = policies.map(|policy| active.drills_required_since(&policy.name)).min();
+                now.millis_since(since.unwrap_or(active.since).max(cluster.registered)) > allowed_ms
+            }),
         }
     }
 

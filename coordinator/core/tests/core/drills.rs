@@ -2,7 +2,8 @@
 
 use coordinator_core::limits::DRILLS_MAX;
 use coordinator_core::{
-    Command, Field, Outcome, RecordDrill, Refusal, RetentionRule, TaskKind, TaskRunState,
+    Command, CreateTask, Field, Outcome, RecordDrill, Refusal, RetentionRule, TaskKind,
+    TaskRunState,
 };
 use ed25519_dalek::Signer;
 use proto_types::{DrillDepth, DrillResult, LogIndex, LogTime};
@@ -105,17 +106,35 @@ fn drill_record_ends_its_run() {
 }
 
 #[test]
-fn failed_drill_is_a_finding_until_one_passes() {
+fn drill_of_another_backup_than_requested_is_refused() {
     let mut world = world();
-    for (depth, error, open) in [
-        (Decrypt, "damaged", &["validate"][..]),
-        (Restore, "damaged", &["restore", "validate"]),
-        (Validate, "", &["restore"]),
-        (Restore, "", &[]),
+    world.commit_delta(1);
+    let request = CreateTask { sequence: Some(seq(2)), ..task_of(TaskKind::Drill, &[1]) };
+    let task = create(&mut world, request);
+    start(&mut world, task);
+    let other = command(signed(drill(&world, 1, Validate, ""), Some(task)));
+    assert_eq!(world.refused(other), Refusal::InvalidField { field: Field::Drill });
+    world.ok(command(signed(drill(&world, 2, Validate, ""), Some(task))));
+    assert_eq!(runs(&world, task), [(TaskRunState::Succeeded, 2)]);
+}
+
+#[test]
+fn failed_drill_is_a_finding_until_an_equal_one_passes() {
+    let mut world = world();
+    world.commit_delta(1);
+    for (times, n, depth, error, open) in [
+        (1, 1, Decrypt, "damaged", &["validate"][..]),
+        (1, 1, Restore, "damaged", &["restore", "validate"]),
+        (1, 1, Validate, "", &["restore"]),
+        (1, 2, Restore, "", &[]),
+        (1, 2, Validate, "damaged", &["validate"]),
+        (2 * DRILLS_MAX, 1, Validate, "", &["validate"]),
+        (1, 2, Decrypt, "", &["validate"]),
+        (1, 2, Validate, "", &[]),
     ] {
-        record(&mut world, 1, depth, error);
+        (0..times).for_each(|_| record(&mut world, n, depth, error));
         let found = world.state.findings().filter(|(key, _)| key.kind == "drill-failed");
-        assert_eq!(found.map(|(key, _)| &*key.subject).collect::<Vec<_>>(), open);
+        assert_eq!(found.map(|(key, _)| &*key.subject).collect::<Vec<_>>(), open, "{n} {depth:?}");
     }
 }
 

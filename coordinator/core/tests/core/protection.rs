@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use coordinator_core::limits::BACKUP_GAPS_MAX;
 use coordinator_core::{
     BackupCoverage, CommitOrigin, Field, Outcome, ProtectionPlan, ProtectionSettings, Refusal,
-    RetentionPolicies, RetentionPolicyDefinition, RetentionRule,
+    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, codec,
 };
 use proptest::prelude::{ProptestConfig, prop, proptest};
 use proto_types::LogTime;
 
+use crate::fixtures::state_bytes;
 use crate::retention::{activate_policies, admin, everywhere, numbers, prune, set};
 use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, cluster, proved, unproved};
 use crate::tasks::world;
@@ -56,6 +57,9 @@ fn policies_add_up_and_prune_nothing_without_keep() {
     assert!(plan.schedules.iter().map(|it| &*it.pattern).eq(["0 * * * *", "0 3 * * *"]));
     assert_eq!((plan.rpo_ms, plan.drill_interval_ms), (Some(2 * HOUR_MS), Some(HOUR_MS)));
     assert_eq!(prune(&mut world), 0);
+    let (row, now) = (world.state.cluster(&cluster(1)).unwrap(), world.state.log_time());
+    let oldest = world.state.verdicts(row, now).explanations().remove(0);
+    assert_eq!(oldest.2, ["no policy sets `keep` for the cluster"]);
 
     let mut both = protecting(&settings);
     both.list.extend(everywhere(&[(RetentionRule::Daily, 2)]).list);
@@ -80,6 +84,21 @@ fn pending_policies_only_add_protection() {
     assert!(plan.policies.iter().map(|(_, is_pending)| *is_pending).eq([false, true]));
     assert_eq!(plan.schedules.len(), 2);
     assert_eq!((plan.rpo_ms, plan.drill_interval_ms), (Some(2 * HOUR_MS), Some(HOUR_MS)));
+}
+
+#[test]
+fn policy_change_does_not_postpone_the_first_drill() {
+    let mut world = world();
+    // The RPO changes every hour. Drills are required from the third hour on, with one pause.
+    let hours =
+        [(0, false), (0, false), (60, false), (60, false), (90, true), (0, false), (60, false)];
+    for (rpo, (drill, expected)) in (1..).zip(hours) {
+        world.now_ms += HOUR_MS;
+        activate_policies(&mut world, protecting(&[("", rpo, drill)]));
+        let state = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+        let row = state.cluster(&cluster(1)).unwrap();
+        assert_eq!(state.is_drill_overdue(row, drill * 1000, state.log_time()), expected, "{rpo}");
+    }
 }
 
 #[test]
