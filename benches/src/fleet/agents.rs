@@ -123,6 +123,8 @@ impl BackupWriter {
         let engine = Engine::new(config, Env::system(), home, client, recovery)?;
         let mut agent = Self { engine, file, changes: true };
         agent.write().await?;
+        // The cache update holds the directory's lock, which must be free once the agent is dropped.
+        agent.engine.wait_for_caching().await;
         Ok(agent)
     }
 
