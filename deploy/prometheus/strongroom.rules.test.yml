@@ -35,9 +35,7 @@ tests:
       - {series: 'strongroom_newest_point_timestamp_seconds{job="strongroom", instance="a", member_cluster="no-rpo"}', values: 0+60x30}
       - {series: 'strongroom_cluster_rpo_seconds{job="strongroom", instance="a", member_cluster="no-rpo"}', values: 0x30}
       - {series: 'strongroom_cluster_source_backup_timestamp_seconds{job="strongroom", instance="a", member_cluster="no-rpo", source="vault"}', values: -259200x30}
-      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="rpo-missed", member_cluster="harbour", severity="critical"}', values: 1x19 0x10}
     alert_rule_test:
-      - {eval_time: 10m, alertname: StrongroomFindingCritical}
       - {eval_time: 9m, alertname: StrongroomClusterNotBackedUp}
       - eval_time: 10m
         alertname: StrongroomClusterNotBackedUp
@@ -87,9 +85,10 @@ tests:
               runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomagentbackupsfail"
       - {eval_time: 130m, alertname: StrongroomAgentBackupsFail}
 
-  - name: a critical finding for a coordinator
+  - name: a critical finding for a coordinator, and a missed RPO, which has its own alert
     interval: 1m
     input_series:
+      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="rpo-missed", member_cluster="harbour", severity="critical"}', values: 1x11}
       - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="disk-full", peer="3", severity="critical"}', values: _ _ 1x5 0x5}
       - {series: 'strongroom_findings_standing{job="strongroom", instance="b", kind="disk-full", peer="3", severity="critical"}', values: _ _ 1x5 0x5}
     alert_rule_test:

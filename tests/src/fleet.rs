@@ -409,9 +409,11 @@ impl Fleet {
     pub fn assert_no_logged_errors(&self, allowed: &[&str]) {
         for node in &self.nodes {
             for event in node.log().events() {
-                // openraft logs this when a heartbeat response arrives after the leader has stepped down.
-                let is_late_heartbeat =
-                    event.field("message").contains("failed to send Seen a higher vote");
+                // openraft logs these when a heartbeat response arrives after the leader has stepped
+                // down or shut down.
+                let is_late_heartbeat = ["Seen a higher vote", "HeartbeatProgress"]
+                    .iter()
+                    .any(|what| event.field("message").contains(&format!("failed to send {what}")));
                 assert!(
                     event.level() != "ERROR"
                         || is_late_heartbeat
