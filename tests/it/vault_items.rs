@@ -1,15 +1,18 @@
 //! Tests reading and restoring single Vault policies, roles and identities, and restoring secrets
 //! through a node that behaves like OpenBao.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use proto_types::Code;
+use proto_types::{Code, Sha256};
 use serde_json::{Value, json};
 use tests::ports::Port;
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::vault::stub::fixed_snapshot;
+use tests::vault::{Vault, VaultClusterOptions, synthetic};
 use tests::web;
 
 use crate::vault::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text};
+use crate::vault_snapshot_verification::start_stub_with_agent;
 
 const POLICY: &str = "path \"secret/*\" {\n  capabilities = [\"read\"]\n}\n";
 
@@ -249,4 +252,92 @@ async fn vault_secret_replay_survives_standbys_and_interruptions() {
     node.lock().unwrap().is_failing = false;
     restore(&agent, point, &arguments).await.success();
     assert_restored().await;
+}
+
+/// Returns the records of an OpenBao server with the secrets `pay/db` and `blue/kv/db`. The first
+/// and its mount have `metadata_cas_required`.
+fn openbao_records() -> Vec<Vec<u8>> {
+    // Protobuf field 400, set to true.
+    const CAS_REQUIRED: &[u8] = b"\x80\x19\x01";
+    // The path, one version without timestamps, and the current version.
+    const METADATA: &[u8] = b"\x0a\x02db\x12\x04\x08\x01\x12\x00\x18\x01";
+    let pay = json!({"path": "pay/", "type": "kv", "uuid": "m", "backend_aware_uuid": "b",
+        "options": {"version": "2"}});
+    let blue = json!({"id": "n", "uuid": "n", "path": "blue/"});
+    let hash = hex::encode(Sha256::digest("saltdb|1"));
+    let version = format!("logical/m/b/versions/{}/{}", &hash[..3], &hash[3..]);
+    let record = synthetic::barrier_record;
+    vec![
+        record("core/mounts/m", pay.to_string().into_bytes()),
+        record("core/namespaces/n", blue.to_string().into()),
+        record("logical/m/b/config", CAS_REQUIRED.into()),
+        record("logical/m/b/metadata/db", [METADATA, CAS_REQUIRED].concat()),
+        record("logical/m/b/salt", "salt".into()),
+        record(&version, "\x0a\x09{\"k\":\"v\"}".into()),
+        record("namespaces/n/core/mounts/k", synthetic::mount("kv/", "k", "n").to_string().into()),
+        record("namespaces/n/logical/k/db", r#"{"k":"v"}"#.into()),
+    ]
+}
+
+#[tokio::test]
+async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
+    let name = "vault_openbao_restore_keeps_settings_and_explains_namespaces";
+    let Some(vault) = Vault::start(name, VaultClusterOptions::default()).await else { return };
+    let mut records = openbao_records();
+    let snapshot = fixed_snapshot(synthetic::archive(records.clone()));
+    let (stub, _fleet, agent) = start_stub_with_agent(snapshot, &[]).await;
+    let point = back_up_complete(&agent).await;
+
+    // The proxy stores the setting that Vault ignores, by path, and has no namespaces.
+    let (port, active) = (Port::reserve(), vault.address(0));
+    let settings = Arc::new(Mutex::new(BTreeMap::<String, bool>::new()));
+    let shared = settings.clone();
+    let _proxy = web::serve(&port, move |request| {
+        let (settings, active) = (shared.clone(), active.clone());
+        async move {
+            let (head, body) = request.into_parts();
+            let path = head.uri.path().to_owned();
+            if path.starts_with("/v1/blue/") || path.starts_with("/v1/sys/namespaces/") {
+                return Some(web::complete_response(404, r#"{"errors":[]}"#));
+            }
+            let sent: Value = serde_json::from_slice(&body).unwrap_or_default();
+            if let Some(is_required) = sent["metadata_cas_required"].as_bool() {
+                settings.lock().unwrap().insert(path.clone(), is_required);
+            }
+            let request = web::client(None).request(head.method, format!("{active}{}", head.uri));
+            let answer = request.headers(head.headers).body(body).send().await.ok()?;
+            let (status, body) = (answer.status().as_u16(), answer.bytes().await.ok()?);
+            let stored = settings.lock().unwrap().get(&path).copied();
+            Some(match (serde_json::from_slice::<Value>(&body), stored) {
+                (Ok(mut body), Some(is_required)) => {
+                    body["data"]["metadata_cas_required"] = is_required.into();
+                    web::complete_response(status, body.to_string())
+                }
+                _ => web::complete_response(status, body),
+            })
+        }
+    })
+    .await;
+    let (address, token) = (format!("http://{}", port.address()), vault.file("root", &vault.root));
+    let into = async |point, path| {
+        let target = ["--vault-address", &address, "--vault-token-file", text(&token)];
+        let selection = ["--to-vault", "--into-other-vault", "--include", path];
+        restore(&agent, point, &[selection, target].concat()).await
+    };
+
+    into(point, "pay/db").await.success();
+    assert_eq!(vault.get("pay/db").await["k"], "v");
+    let expected = json!({"/v1/pay/config": true, "/v1/pay/metadata/db": true});
+    assert_eq!(json!(*settings.lock().unwrap()), expected);
+
+    let missing = into(point, "blue/kv/db").await;
+    let advice = "the namespace blue/ does not exist; run `bao namespace create blue`";
+    assert!(missing.exit != 0 && format!("{missing:?}").contains(advice), "{missing:?}");
+
+    let locked = json!({"id": "p", "uuid": "p", "path": "locked/"});
+    records.push(synthetic::barrier_record("core/namespaces/p", locked.to_string()));
+    records.extend(synthetic::namespace_seal("namespaces/p/"));
+    stub.behavior().snapshot = fixed_snapshot(synthetic::archive(records));
+    let sealed = into(agent.backup().await, "locked/kv/db").await;
+    sealed.assert_refused("sealed", Code::KeyMissing, &["locked/, because it is sealed"]);
 }

@@ -218,7 +218,7 @@ async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
 
 /// Starts a stub Vault server and an agent for it. The agent's config lists the addresses of
 /// `others` first.
-async fn start_stub_with_agent(
+pub(crate) async fn start_stub_with_agent(
     snapshot: StubSnapshotWriter,
     others: &[&VaultStub],
 ) -> (VaultStub, Fleet, Agent) {

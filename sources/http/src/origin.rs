@@ -29,6 +29,9 @@ pub struct SnapshotOrigin {
     /// The Vault's `cluster_id` from `sys/seal-status`. Older backups do not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// Whether the agent could not list the secrets of an OpenBao namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_sealed_namespaces: bool,
 }
 
 impl SnapshotOrigin {

@@ -372,7 +372,10 @@ impl<'a> VaultBackupRun<'a> {
         if matches!(&proof, UnsealKeyCheck::Not(issue, _) if *issue == issues::SEAL_UNREADABLE) {
             about.push_str("; decryption was not checked");
         }
-        let mut taken = SnapshotSource::new(self.name, &self.origin(&outline, cluster_id), about);
+        let has_sealed_namespaces =
+            matches!(&proof, UnsealKeyCheck::Opened(opened, _) if opened.catalog.unopened > 0);
+        let origin = SnapshotOrigin { has_sealed_namespaces, ..self.origin(&outline, cluster_id) };
+        let mut taken = SnapshotSource::new(self.name, &origin, about);
         taken.add_snapshot(outline.snapshot().clone());
         if let VaultStorageBackend::Raft(token)
         | VaultStorageBackend::Consul { token: Some(token), .. } = &self.storage

@@ -112,9 +112,11 @@ pub(super) async fn plan<'p>(
     mut share: BackedUpSource<'p>,
     kept: Option<Zeroizing<Vec<u8>>>,
 ) -> Result<VaultSecretsRestore<'p>, RestoreError> {
-    // Backups from older versions have no records of configuration items.
+    // Backups from older versions have no records of configuration items, and no backup has
+    // records of a sealed namespace.
     let names_kind = |glob: &String| ConfigItemKind::ALL.iter().any(|kind| kind.is_named_by(glob));
-    if !share.request.choice.include.globs().iter().any(names_kind) {
+    let globs = share.request.choice.include.globs();
+    if !share.origin.has_sealed_namespaces && !globs.iter().any(names_kind) {
         share.require_a_record()?;
     }
     let (is_safety_file, is_named) = (kept.is_some(), config_items::filter(&mut share));
