@@ -1,4 +1,4 @@
-//! Holds what the coordinators last asked of the agent. The schedules are saved, so that they apply
+//! Holds the schedules and tasks from the coordinators. The schedules are saved, so that they apply
 //! after a restart while the coordinators are unreachable.
 
 use std::path::PathBuf;

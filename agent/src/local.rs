@@ -277,7 +277,7 @@ impl LocalAgentService {
         self.engine.lock().await.poll_key_requests().await
     }
 
-    /// Returns what the coordinators last asked of the agent.
+    /// Returns the schedules and tasks from the coordinators.
     pub(crate) const fn assignment(&self) -> &Assignment {
         &self.heartbeat_sender.assignment
     }

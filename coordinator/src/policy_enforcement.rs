@@ -1,4 +1,4 @@
-//! Decides what the leader proposes so that policies hold: drills that are due, findings for missed
+//! Selects the leader's commands that enforce policies: drills that are due, findings for missed
 //! RPOs and overdue drills, and the expiry of tasks. Does no I/O.
 
 use coordinator_core::finding_kinds::{DRILL_OVERDUE, RPO_MISSED};

@@ -1,4 +1,4 @@
-//! Limits how often the agent does what the coordinators ask.
+//! Limits the rate of backups and drills that the coordinators request.
 
 use std::time::Duration;
 

@@ -34,7 +34,7 @@ fn plan_settings(plan: &ProtectionPlan<'_>) -> Vec<v1::PolicySetting> {
     all.collect()
 }
 
-/// Returns what a cluster's policies require and whether it is met, or `None` below the feature
+/// Returns a cluster's policy requirements and their status, or `None` below the feature
 /// level that records this.
 pub(super) fn of_cluster(
     state: &State,

@@ -8,7 +8,7 @@ use crate::model::{AgentSchedules, PolicySelectorTerm, TaskKind};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateTask {
     pub kind: TaskKind,
-    /// The clusters to select from. If empty, all that are not revoked.
+    /// The clusters to select from. If empty, every cluster that is not revoked.
     pub clusters: Vec<ClusterId>,
     /// Label keys with their requirements, which must all hold.
     pub selector: Vec<(String, PolicySelectorTerm)>,
