@@ -78,7 +78,7 @@ impl ItemDocument {
         Self { body: DocumentBody::Unavailable(reason.into()), has_secrets: false }
     }
 
-    /// Creates the document of unstructured content, which is either secret as a whole or public.
+    /// Creates the document of unstructured content, which is either entirely secret or public.
     pub fn of_bytes(content: &[u8], is_secret: bool, secrets: SecretDisplay) -> Self {
         let placeholder = secrets.placeholder(content).filter(|_| is_secret);
         let body = match placeholder.or_else(|| text_of(content).map(str::to_owned)) {

@@ -1,4 +1,4 @@
-//! Tests operator rules against a real API server, with stand-in CRDs and no operators.
+//! Tests operator rules against a real API server, with minimal CRDs and no operators.
 
 use serde_json::json;
 

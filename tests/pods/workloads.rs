@@ -21,6 +21,51 @@ fn workload(scenario: &Scenario, kind: &str, name: &str, mut spec: Value) -> Val
     json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
+/// Restores a release over a newer revision, and checks that Helm can still upgrade it.
+fn check_helm_rollback(scenario: &Scenario, restore: &str, expected: &str) {
+    let upgrade = "helm -n shop upgrade web chart --wait";
+    let upgraded = expected.replace("web=old", "web=new");
+    scenario.run(r#"sed -i 's/"old"/"new"/' chart/templates/web.yaml"#);
+    for history in ["2 superseded 1 deployed", "4 superseded 1 deployed"] {
+        scenario.run(upgrade);
+        scenario.until_output(PODS, &upgraded);
+        scenario.run(&format!("{restore} --helm-release web --on-conflict overwrite --wait"));
+        assert_eq!(scenario.run(PODS), expected);
+        let statuses = "helm -n shop history web -o json | jq -r '.[].status' | uniq -c | xargs";
+        assert_eq!(scenario.run(statuses), history);
+    }
+}
+
+/// Applies a custom resource as Flux does, which fails if another manager owns its size.
+fn apply_widget(scenario: &Scenario, size: u8) {
+    let widget = json!({"apiVersion": "example.com/v1beta1", "kind": "Widget", "metadata": {"name": "a"}, "size": size});
+    scenario.write("widget.json", widget);
+    scenario.run("kubectl apply --server-side --field-manager flux -f widget.json");
+}
+
+/// Restores an object while its conversion webhook is down, and again afterward.
+fn check_field_ownership(scenario: &Scenario, restore: &str) {
+    let convert = |conversion: &str, outcome: &str| {
+        scenario.run(&format!(
+            "kubectl patch -f crd.json --type merge -p 'spec: {{conversion: {conversion}}}'"
+        ));
+        scenario.until_output(
+            "kubectl get --raw /apis/example.com/v1beta1/widgets/a || echo failed",
+            outcome,
+        );
+    };
+    convert(
+        "{strategy: Webhook, webhook: {conversionReviewVersions: [v1], clientConfig: {service: {namespace: shop, name: absent}}}}",
+        "failed",
+    );
+    scenario.run("kubectl delete --raw /apis/example.com/v1/widgets/a");
+    let output = scenario.run(restore);
+    assert!(output.contains("conversion webhook"), "{output}");
+    convert("{strategy: None, webhook: null}", "\"size\":1");
+    scenario.run(restore);
+    apply_widget(scenario, 2);
+}
+
 #[test]
 #[ignore = "slow; see docs/proof.md"]
 fn restored_workloads_run_or_name_the_cause() {
@@ -54,6 +99,17 @@ fn restored_workloads_run_or_name_the_cause() {
          kubectl -n shop patch sts/canary sts/manual ds/node -p 'spec: {template: {metadata: {labels: {version: new}}}}'",
     );
     scenario.until_output(PODS, "canary2=new");
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let versions = ["v1", "v1beta1"].map(
+        |name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema}),
+    );
+    scenario.write("crd.json", json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "widgets.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
+            "names": {"kind": "Widget", "plural": "widgets"}, "versions": versions}}));
+    scenario.run("kubectl create -f crd.json");
+    scenario.defer("kubectl delete -f crd.json");
+    scenario.until_output("kubectl api-resources -o name", "widgets.example.com");
+    apply_widget(&scenario, 1);
     scenario.protect_cluster("");
     scenario.save_cluster_key();
     let sequence = scenario.back_up_a_change()["sequence"].clone();
@@ -78,6 +134,9 @@ fn restored_workloads_run_or_name_the_cause() {
     let before = scenario.run(uids);
     scenario.run(&format!("kubectl -n shop delete sts/canary --cascade=orphan; {restore} --wait"));
     assert_eq!(scenario.run(uids), before);
+
+    check_helm_rollback(&scenario, &restore, expected);
+    check_field_ownership(&scenario, &restore.replace("-n shop", "--kind widget"));
 
     scenario.create_namespace("shop-copy");
     scenario.run("kubectl label namespace shop-copy pod-security.kubernetes.io/enforce-");

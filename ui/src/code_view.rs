@@ -71,7 +71,7 @@ pub(crate) fn highlight(lines: &[&str], first: usize, extension: &str) -> Vec<Co
     numbered.collect()
 }
 
-/// A row of a side-by-side diff. A row without either line stands for omitted lines.
+/// A row of a side-by-side diff. A row without either line represents omitted lines.
 #[derive(Debug, Default)]
 pub(crate) struct DiffRow {
     pub(crate) old: Option<CodeLine>,

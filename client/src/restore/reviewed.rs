@@ -1,4 +1,4 @@
-//! A restore in two steps: a preview, and later a run that writes only what the preview listed.
+//! A restore in two steps: a preview, and later a run that writes only the previewed items.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
