@@ -2,6 +2,7 @@
 //! [`RaftNode`] to propose, read and watch.
 
 mod errors;
+mod failover;
 mod forced_recovery;
 mod forwarding;
 mod full_purge;
@@ -14,6 +15,7 @@ mod membership;
 mod network;
 mod node;
 mod propose;
+mod read_batcher;
 mod readiness;
 mod replay;
 mod settings;

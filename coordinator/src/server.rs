@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use proto::env::{Env, incoming};
 use proto::identity::Principal;
 use proto::serving::status_server::StatusServer;
@@ -258,6 +260,68 @@ async fn serve(
     }
     telemetry::serving(config.node_id, &config.listen, config.metrics_listen.as_deref());
 
+    // Unlike `select!`, this polls only the tasks that were woken. Some wake for every log entry.
+    let tasks = FuturesUnordered::from_iter([
+        task("the leader monitor stopped", raft.monitor_leader()),
+        task("the housekeeping task stopped", run_housekeeping(bundle_manager.clone())),
+        task("the leader task stopped", leader::lead(&config, authority.as_deref(), &raft)),
+        task(
+            "the certificate renewal task stopped",
+            certificates::maintain_own_certificate(
+                &config,
+                &env,
+                &tls,
+                authority.as_deref(),
+                &raft,
+                &peers,
+            ),
+        ),
+        task(
+            "the CA update task stopped",
+            ca_rotation::watch_ca_rotation(&env, authority.as_deref(), &raft, &peers),
+        ),
+        task(
+            "the heartbeat task stopped",
+            peer_monitor::run_heartbeats(
+                &env,
+                &raft,
+                &peers,
+                &shared.external_addresses,
+                config.findings,
+            ),
+        ),
+        task(
+            "the log position tracking task stopped",
+            raft.peer_heartbeat().marks().save_periodically(&env, &home),
+        ),
+        task("the connection monitor stopped", connections::watch(&raft, connection_limits, &held)),
+        task("the scrub task stopped", bundle_manager.scrub_periodically(&env, config.scrub)),
+        task("the scrub task stopped", bundle_manager.scrub_bucket(config.scrub)),
+        task(
+            "the bundle migration task stopped",
+            maintain_bucket(&bundle_manager, config.is_trial),
+        ),
+        task(
+            "the credentials reload task stopped",
+            bucket_credentials::watch_credentials(&env, followed),
+        ),
+        task("the key erasure task stopped", run_erasures(&bundle_manager)),
+        task("the retention task stopped", crate::retention::enforce(&shared)),
+        task(
+            "the heartbeat exchange task stopped",
+            crate::heartbeats::exchange(&env, &raft, &peers, &shared.heartbeats),
+        ),
+        task("the metrics task stopped", crate::gauges::refresh_gauges(&shared, &tls)),
+        task("the snapshot scheduler stopped", scheduled_snapshots::run(&shared)),
+        task(
+            "the audit log task stopped",
+            audit::verify_and_repair(&env, &raft, &peers, &audit_store),
+        ),
+        task(
+            "the task that records denied requests stopped",
+            audit::record_refusals(&env, &raft, &shared.refusals),
+        ),
+    ]);
     let outcome = tokio::select! {
         () = shutdown.cancelled() => Ok("shutdown requested"),
         reason = raft.failed() => Err(fatal(&reason)),
@@ -266,29 +330,7 @@ async fn serve(
         error = startup_checks::wait_until_excluded(config.node_id, levels, &peers, &raft) => Err(error),
         reason = bundle_manager.failed() => Err(fatal(&reason)),
         served = &mut serving_ended => Err(fatal(&format!("the gRPC server stopped: {served:?}"))),
-        () = run_housekeeping(bundle_manager.clone()) => Ok("the housekeeping task stopped"),
-        () = leader::lead(&config, authority.as_deref(), &raft) => Ok("the leader task stopped"),
-        () = certificates::maintain_own_certificate(&config, &env, &tls, authority.as_deref(), &raft, &peers) => {
-            Ok("the certificate renewal task stopped")
-        }
-        () = ca_rotation::watch_ca_rotation(&env, authority.as_deref(), &raft, &peers) => {
-            Ok("the CA update task stopped")
-        }
-        () = peer_monitor::run_heartbeats(&env, &raft, &peers, &shared.external_addresses, config.findings) => Ok("the \
-            heartbeat task stopped"),
-        () = raft.peer_heartbeat().marks().save_periodically(&env, &home) => Ok("the log position tracking task stopped"),
-        () = connections::watch(&raft, connection_limits, &held) => Ok("the connection monitor stopped"),
-        () = bundle_manager.scrub_periodically(&env, config.scrub) => Ok("the scrub task stopped"),
-        () = bundle_manager.scrub_bucket(config.scrub) => Ok("the scrub task stopped"),
-        () = maintain_bucket(&bundle_manager, config.is_trial) => Ok("the bundle migration task stopped"),
-        () = bucket_credentials::watch_credentials(&env, followed) => Ok("the credentials reload task stopped"),
-        () = run_erasures(&bundle_manager) => Ok("the key erasure task stopped"),
-        () = crate::retention::enforce(&shared) => Ok("the retention task stopped"),
-        () = crate::heartbeats::exchange(&env, &raft, &peers, &shared.heartbeats) => Ok("the heartbeat exchange task stopped"),
-        () = crate::gauges::refresh_gauges(&shared, &tls) => Ok("the metrics task stopped"),
-        () = scheduled_snapshots::run(&shared) => Ok("the snapshot scheduler stopped"),
-        () = audit::verify_and_repair(&env, &raft, &peers, &audit_store) => Ok("the audit log task stopped"),
-        () = audit::record_refusals(&env, &raft, &shared.refusals) => Ok("the task that records denied requests stopped"),
+        (Some(reason), _) = tasks.into_future() => Ok(reason),
     };
     let outcome = outcome.map_err(|error| classify_disk_full_exit(error, &room));
     if let Ok(reason) = outcome {
@@ -307,6 +349,14 @@ async fn serve(
         bundle_manager.flush_ledger_at_shutdown().await;
     }
     outcome.map(drop)
+}
+
+/// Boxes a background task, which yields `reason` if it ends.
+fn task<'a>(
+    reason: &'static str,
+    task: impl Future<Output = ()> + Send + 'a,
+) -> BoxFuture<'a, &'static str> {
+    task.map(move |()| reason).boxed()
 }
 
 /// Updates the peer channels when the membership changes. Returns when this node is removed from

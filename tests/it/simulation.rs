@@ -50,6 +50,16 @@ fn simulation_leader_without_quorum_does_not_block_elections() {
 }
 
 #[test]
+fn simulation_flapping_followers_cannot_depose_the_leader() {
+    let elects = |outages: &'static [(&[u8], u64)]| {
+        std::thread::spawn(move || sim::flap_followers(1, outages)).join().unwrap()
+    };
+    assert!(!elects(&[(&[2], 500), (&[2], 1500), (&[3], 1500), (&[2], 4000), (&[2, 3], 600)]));
+    // Without the probe, an election would take at least 1,600 ms to start.
+    assert!(elects(&[(&[2, 3], 1400)]));
+}
+
+#[test]
 fn simulation_eight_seeds_lose_nothing_and_recover() {
     let (mut pruned, mut task_runs) = (0, 0);
     // Run two at a time, because build machines have two cores.

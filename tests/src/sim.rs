@@ -151,17 +151,15 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> SimReport {
     })
 }
 
-/// Simulates a partially partitioned leader. Of five voters one is down, and the leader loses
-/// contact with two but still reaches the last, whose vote those two need.
-///
-/// Returns the simulated milliseconds until the next commit, or an error if there is none within a
-/// minute or another check fails.
-pub fn partition_leader(seed: u64) -> Result<u64, String> {
-    const LEADER: HostId = 1;
+/// The coordinator that leads at the start of a scripted scenario.
+const LEADER: HostId = 1;
+
+/// Runs a scenario on a healthy fleet that [`LEADER`] leads.
+fn with_leader<T>(seed: u64, members: HostId, scenario: impl FnOnce(SimWorld) -> T) -> T {
     proto::tls::install_crypto_provider();
     trace::set_current_host("world");
     trace::install_panic_hook();
-    let mut world = SimWorld::new(seed, false, Some(5), None);
+    let mut world = SimWorld::new(seed, false, Some(members), None);
     fastrand::seed(seed);
     storage::raft_runtime::seed_elections(Some(seed));
     let listener = Dispatch::new(TraceSubscriber(world.trace.clone()));
@@ -169,6 +167,40 @@ pub fn partition_leader(seed: u64) -> Result<u64, String> {
         run_until(&mut world, STARTUP_MS, |_| false);
         world.admin_queue.submit(SimAdminRequest::Transfer(LEADER));
         run_until(&mut world, 2 * STARTUP_MS, |_| false);
+        scenario(world)
+    })
+}
+
+/// Blocks the leader's traffic to each set of followers in turn, for a number of milliseconds.
+/// The followers still reach each other. Returns whether that caused an election.
+pub fn flap_followers(seed: u64, outages: &[(&[HostId], u64)]) -> bool {
+    const RECOVERY_MS: u64 = 3000;
+    with_leader(seed, 3, |mut world| {
+        let start = world.now + RECOVERY_MS;
+        run_until(&mut world, start, |_| false);
+        world.trace.note("the outages begin");
+        let has_election = |world: &SimWorld| {
+            let log = world.trace.tail();
+            let recent = log.rsplit("the outages begin").next().unwrap_or_default();
+            recent.contains("starting an election") || recent.contains("leader changed")
+        };
+        outages.iter().any(|(followers, millis)| {
+            followers.iter().for_each(|follower| world.network.cut(LEADER, *follower, true));
+            let end = world.now + millis;
+            let during = run_until(&mut world, end, has_election);
+            world.network.heal_partitions();
+            during || run_until(&mut world, end + RECOVERY_MS, has_election)
+        })
+    })
+}
+
+/// Simulates a partially partitioned leader. Of five voters one is down, and the leader loses
+/// contact with two but still reaches the last, whose vote those two need.
+///
+/// Returns the simulated milliseconds until the next commit, or an error if there is none within a
+/// minute or another check fails.
+pub fn partition_leader(seed: u64) -> Result<u64, String> {
+    with_leader(seed, 5, |mut world| {
         world.kill_member(5, CrashLoss::Nothing, u64::MAX);
         for other in [2, 3] {
             world.network.cut(LEADER, other, true);

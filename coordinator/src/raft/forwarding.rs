@@ -1,5 +1,6 @@
 //! Runs a request on the current leader, and retries it across leader changes.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
@@ -44,7 +45,12 @@ impl RaftNode {
                     "the coordinators have no leader; try again, and run `strongroom status` if \
                      this persists",
                 ),
-                Some(leader) => match tokio::time::timeout(max_wait, attempt(leader)).await {
+                Some(leader) => match tokio::time::timeout(
+                    max_wait,
+                    self.unless_replaced(asked, pin!(attempt(leader))),
+                )
+                .await
+                {
                     Ok(Ok(done)) => return Ok(done),
                     // The leader rejects this node, so the client must try another one.
                     Ok(Err(error)) if error.code() == Code::PermissionDenied => {
@@ -66,6 +72,27 @@ impl RaftNode {
                 // would be the longest delay.
                 let _ = tokio::time::timeout(delay, self.wait_for_new_leader(asked)).await;
             }
+        }
+    }
+
+    /// Abandons a request once its leader has been replaced, because a frozen leader never responds.
+    async fn unless_replaced<T>(
+        &self,
+        leader: Option<NodeId>,
+        request: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let replaced = async {
+            // Most requests finish sooner, including those during a planned transfer.
+            tokio::time::sleep(Duration::from_millis(self.timing.heartbeat_ms)).await;
+            self.wait_for_new_leader(leader).await;
+        };
+        tokio::select! {
+            biased;
+            response = request => response,
+            () = replaced => Err(ApiError::new(
+                Code::DeadlineExceeded,
+                "the leader was replaced before it responded; the request may still take effect",
+            )),
         }
     }
 

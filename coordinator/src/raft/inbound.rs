@@ -8,6 +8,7 @@ use proto_types::Code;
 use storage::raft_types::{LogId, Vote};
 
 use super::errors::{internal, stopped};
+use super::failover::overrides_lease;
 use super::history_guard::Admission;
 use super::node::RaftNode;
 use super::snapshot_data::SnapshotData;
@@ -51,8 +52,11 @@ impl RaftNode {
     }
 
     pub(crate) async fn handle_pre_vote(&self, payload: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let reply = self.raft.pre_vote(wire::read_vote_request(payload)?).await;
-        reply.map(|r| wire::vote_reply(&r)).map_err(|error| stopped(&error.to_string()))
+        let request = wire::read_vote_request(payload)?;
+        let reply = self.raft.pre_vote(request.clone()).await;
+        let mut reply = reply.map_err(|error| stopped(&error.to_string()))?;
+        reply.vote_granted |= overrides_lease(&request, &reply, self.failed_leader());
+        Ok(wire::vote_reply(&reply))
     }
 
     pub(crate) async fn handle_transfer(&self, payload: &[u8]) -> Result<Vec<u8>, ApiError> {

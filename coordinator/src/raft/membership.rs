@@ -115,6 +115,7 @@ impl RaftNode {
     /// it is still a member.
     pub(crate) fn allow_elections(&self) {
         self.raft.runtime_config().elect(true);
+        self.failure_detector.may_campaign.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     fn map_membership_result<T>(&self, written: RaftWriteResult<T>) -> Result<(), ApiError> {

@@ -19,10 +19,12 @@ use storage::raft_types::{Member as RaftMember, TypeConfig as C};
 use tokio::sync::{RwLock, watch};
 
 use super::errors::{not_leader, stopped};
+use super::failover::FailureDetector;
 use super::forwarding::LeaderTarget;
 use super::gc_lock::GcLock;
 use super::history_guard::HistoryGuard;
 use super::network::PeerNetworkFactory;
+use super::read_batcher::ReadBatcher;
 use super::readiness::{CatchUpTracker, NotReady, ReadinessInput};
 use super::settings::settings;
 use super::skipped_entries::SkippedEntrySaver;
@@ -40,6 +42,8 @@ use crate::peers::Peers;
 pub(crate) struct RaftNode {
     pub(super) raft: Raft<C, StateMachine>,
     pub(super) writes: WriteBatcher,
+    reads: Arc<ReadBatcher>,
+    pub(super) failure_detector: Arc<FailureDetector>,
     pub(super) env: Env,
     pub(super) this: NodeId,
     pub(super) peers: Peers,
@@ -100,6 +104,8 @@ impl RaftNode {
             peer_heartbeat,
             snapshot_time,
             led_until_ms: Arc::default(),
+            reads: Arc::default(),
+            failure_detector: Arc::default(),
             catch_up: Arc::default(),
             skipped_entry_saver,
             guard,
@@ -267,8 +273,11 @@ impl RaftNode {
                 match leader {
                     LeaderTarget::This => self.read_index().await,
                     LeaderTarget::Peer(mut peer) => {
-                        let reply = peer.get_read_index(v1::GetReadIndexRequest {}).await?;
-                        Ok(LogIndex::new(reply.into_inner().log_index))
+                        let request = async {
+                            let reply = peer.get_read_index(v1::GetReadIndexRequest {}).await?;
+                            Ok(LogIndex::new(reply.into_inner().log_index))
+                        };
+                        self.reads.read_index(request).await
                     }
                 }
             })
