@@ -46,8 +46,7 @@ pub use self::offline::{
 };
 pub use self::open::{BackupLocation, PointKey};
 pub(crate) use self::open::{
-    LocatedPoint, find_for_inspection, find_in_fleet, lease_point, open_export_file,
-    point_not_found_at, require_intact,
+    LocatedPoint, find_in_fleet, lease_point, open_export_file, point_not_found_at, require_intact,
 };
 pub use self::reader::{BackupRef, gaps_note};
 pub use self::show::{ShowOptions, ShowView, show};

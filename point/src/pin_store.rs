@@ -298,8 +298,19 @@ impl KnownHeads {
         Ok(())
     }
 
-    /// Merges the file's entries, without losing any pin or observed backup.
-    fn merge(&mut self, stored: Self) -> Result<(), HeadsError> {
+    /// Returns the entries with this name or ID as a store that is never saved. Pass it to
+    /// [`Self::merge`] afterward, so that reading many clusters needs only one save.
+    pub fn subset(&self, name: &str, id: ClusterId) -> Self {
+        let entries =
+            self.clusters.iter().filter(|(known_id, known)| **known_id == id || known.name == name);
+        Self {
+            clusters: entries.map(|(id, known)| (*id, known.clone())).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Merges another store's entries, without losing any pin or observed backup.
+    pub fn merge(&mut self, stored: Self) -> Result<(), HeadsError> {
         for (id, theirs) in stored.clusters {
             let ours = self.cluster(id);
             let followed = |known: Option<&KnownCluster>, key: Option<SigningPublicKey>| {

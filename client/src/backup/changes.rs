@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, PoisonError};
 
 use bundle::{BundleOrigin, ItemKind};
 use futures::{StreamExt, stream};
 use point::diff::RenderedChange;
 use point::history::{HistoryItemFilter, UnreadBackups};
+use point::pin_store::KnownHeads;
 use point::point_store::PointInfo;
 use point::progress::NoProgress;
 use proto::v1;
@@ -26,8 +28,9 @@ use crate::{Client, Error, Result};
 
 pub use self::report::{BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView};
 
-/// Number of clusters read concurrently. Each issues several requests.
-const CLUSTERS_AT_ONCE: usize = 4;
+/// Number of clusters read concurrently. Each issues up to eight requests, and a coordinator
+/// accepts 128 from one user.
+const CLUSTERS_AT_ONCE: usize = 12;
 /// Maximum number of clusters named in an error.
 const NAMED_MAX: usize = 10;
 
@@ -50,6 +53,8 @@ pub struct ChangesRequest {
 struct ChangesQuery<'a> {
     fleet: &'a Client,
     keys: &'a [PointKey],
+    /// The pins. Saving them for each cluster would take quadratic time.
+    heads: Mutex<KnownHeads>,
     since: LogTime,
     until: Option<LogTime>,
     items: &'a ItemFilter,
@@ -100,8 +105,11 @@ impl Client {
         let clusters = select_clusters(options, self.clusters(false).await?)?;
         let (wanted, is_full) = (options.items.all(), options.lines.full);
         let items = &options.items;
-        let question = ChangesQuery { fleet: self, keys, since, until, items, wanted, is_full };
+        let heads = Mutex::new(self.heads()?);
+        let question =
+            ChangesQuery { fleet: self, keys, heads, since, until, items, wanted, is_full };
         let (bar, mut advance) = session.cluster_progress(clusters.len());
+        let save_pins = || question.heads.lock().unwrap_or_else(PoisonError::into_inner).save();
         let is_canceled = AtomicBool::new(false);
         // Clusters in progress are read to the end, so that their leases are released.
         let mut reads = stream::iter(clusters.iter().take_while(|_| !is_canceled.load(Relaxed)))
@@ -113,10 +121,15 @@ impl Client {
         while let Some(answer) = reads.next().await {
             answers.insert(answers.partition_point(|(name, _)| *name < answer.0), answer);
             advance();
-            let so_far = || ChangesView::of(&answers, (since, until), options, session.time_zone());
+            let so_far = || {
+                // Record every backup before it is shown (invariant K3). The final save reports errors.
+                let _ = save_pins();
+                ChangesView::of(&answers, (since, until), options, session.time_zone())
+            };
             is_canceled.fetch_or(on_cluster(&so_far).is_break(), Relaxed);
         }
         bar.finish();
+        save_pins()?;
         if is_canceled.load(Relaxed) {
             return Err(Error::cancelled("the search for changes was canceled"));
         }
@@ -163,7 +176,10 @@ impl ChangesQuery<'_> {
         if cluster.head_sequence == 0 {
             return Ok(None);
         }
-        let past = self.fleet.open_history(&cluster.name, Some(self.since), self.keys).await?;
+        let past = self
+            .fleet
+            .open_history(&cluster.name, Some(self.since), self.keys, &self.heads)
+            .await?;
         let answer = self.read(&past).await;
         past.opened.store().end().await;
         let mut answer = answer?;

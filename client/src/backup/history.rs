@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::{Item, ItemKey, ItemKind};
 use jiff::tz::TimeZone;
@@ -258,7 +258,12 @@ async fn search_fleet(
         Some(cluster) => cluster.clone(),
         None => only_cluster(fleet).await?,
     };
-    let past = fleet.open_history(&cluster, None, keys).await?;
+    let mut heads = Mutex::new(fleet.heads()?);
+    let past = fleet.open_history(&cluster, None, keys, &heads).await?;
+    if let Err(error) = heads.get_mut().unwrap_or_else(PoisonError::into_inner).save() {
+        past.opened.store().end().await;
+        return Err(error.into());
+    }
     let (reader, (bar, listener)) = (past.reader(keys), session.manifest_progress());
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {

@@ -1,7 +1,7 @@
 //! Locates a backup on the coordinators or in an export file, and decrypts it.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::{BundleExpectation, PersonalKey};
 use point::escape::{self, plain};
@@ -88,8 +88,8 @@ pub(crate) struct LocatedPoint {
     pub(crate) store: SharedStore,
     /// The pins. Empty if there is no operator directory.
     pub(crate) heads: KnownHeads,
-    /// Whether the backup is an export file, which needs no coordinator.
-    from_file: bool,
+    /// The connection to the coordinators, or `None` for an export file.
+    client: Option<Client>,
 }
 
 /// Remedy for an export that is entirely unusable.
@@ -160,7 +160,33 @@ impl Client {
     ) -> Result<LocatedPoint> {
         let heads = KnownHeads::load(&self.config.pins)?;
         let store = lease_point(&self.session, self.clone(), cluster, selector, purpose).await?;
-        Ok(LocatedPoint { store, heads, from_file: false })
+        Ok(LocatedPoint { store, heads, client: Some(self.clone()) })
+    }
+
+    /// Decrypts a backup and records it in `shared`, without saving the pins. Also returns the
+    /// pins of its cluster.
+    pub(super) async fn open_with_shared_pins(
+        &self,
+        cluster: &str,
+        selector: PointSelector,
+        keys: &[PointKey],
+        shared: &Mutex<KnownHeads>,
+    ) -> Result<(OpenedPoint, KnownHeads)> {
+        let store =
+            lease_point(&self.session, self.clone(), cluster, selector, ReadPurpose::Read).await?;
+        let heads = shared
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .subset(cluster, store.point().cluster);
+        let mut located = LocatedPoint { store, heads, client: Some(self.clone()) };
+        let opened = located.unlock_any(keys, &self.session).await;
+        let merged =
+            shared.lock().unwrap_or_else(PoisonError::into_inner).merge(located.heads.clone());
+        if opened.is_err() || merged.is_err() {
+            located.store.end().await;
+        }
+        merged?;
+        Ok((opened?, located.heads))
     }
 }
 
@@ -201,18 +227,6 @@ impl BackupLocation {
     pub(crate) const fn is_file(&self) -> bool {
         matches!(self, Self::File { .. })
     }
-}
-
-/// Locates a backup for inspection only, using an existing client.
-pub(crate) async fn find_for_inspection(
-    session: &Session,
-    client: Client,
-    heads: KnownHeads,
-    cluster: &str,
-    selector: PointSelector,
-) -> Result<LocatedPoint> {
-    let store = lease_point(session, client, cluster, selector, ReadPurpose::Read).await?;
-    Ok(LocatedPoint { store, heads, from_file: false })
 }
 
 /// Takes a read lease on a backup. The caller must release it. It is also released if the process
@@ -280,7 +294,7 @@ pub(crate) async fn open_export_file(
             }
         }
     };
-    Ok(LocatedPoint { store: Arc::new(store), heads, from_file: true })
+    Ok(LocatedPoint { store: Arc::new(store), heads, client: None })
 }
 
 impl LocatedPoint {
@@ -310,10 +324,10 @@ impl LocatedPoint {
             return Err(explanation);
         }
         let is_kek = matches!(opener, DecryptionKey::Kek(_));
-        if self.from_file && error.code() == Code::Damaged {
+        if self.client.is_none() && error.code() == Code::Damaged {
             return Err(key.explain(error).with_remedy(UNUSABLE_EXPORT_REMEDY));
         }
-        if self.from_file || !is_kek || error.code() != Code::WrongKey {
+        if self.client.is_none() || !is_kek || error.code() != Code::WrongKey {
             return Err(key.explain(error));
         }
         let name = self.store.point().cluster_name.clone();
@@ -342,7 +356,7 @@ impl LocatedPoint {
             return Ok(error("this safety file was not written with your personal key")
                 .with_remedy("pass the key that the restore used, with --kek or --shares"));
         }
-        let client = session.connect()?;
+        let client = self.client.clone().map_or_else(|| session.connect(), Ok)?;
         let log = client.access_log(&info.cluster.to_string(), Tolerance::Rollback).await;
         let log = log.map_err(|error| {
             let error = error.during("cannot load the grant for your personal key");
@@ -413,14 +427,14 @@ impl LocatedPoint {
     ) -> Result<OpenedPoint> {
         let opened = self.unlock_any(keys, session).await;
         let saved = self.heads.save();
-        let failed = opened.is_err() || (saved.is_err() && !self.from_file);
+        let failed = opened.is_err() || (saved.is_err() && self.client.is_some());
         if failed {
             self.store.end().await;
         }
         let opened = opened?;
         match saved {
             // A failure to save the pins must not block a restore from a file.
-            Err(error) if self.from_file => session.observer().warn(&error.to_string()),
+            Err(error) if self.client.is_none() => session.observer().warn(&error.to_string()),
             saved => saved?,
         }
         Ok(opened)

@@ -1,6 +1,8 @@
 //! Parses backup IDs, lists a cluster's backups, and opens them for reading with the keys of the
 //! latest backup that the user can decrypt.
 
+use std::sync::Mutex;
+
 use point::OpenedPoint;
 use point::history::{self, HistoryReader, UnreadBackups};
 use point::pin_store::KnownHeads;
@@ -9,7 +11,7 @@ use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{Code, LogTime, PointName, Sequence, check_cluster_name, count};
 
-use super::{BackupLocation, PointKey, find_for_inspection};
+use super::{BackupLocation, PointKey};
 use crate::{Client, Error, Result};
 
 /// Page size when only recent backups are needed.
@@ -97,17 +99,20 @@ impl Client {
         (cluster, selector): (&str, PointSelector),
         keys: &[PointKey],
     ) -> Result<OpenedPoint> {
-        let found =
-            find_for_inspection(&self.session, self.clone(), self.heads()?, cluster, selector);
-        found.await?.open_with_any(keys, &self.session).await
+        self.locate(cluster, selector, v1::ReadPurpose::Read)
+            .await?
+            .open_with_any(keys, &self.session)
+            .await
     }
 
-    /// Lists a cluster's backups and decrypts one, through which the others are read.
+    /// Lists a cluster's backups and decrypts one, through which the others are read. The caller
+    /// must save `heads`.
     pub(crate) async fn open_history(
         &self,
         cluster: &str,
         since: Option<LogTime>,
         keys: &[PointKey],
+        heads: &Mutex<KnownHeads>,
     ) -> Result<ClusterBackups> {
         let mut points = self.point_infos(cluster, since).await?;
         // A cluster that lost its keys has several lineages, and the key may belong to an older
@@ -116,10 +121,10 @@ impl Client {
         let older = older.map(|two| PointSelector::Sequence(two[1].sequence));
         let selectors: Vec<_> =
             points.first().map(|_| PointSelector::Newest).into_iter().chain(older).collect();
-        let (heads, mut refused) = (self.heads()?, None);
+        let mut refused = None;
         for selector in selectors {
-            match self.open_backup((cluster, selector), keys).await {
-                Ok(opened) => {
+            match self.open_with_shared_pins(cluster, selector, keys, heads).await {
+                Ok((opened, heads)) => {
                     // Only the opened backup is checked for rollback (invariant K3).
                     if opened.info().sequence > points[0].sequence {
                         points.insert(0, opened.info().clone());

@@ -12,10 +12,7 @@ use proto_types::Code;
 use serde::Serialize;
 
 use super::reader::backup_id;
-use super::{
-    BackupLocation, LocatedPoint, PointKey, PointView, find_for_inspection, open_export_file,
-    require_intact,
-};
+use super::{BackupLocation, LocatedPoint, PointKey, PointView, open_export_file, require_intact};
 use crate::{Client, Error, Result, Session};
 
 const CLUSTERS_AT_ONCE: usize = 4;
@@ -179,9 +176,7 @@ async fn verify_cluster(
         if point.is_none() {
             return Err(Error::new(Code::PointNotFound, "no backups yet"));
         }
-        let (client, heads) = (fleet.clone(), fleet.heads()?);
-        let found =
-            find_for_inspection(session, client, heads, name, PointSelector::Newest).await?;
+        let found = fleet.locate(name, PointSelector::Newest, v1::ReadPurpose::Read).await?;
         point = Some(backup_id(found.store.point()));
         verify_located(found, keys, Arc::new(NoProgress), session).await
     }
