@@ -5,12 +5,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use proto::identity::Role;
 use serde_json::{Value, json};
+use tests::kube_proxy::{KubeProxy, KubeProxyFault};
 use tests::wait::until_true;
 use tests::{Agent, Cli, KubeServer, SharedFleet};
 
 use crate::changes::{run_human_output, run_json_output};
 use crate::enroll::text;
 use crate::kubernetes::{newest, source, start_cluster};
+use crate::kubernetes_restore::arguments_by;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WEB: &str = "/apis/apps/v1/namespaces/default/deployments/web";
@@ -202,4 +204,55 @@ async fn kubernetes_field_managers_are_compatible_with_releases() {
     let restored =
         std::fs::read_to_string(files.join("core/ConfigMap/default/app")).expect("a file");
     assert!(restored.contains(r#""a":"2""#) && !restored.contains("alice"), "{restored}");
+}
+
+#[tokio::test]
+async fn kubernetes_applied_objects_are_restored_with_one_request() {
+    let test = "kubernetes_applied_objects_are_restored_with_one_request";
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
+    let object = |kind: &str, field: &str, value: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "app"}, field: {"a": value}});
+    let (map, secret) = (format!("{MAPS}/app"), "/api/v1/namespaces/default/secrets/app");
+    let objects = [
+        (&*map, object("ConfigMap", "data", "1"), 1),
+        (secret, object("Secret", "stringData", "1"), 1),
+        // Its defaults have no owner, so it needs a second request.
+        (WEB, deployment("web:1"), 2),
+    ];
+    let state = async |path: &str| {
+        let mut live = server.get(path).await;
+        live["metadata"]["managedFields"][0]["time"] = Value::Null;
+        (live["metadata"]["managedFields"].take(), live["data"].take())
+    };
+    let mut before = Vec::new();
+    for (path, object, _) in &objects {
+        apply(&server, "flux", path, object).await;
+        before.push(state(path).await);
+    }
+    agent.backup().await;
+    for (path, ..) in &objects {
+        server.delete(path).await;
+    }
+    let proxy = KubeProxy::start(&server).await;
+    let restore = arguments_by(&agent, &proxy.kubeconfig(), &["-n", "default"]);
+    Cli::finish(agent.cli.command(&restore)).await.success();
+    for ((path, _, requests), before) in objects.iter().zip(before) {
+        assert_eq!(state(path).await, before);
+        let collection = path.rsplit_once('/').unwrap().0;
+        let writes =
+            ["POST", "PATCH", "PUT"].map(|method| proxy.seen(&[method, collection])).concat();
+        assert_eq!(writes.len(), *requests, "{writes:?}");
+    }
+
+    // An object that its manager creates during the restore is not overwritten.
+    server.delete(&map).await;
+    let resume = std::sync::Arc::new(tokio::sync::Notify::new());
+    proxy.add(&["PATCH", &map], 1, KubeProxyFault::Held(resume.clone()));
+    let race = async {
+        until_true("the restore writes", async || proxy.seen(&["PATCH", &map]).len() == 2).await;
+        apply(&server, "flux", &map, &object("ConfigMap", "data", "2")).await;
+        resume.notify_one();
+    };
+    let (output, ()) = tokio::join!(Cli::finish(agent.cli.command(&restore)), race);
+    assert_ne!(output.exit, 0);
+    assert_eq!(server.get(&map).await["data"]["a"], "2");
 }

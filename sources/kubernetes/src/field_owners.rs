@@ -175,7 +175,8 @@ fn element_selectors<'a>(sets: &[FieldSet<'a>]) -> Vec<(Value, FieldSet<'a>)> {
     sets.iter().flat_map(of_set).collect()
 }
 
-fn selects(selector: &Value, element: &Value) -> bool {
+/// Returns whether the value of a `k:` or `v:` key selects a list element.
+pub(crate) fn selects(selector: &Value, element: &Value) -> bool {
     match selector {
         Value::Object(keys) => keys.iter().all(|(key, value)| element[key] == *value),
         value => value == element,

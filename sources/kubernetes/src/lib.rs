@@ -5,6 +5,7 @@
 
 mod aliases;
 mod api;
+mod applied_configuration;
 mod assigned_fields;
 mod backup_kinds;
 mod catalog;

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use ::kube::api::{PostParams, Request};
+use ::kube::api::{PatchParams, PostParams, Request, ValidationDirective};
 use http::header::ACCEPT;
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ use crate::api::ApiFailure;
 use crate::kinds::ServedKind;
 use crate::managed_fields::{self, UNFINISHED_MANAGER};
 use crate::name::KindName;
-use crate::{assigned_fields, normalize};
+use crate::{applied_configuration, assigned_fields, normalize};
 
 /// The Pod field for debug containers. It can be set only through its subresource, not on creation.
 const EPHEMERAL_CONTAINERS: &str = "ephemeralContainers";
@@ -31,6 +31,9 @@ impl KubeObjectWriter<'_> {
         kind: &ServedKind,
         value: &Value,
     ) -> Result<Value, ApiFailure> {
+        if let Some(created) = self.create_as_manager(object, kind, value).await {
+            return created;
+        }
         let (made, is_whole) =
             match self.create_accepted_part(object, kind, value, self.dry_run).await {
                 Err(ApiFailure::Conflict(_)) => {
@@ -43,6 +46,36 @@ impl KubeObjectWriter<'_> {
         }
         // If the update fails, the comparison reports the difference.
         Ok(self.complete(object, kind, value, made.clone()).await.unwrap_or(made))
+    }
+
+    /// Creates an object with its field ownership in one request, if a single apply had created it.
+    /// Returns `None` otherwise, or if the server rejects it, so that a plain create is tried.
+    async fn create_as_manager(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        value: &Value,
+    ) -> Option<Result<Value, ApiFailure>> {
+        let managers =
+            object.managers.as_deref().filter(|_| !self.dry_run && !object.is_unfinished)?;
+        let (manager, mut applied) =
+            applied_configuration::reconstruct(&kind.name, value, managers)?;
+        // No stored object has this version, so the request cannot overwrite one that was created
+        // concurrently. The server ignores the version if the object does not exist.
+        applied["metadata"]["resourceVersion"] = "1".into();
+        let parameters = PatchParams {
+            field_validation: Some(ValidationDirective::Ignore),
+            ..PatchParams::apply(manager)
+        };
+        let is_metadata_only = !needs_full_response(&kind.name);
+        match self.send_apply(&object.name, kind, &applied, &parameters, is_metadata_only).await {
+            Ok(created) if !is_metadata_only => Some(Ok(self
+                .complete(object, kind, value, created.clone())
+                .await
+                .unwrap_or(created))),
+            result @ (Ok(_) | Err(ApiFailure::OutOfReach(_))) => Some(result),
+            Err(_) => None,
+        }
     }
 
     /// Creates as much of the object as the server accepts on creation. Also returns whether that

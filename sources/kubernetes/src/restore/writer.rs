@@ -125,15 +125,27 @@ impl KubeObjectWriter<'_> {
             field_manager: Some(RESTORE_MANAGER.to_owned()),
             field_validation: Some(ValidationDirective::Ignore),
         };
+        self.send_apply(name, kind, &sent, &parameters, over.is_none()).await
+    }
+
+    /// Sends a server-side apply request, and returns the object or only its metadata.
+    pub(super) async fn send_apply(
+        &self,
+        name: &ObjectName,
+        kind: &ServedKind,
+        value: &Value,
+        parameters: &PatchParams,
+        is_metadata_only: bool,
+    ) -> Result<Value, ApiFailure> {
         let namespace = name.namespace.as_deref();
         let (url, asked) = (kind.url(namespace), kind.describe_request("patch", namespace));
-        let body = readable_as_yaml(&normalize::encode(&sent));
+        let body = readable_as_yaml(&normalize::encode(value));
         let request = || {
             let patch = Patch::Apply(());
             let mut request =
-                Request::new(url.clone()).patch(&name.in_url(), &parameters, &patch)?;
+                Request::new(url.clone()).patch(&name.in_url(), parameters, &patch)?;
             *request.body_mut() = body.to_vec();
-            if over.is_none() {
+            if is_metadata_only {
                 request.headers_mut().insert(ACCEPT, METADATA_ONLY);
             }
             Ok(request)
