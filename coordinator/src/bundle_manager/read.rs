@@ -18,6 +18,8 @@ use crate::telemetry;
 
 /// Payload size of one message.
 const PIECE_BYTES: usize = 256 << 10;
+/// Maximum size of a bundle that is read and verified whole for every request.
+const SMALL_BYTES_MAX: usize = 32 << 10;
 /// Number of messages buffered between disk and network.
 const PIECES_IN_FLIGHT: usize = 2;
 /// How long a verified copy is served without being verified again. It is short so that the next
@@ -35,7 +37,11 @@ impl BundleManager {
         offset: u64,
         length: u64,
     ) -> Result<ReceiverStreamOf<v1::ReadBundleResponse>, ApiError> {
-        let (total, object) = self.ensure_intact_copy(bundle).await?;
+        let small = self.read_small(bundle).await;
+        let (total, object) = match &small {
+            Some(bytes) => (bytes.len() as u64, None),
+            None => self.ensure_intact_copy(bundle).await?,
+        };
         if offset > total {
             return Err(ApiError::new(
                 Code::InvalidArgument,
@@ -46,10 +52,29 @@ impl BundleManager {
             0 => total,
             length => offset.saturating_add(length).min(total),
         };
-        Ok(self.stream(bundle, object, (offset, end), move |data| v1::ReadBundleResponse {
-            data,
-            total_bytes: total,
-        }))
+        let message = move |data| v1::ReadBundleResponse { data, total_bytes: total };
+        let Some(bytes) = small else {
+            return Ok(self.stream(bundle, object, (offset, end), message));
+        };
+        telemetry::read_bytes(end - offset);
+        let (sender, receiver) = mpsc::channel(1);
+        // This cannot fail, because the channel is open and empty.
+        let _ = sender.try_send(Ok(message(bytes.slice(offset as usize..end as usize))));
+        Ok(ReceiverStream::new(receiver))
+    }
+
+    /// Reads and verifies a small local bundle in one step. Returns `None` if it is large, missing
+    /// or damaged.
+    async fn read_small(&self, bundle: BundleId) -> Option<Bytes> {
+        let bytes = self.inner.raft.local().state.bundle(&bundle)?.facts.bytes;
+        if bytes > SMALL_BYTES_MAX as u64 {
+            return None;
+        }
+        let read = self.blocking("read-piece", move |inner| {
+            let content = inner.store.read_range(&bundle, 0, SMALL_BYTES_MAX + 1).ok();
+            Ok(content.filter(|content| BundleId::of(content) == bundle))
+        });
+        read.await.ok()?.map(Bytes::from)
     }
 
     /// Streams this node's copy to a peer for repair. The peer checks the digest. A damaged copy is

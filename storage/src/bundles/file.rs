@@ -672,7 +672,7 @@ fn read_through(
     mut each: impl FnMut(u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<BundleId> {
     let mut hash = Sha256::new();
-    let mut buffer = vec![0; READ_BYTES];
+    let mut buffer = vec![0; usize::try_from(bytes).unwrap_or(READ_BYTES).min(READ_BYTES)];
     let mut done = 0;
     while done < bytes {
         let chunk = usize::try_from(bytes - done).unwrap_or(READ_BYTES).min(READ_BYTES);
