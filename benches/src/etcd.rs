@@ -123,6 +123,14 @@ impl EtcdCluster {
         nodes.iter().position(|node| node.id == node.leader).context("etcd has no leader")
     }
 
+    /// Suspends one node with SIGSTOP.
+    pub(crate) fn freeze(&self, at: usize) -> Result<()> {
+        self.servers[at]
+            .as_ref()
+            .context("that node is not running")?
+            .signal(rustix::process::Signal::STOP)
+    }
+
     /// Kills one node with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) -> Result<()> {
         self.servers[at].take().context("that etcd node is not running")?.kill()

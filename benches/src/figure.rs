@@ -2,6 +2,7 @@
 //! ratio, which is above 1 if strongroom is better. Figures are printed as JSON lines or as a
 //! table.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::{Context, Result, bail};
@@ -71,18 +72,27 @@ pub(crate) struct BenchmarkReport {
     machine: String,
     rows: Vec<[String; 7]>,
     missed: Vec<&'static str>,
+    /// The ratios so far, by figure name.
+    pub(crate) ratios: BTreeMap<&'static str, f64>,
 }
 
 impl BenchmarkReport {
     /// Creates a report that prints JSON lines immediately, or a table at the end.
     pub(crate) fn new(json: bool, machine: String) -> Self {
         let heads = ["FIGURE", "OURS", "PEER", "UNIT", "RATIO", "TARGET", "COMPARED WITH"];
-        Self { json, machine, rows: vec![heads.map(str::to_owned)], missed: Vec::new() }
+        Self {
+            json,
+            machine,
+            rows: vec![heads.map(str::to_owned)],
+            missed: Vec::new(),
+            ratios: BTreeMap::new(),
+        }
     }
 
     /// Adds a figure, using the medians of its runs.
     pub(crate) fn add(&mut self, figure: Figure, runs: &RunSamples) -> Result<()> {
         let line = line(figure, runs, &self.machine)?;
+        self.ratios.extend(line.ratio.map(|ratio| (line.name, ratio)));
         if line.meets_target == Some(false) {
             self.missed.push(line.name);
         }

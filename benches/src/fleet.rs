@@ -4,6 +4,7 @@
 
 mod access;
 mod agents;
+mod changes;
 mod management;
 mod points;
 mod puts;
@@ -163,6 +164,24 @@ pub(crate) fn measure_access(
         management::raise_open_file_limit(count)?;
         let (runtime, fleet) = start_empty(program, &directory)?;
         access::measure(&runtime, &fleet, count, report)?;
+        end(fleet, &directory)?;
+    }
+    Ok(())
+}
+
+/// Measures and reports `changes` over many clusters.
+pub(crate) fn measure_changes(
+    program: &StrongroomBinary,
+    work: &Path,
+    tenfold: bool,
+    report: &mut BenchmarkReport,
+) -> Result<()> {
+    let directory = work.join("changes");
+    for clusters in
+        std::iter::once(changes::CLUSTERS).chain(tenfold.then_some(10 * changes::CLUSTERS))
+    {
+        let (runtime, fleet) = start_empty(program, &directory)?;
+        changes::measure(&runtime, &fleet, clusters, report)?;
         end(fleet, &directory)?;
     }
     Ok(())

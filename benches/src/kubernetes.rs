@@ -4,6 +4,7 @@
 
 mod load;
 mod server;
+mod storage;
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use crate::progress::print_progress;
 use crate::strongroom::{AgentProcess, BenchFleet, StrongroomBinary};
 use load::KubernetesLoad;
 use server::BenchApiServer;
+pub(crate) use storage::measure_storage;
 
 const OBJECTS: usize = 10_000;
 const MANY_OBJECTS: usize = 60_000;
@@ -44,6 +46,14 @@ const fn figure(name: &'static str, unit: &'static str, target: f64, peer: &'sta
     }
 }
 
+/// Returns the TOML for a Kubernetes source.
+fn source(server: &BenchApiServer, on_change: bool) -> String {
+    format!(
+        "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {:?}\non_change = {on_change}\n",
+        server.kubeconfig()
+    )
+}
+
 /// Runs the benchmarks and reports the results.
 pub(crate) fn measure(
     program: &StrongroomBinary,
@@ -56,12 +66,7 @@ pub(crate) fn measure(
     print_progress(&format!("creating {OBJECTS} objects"));
     load.make(0..OBJECTS)?;
     let fleet = BenchFleet::start(program, &directory.join("fleet"))?;
-    let source = |on_change: bool| {
-        format!(
-            "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {:?}\non_change = {on_change}\n",
-            server.kubeconfig()
-        )
-    };
+    let source = |on_change| source(&server, on_change);
     let mut memory = MemoryPeaks::default();
     let (mut backup, mut restore, mut kubectl) =
         (RunSamples::default(), RunSamples::default(), RunSamples::default());
@@ -122,7 +127,7 @@ pub(crate) fn measure(
 
     let limit = |ours: Vec<f64>, limit: f64| RunSamples { ours, peer: vec![limit] };
     report.add(figure("kubernetes_backup", "s", 0.8, "a bare paged list"), &backup)?;
-    report.add(figure("kubernetes_restore", "s", 0.8, "bare concurrent applies"), &restore)?;
+    report.add(figure("kubernetes_restore", "s", 0.9, "bare concurrent applies"), &restore)?;
     let name = "kubernetes_restore_beside_kubectl";
     report.add(figure(name, "s", 5.0, "kubectl apply --server-side"), &kubectl)?;
     let name = "kubernetes_unchanged_lists";
@@ -152,11 +157,7 @@ pub(crate) fn measure_ui(
     let server = BenchApiServer::start(&directory.join("cluster"))?;
     let (load, fleet) =
         (KubernetesLoad::new(&server)?, BenchFleet::start(program, &directory.join("fleet"))?);
-    let source = format!(
-        "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {:?}\non_change = false\n",
-        server.kubeconfig()
-    );
-    let agent = fleet.enroll_with("big", &source)?;
+    let agent = fleet.enroll_with("big", &source(&server, false))?;
     for numbers in std::iter::once(0..OBJECTS).chain(tenfold.then_some(OBJECTS..10 * OBJECTS)) {
         let size = format!("{}_objects", numbers.end);
         print_progress(&format!("creating {} objects", numbers.len()));

@@ -79,7 +79,7 @@ pub(crate) fn measure(
                 versus_restic(
                     "one_gib_first_backup",
                     "s",
-                    Some(0.3),
+                    Some(1.0),
                     "wall time of the command; source in the page cache, nothing dirty; ours until \
                      two of three copies are fsynced, all on this disk",
                 ),

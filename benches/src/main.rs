@@ -6,6 +6,7 @@
 //! startup. With `--check`, a missed target is an error.
 
 mod backups;
+mod chart;
 mod data;
 mod etcd;
 mod failover;
@@ -50,7 +51,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Compare with restic and etcd. Takes about eight minutes and 6 GiB of disk space
+    /// Compare with restic and etcd. See benches/README.md for the requirements
     Peers(PeersArgs),
 }
 
@@ -72,12 +73,18 @@ struct PeersArgs {
     /// Exit with an error if a target is missed
     #[arg(long)]
     check: bool,
-    /// Also run `small-files`, `fleet`, `ui` and `vault` with ten times as much data
+    /// Also run `small-files`, `fleet`, `changes`, `ui` and `vault` with ten times as much data
     #[arg(long)]
     tenfold: bool,
     /// Number of agents in the `management` and `access` groups (repeatable)
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=4000))]
     agents: Vec<u16>,
+    /// The `manifests` directory of kube-prometheus, as real objects for the `storage` group
+    #[arg(long, value_name = "DIR")]
+    manifests: Option<PathBuf>,
+    /// Write an SVG chart of the main ratios to this file
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
     /// Keep the working directory and its logs
     #[arg(long)]
     keep: bool,
@@ -89,12 +96,16 @@ enum BenchmarkGroup {
     SmallFiles,
     /// One incompressible 1 GiB file: wall and CPU time
     LargeFile,
-    /// From the leader's SIGKILL to the next acknowledged write
+    /// From the leader's SIGKILL or SIGSTOP to the next acknowledged write
     Failover,
     /// Throughput of changed and unchanged backups with 1 and 64 agents
     Rates,
     /// 10,000 objects on a real Kubernetes API server: backup, restore and watch
     Kubernetes,
+    /// Size of a first Kubernetes backup, compared with a tar.gz
+    Storage,
+    /// `changes` over 300 clusters
+    Changes,
     /// Leadership transfers; snapshots and restarts of a fleet with 100,000 backups
     Fleet,
     /// Pruning 2,000 clusters of 200 backups; a year of backups with and without a policy
@@ -122,6 +133,14 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
             || wanted(BenchmarkGroup::Management)
             || wanted(BenchmarkGroup::Access),
         "--agents applies only to the `management` and `access` groups"
+    );
+    ensure!(
+        arguments.manifests.is_none() || wanted(BenchmarkGroup::Storage),
+        "--manifests applies only to the `storage` group"
+    );
+    ensure!(
+        arguments.manifests.as_ref().is_none_or(|path| path.join("setup").is_dir()),
+        "--manifests must be the `manifests` directory of kube-prometheus, which contains `setup`"
     );
     let program = match &arguments.strongroom {
         Some(path) => StrongroomBinary::at(path)?,
@@ -157,6 +176,17 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     }
     if wanted(BenchmarkGroup::Kubernetes) {
         kubernetes::measure(&program, &work, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::Storage) {
+        kubernetes::measure_storage(&program, &work, arguments.manifests.as_deref(), &mut report)?;
+    }
+    // The remaining groups are not in the chart.
+    if let Some(path) = &arguments.chart {
+        std::fs::write(path, chart::render(&report.ratios))
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    if wanted(BenchmarkGroup::Changes) {
+        fleet::measure_changes(&program, &work, arguments.tenfold, &mut report)?;
     }
     if wanted(BenchmarkGroup::Fleet) {
         fleet::measure_sizes(&program, &work, arguments.tenfold, &mut report)?;

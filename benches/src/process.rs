@@ -133,13 +133,15 @@ impl ServerProcess {
         Ok(())
     }
 
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+        // The child has not been reaped, so its PID cannot have been reused.
+        kill_process(Pid::from_child(&self.child), signal)
+            .with_context(|| format!("cannot signal {}", self.name))
+    }
+
     /// Sends SIGTERM and waits for the server to exit.
     pub(crate) fn stop(mut self) -> Result<()> {
-        if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            // The child has not been reaped, so its PID cannot have been reused.
-            kill_process(pid, Signal::TERM)
-                .with_context(|| format!("cannot signal {}", self.name))?;
-        }
+        self.signal(Signal::TERM)?;
         let child = &mut self.child;
         let what = format!("shutdown of {} after SIGTERM", self.name);
         until(&what, STOP_DEADLINE, || Ok(child.try_wait()?.map(|_| ())))

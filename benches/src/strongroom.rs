@@ -212,6 +212,14 @@ impl BenchFleet {
         at.with_context(|| format!("the leader, node {leader}, is not in this fleet"))
     }
 
+    /// Suspends one node with SIGSTOP.
+    pub(crate) fn freeze(&self, at: usize) -> Result<()> {
+        self.servers[at]
+            .as_ref()
+            .context("that node is not running")?
+            .signal(rustix::process::Signal::STOP)
+    }
+
     /// Kills one coordinator with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize, memory: &mut MemoryPeaks) -> Result<()> {
         let server = self.servers[at].take().context("that coordinator is not running")?;
@@ -401,6 +409,11 @@ impl BenchFleet {
             server.stop()?;
         }
         Ok(())
+    }
+
+    /// Returns the path of the admin's pins.
+    pub(crate) fn pins(&self) -> PathBuf {
+        self.directory.join("operator/pins.json")
     }
 
     /// Returns a CLI command that runs as the admin user.

@@ -14,7 +14,7 @@ const RUNS: usize = 5;
 const LIMIT_SECONDS: f64 = 0.3;
 
 /// Reports the time for each page, given as its name, its path and the equivalent command. In the
-/// command, `KEY` stands for the key flags. A page without a command is compared with the limit.
+/// command, `KEY` is replaced by the key flags. A page without a command is compared with the limit.
 pub(crate) fn measure(
     runtime: &Runtime,
     fleet: &BenchFleet,

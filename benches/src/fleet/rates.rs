@@ -48,13 +48,13 @@ const NOTE_UNCHANGED: &str = "the same with an unchanged item, so the backup is 
 const FIGURES: [(usize, Figure, Figure); 2] = [
     (
         1,
-        figure("commits_by_one_agent", Some(0.05), NOTE),
-        figure("unchanged_by_one_agent", Some(0.5), NOTE_UNCHANGED),
+        figure("commits_by_one_agent", Some(0.4), NOTE),
+        figure("unchanged_by_one_agent", Some(0.8), NOTE_UNCHANGED),
     ),
     (
         CLUSTER_COUNT,
-        figure("commits_by_64_agents", Some(0.05), NOTE),
-        figure("unchanged_by_64_agents", Some(0.5), NOTE_UNCHANGED),
+        figure("commits_by_64_agents", Some(0.4), NOTE),
+        figure("unchanged_by_64_agents", Some(0.8), NOTE_UNCHANGED),
     ),
 ];
 
