@@ -24,6 +24,7 @@ use crate::cluster_key::{
 };
 use crate::identity_secret::StateMirror;
 use crate::key_notices::KeyNotice;
+use crate::recent_bundles::RecentBundles;
 
 pub use point::files::HomeError;
 
@@ -81,6 +82,7 @@ pub struct AgentHome {
     signing: RwLock<ActiveSigningKey>,
     instance: SessionId,
     mirror: StateMirror,
+    pub(crate) recent_bundles: RecentBundles,
     lock: HomeLock,
 }
 
@@ -162,6 +164,7 @@ impl AgentHome {
             signing: RwLock::new(signing),
             instance,
             mirror,
+            recent_bundles: RecentBundles::default(),
             lock,
         })
     }

@@ -26,6 +26,7 @@ mod key_polling;
 mod local;
 mod on_change;
 mod readiness;
+mod recent_bundles;
 mod requests;
 mod run;
 mod scheduled;

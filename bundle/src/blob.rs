@@ -12,13 +12,16 @@ use proto_types::{
 };
 use zeroize::Zeroizing;
 
-use crate::encoding::{Decoder, Encoder, Encoding};
+use crate::dictionary::{self, Dictionary, DictionaryRef};
+use crate::encoding::{self, Decoder, Encoder, Encoding};
 use crate::keyring::Keyring;
-use crate::record::{self, PREFIX_BYTES, RecordOpenError};
+use crate::record::{self, PREFIX_BYTES};
 use crate::{OpenError, SealError};
 
 const AAD_DOMAIN: &[u8] = b"strongroom blob v1";
 const KEY_INFO: &[u8] = b"strongroom blob key v1";
+const DICTIONARY_AAD_DOMAIN: &[u8] = b"strongroom dictionary v1";
+const DICTIONARY_KEY_INFO: &[u8] = b"strongroom dictionary key v1";
 
 /// The type of an encrypted record. It is part of the associated data, so one type cannot be
 /// substituted for another.
@@ -149,6 +152,25 @@ impl SealedBlob {
     }
 }
 
+/// Encrypted blobs that are appended to a bundle together, with the dictionary that they share.
+pub struct SealedGroup {
+    pub(crate) dictionary: Option<Vec<u8>>,
+    blobs: Vec<SealedBlob>,
+}
+
+impl SealedGroup {
+    /// Returns the blobs in the order in which they are stored.
+    pub fn blobs(&self) -> &[SealedBlob] {
+        &self.blobs
+    }
+}
+
+impl From<Vec<SealedBlob>> for SealedGroup {
+    fn from(blobs: Vec<SealedBlob>) -> Self {
+        Self { dictionary: None, blobs }
+    }
+}
+
 /// Encrypts blobs with a keyring's current DEK. Use one per thread, because it reuses its
 /// compression context.
 pub struct BlobSealer<'k> {
@@ -187,6 +209,61 @@ impl<'k> BlobSealer<'k> {
         let plain_len = u32::try_from(blob.plaintext.len()).expect("bounded by seal");
         Ok(SealedBlob { format: self.format, id: blob.id, dek: dek.id, plain_len, record })
     }
+
+    /// Compresses and encrypts blobs that are not secret. They share a dictionary if the format
+    /// allows it and they have enough text in common.
+    ///
+    /// # Errors
+    /// Same as [`BlobSealer::seal`].
+    pub fn seal_similar(
+        &mut self,
+        blobs: &[PlainBlob<'_>],
+        random: &dyn Random,
+    ) -> Result<SealedGroup, SealError> {
+        if let Some(group) = self.seal_with_dictionary(blobs, random)? {
+            return Ok(group);
+        }
+        let sealed = blobs.iter().map(|blob| self.seal(blob, Encoding::Compress, random));
+        Ok(sealed.collect::<Result<Vec<_>, _>>()?.into())
+    }
+
+    fn seal_with_dictionary(
+        &mut self,
+        blobs: &[PlainBlob<'_>],
+        random: &dyn Random,
+    ) -> Result<Option<SealedGroup>, SealError> {
+        let plaintexts: Vec<&[u8]> = blobs.iter().map(|blob| blob.plaintext).collect();
+        if self.format < BundleFormat::V4
+            || plaintexts.iter().any(|it| it.len() > crate::MAX_BLOB_BYTES)
+        {
+            return Ok(None);
+        }
+        let Some(content) = dictionary::build(&plaintexts) else { return Ok(None) };
+        let dek = self.keyring.current();
+        let key = dek.expand(&[DICTIONARY_KEY_INFO]);
+        let aad = dictionary_aad(self.fleet, self.cluster, dek.id);
+        let sealed =
+            record::seal(&mut self.encoder, &key, &aad, &content, Encoding::Compress, random)?;
+        let Some(encoded) = dictionary::encode(&content, sealed.len(), &plaintexts) else {
+            return Ok(None);
+        };
+        let mut group = SealedGroup { dictionary: Some(sealed), blobs: Vec::new() };
+        for (&PlainBlob { id, plaintext }, encoded) in blobs.iter().zip(encoded) {
+            let key = dek.expand(&[KEY_INFO, id.as_bytes()]);
+            let aad = item_aad(self.fleet, self.cluster, dek.id, id);
+            let append = |record: &mut Vec<u8>| record.extend_from_slice(&encoded);
+            let record = record::encrypt(&key, &aad, encoded.len(), append, random)?;
+            let plain_len = u32::try_from(plaintext.len()).expect("checked above");
+            group.blobs.push(SealedBlob {
+                format: self.format,
+                id,
+                dek: dek.id,
+                plain_len,
+                record,
+            });
+        }
+        Ok(Some(group))
+    }
 }
 
 /// Decrypts blobs from config bundles. Use one per thread, because it reuses its decompression
@@ -210,8 +287,35 @@ impl<'k> BlobOpener<'k> {
     /// # Errors
     /// Returns [`OpenError::UnknownDek`] if the keyring lacks the key, [`OpenError::Blob`] if the
     /// bytes are not this blob of this cluster, and [`OpenError::NewerBlob`] if a newer version
-    /// wrote it.
+    /// wrote it. After [`OpenError::NeedsDictionary`], call [`BlobOpener::open_dictionary`] and then
+    /// [`BlobOpener::open_with`].
     pub fn open(&mut self, record: &[u8], blob: &BlobRef) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+        self.open_with(record, blob, None)
+    }
+
+    /// Decrypts one of the copies of a dictionary.
+    pub fn open_dictionary(
+        &mut self,
+        record: &[u8],
+        location: &DictionaryRef,
+    ) -> Result<Dictionary, OpenError> {
+        let dek = self.keyring.dek(&location.dek).ok_or(OpenError::UnknownDek(location.dek))?;
+        let key = dek.expand(&[DICTIONARY_KEY_INFO]);
+        let aad = dictionary_aad(self.fleet, self.cluster, dek.id);
+        let content =
+            record::open(&mut self.decoder, &key, &aad, record, dictionary::MAX_BYTES).ok();
+        content
+            .and_then(|content| Dictionary::new(location.clone(), &content))
+            .ok_or(OpenError::Dictionary)
+    }
+
+    /// Like [`BlobOpener::open`], with a dictionary from the blob's bundle.
+    pub fn open_with(
+        &mut self,
+        record: &[u8],
+        blob: &BlobRef,
+        loaded: Option<&mut Dictionary>,
+    ) -> Result<Zeroizing<Vec<u8>>, OpenError> {
         let dek = self.keyring.dek(&blob.dek).ok_or(OpenError::UnknownDek(blob.dek))?;
         let damaged = || OpenError::Blob(blob.id);
         let limit = usize::try_from(blob.plain_len).map_err(|_| damaged())?;
@@ -220,13 +324,16 @@ impl<'k> BlobOpener<'k> {
         }
         let key = dek.expand(&[KEY_INFO, blob.id.as_bytes()]);
         let aad = item_aad(self.fleet, self.cluster, dek.id, blob.id);
-        let plain =
-            record::open(&mut self.decoder, &key, &aad, record, limit).map_err(
-                |why| match why {
-                    RecordOpenError::Newer => OpenError::NewerBlob(blob.id),
-                    RecordOpenError::Damaged => damaged(),
-                },
-            )?;
+        let encoded = record::decrypt(&key, &aad, record).ok_or_else(damaged)?;
+        let plain = match (dictionary::parse(&encoded, blob), loaded) {
+            (Some((needed, frame)), Some(loaded)) if loaded.location == needed => {
+                loaded.decompress(frame, limit)
+            }
+            (Some((needed, _)), _) => return Err(OpenError::NeedsDictionary(needed.into())),
+            (None, _) if encoding::is_newer(&encoded) => return Err(OpenError::NewerBlob(blob.id)),
+            (None, _) => self.decoder.decode(&encoded, limit),
+        };
+        let plain = plain.ok_or_else(damaged)?;
         let is_it = plain.len() == limit && self.keyring.blob_id(&plain) == blob.id;
         is_it.then_some(plain).ok_or_else(damaged)
     }
@@ -238,10 +345,23 @@ impl<'k> BlobOpener<'k> {
     /// Same as [`BlobOpener::open`].
     pub fn repack(&mut self, record: Vec<u8>, blob: &BlobRef) -> Result<SealedBlob, OpenError> {
         self.open(&record, blob)?;
-        // The encoding is not known outside of decryption, so assume the newest format that added one.
+        // The encoding is not known outside of decryption, so assume the newest without a dictionary.
         let format = BundleFormat::V3;
         Ok(SealedBlob { format, id: blob.id, dek: blob.dek, plain_len: blob.plain_len, record })
     }
+}
+
+/// Returns the associated data of a dictionary. It does not identify the dictionary, because the
+/// blob ID check detects a wrong one.
+fn dictionary_aad(fleet: FleetId, cluster: ClusterId, dek: DekId) -> Vec<u8> {
+    let suite = SUITE_AES256GCM_HKDF_SHA256.to_le_bytes();
+    record::associated_data(&[
+        DICTIONARY_AAD_DOMAIN,
+        &suite,
+        fleet.as_bytes(),
+        cluster.as_bytes(),
+        dek.as_bytes(),
+    ])
 }
 
 /// Returns the associated data of an item's blob (invariant K2). It does not identify a backup,

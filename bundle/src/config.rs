@@ -7,7 +7,7 @@ use std::io::Write;
 use proto_types::env::Random;
 use proto_types::{BundleFormat, BundleKind, DekId};
 
-use crate::blob::{BlobRef, BlobSealer, PlainBlob, SealedBlob};
+use crate::blob::{BlobRef, BlobSealer, PlainBlob, SealedBlob, SealedGroup};
 use crate::encoding::Encoding;
 use crate::file::{FileWriter, SealedBundle};
 use crate::identity::{BundleIdentity, blank_header};
@@ -75,6 +75,15 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
         }
         let offset = self.file.record(&blob.record)?;
         Ok(blob.reference(offset))
+    }
+
+    /// Appends the blobs of a group between two copies of its dictionary. Fails like [`Self::append`].
+    pub fn append_group(&mut self, group: &SealedGroup) -> Result<Vec<BlobRef>, SealError> {
+        let dictionary = group.dictionary.as_deref();
+        dictionary.map(|record| self.file.record(record)).transpose()?;
+        let blobs = group.blobs().iter().map(|blob| self.append(blob)).collect::<Result<_, _>>()?;
+        dictionary.map(|record| self.file.record(record)).transpose()?;
+        Ok(blobs)
     }
 
     /// Returns the number of bytes written so far, excluding the trailer.

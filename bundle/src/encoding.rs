@@ -24,6 +24,8 @@ const ZSTD: u8 = 1;
 const PADDED: u8 = 2;
 const PADDED_BY_TWO: u8 = 3;
 const PACKED: u8 = 4;
+/// See [`crate::dictionary`].
+pub(crate) const WITH_DICTIONARY: u8 = 5;
 const LEVEL: i32 = 3;
 const LENGTH_BYTES: usize = 8;
 const FIRST_BUCKET: usize = 256;
@@ -115,7 +117,7 @@ impl Encoder {
 /// Returns whether the data uses an encoding from a newer version. The data is authenticated, so an
 /// unknown encoding byte cannot be corruption.
 pub(crate) fn is_newer(encoded: &[u8]) -> bool {
-    encoded.first().is_some_and(|encoding| *encoding > PACKED)
+    encoded.first().is_some_and(|encoding| *encoding > WITH_DICTIONARY)
 }
 
 /// Decodes plaintexts.
@@ -135,17 +137,7 @@ impl Decoder {
         let (encoding, data) = encoded.split_first()?;
         match *encoding {
             RAW if data.len() <= limit => Some(Zeroizing::new(data.to_vec())),
-            ZSTD => {
-                // Allocate only the declared size, because the whole buffer is zeroized. A frame
-                // that understates its size fails to decompress.
-                let declared_size = get_frame_content_size(data).ok().flatten();
-                let room =
-                    declared_size.map_or(limit, |bytes| usize::try_from(bytes).unwrap_or(limit));
-                let mut plain = Zeroizing::new(Vec::with_capacity(room.min(limit)));
-                self.zstd.decompress_to_buffer(data, &mut *plain).ok()?;
-                // The allocator may have provided more capacity than requested.
-                (plain.len() <= limit).then_some(plain)
-            }
+            ZSTD => decompress(&mut self.zstd, data, limit),
             PADDED | PADDED_BY_TWO | PACKED => {
                 let (len, rest) = data.split_first_chunk::<LENGTH_BYTES>()?;
                 let len = usize::try_from(u64::from_le_bytes(*len)).ok()?;
@@ -162,6 +154,22 @@ impl Decoder {
             _ => None,
         }
     }
+}
+
+/// Decompresses zstd frames. Returns `None` if they are invalid or exceed `limit` bytes.
+pub(crate) fn decompress(
+    zstd: &mut Decompressor<'_>,
+    data: &[u8],
+    limit: usize,
+) -> Option<Zeroizing<Vec<u8>>> {
+    // Allocate only the declared size, because the whole buffer is zeroized. A frame that understates
+    // its size fails to decompress.
+    let declared_size = get_frame_content_size(data).ok().flatten();
+    let room = declared_size.map_or(limit, |bytes| usize::try_from(bytes).unwrap_or(limit));
+    let mut plain = Zeroizing::new(Vec::with_capacity(room.min(limit)));
+    zstd.decompress_to_buffer(data, &mut *plain).ok()?;
+    // The allocator may have provided more capacity than requested.
+    (plain.len() <= limit).then_some(plain)
 }
 
 #[cfg(test)]

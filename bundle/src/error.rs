@@ -206,6 +206,12 @@ pub enum OpenError {
          that version or later"
     )]
     NewerBlob(BlobId),
+    /// The blob is authentic, but can be decompressed only with this dictionary.
+    #[error("the compression dictionary for a chunk of backup data was not loaded")]
+    NeedsDictionary(Box<crate::DictionaryRef>),
+    /// A dictionary cannot be decrypted.
+    #[error("a compression dictionary in the backup data is damaged")]
+    Dictionary,
     /// A record of a manifest, key bundle or wrapped keys file uses an unsupported encoding.
     #[error("record {index} of the {} bundle was written by a newer version of strongroom: upgrade to \
          that version or later", kind.as_str())]
@@ -308,6 +314,8 @@ impl OpenError {
             },
             Self::NewerBlob(_) | Self::NewerRecord { .. } => Code::UnsupportedVersion,
             Self::BadStatement { .. } => Code::BadSignature,
+            Self::NeedsDictionary(_) => Code::Internal,
+            Self::Dictionary => Code::Damaged,
             Self::WrongFleet { .. } | Self::WrongCluster { .. } => Code::WrongCluster,
             Self::WrongSequence { expected, found } if found < expected => Code::Rollback,
             Self::Rollback { .. } | Self::Forked { .. } => Code::Rollback,

@@ -53,6 +53,13 @@ pub fn file(bytes: &[u8]) -> bool {
 pub fn plaintext(bytes: &[u8]) {
     let limit = 1 << 20;
     assert!(packing::unpack(bytes, limit).is_none_or(|plain| plain.len() <= limit));
+    let (id, dek) = (crate::BlobId::from_bytes([0; 32]), proto_types::DekId::ZERO);
+    let blob = crate::BlobRef { id, dek, offset: 1 << 31, sealed_len: 0, plain_len: 0 };
+    if let Some((location, frame)) = crate::dictionary::parse(bytes, &blob)
+        && let Some(mut dictionary) = crate::Dictionary::new(location, frame)
+    {
+        assert!(dictionary.decompress(frame, limit).is_none_or(|plain| plain.len() <= limit));
+    }
     if let Ok(keyring) = keyring_wire::decode(bytes) {
         assert!(!keyring.dek_ids().is_empty(), "a keyring without a key");
     }

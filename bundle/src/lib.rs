@@ -22,6 +22,7 @@ mod admission;
 mod authority;
 mod blob;
 mod config;
+mod dictionary;
 mod encoding;
 mod error;
 mod file;
@@ -56,8 +57,9 @@ pub use authority::{
     AuthorityError, AuthorityKeyOwner, MAX_AUTHORITY_KEY_BYTES, open_authority,
     read_authority_key_owner, seal_authority,
 };
-pub use blob::{BlobId, BlobOpener, BlobRef, BlobSealer, PlainBlob, SealedBlob};
+pub use blob::{BlobId, BlobOpener, BlobRef, BlobSealer, PlainBlob, SealedBlob, SealedGroup};
 pub use config::ConfigSealer;
+pub use dictionary::{Dictionary, DictionaryRef};
 pub use encoding::Encoding;
 pub use error::{OpenError, SealError};
 pub use file::SealedBundle;

@@ -333,6 +333,12 @@ impl ItemKind {
     pub const fn is_bytes(self) -> bool {
         matches!(self, Self::File | Self::Object)
     }
+
+    /// Returns whether items of this kind with the same parent path have the same access permissions,
+    /// so that they may share a compression dictionary.
+    pub const fn shares_dictionary(self) -> bool {
+        matches!(self, Self::Object)
+    }
 }
 
 impl Item {

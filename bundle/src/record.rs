@@ -49,15 +49,26 @@ pub(crate) fn seal(
     if plaintext.len() > MAX_BLOB_BYTES {
         return Err(SealError::BlobTooLarge { found: plaintext.len(), limit: MAX_BLOB_BYTES });
     }
+    let room = encoder.max_encoded_len(plaintext.len(), encoding);
+    encrypt(key, aad, room, |record| encoder.append(plaintext, encoding, record), random)
+}
+
+/// Encrypts the encoded plaintext that `encode` appends, which has at most `room` bytes.
+pub(crate) fn encrypt(
+    key: &Secret32,
+    aad: &[u8],
+    room: usize,
+    encode: impl FnOnce(&mut Vec<u8>),
+    random: &dyn Random,
+) -> Result<Vec<u8>, SealError> {
     let mut nonce = [0; NONCE_BYTES];
     random.fill(&mut nonce);
     // Allocate the full size up front. Growing the buffer for the tag would copy the record and
     // double the allocation.
-    let room = encoder.max_encoded_len(plaintext.len(), encoding);
     let mut record = Vec::with_capacity(PREFIX_BYTES + room + TAG_BYTES);
     record.extend_from_slice(&[0; 4]);
     record.extend_from_slice(&nonce);
-    encoder.append(plaintext, encoding, &mut record);
+    encode(&mut record);
     // Encrypt in place, so that no other buffer holds the compressed plaintext.
     let tag = cipher(key)
         .encrypt_inout_detached(&Nonce::from(nonce), aad, (&mut record[PREFIX_BYTES..]).into())
@@ -108,7 +119,8 @@ pub(crate) fn open(
     decoder.decode(&encoded, limit).ok_or(why)
 }
 
-fn decrypt(key: &Secret32, aad: &[u8], record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+/// Returns the encoded plaintext of an authentic record.
+pub(crate) fn decrypt(key: &Secret32, aad: &[u8], record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let (len, rest) = record.split_first_chunk::<4>()?;
     let (nonce, sealed) = rest.split_first_chunk::<NONCE_BYTES>()?;
     let (ciphertext, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
@@ -172,7 +184,7 @@ mod tests {
             RecordOpenError::Damaged
         );
         let nonce: [u8; NONCE_BYTES] = sealed[4..PREFIX_BYTES].try_into().unwrap();
-        let mut newer = [5, b'x'];
+        let mut newer = [6, b'x'];
         let tag = cipher(&key)
             .encrypt_inout_detached(&Nonce::from(nonce), b"", newer.as_mut_slice().into())
             .unwrap();

@@ -8,8 +8,8 @@ mod bundle_writer;
 mod error;
 pub mod item_collector;
 pub mod known_blobs;
+mod worker;
 
-use std::collections::hash_map::Entry::{Occupied, Vacant};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -18,26 +18,31 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 
 use bundle::{
-    BlobId, BlobLocation, BlobSealer, BundleIdentity, Encoding, KeyBundleSecrets, Keyring, Piece,
-    SealedBlob, SealedBundle,
+    BlobId, BlobLocation, BundleIdentity, Encoding, KeyBundleSecrets, Keyring, Piece, SealedBundle,
+    SealedGroup,
 };
 use proto::env::Env;
-use proto_types::{BundleFormat, ClusterId};
+use proto_types::BundleFormat;
 use zeroize::Zeroizing;
 
 use crate::encrypt::bundle_writer::{BlobPosition, BundleWriter};
 use crate::encrypt::item_collector::{ItemCollector, PieceSlot};
 use crate::encrypt::known_blobs::KnownBlobs;
+use crate::encrypt::worker::{DictionaryGroup, SealJob, SealWorker, SealedBatch};
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::source::{Entry, PieceData, ReadError, Source, SourceIssue, SourceIssues, StorageClass};
 pub use error::EncryptError;
 
 /// Plaintext size at which a batch is dispatched.
 const BATCH_BYTES: usize = 2 << 20;
+/// The same for blobs that share a dictionary. It fits the large CRDs of an operator.
+const GROUP_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of blobs per batch, which matters for small files.
 const BATCH_BLOBS: usize = 256;
 /// Maximum number of batches being encrypted or queued: about 20 MiB of plaintext and ciphertext.
 const BATCHES_IN_FLIGHT: usize = 4;
+/// Minimum size of the Kubernetes objects to read for which dictionaries are used.
+const DICTIONARY_BYTES_MIN: u64 = 256 << 10;
 /// Maximum number of read attempts for a file that keeps changing.
 const READS_MAX: u8 = 3;
 /// Maximum length of a value encrypted with a vendor's hard-coded key, in its text encoding.
@@ -51,7 +56,7 @@ pub type SourceReadList = (Arc<dyn Source>, Vec<Entry>);
 
 /// Inputs of the encryption pipeline.
 pub struct SealInput {
-    /// Format of the config bundle.
+    /// The newest format that the config bundle may have.
     pub format: BundleFormat,
     pub env: Env,
     pub keyring: Arc<Keyring>,
@@ -117,27 +122,15 @@ pub fn seal(input: &SealInput, sources: Vec<SourceReadList>) -> Result<SealOutpu
     })
 }
 
-struct SealJob {
-    slot: PieceSlot,
-    bytes: Zeroizing<Vec<u8>>,
-    encoding: Encoding,
-}
-
-struct SealJobResult {
-    slot: PieceSlot,
-    id: BlobId,
-    /// `None` if the blob is already stored or another job encrypts it.
-    sealed: Option<SealedBlob>,
-}
-
 /// The parts into which one source piece is split, with their destinations.
 type PieceParts = [Option<(PieceData, StorageClass)>; 2];
 
-type Batch = (u64, Result<Vec<SealJobResult>, bundle::SealError>);
+type Batch = (u64, Result<SealedBatch, bundle::SealError>);
 
 struct SealPipeline<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     input: &'env SealInput,
+    format: BundleFormat,
     entries: usize,
     collectors: Vec<ItemCollector>,
     source_issues: Vec<SourceIssues>,
@@ -146,12 +139,14 @@ struct SealPipeline<'scope, 'env> {
     secret_bytes: u64,
     batch: Vec<SealJob>,
     batch_bytes: usize,
+    /// The group of the entry that is being read.
+    group: Option<DictionaryGroup>,
     /// Number of the next batch to dispatch.
     next_batch: u64,
     /// Number of the next batch to append. Keeping the order keeps neighboring files adjacent in
     /// the bundle, so that restoring a directory takes few reads.
     next_append: u64,
-    early: BTreeMap<u64, Vec<SealJobResult>>,
+    early: BTreeMap<u64, SealedBatch>,
     claims: Arc<BlobClaims>,
     /// Number of blobs passed to the writer.
     sealed: u32,
@@ -170,10 +165,19 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
     ) -> Self {
         let (sender, receiver) = sync_channel(BATCHES_IN_FLIGHT);
         let entries = sources.iter().map(|(_, entries)| entries.len()).sum();
+        let all = sources.iter().flat_map(|(_, entries)| entries);
+        let objects =
+            all.filter(|it| it.kind.shares_dictionary() && it.place == StorageClass::Config);
+        // Version 4 adds only dictionaries. Older releases can read a bundle that does not need it.
+        let format = match objects.map(|entry| entry.size).sum::<u64>() {
+            ..DICTIONARY_BYTES_MIN => input.format.min(BundleFormat::V3),
+            _ => input.format,
+        };
         Self {
             scope,
             input,
             entries,
+            format,
             collectors: sources
                 .iter()
                 .map(|(_, e)| ItemCollector::with_capacity(e.len()))
@@ -184,6 +188,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             secret_bytes: 0,
             batch: Vec::new(),
             batch_bytes: 0,
+            group: None,
             next_batch: 0,
             next_append: 0,
             early: BTreeMap::new(),
@@ -207,6 +212,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         entry: Entry,
     ) -> Result<(), EncryptError> {
         let item = self.collectors[index].begin(source.name(), entry.kind);
+        self.group = DictionaryGroup::of(index, &entry).filter(|_| self.format >= BundleFormat::V4);
         let result = self.read_entry(index, item, source, &entry)?;
         if let Err(error) = result {
             self.collectors[index].mark_missed(item);
@@ -367,8 +373,10 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             StorageClass::Config => Encoding::Compress,
             StorageClass::Secret | StorageClass::KeyBundle => Encoding::Secret,
         };
-        self.batch.push(SealJob { slot, bytes, encoding });
-        if self.batch_bytes >= BATCH_BYTES || self.batch.len() >= BATCH_BLOBS {
+        let group = self.group.clone().filter(|_| encoding == Encoding::Compress);
+        let bytes_max = if group.is_some() { GROUP_BATCH_BYTES } else { BATCH_BYTES };
+        self.batch.push(SealJob { slot, bytes, encoding, group });
+        if self.batch_bytes >= bytes_max || self.batch.len() >= BATCH_BLOBS {
             self.send()?;
         }
         Ok(item_collector::placeholder_piece(plain_len))
@@ -385,15 +393,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         self.batch_bytes = 0;
         let number = self.next_batch;
         self.next_batch += 1;
-        let worker = SealWorker {
-            format: self.input.format,
-            keyring: self.input.keyring.clone(),
-            identity: self.input.identity,
-            known: self.input.known.clone(),
-            claims: self.claims.clone(),
-            env: self.input.env.clone(),
-        };
-        let sender = self.sender.clone();
+        let (worker, sender) = (self.worker(), self.sender.clone());
         self.input.env.spawn.blocking(
             "encrypt blobs",
             Box::new(move || {
@@ -416,23 +416,39 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         Ok(())
     }
 
-    fn append(&mut self, batch: Vec<SealJobResult>) -> Result<(), EncryptError> {
-        let mut new = Vec::with_capacity(batch.len());
-        let mut claims = lock(&self.claims);
-        for done in batch {
-            self.collectors[done.slot.source].set_blob_id(done.slot, done.id);
-            if let Some(blob) = done.sealed {
-                self.sealed += 1;
-                claims.insert(half(done.id), NonZeroU32::new(self.sealed));
-                new.push(blob);
-            }
+    fn worker(&self) -> SealWorker {
+        SealWorker {
+            format: self.format,
+            keyring: self.input.keyring.clone(),
+            identity: self.input.identity,
+            known: self.input.known.clone(),
+            claims: self.claims.clone(),
+            env: self.input.env.clone(),
         }
-        drop(claims);
+    }
+
+    /// Records the IDs and the order of a batch's blobs, and returns those to write.
+    fn register(&mut self, batch: SealedBatch) -> Vec<SealedGroup> {
+        for (slot, id) in batch.ids {
+            self.collectors[slot.source].set_blob_id(slot, id);
+        }
+        let mut claims = lock(&self.claims);
+        for blob in batch.groups.iter().flat_map(SealedGroup::blobs) {
+            self.sealed += 1;
+            claims.insert(half(blob.id()), NonZeroU32::new(self.sealed));
+        }
+        batch.groups
+    }
+
+    fn append(&mut self, batch: SealedBatch) -> Result<(), EncryptError> {
+        let new = self.register(batch);
         if new.is_empty() {
             return Ok(());
         }
         let (scope, input, entries) = (self.scope, self.input, self.entries);
-        let writer = self.writer.get_or_insert_with(|| BundleWriter::begin(scope, input, entries));
+        let writer = self
+            .writer
+            .get_or_insert_with(|| BundleWriter::begin(scope, input, self.format, entries));
         if writer.append(new) {
             return Ok(());
         }
@@ -441,12 +457,20 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
     }
 
     fn finish(mut self) -> Result<SealOutput, EncryptError> {
-        self.send()?;
-        while self.next_append < self.next_batch {
-            self.receive()?;
-        }
-        let written = self.writer.map(BundleWriter::finish).transpose()?;
-        let (bundle, records) = written.unwrap_or_default();
+        let written = if self.next_batch == 0 {
+            // A single batch gains nothing from other threads.
+            let batch = self.worker().seal(std::mem::take(&mut self.batch))?;
+            let groups = self.register(batch);
+            (!groups.is_empty())
+                .then(|| bundle_writer::write(self.input, self.format, groups, self.entries))
+        } else {
+            self.send()?;
+            while self.next_append < self.next_batch {
+                self.receive()?;
+            }
+            self.writer.map(BundleWriter::finish)
+        };
+        let (bundle, records) = written.transpose()?.unwrap_or_default();
         let id = bundle.as_ref().map(|(sealed, _)| sealed.id);
         let (claims, dek) = (lock(&self.claims), self.input.keyring.current_dek());
         let place = |blob: BlobId, plain_len| {
@@ -466,48 +490,6 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             lost: self.lost,
             secrets: self.secrets,
         })
-    }
-}
-
-struct SealWorker {
-    format: BundleFormat,
-    keyring: Arc<Keyring>,
-    identity: BundleIdentity,
-    known: Arc<KnownBlobs>,
-    claims: Arc<BlobClaims>,
-    env: Env,
-}
-
-impl SealWorker {
-    /// Encrypts a batch. Consumes the worker, so that it holds no references once the result is
-    /// delivered.
-    fn seal(self, jobs: Vec<SealJob>) -> Result<Vec<SealJobResult>, bundle::SealError> {
-        let cluster: ClusterId = self.identity.cluster;
-        let mut sealer = BlobSealer::new(self.format, &self.keyring, self.identity.fleet, cluster);
-        jobs.into_iter()
-            .map(|job| {
-                let blob = self.keyring.identify(&job.bytes);
-                let id = blob.id();
-                let new = self.known.get(id).is_none() && self.claim(id);
-                let sealed = if new {
-                    Some(sealer.seal(&blob, job.encoding, &*self.env.random)?)
-                } else {
-                    None
-                };
-                Ok(SealJobResult { slot: job.slot, id, sealed })
-            })
-            .collect()
-    }
-
-    /// Claims a blob for encryption. Returns `false` if another job already has.
-    fn claim(&self, id: BlobId) -> bool {
-        match lock(&self.claims).entry(half(id)) {
-            Occupied(_) => false,
-            Vacant(claim) => {
-                claim.insert(None);
-                true
-            }
-        }
     }
 }
 

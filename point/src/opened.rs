@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bundle::{
-    BlobId, BlobLocation, BlobOpener, BlobRef, BundleExpectation, BundleOrigin, Freshness, Item,
-    Kek, KeyBundle, KeyBundleSecrets, Keyring, Manifest, ManifestError, OpenError, OpenedManifest,
+    BlobId, BlobLocation, BlobRef, BundleExpectation, BundleOrigin, Freshness, Item, Kek,
+    KeyBundle, KeyBundleSecrets, Keyring, Manifest, ManifestError, OpenError, OpenedManifest,
     OpenedWraps, Piece, RecoverySecret,
 };
 use futures::{StreamExt, TryStreamExt, stream};
@@ -24,8 +24,8 @@ use crate::files::{HomeError, load_kek, load_recovery_secret};
 use crate::personal_access::PersonalAccess;
 use crate::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
 use crate::point_store::{
-    COPIES_TRIED_MAX, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError, read_all,
-    read_small,
+    COPIES_TRIED_MAX, EncryptedRange, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError,
+    read_all, read_small,
 };
 use crate::safety_marker::is_safety_manifest;
 
@@ -471,49 +471,39 @@ impl OpenedPoint {
     async fn open_range<T: Send + Sync + 'static>(
         &self,
         range: RangeRead<T>,
-        mut bytes: Vec<u8>,
+        bytes: Vec<u8>,
     ) -> Result<Vec<(T, Zeroizing<Vec<u8>>)>, PointError> {
-        let range = Arc::new(range);
-        let mut tries = 1;
-        let plains = loop {
-            let (keyring, shared) = (self.keyring.clone(), range.clone());
-            let (fleet, cluster) = (self.info.fleet, self.info.cluster);
-            let opened = self
-                .env
-                .blocking("decrypt blobs", move || {
-                    let mut opener = BlobOpener::new(&keyring, fleet, cluster);
-                    let open = |(blob, _): &(BlobRef, T)| {
-                        opener.open(record_of(&bytes, shared.offset, blob), blob)
-                    };
-                    shared.blobs.iter().map(open).collect::<Result<Vec<_>, _>>()
-                })
-                .await?;
-            match opened {
-                Ok(plains) => break plains,
-                Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
-                    tracing::warn!(bundle = %range.bundle, "a copy of the bundle is damaged; reading another copy");
-                    tries += 1;
-                    self.store.report_damaged(range.bundle).await;
-                    bytes =
-                        read_all(&*self.store, range.bundle, range.offset, range.length).await?;
-                }
-                Err(error) => return Err(opening("cannot read a data bundle")(error)),
-            }
-        };
-        let blobs = Arc::into_inner(range).map(|range| range.blobs).unwrap_or_default();
-        Ok(blobs.into_iter().map(|(_, tag)| tag).zip(plains).collect())
+        let plains = self.decrypt_range(&range, bytes, |_| self.keyring.clone()).await?;
+        Ok(range.blobs.into_iter().map(|(_, tag)| tag).zip(plains).collect())
     }
-}
 
-/// Returns a record's bytes within a range. If it is out of bounds, returns an empty slice, which
-/// then fails to decrypt.
-fn record_of<'a>(bytes: &'a [u8], offset: u64, blob: &BlobRef) -> &'a [u8] {
-    let record = blob.record_range();
-    let place = |at: u64| at.checked_sub(offset).and_then(|at| usize::try_from(at).ok());
-    place(record.start)
-        .zip(place(record.end))
-        .and_then(|(start, end)| bytes.get(start..end))
-        .unwrap_or_default()
+    /// Decrypts the blobs in the `bytes` of a range. If they are damaged, reads another copy.
+    pub(crate) async fn decrypt_range<T>(
+        &self,
+        range: &RangeRead<T>,
+        mut bytes: Vec<u8>,
+        keyring_of: impl Fn(&T) -> Arc<Keyring>,
+    ) -> Result<Vec<Zeroizing<Vec<u8>>>, PointError> {
+        let RangeRead { bundle, offset, length, .. } = *range;
+        let PointInfo { fleet, cluster, .. } = self.info;
+        let fetch = |offset, length| async move {
+            read_all(&*self.store, bundle, offset, length).await.map_err(PointError::from)
+        };
+        let mut tries = 1;
+        loop {
+            let blobs = range.blobs.iter().map(|(blob, tag)| (*blob, keyring_of(tag))).collect();
+            let encrypted = EncryptedRange { fleet, cluster, offset, bytes, blobs };
+            match encrypted.decrypt(&self.env, fetch).await? {
+                Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
+                    tracing::warn!(%bundle, "a copy of the bundle is damaged; reading another copy");
+                    tries += 1;
+                    self.store.report_damaged(bundle).await;
+                    bytes = fetch(offset, length).await?;
+                }
+                plaintexts => return plaintexts.map_err(opening("cannot read a data bundle")),
+            }
+        }
+    }
 }
 
 async fn read_manifest(

@@ -4,6 +4,7 @@
 //! A store's data and metadata are untrusted. Readers rely only on what signatures, hashes and keys
 //! verify.
 
+mod decrypt;
 mod fleet;
 mod lease;
 mod read;
@@ -23,6 +24,7 @@ use proto_types::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use decrypt::EncryptedRange;
 pub use fleet::{FleetPointStore, hold};
 pub use read::coalesce;
 pub(crate) use read::{ChannelReader, RangeRead, pump, read_all};

@@ -126,6 +126,8 @@ pub struct Engine {
     /// The newest backup that was decrypted or acknowledged. `None` before the first backup, or if
     /// it must be fetched from the coordinators.
     previous: Option<PreviousBackup>,
+    /// The bundles of the last acknowledged backup, with their sizes.
+    acknowledged_bundles: Vec<v1::BundleInfo>,
     /// Key changes requested by users.
     wanted: Mutex<KeyRotationRequests>,
     /// The cluster's readers, and the progress of sharing keys with them.
@@ -212,6 +214,7 @@ impl Engine {
             session: None,
             synced: false,
             previous: None,
+            acknowledged_bundles: Vec::new(),
             reported: None,
             unreported: SourceIssueCounts::new(),
             emptied,
@@ -385,6 +388,7 @@ impl Engine {
             change,
         } = outcome;
         self.has_missed = has_missed;
+        self.acknowledged_bundles.clone_from(&point.bundles);
         self.status.head_sequence = point.sequence;
         self.status.incomplete = findings::incomplete(&source_issues);
         self.status.read_failures = read_failures;

@@ -281,7 +281,7 @@ impl BackupFileBuilder<'_> {
         let (keyring, identity) = (self.keyring.clone(), self.identity);
         let random = self.env.random.clone();
         let sealing = move || -> Result<UploadFile, BackupError> {
-            let writer = BufWriter::with_capacity(1 << 20, create_private(&path)?);
+            let writer = BufWriter::new(create_private(&path)?);
             let last = last.as_ref().map(|last| &last.items[..]).unwrap_or_default();
             let items = manifest.items.iter().chain(changes.list(last));
             let (sealed, _): (_, BufWriter<File>) = bundle::seal_list(

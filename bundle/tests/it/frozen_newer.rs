@@ -1,15 +1,16 @@
-//! Tests that the checked-in config bundles of format versions 2 and 3 are unchanged and still
+//! Tests that the checked-in config bundles of format versions 2 to 4 are unchanged and still
 //! decrypt with the keys in `fixtures/v1`. They are never regenerated.
 
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 
-use bundle::{BlobOpener, BlobRef, ConfigSealer, Encoding, verify_bytes};
+use bundle::{BlobRef, ConfigSealer, Encoding, verify_bytes};
 use proto_types::{BundleFormat, SignedHeader};
 use sha2::{Digest, Sha256};
 
-use crate::cluster_fixture::{CLUSTER, CONFIG_MAP, ClusterFixture, CounterRandom, FLEET, identity};
+use crate::cluster_fixture::{CONFIG_MAP, ClusterFixture, CounterRandom, identity};
+use crate::dictionary;
 
 pub(crate) struct FormatFixture {
     pub(crate) format: BundleFormat,
@@ -18,7 +19,7 @@ pub(crate) struct FormatFixture {
     sha256: &'static str,
 }
 
-pub(crate) const FILES: [FormatFixture; 2] = [
+pub(crate) const FILES: [FormatFixture; 3] = [
     FormatFixture {
         format: BundleFormat::V2,
         name: "v2/config.bundle",
@@ -29,6 +30,11 @@ pub(crate) const FILES: [FormatFixture; 2] = [
         name: "v3/config.bundle",
         sha256: "489a3319e1b375dd0f5362b75601d69adb1355ddbe997781a367de871b816870",
     },
+    FormatFixture {
+        format: BundleFormat::V4,
+        name: "v4/config.bundle",
+        sha256: "e4fa1165a7044c6a3865efe974319d51ac8edff28251e636863cf70daff8836d",
+    },
 ];
 
 impl FormatFixture {
@@ -36,9 +42,12 @@ impl FormatFixture {
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(self.name)
     }
 
-    /// Returns the fixture's plaintexts in order. The last one is compressed, and the others are
-    /// encoded as secrets.
+    /// Returns the fixture's plaintexts in order. Before version 4, the last one is compressed,
+    /// and the others are encoded as secrets.
     pub(crate) fn plaintexts(&self) -> Vec<Vec<u8>> {
+        if self.format == BundleFormat::V4 {
+            return dictionary::similar_objects("Boat");
+        }
         let mut plaintexts = vec![vec![b's'; 300], vec![b't'; 5000]];
         if self.format == BundleFormat::V3 {
             let (certificate, key) = ("QUJD".repeat(500), "/+8=");
@@ -52,6 +61,9 @@ impl FormatFixture {
     }
 
     fn seal(&self, world: &ClusterFixture) -> (Vec<BlobRef>, Vec<u8>) {
+        if self.format == BundleFormat::V4 {
+            return dictionary::seal(world, self.format, &self.plaintexts());
+        }
         let (keyring, random) = (&world.keyring, CounterRandom::new(2));
         let mut config = ConfigSealer::new(self.format, Vec::new(), keyring, identity(1)).unwrap();
         let plaintexts = self.plaintexts();
@@ -77,12 +89,9 @@ fn frozen_newer_files_are_untouched_and_open() {
         let world = ClusterFixture::new(1);
         let verified = verify_bytes(&file, &world.expect()).unwrap();
         assert_eq!(verified.header.header().format, frozen.format);
-        let mut opener = BlobOpener::new(&world.keyring, FLEET, CLUSTER);
         let (blobs, _) = frozen.seal(&world);
         for (blob, plaintext) in blobs.iter().zip(frozen.plaintexts()) {
-            let range = blob.record_range();
-            let record = &file[range.start as usize..range.end as usize];
-            assert_eq!(opener.open(record, blob).unwrap().to_vec(), plaintext);
+            assert_eq!(dictionary::open(&world, &file, blob, 0).unwrap(), plaintext);
         }
     }
 }

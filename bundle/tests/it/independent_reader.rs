@@ -378,6 +378,31 @@ fn a_spec_based_reader_decrypts_newer_frozen_files() {
     }
 }
 
+#[test]
+fn a_spec_based_reader_decrypts_blobs_with_a_dictionary() {
+    let keys = keys(&open("key.bundle"), &content_key_by_recovery(&open("wraps.bundle")));
+    let config = open_version(4, &FILES[2].path());
+    let (fleet, cluster, dek_id) = (&config.fleet, &config.cluster, &config.dek_ids[0]);
+    let mut offset = 16 + config.records[0].len();
+    for (record, plaintext) in config.records[1..4].iter().zip(FILES[2].plaintexts()) {
+        let id = keys.blob_id(&plaintext);
+        let key = hkdf(keys.dek(dek_id), &[b"strongroom blob key v1", &id]);
+        let aad = list(&[b"strongroom blob v1", SUITE, fleet, cluster, dek_id, &[1], &id]);
+        let encoded = gcm(&key, &record[4..16], &record[16..], &aad);
+        let mut data = Cursor(&encoded);
+        assert_eq!(data.number(1), 5);
+        let [back, forward, length] = [4; 3].map(|bytes| data.number(bytes) as usize);
+        for start in [offset - back, offset + forward] {
+            let key = hkdf(keys.dek(dek_id), &[b"strongroom dictionary key v1"]);
+            let aad = list(&[b"strongroom dictionary v1", SUITE, fleet, cluster, dek_id]);
+            let dictionary = unseal(&key, &aad, &config.bytes[start..start + length]);
+            let mut zstd = zstd::bulk::Decompressor::with_dictionary(&dictionary).unwrap();
+            assert_eq!(zstd.decompress(data.0, 1000).unwrap(), plaintext);
+        }
+        offset += record.len();
+    }
+}
+
 /// Returns a manifest's messages: the head, the items and the removed keys.
 fn manifest(file: &ParsedBundleFile, keys: &DecryptedKeys) -> Vec<ProtobufMessage> {
     assert_eq!((file.kind, file.dek_ids.len()), (3, 1));

@@ -4,6 +4,7 @@
 mod authority;
 mod cluster_fixture;
 mod damage;
+mod dictionary;
 mod frozen;
 mod frozen_access;
 mod frozen_newer;

@@ -80,8 +80,11 @@ impl KeysService {
         caller: &Caller,
         request: &v1::GetKeyStatusRequest,
     ) -> Result<v1::GetKeyStatusResponse, ApiError> {
-        let stale = request.stale;
         let only = caller.restricted_to();
+        let stale = match only.zip(request.expected_head.as_ref()) {
+            Some((cluster, head)) if !request.stale => self.has_applied(cluster, head).await,
+            _ => request.stale,
+        };
         let view = self.0.view(stale).await?;
         let state = &view.state;
         let fleet = state.fleet().ok_or_else(|| super::missing_after_write_error("fleet"))?;
@@ -359,6 +362,21 @@ impl KeysService {
             caller.operator("view the key status", Role::Viewer)?;
         }
         self.status(&caller, request.get_ref()).await
+    }
+
+    /// Waits briefly for `head` to become the cluster's newest backup on this node. An applied entry
+    /// is committed, so only its absence needs a quorum read.
+    async fn has_applied(&self, cluster: proto_types::ClusterId, head: &v1::ExpectedHead) -> bool {
+        /// Covers a follower's usual delay behind the leader.
+        const APPLY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(50);
+        let mut views = self.0.raft.watch();
+        let applied = views.wait_for(|view| {
+            view.state.cluster(&cluster).is_some_and(|row| {
+                (row.epoch.get(), row.head.sequence.get()) == (head.epoch, head.sequence)
+                    && row.head.manifest.is_some_and(|id| id.as_bytes()[..] == head.manifest_id)
+            })
+        });
+        matches!(tokio::time::timeout(APPLY_TIMEOUT, applied).await, Ok(Ok(_)))
     }
 
     async fn rotate_recovery(

@@ -2,17 +2,18 @@
 //! and writing take as long as either of those steps.
 
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{Scope, ScopedJoinHandle};
 
-use bundle::{BlobRef, ConfigSealer, SealedBlob, SealedBundle};
+use bundle::{BlobRef, ConfigSealer, SealedBundle, SealedGroup};
+use proto_types::BundleFormat;
 
 use crate::encrypt::{EncryptError, SealInput};
 
 /// The buffered output file.
 type Buffer = std::io::BufWriter<std::fs::File>;
 
-const BUFFER_BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// The finished bundle and its path, if anything was written, and the position of each blob in
 /// order.
@@ -28,7 +29,7 @@ pub(super) struct BlobPosition {
 
 /// Handle to the writer thread.
 pub(super) struct BundleWriter<'scope> {
-    batches: SyncSender<Vec<SealedBlob>>,
+    batches: SyncSender<Vec<SealedGroup>>,
     thread: ScopedJoinHandle<'scope, Result<BundleWriteOutput, EncryptError>>,
 }
 
@@ -37,17 +38,18 @@ impl<'scope> BundleWriter<'scope> {
     pub(super) fn begin<'env>(
         scope: &'scope Scope<'scope, 'env>,
         input: &'env SealInput,
+        format: BundleFormat,
         blobs: usize,
     ) -> Self {
         // Unbuffered, so that the encrypting side bounds the data in flight.
         let (batches, receiver) = sync_channel(0);
-        let thread = scope.spawn(move || write(input, &receiver, blobs));
+        let thread = scope.spawn(move || write(input, format, receiver.iter().flatten(), blobs));
         Self { batches, thread }
     }
 
     /// Appends blobs in order. Returns `false` if the writer has stopped, in which case
     /// [`Self::finish`] returns the error.
-    pub(super) fn append(&self, batch: Vec<SealedBlob>) -> bool {
+    pub(super) fn append(&self, batch: Vec<SealedGroup>) -> bool {
         self.batches.send(batch).is_ok()
     }
 
@@ -58,18 +60,21 @@ impl<'scope> BundleWriter<'scope> {
     }
 }
 
-fn write(
+/// Writes a bundle on the current thread. `blobs` is the estimated number of blobs.
+pub(super) fn write(
     input: &SealInput,
-    batches: &Receiver<Vec<SealedBlob>>,
+    format: BundleFormat,
+    groups: impl IntoIterator<Item = SealedGroup>,
     blobs: usize,
 ) -> Result<BundleWriteOutput, EncryptError> {
     let file = crate::files::create_private(&input.spool)?;
     let buffer = Buffer::with_capacity(BUFFER_BYTES, file);
-    let mut sealer = ConfigSealer::new(input.format, buffer, &input.keyring, input.identity)?;
+    let mut sealer = ConfigSealer::new(format, buffer, &input.keyring, input.identity)?;
     let mut places = Vec::with_capacity(blobs);
-    for blob in batches.iter().flatten() {
-        let BlobRef { offset, sealed_len, .. } = sealer.append(&blob)?;
-        places.push(BlobPosition { offset, sealed_len });
+    for group in groups {
+        for BlobRef { offset, sealed_len, .. } in sealer.append_group(&group)? {
+            places.push(BlobPosition { offset, sealed_len });
+        }
     }
     // No fsync is needed: after a crash the spool is cleared, and nothing refers to it.
     let (sealed, _file) = sealer.finish()?;

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::{
-    BlobId, BlobOpener, BlobRef, BundleExpectation, Item, KeyBundleSecrets, Keyring, ManifestForm,
-    OpenError, Piece, Proof, SourceMetadata,
+    BlobId, BundleExpectation, Item, KeyBundleSecrets, Keyring, ManifestForm, OpenError, Piece,
+    Proof, SourceMetadata,
 };
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
@@ -19,12 +19,10 @@ use crate::opened::{
     DecryptionKey, OpenedPoint, PointError, SignedManifestClaims, opening, unlock,
 };
 use crate::pin_store::KnownHeads;
-use crate::point_store::{
-    COPIES_TRIED_MAX, PointInfo, RangeRead, coalesce, read_all, read_unlisted,
-};
+use crate::point_store::{PointInfo, RangeRead, coalesce, read_all, read_unlisted};
 
 /// Number of ranges fetched concurrently. Most hold one small object.
-const RANGES_AT_ONCE: usize = 16;
+const RANGES_AT_ONCE: usize = 8;
 
 /// A decrypted manifest.
 pub(super) struct ManifestView {
@@ -180,10 +178,7 @@ impl<'a> HistoryReader<'a> {
             }
         }
         let mut ranges = stream::iter(coalesce(wanted))
-            .map(|range| async move {
-                let range = Arc::new(range);
-                (self.open_range(&range).await, range)
-            })
+            .map(|range| async move { (self.open_range(&range).await, range) })
             .buffer_unordered(RANGES_AT_ONCE);
         while let Some((plains, range)) = ranges.next().await {
             let ids = range.blobs.iter().map(|(blob, _)| blob.id);
@@ -213,36 +208,11 @@ impl<'a> HistoryReader<'a> {
 
     async fn open_range(
         &self,
-        range: &Arc<RangeRead<Arc<Keyring>>>,
+        range: &RangeRead<Arc<Keyring>>,
     ) -> Result<Vec<ItemPlaintext>, PointError> {
-        let (store, PointInfo { fleet, cluster, .. }) = (self.through.store(), self.through.info());
-        let (fleet, cluster, mut tries) = (*fleet, *cluster, 1);
-        loop {
-            let bytes = read_all(&**store, range.bundle, range.offset, range.length).await?;
-            let shared = range.clone();
-            let opened = self.through.env().blocking("decrypt blobs", move || {
-                let record = |blob: &BlobRef| {
-                    let start = (blob.record_range().start - shared.offset) as usize;
-                    bytes.get(start..start + blob.record_len() as usize).unwrap_or_default()
-                };
-                let mut plains = Vec::new();
-                for run in shared.blobs.chunk_by(|one, other| Arc::ptr_eq(&one.1, &other.1)) {
-                    let mut opener = BlobOpener::new(&run[0].1, fleet, cluster);
-                    for (blob, _) in run {
-                        plains.push(opener.open(record(blob), blob)?);
-                    }
-                }
-                Ok::<_, OpenError>(plains)
-            });
-            match opened.await? {
-                Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
-                    tracing::warn!(bundle = %range.bundle, "a copy of the bundle is damaged; reading another copy");
-                    tries += 1;
-                    store.report_damaged(range.bundle).await;
-                }
-                opened => return opened.map_err(opening("cannot read a data bundle")),
-            }
-        }
+        let bytes =
+            read_all(&**self.through.store(), range.bundle, range.offset, range.length).await?;
+        self.through.decrypt_range(range, bytes, Arc::clone).await
     }
 }
 

@@ -46,7 +46,7 @@ pub enum BundleFormat {
     V2,
     /// Base64 values in a secret may be stored decoded. Used only for config bundles.
     V3,
-    /// There is a third record, for personal keys. Used only for wrapped keys.
+    /// Wrapped keys have a third record, for personal keys. Config bundles may have dictionaries.
     V4,
 }
 

@@ -192,6 +192,9 @@ impl BackupRun<'_> {
         let carried: Vec<Bytes> = read.await?.map_err(|error: std::io::Error| {
             ApiError::new(Code::LocalIo, format!("cannot read the spool: {error}"))
         })?;
+        for (file, bytes) in made.uploads.iter().zip(&carried) {
+            self.engine.home.recent_bundles.insert(file.id(), bytes.clone());
+        }
         let changed = changed(made, self.parent_needs(previous), carried);
         self.commit_content(Bytes::new(), made, previous, changed).await
     }
@@ -287,7 +290,9 @@ impl BackupRun<'_> {
                 async move { BackupClient::new(channel).commit_point(request).await }
             })
             .await?;
-        self.engine.confirm(&CommittedBackup { sequence, manifest }, &by).await?;
+        self.engine
+            .confirm(&CommittedBackup { sequence, manifest, epoch: self.session.epoch }, &by)
+            .await?;
         self.session.update_level(response.level);
         self.engine.record_key_requests(response.key_orders, response.recovery_generation);
         self.engine.client.update_members(response.coordinators).await;

@@ -17,7 +17,7 @@ use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
 use proto::{ApiError, v1};
-use proto_types::{Code, Sequence};
+use proto_types::{Code, Epoch, Sequence};
 
 use super::Engine;
 use crate::backup::BackupError;
@@ -36,6 +36,7 @@ const SHORT_TIMEOUT_PERIOD_MILLIS: u64 = 60_000;
 pub(super) struct CommittedBackup {
     pub(super) sequence: Sequence,
     pub(super) manifest: Bytes,
+    pub(super) epoch: Epoch,
 }
 
 /// The response from one address.
@@ -106,8 +107,14 @@ async fn query_coordinator(
     cluster: &str,
     point: &CommittedBackup,
 ) -> Result<(bool, u64), ApiError> {
+    let head = v1::ExpectedHead {
+        sequence: point.sequence.get(),
+        manifest_id: point.manifest.clone(),
+        epoch: point.epoch.get(),
+    };
+    let request = v1::GetKeyStatusRequest { expected_head: Some(head), ..Default::default() };
     let status = client.call_one(address, |channel| async move {
-        KeysClient::new(channel).get_key_status(v1::GetKeyStatusRequest::default()).await
+        KeysClient::new(channel).get_key_status(request).await
     });
     let mut rows = status.await?.clusters.into_iter().filter_map(|keys| keys.cluster);
     let row = rows.find(|row| row.name == cluster);

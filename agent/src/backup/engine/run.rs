@@ -440,6 +440,18 @@ impl BackupRun<'_> {
         &self,
         previous: &PreviousBackup,
     ) -> Result<BTreeMap<BundleId, u64>, BackupError> {
+        let needed = previous.config_bundles();
+        let sizes = |bundles: &[v1::BundleInfo]| -> BTreeMap<BundleId, u64> {
+            let sizes = bundles.iter().filter_map(|info| {
+                let id = BundleId::from_slice(&info.bundle_id).ok()?;
+                needed.contains(&id).then_some((id, info.bytes))
+            });
+            sizes.collect()
+        };
+        let known = sizes(&self.engine.acknowledged_bundles);
+        if known.len() == needed.len() {
+            return Ok(known);
+        }
         let request = v1::GetPointRequest {
             cluster_name: self.engine.config.cluster.clone(),
             which: Some(v1::get_point_request::Which::Sequence(previous.head.sequence.get())),
@@ -453,13 +465,7 @@ impl BackupRun<'_> {
                 async move { CatalogClient::new(channel).get_point(request).await }
             })
             .await?;
-        let needed = previous.config_bundles();
-        let point = response.point.ok_or(BackupError::Answer("previous backup"))?;
-        let sizes = point.bundles.iter().filter_map(|info| {
-            let id = BundleId::from_slice(&info.bundle_id).ok()?;
-            needed.contains(&id).then_some((id, info.bytes))
-        });
-        Ok(sizes.collect())
+        Ok(sizes(&response.point.ok_or(BackupError::Answer("previous backup"))?.bundles))
     }
 
     /// Returns the sequence number of the next backup.

@@ -60,10 +60,9 @@ impl AgentSession {
         BundleLoader { home, client, cluster_name, fleet: self.fleet, cluster: self.cluster }
     }
 
-    /// Returns the format for config bundles: the newest that the whole fleet can read. Version 4
-    /// changes only the wrapped keys.
+    /// Returns the format for config bundles: the newest that the whole fleet can read.
     pub(super) fn format(&self) -> BundleFormat {
-        BundleFormat::of_level(Level::new(self.level.load(Ordering::Relaxed))).min(BundleFormat::V3)
+        BundleFormat::of_level(Level::new(self.level.load(Ordering::Relaxed)))
     }
 }
 

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use bundle::{
-    BlobLocation, BlobOpener, BundleExpectation, Item, KeyBundle, KeyBundleSecrets, Keyring,
-    Manifest, OpenError, Piece,
+    BlobLocation, BundleExpectation, Item, KeyBundle, KeyBundleSecrets, Keyring, Manifest,
+    OpenError, Piece,
 };
 use bytes::Bytes;
+use point::point_store::EncryptedRange;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code};
@@ -26,7 +27,7 @@ pub(super) struct BackupReader<'a> {
     bundle_loader: &'a BundleLoader<'a>,
     head: BackupHead,
     /// The newest keyring, which has the data keys in use and the earlier cluster keys.
-    newest: &'a Keyring,
+    newest: &'a Arc<Keyring>,
     /// The backup's own keys, fetched when first needed.
     keys: OnceCell<(Arc<Keyring>, KeyBundleSecrets)>,
 }
@@ -35,7 +36,7 @@ impl<'a> BackupReader<'a> {
     pub(super) fn new(
         bundle_loader: &'a BundleLoader<'a>,
         head: BackupHead,
-        newest: &'a Keyring,
+        newest: &'a Arc<Keyring>,
     ) -> Self {
         Self { bundle_loader, head, newest, keys: OnceCell::new() }
     }
@@ -50,6 +51,9 @@ impl<'a> BackupReader<'a> {
 
     /// Reads a range of a bundle, or all of it if `length` is 0.
     async fn fetch(&self, id: BundleId, offset: u64, length: u64) -> Result<Vec<u8>, ApiError> {
+        if let Some(bytes) = self.bundle_loader.home.recent_bundles.read(id, offset, length) {
+            return Ok(bytes);
+        }
         let bundle_id = Bytes::copy_from_slice(id.as_bytes());
         let request = v1::ReadBundleRequest { bundle_id, offset, length };
         let limit = usize::try_from(length).ok().filter(|it| *it > 0).unwrap_or(BUNDLE_BYTES_MAX);
@@ -130,9 +134,20 @@ impl<'a> BackupReader<'a> {
                     true => self.newest,
                     false => &self.keys().await?.0,
                 };
-                let mut opener =
-                    BlobOpener::new(keyring, self.bundle_loader.fleet, self.bundle_loader.cluster);
-                content.extend_from_slice(&opener.open(&record, &blob).map_err(failed())?);
+                let BundleLoader { fleet, cluster, client, .. } = &self.bundle_loader;
+                let range = EncryptedRange {
+                    fleet: *fleet,
+                    cluster: *cluster,
+                    offset: blob.offset,
+                    bytes: record,
+                    blobs: vec![(blob, keyring.clone())],
+                };
+                let fetch = |offset, length| async move {
+                    self.fetch(bundle, offset, length).await.map_err(BackupError::from)
+                };
+                for plaintext in range.decrypt(client.env(), fetch).await?.map_err(failed())? {
+                    content.extend_from_slice(&plaintext);
+                }
             } else if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
                 let secret = self.keys().await?.1.get(id).ok_or(OpenError::MissingSecret(*id));
                 content.extend_from_slice(secret.map_err(failed())?);
