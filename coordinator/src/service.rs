@@ -193,7 +193,16 @@ impl ServiceContext {
     /// Returns the state to read from. It is confirmed by a quorum unless `stale` is set (R4). It
     /// lacks the clusters outside the calling user's cluster limit.
     async fn view(&self, stale: bool) -> Result<AppliedStateView, ApiError> {
-        Ok(cluster_limit::filter(if stale { self.raft.local() } else { self.raft.read().await? }))
+        let mut view = if stale { self.raft.local() } else { self.raft.read().await? };
+        if !stale && view.state.fleet().is_none() {
+            // A new leader is about to initialize the fleet. Scripts take a successful `status` to mean
+            // that it has.
+            let mut views = self.raft.watch();
+            let initialized = views.wait_for(|view| view.state.fleet().is_some());
+            let _ = tokio::time::timeout(self.raft.leader_timeout() / 2, initialized).await;
+            view = self.raft.local();
+        }
+        Ok(cluster_limit::filter(view))
     }
 
     /// Returns the time from which the ages of backups and drills are measured.
