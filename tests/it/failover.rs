@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tests::Fleet;
+use tests::{Fleet, TestFleetSettings};
 
 /// The leader's lease in [`Fleet::start_with_slow_elections`].
 const LEASE: Duration = Duration::from_secs(6);
@@ -15,4 +15,31 @@ async fn failover_from_killed_leader_does_not_await_its_lease() {
     let killed = Instant::now();
     assert_ne!(fleet.leader().await, leader);
     assert!(killed.elapsed() < LEASE, "{:?}", killed.elapsed());
+}
+
+#[tokio::test]
+async fn failover_keeps_the_leader_when_followers_stall() {
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let leader = 1;
+    // Only a failed probe can make these followers start an election.
+    let timeouts = "[raft]\nelection_timeout_min_ms = 59000\nelection_timeout_max_ms = 60000";
+    for node in Fleet::others(leader) {
+        fleet.node(node).edit_config("[raft]", timeouts);
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    fleet.make_leader(leader).await;
+    // During the last stall, keepalive timeouts close the connections.
+    for stall in [2, 6, 11].map(Duration::from_secs) {
+        for node in Fleet::others(leader) {
+            fleet.node_mut(node).pause();
+        }
+        tokio::time::sleep(stall).await;
+        for node in Fleet::others(leader) {
+            fleet.node_mut(node).resume();
+        }
+        for node in Fleet::others(leader) {
+            assert_eq!(fleet.status(node).await.leader_id, leader, "after {stall:?}");
+        }
+    }
 }

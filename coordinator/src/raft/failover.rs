@@ -9,6 +9,7 @@
 //! without a quorum changes no Raft state, and openraft's timer remains as the fallback.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ use super::wire;
 
 /// Pre-vote rounds after each failed probe. The other voters may notice the failure a little later.
 const PRE_VOTE_ROUNDS: u32 = 5;
+/// Requests per probe. The first may use a connection that timed out while this node was stalled.
+const PROBE_ATTEMPTS: u32 = 3;
 
 /// Identifies the latest message from a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,19 +90,29 @@ impl RaftNode {
         (self.leader_contact() == Some(failed_after)).then_some(failed_after.vote)
     }
 
-    /// Asks the leader to confirm its leadership. Returns `true` if that fails, or if the leader
-    /// stays silent for the rest of its lease.
+    /// Sends the leader a request that its Raft task must answer. Returns `true` if new connections
+    /// fail, or if the leader stays silent for the rest of its lease.
     async fn probe_fails(&self, contact: LeaderContact, mut silence: Duration) -> bool {
         let Some(mut leader) = self.peers.get(NodeId::new(contact.vote.leader_id.node_id)) else {
             return false;
         };
-        let mut probe = std::pin::pin!(leader.get_read_index(v1::GetReadIndexRequest {}));
+        let mut probe = std::pin::pin!(async {
+            for _ in 0..PROBE_ATTEMPTS {
+                // Only transport errors have a source. A healthy leader also responds with an
+                // error if its followers have stalled, because it has no quorum yet.
+                let response = leader.get_read_index(v1::GetReadIndexRequest {}).await;
+                if !response.is_err_and(|status| status.source().is_some()) {
+                    return false;
+                }
+            }
+            true
+        });
         let tick = Duration::from_millis(self.timing.heartbeat_ms) / 2;
         // Count ticks instead of reading the clock, so that a stall of this node is not attributed
         // to the leader.
         while self.leader_contact() == Some(contact) {
-            if let Ok(response) = timeout(tick, &mut probe).await {
-                return response.is_err();
+            if let Ok(has_failed) = timeout(tick, &mut probe).await {
+                return has_failed;
             }
             silence += tick;
             if silence >= Duration::from_millis(self.timing.election_timeout_max_ms) {
