@@ -1,4 +1,4 @@
-// Gives a scenario access to the fleet that tests/it/ui_browser.rs has started.
+// Gives a scenario access to the fleet that tests/it/ui/browser.rs has started.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

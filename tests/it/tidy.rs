@@ -2,6 +2,7 @@
 //! (invariant L1), and certain libraries are restricted to certain packages.
 
 mod cycles;
+mod pages;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -95,7 +95,7 @@ vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys 
 ";
 
 /// Flags that are read only when the backup has such a source. They share their reader with the `ca` key of a source,
-/// which `tests/it/source_errors.rs` covers.
+/// which `tests/it/agent/source_errors.rs` covers.
 const READ_LATER: [&str; 3] = ["restore: vault_ca", "restore: consul_ca", "restore: neuvector_ca"];
 
 /// Arguments that name a directory, a socket or an output file.

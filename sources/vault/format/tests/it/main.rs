@@ -1,5 +1,5 @@
 //! Integration tests with intact and corrupted snapshots from real servers. The extracted contents
-//! are tested through the CLI, in `tests/it/vault_files.rs`.
+//! are tested through the CLI, in `tests/it/vault/files.rs`.
 
 mod archives;
 mod chunker;

@@ -1,0 +1,243 @@
+//! Tests of recovery from the bucket after all coordinators are lost. They cover backups made after
+//! the snapshot, and backups in the snapshot that retention has since pruned.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::cli::CliOutput;
+use tests::fleet::NODES;
+use tests::tree::{Tree, assert_same};
+use tests::wait::until_true;
+use tests::{Agent, Fleet};
+
+use crate::bucket::store::{is_settled, wait_for_bundle_status};
+use crate::retention::pruning::{
+    agent_of, assert_restores, backup_sequences, change_and_back_up, start_fleet_keeping_last_two,
+    text, until_left,
+};
+
+/// Starts a fleet that keeps its last two backups and uses a directory as its bucket.
+async fn fleet_with_bucket(bucket: &Path) -> Fleet {
+    start_fleet_keeping_last_two(&format!("[bucket]\nurl = \"file://{}\"\n", text(bucket))).await
+}
+
+async fn move_to_bucket(fleet: &Fleet) {
+    fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
+    wait_for_bundle_status(fleet, "the bundles are in the bucket", |status| {
+        is_settled(status, "bucket")
+    })
+    .await;
+}
+
+async fn save_snapshot(fleet: &Fleet, name: &str) -> PathBuf {
+    let file = fleet.scratch(name).join("state.snapshot");
+    fleet.admin_cli().json(&["snapshot", "save", text(&file)]).await;
+    file
+}
+
+/// Kills all coordinators and replaces them with empty ones.
+async fn lose_coordinators(fleet: &mut Fleet) {
+    for id in NODES {
+        fleet.node_mut(id).kill();
+    }
+    for id in NODES {
+        std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
+    }
+    fleet.start_all();
+    fleet.ready().await;
+}
+
+async fn restore_snapshot(fleet: &Fleet, file: &Path, flags: &[&str]) -> CliOutput {
+    let key = fleet.recovery_files();
+    let arguments = ["snapshot", "restore", text(file), "--recovery-key", text(&key)];
+    fleet.admin_cli().run(&[&arguments[..], flags].concat()).await
+}
+
+async fn assert_newest(fleet: &Fleet, agent: &Agent, expected: &Tree) {
+    let to = tempfile::tempdir_in(fleet.directory()).expect("a directory");
+    let _ = agent.restore(&[], to.path()).await.success();
+    assert_same(expected, &Tree::read(to.path()));
+}
+
+/// Lists the files under a bucket directory, except the coordinators' probes and catalog.
+fn files(directory: &Path) -> BTreeSet<PathBuf> {
+    let entries = walkdir::WalkDir::new(directory).into_iter();
+    let is_own = |entry: &walkdir::DirEntry| {
+        entry.depth() > 0 && ["signs", "catalog"].iter().any(|name| entry.file_name() == *name)
+    };
+    let entries = entries.filter_entry(|entry| !is_own(entry)).flatten();
+    entries.filter(|entry| entry.file_type().is_file()).map(|entry| entry.into_path()).collect()
+}
+
+async fn assert_no_key_loss(agent: &Agent) {
+    let findings = agent.findings().await;
+    let mut kinds = findings.as_array().expect("a list").iter().map(|finding| &finding["kind"]);
+    assert!(kinds.all(|kind| kind != "key-lineage-begun"), "{findings}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
+    let bucket = tempfile::tempdir().expect("a directory");
+    let mut fleet = fleet_with_bucket(bucket.path()).await;
+    let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
+    // This backup is small enough to be stored inline in the Raft log.
+    assert_eq!(agent.backup().await, 1);
+    let first = Tree::read(&agent.source);
+    move_to_bucket(&fleet).await;
+    let second = change_and_back_up(&agent, 2).await;
+    let snapshot = save_snapshot(&fleet, "before").await;
+
+    change_and_back_up(&agent, 3).await;
+    change_and_back_up(&agent, 4).await;
+    let fifth = change_and_back_up(&agent, 5).await;
+    until_left(&cli, "harbour", &[4, 5]).await;
+    wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket"))
+        .await;
+    cli.json(&["backup", "hold", "harbour@5", "--until", "1h"]).await;
+    cli.json(&["cluster", "rotate-kek", "harbour"]).await;
+    cli.json(&["cluster", "rotate-dek", "harbour"]).await;
+    // The agent receives the rotation requests with this backup, and performs them in the next.
+    agent.backup().await;
+    let late = Agent::enroll(&fleet, "late", &fleet.scratch("late"), &[]).await;
+    std::fs::write(late.source.join("file"), "enrolled after the snapshot").expect("written");
+    late.backup().await;
+    // The newest backup of this cluster is a signed statement without bundles.
+    late.backup().await;
+    std::fs::write(agent.source.join("small"), "the last change").expect("written");
+    let newest = agent.backup().await;
+    lose_coordinators(&mut fleet).await;
+
+    let restored = restore_snapshot(&fleet, &snapshot, &[]).await.success().json();
+    assert_newest(&fleet, &agent, &Tree::read(&agent.source)).await;
+    assert_newest(&fleet, &late, &Tree::read(&late.source)).await;
+    assert_eq!(restored["catalog"]["new_clusters"], json!(["late"]), "{restored}");
+    assert_eq!(backup_sequences(&cli, "harbour").await.last(), Some(&newest));
+    wait_for_bundle_status(&fleet, "the old objects are deleted", |status| {
+        is_settled(status, "disks")
+    })
+    .await;
+    for (number, tree) in [(1, &first), (2, &second), (5, &fifth)] {
+        assert_restores(&fleet, &agent, number, tree).await;
+    }
+    let again = restore_snapshot(&fleet, &snapshot, &[]).await.success().json();
+    assert_eq!(again["restored_before"], true);
+    assert!(agent.backup().await > 1_000_000 && late.backup().await > 1_000_000);
+    assert_no_key_loss(&agent).await;
+
+    // A second loss, with the same snapshot: every object has a new name by now.
+    move_to_bucket(&fleet).await;
+    std::fs::write(agent.source.join("small"), "after the first loss").expect("written");
+    agent.backup().await;
+    lose_coordinators(&mut fleet).await;
+    let restored = restore_snapshot(&fleet, &snapshot, &[]).await.success().json();
+    assert_eq!(restored["generation"], 2);
+    assert_newest(&fleet, &agent, &Tree::read(&agent.source)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
+    let bucket = tempfile::tempdir().expect("a directory");
+    let fleet = fleet_with_bucket(bucket.path()).await;
+    let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
+    move_to_bucket(&fleet).await;
+    change_and_back_up(&agent, 1).await;
+    change_and_back_up(&agent, 2).await;
+    let needed = files(bucket.path());
+    save_snapshot(&fleet, "first").await;
+    for number in 3..=5 {
+        change_and_back_up(&agent, number).await;
+    }
+    until_left(&cli, "harbour", &[4, 5]).await;
+    let status = wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| {
+        is_settled(status, "bucket")
+    })
+    .await;
+    assert!(needed.is_subset(&files(bucket.path())));
+    assert!(status["bytes_kept_for_snapshots"].as_u64() > Some(40_000), "{status}");
+
+    save_snapshot(&fleet, "second").await;
+    let status = wait_for_bundle_status(&fleet, "backup 2 is deleted", |status| {
+        is_settled(status, "bucket")
+    })
+    .await;
+    assert_eq!(status["objects_kept_for_snapshots"], 0);
+    // All files except `strongroom.json` are bundles.
+    assert_eq!(status["bundles"], files(bucket.path()).len() - 1);
+    until_true("the catalog is compacted", async || {
+        files(&bucket.path().join("catalog")).len() == 2
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_names_an_intact_backup_when_bundles_are_lost() {
+    let bucket = tempfile::tempdir().expect("a directory");
+    let mut fleet = fleet_with_bucket(bucket.path()).await;
+    let (mut agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
+    move_to_bucket(&fleet).await;
+    let first = change_and_back_up(&agent, 1).await;
+    let snapshot = save_snapshot(&fleet, "before").await;
+    cli.json(&["backup", "hold", "harbour@1", "--until", "1h"]).await;
+    let before = files(bucket.path());
+    change_and_back_up(&agent, 2).await;
+    let of_second = &files(bucket.path()) - &before;
+    change_and_back_up(&agent, 3).await;
+    let of_third = &(&files(bucket.path()) - &before) - &of_second;
+    agent.kill();
+    lose_coordinators(&mut fleet).await;
+
+    // The content of backup 2 is damaged, and all bundles of backup 3 are gone.
+    let size = |path: &&PathBuf| path.metadata().expect("it exists").len();
+    let damaged = of_second.iter().max_by_key(size).expect("a bundle");
+    let mut bytes = std::fs::read(damaged).expect("readable");
+    bytes[20_000] ^= 1;
+    std::fs::write(damaged, bytes).expect("written");
+    for file in &of_third {
+        std::fs::remove_file(file).expect("removed");
+        let name = file.file_name().expect("a name").to_string_lossy();
+        let is_copy = |path: &&PathBuf| text(path).contains(&name[..64]);
+        for copy in files(agent.directory()).iter().filter(is_copy) {
+            std::fs::remove_file(copy).expect("removed");
+        }
+    }
+
+    // Without its bucket the restore changes nothing, so it can be repeated.
+    let (marker, aside) = (bucket.path().join("strongroom.json"), bucket.path().join("aside"));
+    std::fs::rename(&marker, &aside).expect("renamed");
+    let refused = restore_snapshot(&fleet, &snapshot, &[]).await;
+    refused.assert_refused("no catalog", Code::Unavailable, &["--skip-catalog"]);
+    std::fs::rename(&aside, &marker).expect("renamed");
+    let _ = restore_snapshot(&fleet, &snapshot, &[]).await.success();
+
+    let listed = cli.json(&["backup", "list"]).await;
+    let is_absent = |point: &Value| point["absent_bundles"].as_u64() > Some(0);
+    let absent: Vec<bool> = listed.as_array().expect("a list").iter().map(is_absent).collect();
+    assert_eq!(absent, [true, true, false], "{listed}");
+    let failed = agent.restore(&[], &fleet.scratch("nothing")).await;
+    failed.assert_refused("bundles are lost", Code::BundleNotFound, &["--point harbour@1"]);
+    assert_restores(&fleet, &agent, 1, &first).await;
+
+    agent.start().await;
+    agent.backup().await;
+    assert_newest(&fleet, &agent, &Tree::read(&agent.source)).await;
+    assert_no_key_loss(&agent).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_key_rotation_triggers_a_scheduled_snapshot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let to = format!("file://{}", text(directory.path()));
+    let fleet = start_fleet_keeping_last_two(&format!(
+        "[snapshots]\nschedule = \"0 0 1 1 *\"\nto = {to:?}\n"
+    ))
+    .await;
+    let cli = fleet.admin_cli();
+    let last_good =
+        async || cli.json(&["snapshot", "status"]).await["last_good"]["log_index"].as_u64();
+    let first = tests::until("the first snapshot is saved", async || last_good().await).await;
+    let (key, shares) = (fleet.recovery_files(), fleet.scratch("shares"));
+    cli.json(&["key", "rotate", "--recovery-key", text(&key), "--out", text(&shares)]).await;
+    until_true("another snapshot is saved", async || last_good().await > Some(first)).await;
+}

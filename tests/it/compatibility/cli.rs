@@ -1,0 +1,261 @@
+//! Runs one script of CLI calls with every release and with this build, and checks that exit codes, error
+//! codes, JSON fields and metrics are preserved. The script is `cli.txt`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use futures::future::{join, join_all};
+use serde_json::{Value, json};
+use tests::binary::{strongroom, workspace};
+use tests::cli::{CliOutput, TableTestFailures, clear_inherited_env};
+use tests::ports::Port;
+use tests::process::Process;
+use tests::skip::skip;
+use tests::{Cli, fleet_slots, metrics, released, until};
+
+/// Results that were changed on purpose: the release, the start of the call, this build's exit code, and
+/// the reason. Each is also listed in `docs/operations/upgrade.md`.
+const CORRECTED: &[(&str, &str, i32, &str)] = &[
+    ("47aa29c", "operator revoke nobody", 5, "a mistyped name revoked nobody and succeeded"),
+    ("47aa29c", "backup verify --from keys/", 2, "a file of another kind is not damaged"),
+    ("47aa29c", "snapshot inspect two.srx", 2, "a file of another kind is not damaged"),
+    ("47aa29c", "restore --cluster harbour --at 2001-01-01 ", 5, "a date is now a valid time"),
+    ("47aa29c", "backup export harbour ", 0, "a cluster name now selects its newest backup"),
+    ("47aa29c", "restore --cluster hollow ", 5, "restoring an empty backup reported success"),
+    ("06320ed", "restore --cluster hollow ", 5, "restoring an empty backup reported success"),
+];
+
+/// The result of one line of the script.
+struct Step {
+    call: String,
+    exit: i32,
+    /// The error code of a failed call.
+    code: Option<String>,
+    /// The JSON output, or for a scrape the label names of each metric.
+    output: Value,
+    /// Whether this binary lacks the command or one of its flags.
+    is_unknown: bool,
+}
+
+impl Step {
+    fn of(call: &str, done: &CliOutput) -> Self {
+        let error = (done.exit != 0).then(|| done.error());
+        let is_unknown = error.as_ref().is_some_and(|(_, message)| {
+            ["unrecognized subcommand", "unexpected argument '-"]
+                .iter()
+                .any(|s| message.contains(s))
+        });
+        // Some commands print one JSON document per line.
+        let documents = serde_json::Deserializer::from_str(&done.stdout).into_iter::<Value>();
+        let output = documents.map_while(Result::ok).last().unwrap_or_default();
+        let code = error.map(|(code, _)| code);
+        Self { call: call.to_owned(), exit: done.exit, code, output, is_unknown }
+    }
+}
+
+/// One execution of the script, with its own directory and fleet.
+struct ScriptRun<'a> {
+    /// The binary of the CLI and the agent.
+    client: &'a Path,
+    coordinator: &'a Path,
+    servers: BTreeMap<String, Process>,
+    variables: BTreeMap<String, String>,
+    directory: tempfile::TempDir,
+}
+
+async fn run_script(client: &Path, coordinator: &Path) -> Vec<Step> {
+    let _place = fleet_slots::acquire().await;
+    let ports: Vec<Port> = (0..5).map(|_| Port::reserve()).collect();
+    let mut variables: BTreeMap<_, _> =
+        (1..).zip(&ports).map(|(n, port)| (format!("$PORT{n}"), port.address())).collect();
+    variables.insert("$DATA".into(), workspace().join("../shared/data").display().to_string());
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut run = ScriptRun { client, coordinator, servers: BTreeMap::new(), variables, directory };
+    let script = workspace().join("tests/it/compatibility/cli.txt");
+    let script = std::fs::read_to_string(script).expect("the script");
+    let mut steps = Vec::new();
+    for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        steps.extend(run.line(line).await);
+    }
+    steps
+}
+
+impl ScriptRun<'_> {
+    fn expand(&self, text: &str) -> String {
+        self.variables.iter().fold(text.to_owned(), |text, (name, value)| text.replace(name, value))
+    }
+
+    fn command(&self, program: &Path, arguments: &str) -> Command {
+        let mut command = Command::new(program);
+        clear_inherited_env(&mut command);
+        command.current_dir(&self.directory).env("HOME", self.directory.path());
+        command.env("STRONGROOM_OPERATOR_DIR", "c1/operator").args(["--output", "json"]);
+        command.args(arguments.split(' ').map(|argument| self.expand(argument)));
+        command
+    }
+
+    async fn call(&self, program: &Path, call: &str, must_succeed: bool) -> Step {
+        let done = Cli::finish(self.command(program, call)).await;
+        // Otherwise the script could decay into calls that fail in the same way with every binary.
+        if self.client == strongroom() {
+            assert_eq!(done.exit == 0, must_succeed, "{call}: {done:?}");
+        }
+        Step::of(call, &done)
+    }
+
+    async fn line(&mut self, line: &str) -> Option<Step> {
+        let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
+        let (name, text) = rest.split_once(' ').unwrap_or((rest, ""));
+        match first {
+            "@write" | "@prepend" => {
+                let path = self.directory.path().join(name);
+                let mut content = self.expand(text).replace("\\n", "\n");
+                if first == "@prepend" {
+                    content += &std::fs::read_to_string(&path).expect("the file exists");
+                }
+                std::fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+                std::fs::write(path, content).expect("written");
+                None
+            }
+            "@start" => {
+                let program =
+                    if text.starts_with("agent") { self.client } else { self.coordinator };
+                let mut command = self.command(program, &format!("{text} --stop-with-stdin"));
+                let log = self.directory.path().join(format!("{name}.log"));
+                self.servers.insert(name.to_owned(), Process::start(name, &mut command, &log));
+                None
+            }
+            "@stop" => {
+                self.servers.remove(name).expect("it was started").kill();
+                None
+            }
+            "@metrics" => {
+                let address = self.expand(name);
+                let scrape = async || {
+                    let found = metric_labels(&metrics::get(&address, "/metrics").await.ok()?);
+                    text.split(' ').all(|name| found.get(name).is_some()).then_some(found)
+                };
+                let output = until(line, scrape).await;
+                Some(Step { call: line.to_owned(), exit: 0, code: None, output, is_unknown: false })
+            }
+            "@until" => {
+                let attempt = async || {
+                    let done = Cli::finish(self.command(self.client, rest)).await;
+                    (done.exit == 0).then(|| Step::of(rest, &done))
+                };
+                Some(until(line, attempt).await)
+            }
+            "@host" => Some(self.call(self.coordinator, rest, true).await),
+            "!" => Some(self.call(self.client, rest, false).await),
+            _ => {
+                let Some((variable, pointer)) = first.split_once('=') else {
+                    return Some(self.call(self.client, line, true).await);
+                };
+                let step = self.call(self.client, rest, true).await;
+                let value = step.output.pointer(pointer);
+                let value = value.unwrap_or_else(|| panic!("{line}: {:?}", step.code));
+                let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+                self.variables.insert(format!("${variable}"), value);
+                Some(step)
+            }
+        }
+    }
+}
+
+/// Converts a Prometheus text page to `{metric: {label: true}}`.
+fn metric_labels(page: &str) -> Value {
+    let mut metrics = json!({});
+    for sample in page.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (name, rest) = sample.split_at(sample.find(['{', ' ']).expect("a sample has a value"));
+        metrics[name]["__name__"] = true.into();
+        for (before, _) in rest.split('"').filter_map(|part| part.rsplit_once('=')) {
+            metrics[name][before.trim_start_matches(['{', ','])] = true.into();
+        }
+    }
+    metrics
+}
+
+/// Adds to `lost` the path of each field of `old` that none of the values in `new` has with the same type.
+/// Nulls and empty arrays depend on timing, so nothing below them counts as lost.
+fn find_lost(path: &str, old: &Value, new: &[&Value], lost: &mut BTreeSet<String>) {
+    let present: Vec<&Value> = new.iter().copied().filter(|value| !value.is_null()).collect();
+    if old.is_null() || present.is_empty() {
+        return;
+    }
+    if present.iter().all(|new| std::mem::discriminant(*new) != std::mem::discriminant(old)) {
+        lost.insert(format!("{path} (type changed)"));
+    } else if let Value::Array(items) = old {
+        let new: Vec<&Value> = present.iter().filter_map(|new| new.as_array()).flatten().collect();
+        items.iter().for_each(|item| find_lost(&format!("{path}[]"), item, &new, lost));
+    } else if let Value::Object(fields) = old {
+        for (name, value) in fields {
+            let new: Vec<&Value> = present.iter().filter_map(|new| new.get(name)).collect();
+            if new.is_empty() {
+                lost.insert(format!("{path}.{name}"));
+            }
+            find_lost(&format!("{path}.{name}"), value, &new, lost);
+        }
+    }
+}
+
+/// Describes how `new` would break a script that was written against `old`.
+fn compare(release: &str, old: &Step, new: &Step) -> Result<(), String> {
+    let is_corrected = CORRECTED.iter().any(|(of, call, exit, _)| {
+        *of == release && old.call.starts_with(call) && *exit == new.exit
+    });
+    if old.is_unknown || is_corrected {
+        return Ok(());
+    }
+    if (old.exit, &old.code) != (new.exit, &new.code) {
+        return Err(format!("exit {} {:?} became {} {:?}", old.exit, old.code, new.exit, new.code));
+    }
+    let mut lost = BTreeSet::new();
+    if new.output.is_null() && !old.output.is_null() {
+        lost.insert("the whole output".to_owned());
+    }
+    find_lost("", &old.output, &[&new.output], &mut lost);
+    if lost.is_empty() { Ok(()) } else { Err(format!("lost {lost:?}")) }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compatibility_exit_codes_json_fields_and_metrics_are_preserved() {
+    let releases = match released::all() {
+        Ok(releases) => releases,
+        Err(why) => {
+            return skip("compatibility_exit_codes_json_fields_and_metrics_are_preserved", &why);
+        }
+    };
+    let directory = tempfile::tempdir().expect("a directory");
+    let programs: Vec<PathBuf> = releases.iter().map(|r| r.unpack(directory.path())).collect();
+    let new = strongroom();
+    // Each release runs alone, and also as the CLI and agent against upgraded coordinators.
+    let old_runs = programs.iter().map(|old| join(run_script(old, old), run_script(old, &new)));
+    let (upgraded, old_runs) = join(run_script(&new, &new), join_all(old_runs)).await;
+
+    let mut problems = TableTestFailures::default();
+    for (release, (baseline, skewed)) in releases.iter().zip(&old_runs) {
+        for (what, steps) in [("this build", &upgraded), ("new coordinators", skewed)] {
+            for (old, new) in baseline.iter().zip(steps) {
+                let result = compare(&release.commit, old, new);
+                let context = format!("{} -> {what}: `{}`", release.commit, old.call);
+                problems.record(result.map_err(|problem| format!("{context}: {problem}")));
+            }
+        }
+    }
+    problems.assert_none();
+}
+
+#[test]
+fn compatibility_comparison_finds_lost_fields_and_metrics() {
+    let lost = |old: &Value, new: &Value| {
+        let mut lost = BTreeSet::new();
+        find_lost("", old, &[new], &mut lost);
+        lost.into_iter().collect::<Vec<_>>()
+    };
+    let old = json!({"a": [{"b": 1, "c": null}], "d": 1, "e": [{"f": 1}]});
+    let new = json!({"a": [{"b": 2}], "d": "1", "e": [], "added": 1});
+    assert_eq!(lost(&old, &new), [".a[].c", ".d (type changed)"]);
+    let old = metric_labels("# HELP a\na{x=\"1\",y=\"2\"} 1\nb 2\n");
+    assert_eq!(lost(&old, &metric_labels("a{x=\"3\",z=\"4\"} 1\n")), [".a.y", ".b"]);
+}

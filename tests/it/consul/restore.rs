@@ -1,0 +1,136 @@
+//! Tests of Consul backup and restore against real servers.
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::Cli;
+use tests::consul::{Consul, GOSSIP_KEY};
+
+use crate::vault::backup::{
+    assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
+    restore, run_with_kek, show, text,
+};
+
+#[tokio::test]
+async fn consul_restores_partially_fully_and_with_consul_cli() {
+    let test = "consul_restores_partially_fully_and_with_consul_cli";
+    let Some(consul) = Consul::start(test, true).await else { return };
+    for (key, value) in [
+        ("app/binary?flags=42", &b"\0\xff"[..]),
+        ("app/a%20b%3F", b"1"),
+        ("app/dir/", b""),
+        ("other", b"1"),
+    ] {
+        consul.call("PUT", &format!("kv/{key}"), value).await;
+    }
+    let token = consul
+        .file("token", &consul.token("reader", "key_prefix \"\" { policy = \"read\" }").await);
+    let table = format!(
+        "[[sources]]\nkind = \"consul\"\naddress = {:?}\ntoken_file = {token:?}\n",
+        consul.address()
+    );
+    let (fleet, agent) = enroll_agent(&table).await;
+    failing_backup(&agent).await.assert_refused("a reader", Code::PermissionDenied, &["403"]);
+    assert_findings(&agent, &["out-of-reach", "token-refused"]).await;
+    consul.file("token", &consul.token("half", "acl = \"write\"").await);
+    assert_eq!(back_up(&agent).await.1, "unproved cannot read the gossip encryption keys");
+    assert_findings(&agent, &["consul-gossip-key"]).await;
+    consul.file("token", &consul.token("backup", "acl = \"write\"\nkeyring = \"read\"").await);
+    let point = back_up_complete(&agent).await;
+    assert_findings(&agent, &[]).await;
+    let shown = show(&agent, point).await;
+    assert_eq!(item(&shown, "kv/app/binary")["about"], "key of 2 bytes, flags 42");
+    assert_eq!(item(&shown, "keys.json")["secret"], true);
+    let out = fleet.scratch("out");
+    restore(&agent, point, &["--to", text(&out)]).await.success();
+    let keys: Value =
+        serde_json::from_slice(&std::fs::read(out.join("keys.json")).expect("keys")).expect("JSON");
+    assert_eq!(keys, json!({"acl_bootstrap_token": consul.root, "gossip_keys": [GOSSIP_KEY]}));
+
+    consul.call("DELETE", "kv/app?recurse", "").await;
+    for key in ["app/binary", "other"] {
+        consul.call("PUT", &format!("kv/{key}"), "2").await;
+    }
+    let app = ["--to-consul", "--include", "kv/app/**"];
+    restore(&agent, point, &app).await.assert_refused(
+        "another value",
+        Code::Conflict,
+        &["kv/app/binary"],
+    );
+    let report = restore(&agent, point, &[&app[..], &["--on-conflict", "overwrite"]].concat())
+        .await
+        .success()
+        .json();
+    assert_eq!(
+        ["kv/app/binary", "kv/app/a b?", "kv/app/dir/"].map(|path| outcome(&report, path)),
+        ["overwritten", "created", "created"]
+    );
+    assert_eq!(consul.get("app/binary").await, (json!("AP8="), json!(42)));
+    assert_eq!(consul.get("other").await.0, "Mg==");
+    let (safety, directory) =
+        (report["report"]["safety_file"].as_str().expect("a safety file"), fleet.scratch("safety"));
+    run_with_kek(
+        &agent,
+        &[
+            "restore",
+            "--from",
+            safety,
+            "--to-consul",
+            "--on-conflict",
+            "overwrite",
+            "--safety-dir",
+            text(&directory),
+        ],
+    )
+    .await
+    .success();
+    assert_eq!(consul.get("app/binary").await, (json!("Mg=="), json!(0)));
+
+    Cli::finish(consul.command(&["snapshot", "restore", text(&out.join("consul.snap"))]))
+        .await
+        .success();
+    assert_eq!(consul.get("other").await.0, "MQ==");
+
+    let mut fresh = Consul::start(test, true).await.expect("it started once");
+    let there = ["--to-consul", "--consul-address", &fresh.address(), "--on-conflict", "overwrite"];
+    restore(&agent, point, &there).await.assert_refused(
+        "no token of its",
+        Code::PermissionDenied,
+        &["consul acl bootstrap"],
+    );
+    let own = fresh.file("token", &fresh.root);
+    fresh.call("DELETE", "kv/first", "").await;
+    let report =
+        restore(&agent, point, &[&there[..], &["--consul-token-file", text(&own)]].concat())
+            .await
+            .success()
+            .json();
+    assert_eq!(
+        (outcome(&report, "consul.snap"), &report["report"]["compared"]),
+        ("overwritten", &json!(5))
+    );
+    assert!(report["report"]["safety_file"].is_string());
+    fresh.root.clone_from(&consul.root);
+    assert_eq!(fresh.get("app/binary").await, (json!("AP8="), json!(42)));
+}
+
+#[tokio::test]
+async fn consul_without_acls_needs_only_an_address() {
+    let Some(consul) = Consul::start("consul_without_acls_needs_only_an_address", false).await
+    else {
+        return;
+    };
+    let (_fleet, agent) = enroll_agent(&format!(
+        "[[sources]]\nkind = \"consul\"\naddress = {:?}\n",
+        consul.address()
+    ))
+    .await;
+    let point = back_up_complete(&agent).await;
+    consul.call("DELETE", "kv/first", "").await;
+    restore(&agent, point, &["--to-consul"]).await.assert_refused(
+        "not told to overwrite",
+        Code::Conflict,
+        &[],
+    );
+    restore(&agent, point, &["--to-consul", "--on-conflict", "overwrite"]).await.success();
+    assert_eq!(consul.get("first").await.0, "dGhlcmU=");
+}

@@ -1,0 +1,13 @@
+//! Tests of packaging, installation and process lifecycle.
+
+mod containers;
+mod external_address;
+mod first_fleet;
+mod fleet_init;
+mod helm_charts;
+mod hosts;
+mod package;
+mod rolling_update;
+mod signals;
+mod start;
+mod systemd_units;

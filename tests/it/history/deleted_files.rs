@@ -1,0 +1,92 @@
+//! Tests finding a deleted file in older backups: `backup history` lists its versions, and the
+//! `restore` error names the last backup that has it.
+
+use proto_types::Code;
+use serde_json::Value;
+use tests::{Agent, Cli, SharedFleet};
+
+/// Returns each change with its first and last backup, newest first.
+fn states(history: &Value) -> Vec<(String, String, String)> {
+    let items = history["items"].as_array().expect("a list");
+    assert_eq!(items.len(), 1, "{history}");
+    let text = |state: &Value, key: &str| state[key].as_str().expect("a text").to_owned();
+    let states = items[0]["states"].as_array().expect("a list").iter();
+    let state = |s: &Value| (text(s, "change"), text(s, "first_point"), text(s, "last_point"));
+    states.map(state).collect()
+}
+
+#[tokio::test]
+async fn history_finds_deleted_file() {
+    let fleet = SharedFleet::fleet().await;
+    let source = fleet.scratch("source");
+    let menu = source.join("menu[1].txt");
+    std::fs::write(source.join("prices"), "1").expect("written");
+    let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &[]).await;
+    let _ = agent.backup().await;
+    std::fs::write(&menu, "soup").expect("written");
+    let soup = agent.backup().await;
+    std::fs::write(source.join("prices"), "2").expect("written");
+    let same = agent.backup().await;
+    std::fs::write(&menu, "stew").expect("written");
+    let stew = agent.backup().await;
+    std::fs::remove_file(&menu).expect("removed");
+    let gone = agent.backup().await;
+    let unchanged = agent.backup().await;
+    let point = |number: u64| format!("{}@{number}", agent.cluster);
+
+    // The newest backup lacks the file, so the error names the last one that has it.
+    let out = fleet.scratch("out").join("restored");
+    let lost = agent.restore(&["--include", "menu*"], &out).await;
+    let how = format!("--point {}", point(stew));
+    lost.assert_refused("what is gone", Code::NothingMatches, &["menu[1].txt", &how]);
+    let never = agent.restore(&["--include", "desserts"], &out).await;
+    never.assert_refused(
+        "what never was",
+        Code::NothingMatches,
+        &["no other backup", &agent.cluster],
+    );
+    assert!(!out.exists());
+
+    let kek = agent.kek();
+    let kek = kek.to_str().expect("UTF-8");
+    let ask = ["backup", "history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
+    let (given, to) = (point(gone), out.to_str().expect("UTF-8"));
+    let by_id = ["restore", &given, "--include", "menu*", "--to", to, "--kek", kek];
+    let how = format!("pass {} instead of {given}", point(stew));
+    agent.cli.run(&by_id).await.assert_refused("a positional ID", Code::NothingMatches, &[&how]);
+    let history = agent.cli.json(&ask).await;
+    let state = |change: &str, first, last| (change.to_owned(), point(first), point(last));
+    assert_eq!(
+        states(&history),
+        [
+            state("deleted", gone, unchanged),
+            state("changed", stew, stew),
+            state("added", soup, same)
+        ]
+    );
+    assert_eq!(history["points"].as_u64(), Some(unchanged), "{history}");
+    // The printed command works.
+    let command = history["items"][0]["states"][2]["command"].as_str().expect("a command");
+    let words =
+        command.replace('\'', "").replace("--to restored", &format!("--to {}", out.display()));
+    let words: Vec<&str> = words.split(' ').skip(1).collect();
+    let _ = agent.cli.run(&words).await.success();
+    let back = std::fs::read(out.join("menu[1].txt")).expect("it is back");
+    assert_eq!((back.as_slice(), out.join("prices").exists()), (&b"soup"[..], false));
+
+    // Exports give the same history for the backups that they contain, without a coordinator.
+    let mut from = vec!["backup".to_owned(), "history".into(), "menu[1].txt".into()];
+    from.extend(["--kek".into(), kek.to_owned()]);
+    for number in [soup, gone, stew] {
+        let file = fleet.scratch("files").join(format!("{number}.srx"));
+        let file = file.to_str().expect("UTF-8").to_owned();
+        let export = ["backup", "export", "--point", &point(number), "--out", &file];
+        let _ = agent.cli.json(&export).await;
+        from.extend(["--from".into(), file]);
+    }
+    let from: Vec<&str> = from.iter().map(String::as_str).collect();
+    assert_eq!(
+        states(&Cli::without_operator().json(&from).await),
+        [state("deleted", gone, gone), state("changed", stew, stew), state("added", soup, soup)]
+    );
+}

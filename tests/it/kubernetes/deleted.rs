@@ -1,0 +1,165 @@
+//! Tests for objects that were terminating at backup time, and for objects that an interrupted
+//! restore deleted. They run against a real API server and etcd.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tests::wait::until;
+use tests::{KubeProxy, KubeProxyFault, KubeServer};
+
+use crate::kubernetes::backup::start_cluster;
+use crate::kubernetes::restore::{arguments_by, note, outcome, restore};
+
+const SHOP: &str = "/api/v1/namespaces/shop";
+const WORKLOADS: &str = "/apis/apps/v1/namespaces/shop";
+
+/// Removes an object's finalizers so that its deletion completes.
+async fn remove_finalizers(server: &KubeServer, path: &str) {
+    let mut object = server.get(path).await;
+    object["metadata"]["finalizers"] = json!([]);
+    server.request("PUT", path, Some(&object)).await.expect("nobody keeps it");
+    assert!(!server.has(path).await, "{path}");
+}
+
+#[tokio::test]
+async fn kubernetes_terminating_objects_are_skipped_unless_included() {
+    let test = "kubernetes_terminating_objects_are_skipped_unless_included";
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
+    for name in ["shop", "gone"] {
+        server.create("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await;
+    }
+    let object = |name: &str, finalizers: Value| json!({"metadata": {"name": name, "finalizers": finalizers}, "data": {"k": "MQ=="}});
+    let mut held = Vec::new();
+    for plural in ["configmaps", "secrets"] {
+        let all = format!("{SHOP}/{plural}");
+        server.create(&all, &object("held", json!(["port.example/hold"]))).await;
+        server.create(&all, &object("kept", json!([]))).await;
+        server.delete(&format!("{all}/held")).await;
+        held.push(format!("{all}/held"));
+    }
+    // A dependent that would be garbage collected with its owner.
+    let owner = server.get(&held[0]).await["metadata"]["uid"].clone();
+    let mut owned = object("owned", json!([]));
+    owned["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "held", "uid": owner}]);
+    server.create(&format!("{SHOP}/secrets"), &owned).await;
+    // No controller empties the namespace here, so it stays as it was when its deletion began.
+    let gone = "/api/v1/namespaces/gone";
+    server.create(&format!("{gone}/configmaps"), &object("within", json!([]))).await;
+    server.delete(gone).await;
+    assert_eq!(agent.backup().await, 1);
+
+    // While those deletions are still in progress, the restore has nothing to do.
+    let report = restore(&agent, &server, &[]).await.success().json();
+    assert_eq!(outcome(&report, "core/Namespace/gone"), "skipped");
+    assert_eq!((&report["totals"]["refused"], &report["totals"]["create"]), (&json!(0), &json!(0)));
+
+    for path in &held {
+        remove_finalizers(&server, path).await;
+    }
+    for path in [
+        format!("{SHOP}/secrets/owned"),
+        format!("{SHOP}/secrets/kept"),
+        format!("{gone}/configmaps/within"),
+    ] {
+        server.delete(&path).await;
+    }
+    let mut namespace = server.get(gone).await;
+    namespace["spec"]["finalizers"] = json!([]);
+    server
+        .request("PUT", &format!("{gone}/finalize"), Some(&namespace))
+        .await
+        .expect("it is empty");
+    let report = restore(&agent, &server, &[]).await.success().json();
+    assert_eq!(outcome(&report, "core/Secret/shop/kept"), "created");
+    for (path, why) in [
+        ("core/ConfigMap/shop/held", "it was being deleted"),
+        ("core/Secret/shop/held", "it was being deleted"),
+        ("core/Secret/shop/owned", "its owner"),
+        ("core/Namespace/gone", "it was being deleted"),
+        ("core/ConfigMap/gone/within", "its namespace"),
+    ] {
+        assert_eq!(outcome(&report, path), "skipped", "{path}");
+        let words = note(&report, path);
+        assert!(words.contains(why) && words.contains("--include"), "{path}: {words}");
+    }
+    assert!(!server.has(&held[0]).await && !server.has(gone).await);
+    // A selection with only terminating objects is an error.
+    for chosen in [&["-n", "gone"][..], &["-n", "shop", "--kind", "secret/held"]] {
+        let refused = restore(&agent, &server, chosen).await;
+        let (code, message) = refused.error();
+        assert_eq!((refused.exit, &*code), (5, "NOTHING_MATCHES"), "{chosen:?}: {message}");
+        assert!(message.contains("being deleted"), "{message}");
+    }
+
+    // Explicitly included objects are restored.
+    let chosen = ["--include", "core/*/shop/held", "--include", "core/ConfigMap/gone/within"];
+    let report = restore(&agent, &server, &chosen).await.success().json();
+    let words = note(&report, "core/ConfigMap/shop/held");
+    assert!(words.contains("being deleted"), "{words}");
+    for path in &held {
+        let metadata = server.get(path).await["metadata"].clone();
+        let expected = (&json!(["port.example/hold"]), &Value::Null);
+        assert_eq!((&metadata["finalizers"], &metadata["deletionTimestamp"]), expected);
+    }
+    assert!(server.has(&format!("{gone}/configmaps/within")).await);
+}
+
+#[tokio::test]
+async fn kubernetes_a_restore_completes_an_interrupted_recreate() {
+    let test = "kubernetes_a_restore_completes_an_interrupted_recreate";
+    let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
+    server.start_controllers();
+    server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
+    let workload = |name: &str, app: &str| {
+        let labels = json!({"app": app});
+        json!({"metadata": {"name": name, "labels": labels}, "spec": {"selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": "a:1"}]}}}})
+    };
+    let (deployments, sets) =
+        (format!("{WORKLOADS}/deployments"), format!("{WORKLOADS}/replicasets"));
+    let web = format!("{deployments}/web");
+    server.create(&deployments, &workload("web", "web")).await;
+    assert_eq!(agent.backup().await, 1);
+    // In each round, recreate the Deployment with a different selector, and give it a ReplicaSet
+    // and a Secret.
+    for (cut, parts) in [
+        ("before its pods go", ["DELETE", "/replicasets/web-2"]),
+        ("before it is made", ["POST", "/deployments?&fieldManager"]),
+        ("before the Secret has its owner", ["PATCH", "/secrets/precious"]),
+    ] {
+        server.delete(&web).await;
+        until("it is gone", async || (!server.has(&web).await).then_some(())).await;
+        server.create(&deployments, &workload("web", "shop")).await;
+        let uid = async || server.get(&web).await["metadata"]["uid"].clone();
+        let owner = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": uid().await,
+            "controller": true}]);
+        let mut set = workload("web-2", "shop");
+        set["metadata"]["ownerReferences"] = owner.clone();
+        server.create(&sets, &set).await;
+        let secret = json!({"metadata": {"name": "precious", "ownerReferences": owner}});
+        server.create(&format!("{SHOP}/secrets"), &secret).await;
+
+        let proxy = KubeProxy::start(&server).await;
+        proxy.add(&parts, 1, KubeProxyFault::Held(Arc::default()));
+        let more = ["-n", "shop", "--on-conflict", "recreate"];
+        let arguments = arguments_by(&agent, &proxy.kubeconfig(), &more);
+        let mut running = agent.cli.command(&arguments).spawn().expect("it starts");
+        until(cut, async || (!proxy.seen(&parts).is_empty()).then_some(())).await;
+        running.kill().expect("it runs");
+        running.wait().expect("it ends");
+
+        let _ = restore(&agent, &server, &more).await.success();
+        let set = format!("{sets}/web-2");
+        until("what it had made goes", async || (!server.has(&set).await).then_some(())).await;
+        let there = server.get(&web).await;
+        assert_eq!(there["spec"]["selector"]["matchLabels"], json!({"app": "web"}), "{cut}");
+        let precious = format!("{SHOP}/secrets/precious");
+        let owners = server.get(&precious).await["metadata"]["ownerReferences"].clone();
+        assert_eq!((&owners[0]["uid"], &owners[1]), (&uid().await, &Value::Null), "{cut}");
+        server.delete(&precious).await;
+    }
+    // The restore leaves no Leases behind.
+    let notes = server.get("/apis/coordination.k8s.io/v1/namespaces/shop/leases").await;
+    assert_eq!(notes["items"], json!([]));
+}

@@ -1,0 +1,178 @@
+//! Tests how NeuVector restores treat custom resources, counters and the two copies of the store
+//! Secret, against a real API server.
+
+use std::time::Duration;
+
+use counterpart::{Fault, InitialState};
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::neuvector::{NeuVector, RULES, STORE_SECRET, rule};
+use tests::wait::until_with_timeout;
+use tests::{Agent, until};
+
+use crate::kubernetes::backup::{self, items};
+use crate::neuvector::backup::{change, enrol_with, find_finding, restore_to_neuvector, state};
+use crate::vault::backup::{back_up_complete, outcome, restore, run_with_kek, text};
+
+const GROUP: &str = "group/nv.pay";
+const RULE: &str = "policy/default/rule/110001";
+const STATISTICS: &str = "admission_control/default/statistics";
+const OVERWRITE: [&str; 2] = ["--on-conflict", "overwrite"];
+
+async fn port_of(neuvector: &NeuVector, name: &str) -> Value {
+    neuvector.server.get(&format!("{RULES}/{name}")).await["spec"]["ingress"][0]["ports"].clone()
+}
+
+fn resource_mode(mode: &str) -> Fault {
+    Fault::ResourceMode { group: "nv.pay".to_owned(), mode: mode.to_owned() }
+}
+
+/// Creates a resource that puts a group into Protect mode. NeuVector's record of it is outdated.
+async fn add_resource(neuvector: &NeuVector) {
+    neuvector.server.create(RULES, &rule("pay", 8443)).await;
+    for (key, value) in [
+        (GROUP, json!({"name": "nv.pay", "cfg_type": 3, "policy_mode": "Protect"})),
+        (RULE, json!({"id": 110_001, "cfg_type": 3, "ports": "tcp/8443"})),
+        ("crd/NvSecurityRule/pay", json!({"profile_name": "nv.pay", "policy_mode": "Discover"})),
+    ] {
+        change(neuvector, key, |new| *new = value).await;
+    }
+}
+
+/// Returns the sequence number and the status of the newest backup.
+async fn newest(agent: &Agent) -> (u64, String) {
+    let number = kubernetes::newest(agent).await;
+    let shown = agent.cli.json(&["backup", "show", &format!("{}@{number}", agent.cluster)]).await;
+    let proof = shown["proofs"].as_array().and_then(|all| all.last()).expect("a status");
+    (number, proof["state"].as_str().unwrap_or_default().to_owned())
+}
+
+#[tokio::test]
+async fn neuvector_restores_custom_resources_and_fails_on_weaker_modes() {
+    let test = "neuvector_restores_custom_resources_and_fails_on_weaker_modes";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    add_resource(&neuvector).await;
+    change(&neuvector, STATISTICS, |all| *all = json!({"k8s_denied_requests": 1})).await;
+    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let point = back_up_complete(&agent).await;
+    let full = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
+
+    // A counter is no conflict, and causes no import.
+    change(&neuvector, STATISTICS, |all| all["k8s_denied_requests"] = 9.into()).await;
+    full(&[]).await.success();
+    assert!(neuvector.controller().await.imports().is_empty());
+
+    neuvector.server.apply(&format!("{RULES}/pay"), &rule("pay", 1)).await;
+    change(&neuvector, RULE, |rule| rule["ports"] = "tcp/1".into()).await;
+    let mode = |system: &mut Value| system["new_service_policy_mode"] = "Protect".into();
+    change(&neuvector, "system", mode).await;
+    back_up_complete(&agent).await;
+    for (name, expected) in [("rules/110001", "tcp/8443"), ("system", "Protect")] {
+        let history = ["backup", "history", name, "--cluster", &agent.cluster];
+        let history = run_with_kek(&agent, &history).await.success().stdout;
+        assert!(history.contains(expected), "{history}");
+    }
+    let diff = full(&["--diff"]).await.stdout;
+    assert!(diff.contains("NvClusterSecurityRule/pay") && diff.contains(RULE), "{diff}");
+    assert_eq!(full(&[]).await.error().0, Code::Conflict.as_str());
+
+    // The outdated record weakens the group after the import, and a reload corrects that.
+    neuvector.controller().await.fault(resource_mode("Protect"));
+    let report = full(&OVERWRITE).await.success().json();
+    assert_eq!(outcome(&report, "neuvector.com/NvClusterSecurityRule/pay"), "overwritten");
+    assert_eq!(port_of(&neuvector, "pay").await, "tcp/8443");
+    let now = state(&neuvector).await;
+    assert_eq!([&now[GROUP]["policy_mode"], &now[RULE]["ports"]], ["Protect", "tcp/8443"]);
+    assert_eq!(neuvector.controller().await.imports().len(), 2);
+
+    // A mode that stays weaker is a failure.
+    neuvector.controller().await.fault(resource_mode("Monitor"));
+    change(&neuvector, GROUP, |group| group["policy_mode"] = "Monitor".into()).await;
+    let failed = full(&OVERWRITE).await;
+    assert_eq!(failed.error().0, Code::NotEqual.as_str(), "{}", failed.stdout);
+}
+
+#[tokio::test]
+async fn neuvector_auto_restore_with_a_weaker_mode_is_critical() {
+    let test = "neuvector_auto_restore_with_a_weaker_mode_is_critical";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    add_resource(&neuvector).await;
+    let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
+    back_up_complete(&agent).await;
+    until("the guard is running", async || find_finding(&agent, "controller-not-spread").await)
+        .await;
+    neuvector.configure_next_start(|next| next.faults = vec![resource_mode("Discover")]);
+    neuvector.kill().await;
+    let finding = until_with_timeout(Duration::from_secs(180), "it is restored", async || {
+        find_finding(&agent, "controller-restored").await
+    })
+    .await;
+    assert_eq!(finding["severity"], "critical", "{finding}");
+}
+
+#[tokio::test]
+async fn neuvector_retried_restore_finishes_newer_custom_resources() {
+    let test = "neuvector_retried_restore_finishes_newer_custom_resources";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let server = &neuvector.server;
+    server.create(RULES, &rule("edge", 80)).await;
+    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let point = back_up_complete(&agent).await;
+    server.apply(&format!("{RULES}/edge"), &rule("edge", 443)).await;
+    server.create(RULES, &rule("late", 22)).await;
+    back_up_complete(&agent).await;
+    neuvector.scale(0).await;
+    server.delete(RULES).await;
+
+    // Without controllers, the restore stops after the backup's own resources.
+    let full = async || restore_to_neuvector(&neuvector, &agent, point, &[]).await;
+    assert_eq!(full().await.error().0, Code::Unavailable.as_str());
+    assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
+    until("the newest backup has only the older resource", async || {
+        let items = items(&agent).await;
+        let has = |name| items.iter().any(|(path, _)| path.ends_with(name));
+        (has("/edge") && !has("/late")).then_some(())
+    })
+    .await;
+    neuvector.scale(3).await;
+    full().await.success();
+    assert_eq!(port_of(&neuvector, "edge").await, "tcp/443");
+    assert_eq!(port_of(&neuvector, "late").await, "tcp/22");
+
+    // A finished restore is not resumed.
+    server.delete(&format!("{RULES}/late")).await;
+    restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE).await.success();
+    assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
+    assert!(!server.has(&format!("{RULES}/late")).await);
+}
+
+#[tokio::test]
+async fn neuvector_store_secret_always_matches_the_configuration() {
+    let test = "neuvector_store_secret_always_matches_the_configuration";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let (good, admin) = (neuvector.keys().await, neuvector.admin());
+    let await_backup = async |after: u64| {
+        until("the change triggers a backup", async || {
+            Some(newest(&agent).await).filter(|(number, _)| *number > after)
+        })
+        .await
+    };
+    let complete = back_up_complete(&agent).await;
+    neuvector.put_keys(&[(1, vec![9; 32])].into_iter().collect()).await;
+    let (replaced, status) = await_backup(complete).await;
+    assert_eq!(status, "failed");
+    neuvector.server.delete(STORE_SECRET).await;
+    let (deleted, status) = await_backup(replaced).await;
+    assert_ne!(status, "proved");
+
+    // The Kubernetes source has the wrong Secret in one backup, and none in the other.
+    neuvector.scale(0).await;
+    let secret = "core/Secret/neuvector/neuvector-store-secret";
+    let arguments = ["--to-kubernetes", "--kubeconfig", text(&admin), "--include", secret];
+    for point in [replaced, deleted] {
+        restore(&agent, point, &arguments).await.success();
+        assert_eq!(neuvector.keys().await, good, "{point}");
+        neuvector.server.delete(STORE_SECRET).await;
+    }
+}

@@ -1,0 +1,12 @@
+//! Tests of replication: quorum, elections, membership and log time.
+
+mod canary;
+mod degraded_nodes;
+mod failover;
+pub(crate) mod in_process;
+mod membership;
+mod quorum;
+pub(crate) mod restart;
+mod rolled_back;
+mod simulation;
+mod time;

@@ -1,0 +1,8 @@
+//! Tests of coordinator snapshots and disaster recovery.
+
+mod all_lost;
+mod fleet_restore;
+mod loss;
+mod operations;
+mod schedule;
+pub(crate) mod snapshot;

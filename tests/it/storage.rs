@@ -1,0 +1,8 @@
+//! Tests of the coordinators' durable storage.
+
+mod bundles;
+mod damage;
+mod disk_full;
+mod faults;
+mod quota;
+mod upload;

@@ -1,0 +1,5 @@
+//! Tests of the web UI.
+
+mod browser;
+mod security;
+mod sources;

@@ -1,0 +1,144 @@
+//! Browses and restores Vault, Consul and NeuVector items and files through the web UI.
+
+use std::os::unix::ffi::OsStrExt;
+
+use counterpart::InitialState;
+use serde_json::json;
+use tests::consul::Consul;
+use tests::neuvector::NeuVector;
+use tests::ui::UiSession;
+use tests::vault::{Vault, VaultClusterOptions};
+use tests::{Agent, SharedFleet};
+
+use crate::neuvector::backup::{change, enrol_with};
+use crate::vault::backup::{back_up_complete, enroll_agent, table, text};
+
+/// Takes a backup, and returns a UI with the cluster's key and the path of the backup's page.
+async fn browse(agent: &Agent, flags: &[&str]) -> (UiSession, String) {
+    let backup = format!("/backups/{}@{}", agent.cluster, back_up_complete(agent).await);
+    let kek = agent.kek();
+    (
+        UiSession::start(&agent.cli, agent.directory(), &[flags, &["--kek", text(&kek)]].concat())
+            .await,
+        backup,
+    )
+}
+
+/// Asserts that `secret` appears only when the item is revealed.
+async fn assert_hidden(ui: &UiSession, backup: &str, item: &str, secret: &str) {
+    let page = format!("{backup}?item={item}");
+    assert!(!ui.page(&page).await.contains(secret), "{item}");
+    assert!(ui.page(&format!("{backup}?q={secret}&contents=on")).await.contains(">0 results"));
+    let (_, revealed) = ui.post(&page, "").await;
+    assert!(revealed.contains(secret), "{revealed}");
+}
+
+/// Follows the restore button of an item or a folder, and confirms the restore.
+async fn restore(ui: &UiSession, path: &str) {
+    let after = |page: &str, start: &str| {
+        page.rsplit_once(start)
+            .expect(page)
+            .1
+            .split(['"', '<'])
+            .next()
+            .unwrap()
+            .replace("&#38;", "&")
+    };
+    let (job, preview) = ui.preview(&after(&ui.page(path).await, "href=\"/restores?")).await;
+    assert!(!preview.contains("hunter"), "{preview}");
+    assert_eq!(ui.post(&job, &format!("confirm={}", after(&preview, "name: <code>"))).await.0, 200);
+    let result = ui.finished(&job).await;
+    assert!(result.contains("Restore complete"), "{result}");
+}
+
+#[tokio::test]
+async fn ui_hides_and_restores_vault_secrets() {
+    let test = "ui_hides_and_restores_vault_secrets";
+    let Some(vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let put = async |value| {
+        for path in ["secret/shop/db", "secret/shop/db/replica"] {
+            vault.put(path, json!({"password": value})).await;
+        }
+    };
+    put("hunter1").await;
+    let (ui, backup) = browse(&agent, &[]).await;
+    assert!(
+        ui.page(&format!("{backup}?folder=vault/secret/shop"))
+            .await
+            .contains("item=vault/secret/shop/db")
+    );
+    assert_hidden(&ui, &backup, "vault/secret/shop/db", "hunter1").await;
+    assert_hidden(&ui, &backup, "vault/keys.json", &vault.root).await;
+    put("hunter2").await;
+    restore(&ui, &format!("{backup}?item=vault/secret/shop/db")).await;
+    assert_eq!(vault.get("secret/shop/db").await["password"], "hunter1");
+    assert_eq!(vault.get("secret/shop/db/replica").await["password"], "hunter2");
+}
+
+#[tokio::test]
+async fn ui_hides_and_restores_consul_values() {
+    let Some(consul) = Consul::start("ui_hides_and_restores_consul_values", false).await else {
+        return;
+    };
+    let (_fleet, agent) = enroll_agent(&format!(
+        "[[sources]]\nkind = \"consul\"\naddress = {:?}\n",
+        consul.address()
+    ))
+    .await;
+    consul.call("PUT", "kv/app/password", "hunter-1").await;
+    let (ui, backup) = browse(&agent, &[]).await;
+    assert_hidden(&ui, &backup, "consul/kv/app/password", "hunter-1").await;
+    consul.call("DELETE", "kv/app/password", "").await;
+    restore(&ui, &format!("{backup}?folder=consul/kv/app")).await;
+    assert_eq!(consul.get("app/password").await.0, "aHVudGVyLTE=");
+}
+
+#[tokio::test]
+async fn ui_shows_neuvector_rules_and_hides_credentials() {
+    let test = "ui_shows_neuvector_rules_and_hides_credentials";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    change(&neuvector, "policy/default/rule/3", |rule| rule["comment"] = "checkout".into()).await;
+    change(&neuvector, "registry/quay-hub", |registry| registry["username"] = "hunter".into())
+        .await;
+    let (ui, backup) = browse(&agent, &["--kubeconfig", text(&neuvector.admin())]).await;
+    let rule = format!("{backup}?item=neuvector/object/config/policy/default/rule/3");
+    assert!(ui.page(&rule).await.contains("checkout"));
+    assert_hidden(&ui, &backup, "neuvector/object/config/registry/quay-hub", "hunter").await;
+    change(&neuvector, "policy/default/rule/3", |rule| rule["comment"] = "changed".into()).await;
+    restore(&ui, &rule).await;
+}
+
+#[tokio::test]
+async fn ui_restores_exactly_the_chosen_files() {
+    let fleet = SharedFleet::fleet().await;
+    let source = fleet.scratch("source");
+    let names = [&b"a*/b/\xff\n %41"[..], b"a*/c", b"ab/c"].map(std::ffi::OsStr::from_bytes);
+    for path in names.map(|name| source.join(name)) {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, "text").unwrap();
+    }
+    let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &[]).await;
+    let other = Agent::enroll(&fleet, &format!("{}-other", fleet.cluster()), &source, &[]).await;
+    let (ui, backup) = browse(&agent, &["--kek", text(&other.kek())]).await;
+    let restored = || names.map(|name| agent.directory().join("restored").join(name).exists());
+    restore(&ui, &format!("{backup}?item=directory/a*/b/%25FF%250A%2520%252541")).await;
+    assert_eq!(restored(), [true, false, false]);
+    restore(&ui, &format!("{backup}?folder=directory/a*")).await;
+    assert_eq!(restored(), [true, true, false]);
+}
+
+#[tokio::test]
+async fn ui_hides_older_versions_of_a_key() {
+    let fleet = SharedFleet::fleet().await;
+    let source = fleet.scratch("source");
+    std::fs::write(source.join("db.env"), "hunter").unwrap();
+    let mut agent = Agent::enroll(&fleet, fleet.cluster(), &source, &["*.none"]).await;
+    let older = format!("/backups/{}@{}", agent.cluster, agent.backup().await);
+    agent.stop().await;
+    let config = std::fs::read_to_string(agent.config()).unwrap();
+    std::fs::write(agent.config(), config.replace("*.none", "*.env")).unwrap();
+    agent.start().await;
+    assert_hidden(&browse(&agent, &[]).await.0, &older, "directory/db.env", "hunter").await;
+}

@@ -1,0 +1,345 @@
+//! Tests reading and restoring single Vault policies, roles and identities, and restoring secrets
+//! through a node that behaves like OpenBao.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use proto_types::{Code, Sha256};
+use serde_json::{Value, json};
+use tests::ports::Port;
+use tests::vault::stub::fixed_snapshot;
+use tests::vault::{Vault, VaultClusterOptions, synthetic};
+use tests::web;
+
+use crate::vault::backup::{
+    back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
+};
+use crate::vault::snapshot_verification::start_stub_with_agent;
+
+const POLICY: &str = "path \"secret/*\" {\n  capabilities = [\"read\"]\n}\n";
+
+#[tokio::test]
+async fn vault_policies_roles_and_identities_restore_individually() {
+    let name = "vault_policies_roles_and_identities_restore_individually";
+    let Some(vault) = Vault::start(name, VaultClusterOptions::default()).await else { return };
+    let (fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let post = async |path: &str, body| vault.call("POST", path, body).await["data"].take();
+    let get = async |path: &str| vault.call("GET", path, Value::Null).await["data"].take();
+    for method in ["approle", "kubernetes", "jwt"] {
+        post(&format!("sys/auth/{method}"), json!({"type": method})).await;
+    }
+    let roles = [
+        (
+            "auth/approle/role/ci",
+            json!({"policies": "shop", "secret_id_ttl": "1h", "token_type": "batch",
+            "secret_id_bound_cidrs": "127.0.0.0/8"}),
+        ),
+        (
+            "auth/kubernetes/role/shop",
+            json!({"bound_service_account_names": "till",
+            "bound_service_account_namespaces": "shop", "audience": "vault", "token_ttl": "20m"}),
+        ),
+        (
+            "auth/jwt/role/deploy",
+            json!({"role_type": "jwt", "user_claim": "sub", "clock_skew_leeway": 30,
+            "bound_audiences": "vault", "bound_claims": {"ref": "main"}}),
+        ),
+        (
+            "auth/token/roles/batch",
+            json!({"allowed_policies": "shop", "orphan": true, "token_period": "2h"}),
+        ),
+    ];
+    let mut before = Vec::new();
+    for (path, body) in &roles {
+        post(path, body.clone()).await;
+        before.push(get(path).await);
+    }
+    let role_id = get("auth/approle/role/ci/role-id").await;
+    let (policy, ada) = ("sys/policies/acl/shop", "identity/entity/name/ada");
+    let [admins, staff, sso] =
+        ["admins", "staff", "sso"].map(|of| format!("identity/group/name/{of}"));
+    post(policy, json!({"policy": POLICY})).await;
+    let accessor = get("sys/auth").await["jwt/"]["accessor"].take();
+    let alias = |id: &Value| json!({"name": "ada", "mount_accessor": accessor, "canonical_id": id});
+    let entity = post(ada, json!({"policies": ["shop"], "metadata": {"team": "till"}})).await;
+    post("identity/entity-alias", alias(&entity["id"])).await;
+    let group =
+        post(&admins, json!({"policies": ["shop"], "member_entity_ids": [entity["id"]]})).await;
+    post(&staff, json!({"member_entity_ids": [entity["id"]], "member_group_ids": [group["id"]]}))
+        .await;
+    post("identity/group-alias", alias(&post(&sso, json!({"type": "external"})).await["id"])).await;
+    let point = back_up_complete(&agent).await;
+    let into = async |patterns: &[&str], flags: &[&str]| {
+        let patterns: Vec<&str> = patterns.iter().flat_map(|of| ["--include", *of]).collect();
+        restore(&agent, point, &[&["--to-vault"], &patterns[..], flags].concat()).await
+    };
+
+    post(policy, json!({"policy": POLICY.replace("read", "sudo")})).await;
+    for path in roles.iter().map(|(path, _)| *path).chain([ada, admins.as_str(), sso.as_str()]) {
+        vault.call("DELETE", path, Value::Null).await;
+    }
+    let later = back_up_complete(&agent).await;
+    let [old, new] = [point, later].map(|number| format!("{}@{number}", agent.cluster));
+    let shown =
+        run_with_kek(&agent, &["backup", "diff", &old, &new, "--full"]).await.success().stdout;
+    assert!(shown.contains("sudo") && shown.contains(&admins), "{shown}");
+
+    let [old, new] = [fleet.scratch("old"), fleet.scratch("new")];
+    for (number, directory) in [(point, &old), (later, &new)] {
+        restore(&agent, number, &["--to", text(directory)]).await.success();
+    }
+    let (old, new, keys) = (old.join("vault.snap"), new.join("vault.snap"), vault.keys_file());
+    let offline = async |arguments: &[&str]| {
+        agent.cli.json(&[&["vault"], arguments, &["--keys", text(&keys)]].concat()).await
+    };
+    let diff = offline(&["diff", text(&old), text(&new)]).await;
+    let change = |path: &str| {
+        diff["config_items"].as_array().unwrap().iter().find(|of| of["path"] == path).unwrap()
+    };
+    assert_eq!(change(policy)["lines"][2], "+   capabilities = [\"sudo\"]");
+    assert_eq!(change(&admins)["change"], "removed");
+    assert!(!diff.to_string().contains(role_id["role_id"].as_str().unwrap()));
+    assert_eq!(offline(&["get", text(&old), policy]).await["policy"], POLICY);
+    assert_eq!(offline(&["get", text(&old), ada]).await["member_of"], json!(["admins", "staff"]));
+    let listed = offline(&["list", text(&old), "identity/group"]).await;
+    assert_eq!(listed["config_items"].as_array().map(Vec::len), Some(3));
+
+    // Patterns that do not name the folder never change access.
+    let overwrite = ["--on-conflict", "overwrite"];
+    assert_eq!(into(&["**"], &overwrite).await.success().json()["changed"], false);
+    into(&["shop"], &overwrite).await.assert_refused("a bare name", Code::NothingMatches, &[]);
+    into(&[policy], &[]).await.assert_refused("a changed policy", Code::Conflict, &[policy]);
+
+    // An alias is not taken from the entity that a later login created.
+    let other = post("identity/entity/name/other", json!({"disabled": false})).await;
+    post("identity/entity-alias", alias(&other["id"])).await;
+    assert_eq!(outcome(&into(&[ada], &[]).await.json(), ada), "failed");
+    vault.call("DELETE", "identity/entity/name/other", Value::Null).await;
+
+    let all = [policy, "auth/*/role*/*", ada, &admins, &sso];
+    let report = into(&all, &overwrite).await.success().json();
+    assert_eq!(get(policy).await["policy"], POLICY);
+    assert_eq!(get("auth/approle/role/ci/role-id").await, role_id);
+    for ((path, _), mut before) in roles.iter().zip(before) {
+        // The deprecated `policies` is restored as `token_policies`.
+        before.as_object_mut().unwrap().remove("policies");
+        let now = get(path).await;
+        for (field, value) in before.as_object().unwrap().iter().filter(|(_, of)| !of.is_null()) {
+            assert_eq!(&now[field], value, "{path} {field}");
+        }
+    }
+    let (entity, parent) = (get(ada).await, get(&staff).await);
+    assert_eq!([&entity["aliases"][0]["name"], &get(&sso).await["alias"]["name"]], ["ada"; 2]);
+    assert_eq!(get(&admins).await["member_entity_ids"], json!([entity["id"]]));
+    assert_eq!(parent["member_entity_ids"], json!([entity["id"]]));
+    assert_eq!(parent["member_group_ids"], json!([get(&admins).await["id"]]));
+    assert_eq!(into(&all, &[]).await.success().json()["changed"], false);
+
+    // Overwriting also clears settings that were added later.
+    for (path, _) in &roles {
+        post(path, json!({"token_bound_cidrs": "127.0.0.2", "role_type": "jwt"})).await;
+    }
+    post(ada, json!({"disabled": true})).await;
+    post(&admins, json!({"policies": ["other"], "member_entity_ids": []})).await;
+    let again = into(&all, &overwrite).await.success().json();
+    assert_eq!([roles[0].0, ada, &admins].map(|path| outcome(&again, path)), ["overwritten"; 3]);
+
+    let (safety, directory) =
+        (report["report"]["safety_file"].as_str().unwrap(), agent.directory().join("safety"));
+    let undo = ["restore", "--from", safety, "--to-vault", "--safety-dir", text(&directory)];
+    run_with_kek(&agent, &[&undo[..], &overwrite].concat()).await.success();
+    assert_eq!(get(policy).await["policy"], POLICY.replace("read", "sudo"));
+}
+
+/// The behavior of a proxy that imitates an OpenBao node with `metadata_cas_required`.
+#[derive(Default)]
+struct OpenBaoNode {
+    is_standby: bool,
+    /// Whether the next check-and-set is refused, because it directly follows a write.
+    is_lagging: bool,
+    /// Whether writes on top of version 1 fail.
+    is_failing: bool,
+    writes: usize,
+}
+
+impl OpenBaoNode {
+    /// Returns the error with which the node refuses a write, if it does.
+    fn refusal(&mut self, path: &str, body: &Value) -> Option<(u16, &'static str)> {
+        let (is_data, is_metadata) = (path.contains("/data/"), path.contains("/metadata/"));
+        self.writes += usize::from(is_data || is_metadata);
+        if is_metadata && body["metadata_cas"].is_null() {
+            return Some((400, "metadata check-and-set parameter required for this call"));
+        }
+        if self.is_failing && body["options"]["cas"] == 1 {
+            return Some((500, "internal error"));
+        }
+        self.is_lagging ^= is_data;
+        (is_data && !self.is_lagging)
+            .then_some((400, "check-and-set parameter did not match the current version"))
+    }
+}
+
+#[tokio::test]
+async fn vault_secret_replay_survives_standbys_and_interruptions() {
+    let name = "vault_secret_replay_survives_standbys_and_interruptions";
+    let Some(vault) = Vault::start(name, VaultClusterOptions::default()).await else { return };
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let tuning = json!({"max_lease_ttl": "3h", "listing_visibility": "unauth",
+        "audit_non_hmac_request_keys": ["owner"]});
+    let mount =
+        json!({"type": "kv", "options": {"version": "2"}, "seal_wrap": true, "config": tuning});
+    vault.call("POST", "sys/mounts/pay", mount).await;
+    for password in ["pw1", "pw2", "pw3"] {
+        vault.put("pay/db", json!({"password": password})).await;
+    }
+    vault.call("POST", "pay/metadata/db", json!({"custom_metadata": {"owner": "till"}})).await;
+    let get = async |path: &str| vault.call("GET", path, Value::Null).await["data"].take();
+    let tuned = get("sys/mounts/pay/tune").await;
+    let point = back_up_complete(&agent).await;
+
+    let (port, active) = (Port::reserve(), vault.address(0));
+    let node = Arc::new(Mutex::new(OpenBaoNode { is_standby: true, ..OpenBaoNode::default() }));
+    let shared = node.clone();
+    let _proxy = web::serve(&port, move |request| {
+        let (node, active) = (shared.clone(), active.clone());
+        async move {
+            let (head, body) = request.into_parts();
+            if head.uri.path() == "/v1/sys/leader" && node.lock().unwrap().is_standby {
+                let status = json!({"is_self": false, "leader_address": active});
+                return Some(web::complete_response(200, status.to_string()));
+            }
+            let sent = serde_json::from_slice(&body).ok();
+            let refusal =
+                sent.and_then(|sent| node.lock().unwrap().refusal(head.uri.path(), &sent));
+            if let Some((status, error)) = refusal {
+                return Some(web::complete_response(
+                    status,
+                    json!({"errors": [error]}).to_string(),
+                ));
+            }
+            let request = web::client(None).request(head.method, format!("{active}{}", head.uri));
+            let answer = request.headers(head.headers).body(body).send().await.ok()?;
+            Some(web::complete_response(answer.status().as_u16(), answer.bytes().await.ok()?))
+        }
+    })
+    .await;
+    let address = format!("http://{}", port.address());
+    let arguments = ["--to-vault", "--include", "pay/db", "--vault-address", &address];
+    let assert_restored = async || {
+        let metadata = get("pay/metadata/db").await;
+        assert_eq!(vault.get("pay/db").await["password"], "pw3");
+        assert_eq!(metadata["current_version"], 3);
+        assert_eq!(metadata["custom_metadata"], json!({"owner": "till"}));
+    };
+
+    vault.call("DELETE", "sys/mounts/pay", Value::Null).await;
+    restore(&agent, point, &arguments).await.success();
+    assert_restored().await;
+    assert_eq!(node.lock().unwrap().writes, 0, "all writes go to the active node");
+    assert_eq!(get("sys/mounts/pay/tune").await, tuned);
+    assert_eq!(get("sys/mounts").await["pay/"]["seal_wrap"], true);
+
+    // Behind a load balancer, a lagging node can answer although the active node was found.
+    vault.call("DELETE", "pay/metadata/db", Value::Null).await;
+    *node.lock().unwrap() = OpenBaoNode { is_failing: true, ..OpenBaoNode::default() };
+    restore(&agent, point, &arguments).await.assert_refused(
+        "interrupted",
+        Code::Partial,
+        &["outdated"],
+    );
+    assert!(
+        get("pay/metadata/db").await["custom_metadata"]["strongroom-restore-incomplete"]
+            .is_string()
+    );
+    node.lock().unwrap().is_failing = false;
+    restore(&agent, point, &arguments).await.success();
+    assert_restored().await;
+}
+
+/// Returns the records of an OpenBao server with the secrets `pay/db` and `blue/kv/db`. The first
+/// and its mount have `metadata_cas_required`.
+fn openbao_records() -> Vec<Vec<u8>> {
+    // Protobuf field 400, set to true.
+    const CAS_REQUIRED: &[u8] = b"\x80\x19\x01";
+    // The path, one version without timestamps, and the current version.
+    const METADATA: &[u8] = b"\x0a\x02db\x12\x04\x08\x01\x12\x00\x18\x01";
+    let pay = json!({"path": "pay/", "type": "kv", "uuid": "m", "backend_aware_uuid": "b",
+        "options": {"version": "2"}});
+    let blue = json!({"id": "n", "uuid": "n", "path": "blue/"});
+    let hash = hex::encode(Sha256::digest("saltdb|1"));
+    let version = format!("logical/m/b/versions/{}/{}", &hash[..3], &hash[3..]);
+    let record = synthetic::barrier_record;
+    vec![
+        record("core/mounts/m", pay.to_string().into_bytes()),
+        record("core/namespaces/n", blue.to_string().into()),
+        record("logical/m/b/config", CAS_REQUIRED.into()),
+        record("logical/m/b/metadata/db", [METADATA, CAS_REQUIRED].concat()),
+        record("logical/m/b/salt", "salt".into()),
+        record(&version, "\x0a\x09{\"k\":\"v\"}".into()),
+        record("namespaces/n/core/mounts/k", synthetic::mount("kv/", "k", "n").to_string().into()),
+        record("namespaces/n/logical/k/db", r#"{"k":"v"}"#.into()),
+    ]
+}
+
+#[tokio::test]
+async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
+    let name = "vault_openbao_restore_keeps_settings_and_explains_namespaces";
+    let Some(vault) = Vault::start(name, VaultClusterOptions::default()).await else { return };
+    let mut records = openbao_records();
+    let snapshot = fixed_snapshot(synthetic::archive(records.clone()));
+    let (stub, _fleet, agent) = start_stub_with_agent(snapshot, &[]).await;
+    let point = back_up_complete(&agent).await;
+
+    // The proxy stores the setting that Vault ignores, by path, and has no namespaces.
+    let (port, active) = (Port::reserve(), vault.address(0));
+    let settings = Arc::new(Mutex::new(BTreeMap::<String, bool>::new()));
+    let shared = settings.clone();
+    let _proxy = web::serve(&port, move |request| {
+        let (settings, active) = (shared.clone(), active.clone());
+        async move {
+            let (head, body) = request.into_parts();
+            let path = head.uri.path().to_owned();
+            if path.starts_with("/v1/blue/") || path.starts_with("/v1/sys/namespaces/") {
+                return Some(web::complete_response(404, r#"{"errors":[]}"#));
+            }
+            let sent: Value = serde_json::from_slice(&body).unwrap_or_default();
+            if let Some(is_required) = sent["metadata_cas_required"].as_bool() {
+                settings.lock().unwrap().insert(path.clone(), is_required);
+            }
+            let request = web::client(None).request(head.method, format!("{active}{}", head.uri));
+            let answer = request.headers(head.headers).body(body).send().await.ok()?;
+            let (status, body) = (answer.status().as_u16(), answer.bytes().await.ok()?);
+            let stored = settings.lock().unwrap().get(&path).copied();
+            Some(match (serde_json::from_slice::<Value>(&body), stored) {
+                (Ok(mut body), Some(is_required)) => {
+                    body["data"]["metadata_cas_required"] = is_required.into();
+                    web::complete_response(status, body.to_string())
+                }
+                _ => web::complete_response(status, body),
+            })
+        }
+    })
+    .await;
+    let (address, token) = (format!("http://{}", port.address()), vault.file("root", &vault.root));
+    let into = async |point, path| {
+        let target = ["--vault-address", &address, "--vault-token-file", text(&token)];
+        let selection = ["--to-vault", "--into-other-vault", "--include", path];
+        restore(&agent, point, &[selection, target].concat()).await
+    };
+
+    into(point, "pay/db").await.success();
+    assert_eq!(vault.get("pay/db").await["k"], "v");
+    let expected = json!({"/v1/pay/config": true, "/v1/pay/metadata/db": true});
+    assert_eq!(json!(*settings.lock().unwrap()), expected);
+
+    let missing = into(point, "blue/kv/db").await;
+    let advice = "the namespace blue/ does not exist; run `bao namespace create blue`";
+    assert!(missing.exit != 0 && format!("{missing:?}").contains(advice), "{missing:?}");
+
+    let locked = json!({"id": "p", "uuid": "p", "path": "locked/"});
+    records.push(synthetic::barrier_record("core/namespaces/p", locked.to_string()));
+    records.extend(synthetic::namespace_seal("namespaces/p/"));
+    stub.behavior().snapshot = fixed_snapshot(synthetic::archive(records));
+    let sealed = into(agent.backup().await, "locked/kv/db").await;
+    sealed.assert_refused("sealed", Code::KeyMissing, &["locked/, because it is sealed"]);
+}

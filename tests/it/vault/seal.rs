@@ -1,0 +1,258 @@
+//! Tests the decryption of auto-unseal snapshots and of OpenBao namespaces with their own seal.
+
+use std::path::Path;
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::binary::workspace;
+use tests::cli::CliOutput;
+use tests::ports::Port;
+use tests::process::Process;
+use tests::vault::{Vault, VaultClusterOptions, synthetic};
+use tests::wait::until;
+use tests::{Cli, peers, web};
+
+use crate::vault::backup::{
+    assert_findings, back_up, back_up_complete, enroll_agent, item, restore, show, table, text,
+};
+
+/// Runs `strongroom vault` in `directory`. `line` is split at spaces, and `more` is not.
+async fn run(directory: &Path, line: &str, more: &[&str], env: &[(&str, &str)]) -> CliOutput {
+    let words = ["vault"].into_iter().chain(line.split(' ')).chain(more.iter().copied());
+    let mut command = Cli::without_operator().command(&words.collect::<Vec<_>>());
+    command.current_dir(directory).envs(env.iter().copied());
+    Cli::finish(command).await
+}
+
+/// Saves `backup.snap` in the Vault's directory, and returns that directory.
+async fn save_snapshot(vault: &Vault) -> std::path::PathBuf {
+    let file = vault.path("backup.snap");
+    let mut save = vault.command(&["operator", "raft", "snapshot", "save", text(&file)]).await;
+    let saved = tokio::task::spawn_blocking(move || save.output()).await.expect("no panic");
+    assert!(saved.expect("it runs").status.success());
+    vault.path("")
+}
+
+#[tokio::test]
+async fn vault_seal_transit_decrypts_files_backups_and_restores() {
+    let test = "vault_seal_transit_decrypts_files_backups_and_restores";
+    let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
+    service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
+    for key in ["unseal", "other"] {
+        service.call("POST", &format!("transit/keys/{key}"), json!({})).await;
+    }
+    let token = service.token("seal", r#"path "transit/*" { capabilities = ["update"] }"#).await;
+    let address = service.address(0);
+    let stanza = |key: &str, more: &str| {
+        format!(
+            "seal \"transit\" {{\naddress = {address:?} # \"{{\nkey_name = {key:?}\n\
+             mount_path = \"transit/\"\n{more}\n}}\n"
+        )
+    };
+    let more = stanza("unseal", &format!("token = {token:?}"));
+    let options = VaultClusterOptions { more, ..VaultClusterOptions::default() };
+    let vault = Vault::start(test, options).await.expect("it started once");
+    let directory = save_snapshot(&vault).await;
+    let run = async |line: &str, env: &[(&str, &str)]| run(&directory, line, &[], env).await;
+
+    let verified = run("verify backup.snap --seal-config node-0.hcl", &[]).await.success().json();
+    assert_eq!(verified["proof"], "proved");
+    let diff = run("diff backup.snap backup.snap --seal-config node-0.hcl", &[]).await;
+    assert_eq!(diff.success().json()["rekeyed"], false);
+    let settings = json!({"address": address, "key_name": "unseal", "mount_path": "transit"});
+    let token_file = format!("token = \"file://{}\"", text(&vault.file("seal.token", &token)));
+    let migration = stanza("other", "disabled = \"true\"") + &stanza("unseal", &token_file);
+    let prelude = "/* seal \"x\" { */ ui = true\nnote = <<-END\n } \n END\nlist = [1, \"a\",]\n";
+    let get = "get backup.snap secret/first --seal-config seal.conf";
+    for (config, variable) in [
+        (json!({"seal": {"transit": settings}}).to_string(), "VAULT_TOKEN"),
+        (json!({"seal": [{"transit": [settings]}]}).to_string(), "VAULT_TRANSIT_SEAL_TOKEN"),
+        (stanza("unseal", "token = \"env://OWN\""), "OWN"),
+        (format!("{prelude}{migration}"), "UNUSED"),
+    ] {
+        vault.file("seal.conf", &config);
+        assert_eq!(run(get, &[(variable, &token)]).await.success().json()["is"], "there");
+    }
+    for (config, code) in [
+        (stanza("other", &token_file), Code::WrongKey),
+        (stanza("unseal", "token = \"expired\""), Code::PermissionDenied),
+        ("seal \"awskms\" {}".to_owned(), Code::InvalidConfig),
+        ("seal \"transit\" {".to_owned(), Code::InvalidConfig),
+        ("a ".repeat(100_000), Code::InvalidConfig),
+    ] {
+        vault.file("seal.conf", &config);
+        run(get, &[]).await.assert_refused(&config[..16], code, &[]);
+    }
+    let without = run("list backup.snap", &[]).await;
+    without.assert_refused("no seal key", Code::KeyMissing, &["--seal-config", "not recorded"]);
+
+    let config = vault.file("seal.conf", &stanza("unseal", &token_file));
+    let source = format!("{}seal_config = {config:?}\n", table(&vault).await);
+    let (_fleet, agent) = enroll_agent(&source).await;
+    let point = back_up_complete(&agent).await;
+    assert_ne!(item(&show(&agent, point).await, "secret/first"), Value::Null);
+    vault.call("DELETE", "secret/metadata/first", Value::Null).await;
+    let secret = ["--to-vault", "--include", "secret/first", "--seal-config", text(&config)];
+    let refused = restore(&agent, point, &secret[..3]).await;
+    refused.assert_refused("no seal key", Code::KeyMissing, &["--seal-config"]);
+    restore(&agent, point, &secret[3..]).await.assert_refused(
+        "no target",
+        Code::InvalidArgument,
+        &[],
+    );
+    restore(&agent, point, &secret).await.success();
+    assert_eq!(vault.get("secret/first").await["is"], "there");
+
+    vault.file("seal.conf", &stanza("unseal", "token = \"expired\""));
+    let (_, proof) = back_up(&agent).await;
+    assert!(proof.starts_with("unproved"), "{proof}");
+    assert_findings(&agent, &["vault-seal-failed"]).await;
+    let full = restore(&agent, point, &["--to-vault", "--seal-config", text(&config)]).await;
+    full.assert_refused("a full restore", Code::PermissionDenied, &[]);
+}
+
+#[tokio::test]
+async fn vault_seal_documented_command_decrypts_awskms() {
+    let test = "vault_seal_documented_command_decrypts_awskms";
+    let moto = peers::server("moto_server", "5.2.7").map_err(|_| "tests/peers/kms has not run");
+    let Ok(moto) = moto.inspect_err(|why| tests::skip::skip(test, why)) else { return };
+    let (port, logs) = (Port::reserve(), tempfile::tempdir().expect("a directory can be made"));
+    let mut command = peers::tied_to_stdin(&moto);
+    command.args(["--host", "127.0.0.1", "--port", &port.number().to_string()]);
+    command.env("AWS_EC2_METADATA_DISABLED", "true");
+    let _moto = Process::start("moto", &mut command, &logs.path().join("moto.log"));
+    let (endpoint, client) = (format!("http://{}", port.address()), web::client(None));
+    let key = until("moto creates a key", async || {
+        let scope = "AWS4-HMAC-SHA256 Credential=dummy/20260101/us-east-1/kms/aws4_request";
+        let request = client.post(&endpoint).header("authorization", scope).body("{}");
+        let request = request.header("content-type", "application/x-amz-json-1.1");
+        let request = request.header("x-amz-target", "TrentService.CreateKey");
+        let (_, created) = web::request_json(request, 30).await?;
+        created["KeyMetadata"]["KeyId"].as_str().map(str::to_owned)
+    })
+    .await;
+    let more = format!(
+        "seal \"awskms\" {{\nregion = \"us-east-1\"\naccess_key = \"dummy\"\n\
+         secret_key = \"dummy\"\nkms_key_id = {key:?}\nendpoint = {endpoint:?}\n}}"
+    );
+    let options = VaultClusterOptions { more, ..VaultClusterOptions::default() };
+    let Some(vault) = Vault::start(test, options).await else { return };
+    let directory = save_snapshot(&vault).await;
+
+    let page = std::fs::read_to_string(workspace().join("docs/vault-auto-unseal.md"));
+    let page = page.expect("a page");
+    let documented = page.split("--seal-command '").nth(1).and_then(|rest| rest.split('\'').next());
+    let path = format!("{}:/usr/bin:/bin", text(moto.parent().expect("a directory")));
+    let env = [
+        ("PATH", path.as_str()),
+        ("AWS_ENDPOINT_URL", &endpoint),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_ACCESS_KEY_ID", "dummy"),
+        ("AWS_SECRET_ACCESS_KEY", "dummy"),
+        ("AWS_DEFAULT_REGION", "us-east-1"),
+        ("AWS_CONFIG_FILE", "/dev/null"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+        ("no_proxy", "127.0.0.1"),
+    ];
+    let verify = async |command: &str| {
+        run(&directory, "verify backup.snap --seal-command", &[command], &env).await
+    };
+    let verified = verify(documented.expect("a command")).await.success().json();
+    assert_eq!((&verified["proof"], &verified["opened"]["secrets"]), (&json!("proved"), &json!(1)));
+    assert!(verified["seal"]["key_id"].as_str().is_some_and(|id| id.ends_with(&key)));
+    for (command, code) in [
+        ("exit 3", Code::KeyMissing),
+        ("true", Code::KeyMissing),
+        ("head -c 20000 /dev/zero", Code::KeyMissing),
+        ("test $STRONGROOM_SEAL_TYPE = awskms && head -c 32 /dev/zero", Code::WrongKey),
+    ] {
+        verify(command).await.assert_refused(command, code, &[]);
+    }
+}
+
+#[tokio::test]
+async fn vault_seal_flags_that_do_not_apply_are_refused() {
+    let fixtures = workspace().join("sources/vault/format/tests/fixtures/vault");
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let key = directory.path().join("key");
+    std::fs::write(&key, [7; 32]).expect("written");
+    for line in [
+        "verify one-term.snap --keys shares-1.json --seal-key",
+        "verify transit-seal.snap --seal-key",
+        "verify transit-seal.snap --seal-command cat --seal-key",
+    ] {
+        let refused = run(&fixtures, line, &[text(&key)], &[]).await;
+        refused.assert_refused(line, Code::InvalidArgument, &[]);
+    }
+    let echoed = run(&fixtures, "verify transit-seal.snap --seal-command cat", &[], &[]).await;
+    echoed.assert_refused("a command that does not decrypt", Code::WrongKey, &[]);
+}
+
+#[tokio::test]
+async fn vault_seal_of_namespace_covers_its_children() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let directory = directory.path();
+    let record = |id: &str, path: &str| json!({"id": id, "uuid": id, "path": path}).to_string();
+    let mut records = synthetic::namespace_seal("namespaces/p/");
+    records.extend([
+        synthetic::barrier_record("core/namespaces/p", record("p", "locked/")),
+        synthetic::namespace_record("namespaces/p/core/namespaces/c", record("c", "locked/child/")),
+        synthetic::namespace_record(
+            "namespaces/c/core/mounts/m",
+            synthetic::mount("kv/", "m", "c").to_string(),
+        ),
+        synthetic::namespace_record("namespaces/c/logical/m/db", r#"{"of":"child"}"#),
+    ]);
+    for (name, bytes) in [
+        ("a.snap", synthetic::archive(records)),
+        ("root", format!("export UNSEAL_KEY={}", hex::encode(synthetic::UNSEAL_KEY)).into()),
+        ("own", hex::encode(synthetic::NAMESPACE_UNSEAL_KEY).into()),
+    ] {
+        std::fs::write(directory.join(name), bytes).expect("written");
+    }
+    let run = async |line| run(directory, line, &[], &[]).await;
+    let sealed = run("verify a.snap --keys root").await.success().json();
+    assert_eq!(sealed["proof"], "unproved");
+    assert_eq!(sealed["opened"]["sealed_namespaces"], json!(["locked/"]));
+    let refused = run("get a.snap locked/child/kv/db --keys root").await;
+    refused.assert_refused("a sealed parent", Code::KeyMissing, &["locked/ is sealed"]);
+    let opened = run("verify a.snap --keys root --keys own").await.success().json();
+    assert_eq!((&opened["proof"], &opened["opened"]["keys"]), (&json!("proved"), &json!(2)));
+    let got = run("get a.snap locked/child/kv/db --keys own --keys root").await;
+    assert_eq!(got.success().json(), json!({"of": "child"}));
+}
+
+#[tokio::test]
+async fn vault_seal_real_openbao_snapshots_match_api() {
+    let test = "vault_seal_real_openbao_snapshots_match_api";
+    let data = tests::skip::data("openbao").inspect_err(|why| tests::skip::skip(test, why));
+    let Ok(data) = data else { return };
+    let expected = std::fs::read(data.join("expected.json")).expect("a file");
+    let expected: Value = serde_json::from_slice(&expected).expect("JSON");
+    for (file, keys) in [
+        ("static.snap", "--seal-key static.key"),
+        ("own-seal.snap", "--keys shamir-init.json --keys own-seal-shares.txt"),
+    ] {
+        let secrets = expected[file].as_object().expect("secrets");
+        let verified =
+            run(&data, &format!("verify {file} {keys}"), &[], &[]).await.success().json();
+        assert_eq!(verified["proof"], "proved", "{verified}");
+        assert_eq!(verified["opened"]["secrets"], secrets.len());
+        for (path, secret) in secrets {
+            let newest = &secret["versions"][secret["current_version"].to_string()];
+            let value = secret.get("data").unwrap_or(newest);
+            if !value.is_null() {
+                let got = run(&data, &format!("get {file} {keys}"), &[path], &[]).await;
+                assert_eq!(got.success().json(), *value, "{path}");
+            }
+        }
+    }
+    let line = "diff namespaces.snap rotated.snap --keys shamir-init.json";
+    assert_eq!(run(&data, line, &[], &[]).await.success().json()["rekeyed"], false);
+    let line = "get own-seal.snap locked/old/x --keys shamir-init.json";
+    run(&data, line, &[], &[]).await.assert_refused(line, Code::KeyMissing, &["sealed"]);
+    let wrong = tempfile::NamedTempFile::new().expect("a file can be made");
+    std::fs::write(&wrong, hex::encode([7; 32])).expect("written");
+    let refused = run(&data, "verify static.snap --seal-key", &[text(wrong.path())], &[]).await;
+    refused.assert_refused("another key", Code::WrongKey, &["key-a-1"]);
+}

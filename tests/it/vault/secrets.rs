@@ -1,0 +1,299 @@
+//! Tests restoring individual secrets into a running Vault.
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::vault::{Vault, VaultClusterOptions};
+
+use crate::vault::backup::{
+    back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
+};
+
+#[tokio::test]
+async fn vault_secrets_restore_individually_without_touching_others() {
+    let Some(vault) = Vault::start(
+        "vault_secrets_restore_individually_without_touching_others",
+        VaultClusterOptions::default(),
+    )
+    .await
+    else {
+        return;
+    };
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    for number in 1..=4 {
+        vault.put("secret/shop/db", json!({"password": format!("hunter-{number}")})).await;
+    }
+    vault.call("POST", "secret/destroy/shop/db", json!({"versions": [1]})).await;
+    vault.call("POST", "secret/delete/shop/db", json!({"versions": [2]})).await;
+    vault
+        .call(
+            "POST",
+            "secret/metadata/shop/db",
+            json!({"custom_metadata": {"owner": "till"}, "max_versions": 7}),
+        )
+        .await;
+    for path in [
+        "secret/shop/api",
+        "secret/shop/gone",
+        "secret/shop/a b%3F%23%25ü",
+        "secret/other",
+        "legacy/mail",
+    ] {
+        vault.put(path, json!({"key": "hunter-old", "port": 25})).await;
+    }
+    vault.call("DELETE", "secret/data/shop/gone", Value::Null).await;
+    vault.call("POST", "secret/config", json!({"max_versions": 30})).await;
+    let point = back_up_complete(&agent).await;
+    let into = async |arguments: &[&str]| {
+        restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
+    };
+
+    for path in ["shop/db", "shop/a b%3F%23%25ü"] {
+        vault.call("DELETE", &format!("secret/metadata/{path}"), Value::Null).await;
+    }
+    for path in ["secret/shop/api", "secret/other", "legacy/mail"] {
+        vault.put(path, json!({"key": "hunter-new", "port": 25})).await;
+    }
+    let shop = ["--include", "secret/shop/**"];
+    let looked = into(&[&shop[..], &["--diff"]].concat()).await.success();
+    assert!(!looked.stdout.contains("hunter"), "{}", looked.stdout);
+    let totals = &looked.json()["totals"];
+    assert_eq!([&totals["create"], &totals["conflict"], &totals["skip"]], [2, 1, 1]);
+    assert_eq!(looked.json()["diff"][1]["changes"], json!(["key changed"]));
+    into(&shop).await.assert_refused("another value", Code::Conflict, &["secret/shop/api"]);
+    into(&[&shop[..], &["--on-conflict", "overwrite", "--dry-run"]].concat()).await.success();
+    assert!(vault.get("secret/shop/db").await.is_null());
+
+    let both = [&shop[..], &["--include", "legacy/mail", "--on-conflict", "overwrite"]].concat();
+    let report = into(&both).await.success().json();
+    let outcomes = [
+        "secret/shop/db",
+        "secret/shop/a b?#%ü",
+        "secret/shop/api",
+        "secret/shop/gone",
+        "legacy/mail",
+    ];
+    assert_eq!(
+        outcomes.map(|path| outcome(&report, path)),
+        ["created", "created", "overwritten", "skipped", "overwritten"]
+    );
+    for (path, key) in [
+        ("secret/shop/api", "hunter-old"),
+        ("legacy/mail", "hunter-old"),
+        ("secret/other", "hunter-new"),
+    ] {
+        assert_eq!(vault.get(path).await, json!({"key": key, "port": 25}), "{path}");
+    }
+    // Each version keeps its number and its deleted or destroyed state.
+    let metadata = vault.call("GET", "secret/metadata/shop/db", Value::Null).await["data"].take();
+    assert_eq!([&metadata["current_version"], &metadata["max_versions"]], [4, 7]);
+    assert_eq!(
+        (&metadata["custom_metadata"]["owner"], &metadata["versions"]["1"]["destroyed"]),
+        (&json!("till"), &json!(true))
+    );
+    assert!(vault.get("secret/shop/db?version=2").await.is_null());
+    assert_eq!(vault.get("secret/shop/db?version=3").await["password"], "hunter-3");
+    assert_eq!(into(&both).await.success().json()["changed"], false);
+
+    let safety = report["report"]["safety_file"].as_str().expect("a safety file");
+    let directory = agent.directory().join("safety");
+    let looked = run_with_kek(
+        &agent,
+        &["restore", "--from", safety, "--to", text(&directory.join("out")), "--diff"],
+    )
+    .await
+    .success();
+    assert!(
+        looked.stdout.contains("secrets.json")
+            && !looked.stdout.contains("hunter")
+            && !looked.stdout.contains(&vault.root)
+    );
+    run_with_kek(
+        &agent,
+        &[
+            "restore",
+            "--from",
+            safety,
+            "--to-vault",
+            "--on-conflict",
+            "overwrite",
+            "--safety-dir",
+            text(&directory),
+        ],
+    )
+    .await
+    .success();
+    assert_eq!(vault.get("legacy/mail").await["key"], "hunter-new");
+    assert_eq!(vault.get("secret/shop/api").await["key"], "hunter-new");
+
+    let gone = ["--include", "secret/shop/gone"];
+    into(&gone).await.assert_refused(
+        "deleted by then",
+        Code::NothingMatches,
+        &["--secret-version 1"],
+    );
+    into(&[&gone[..], &["--secret-version", "1"]].concat()).await.success();
+    assert_eq!(vault.get("secret/shop/gone").await["key"], "hunter-old");
+    let destroyed = into(&["--include", "secret/shop/db", "--secret-version", "1"]).await;
+    destroyed.assert_refused("destroyed", Code::Partial, &["version 1 "]);
+    into(&["--secret-version", "1"]).await.assert_refused(
+        "of nothing",
+        Code::InvalidArgument,
+        &["--include"],
+    );
+    into(&["--include", "secret/nothing"]).await.assert_refused(
+        "no such secret",
+        Code::NothingMatches,
+        &[],
+    );
+
+    // A token that is limited to one folder can restore only that folder.
+    let narrow = vault
+        .token(
+            "shop",
+            "path \"secret/data/shop/*\" { capabilities = [\"create\", \"read\", \"update\"] }",
+        )
+        .await;
+    let narrow = vault.file("narrow", &narrow);
+    let done = into(&[
+        "--include",
+        "secret/shop/api",
+        "--include",
+        "secret/other",
+        "--on-conflict",
+        "overwrite",
+        "--vault-token-file",
+        text(&narrow),
+    ])
+    .await;
+    done.assert_refused(
+        "outside of its folder",
+        Code::Partial,
+        &["secret/other", "read permission"],
+    );
+    assert_eq!(outcome(&done.json(), "secret/shop/api"), "overwritten");
+
+    vault.call("DELETE", "sys/mounts/secret", Value::Null).await;
+    let report = into(&["--include", "secret/**"]).await.success().json();
+    assert_eq!(outcome(&report, "secret/"), "created");
+    assert_eq!(vault.call("GET", "secret/config", Value::Null).await["data"]["max_versions"], 30);
+    assert_eq!(vault.get("secret/other").await["key"], "hunter-old");
+}
+
+#[tokio::test]
+async fn vault_secrets_written_after_planning_are_not_overwritten() {
+    let Some(vault) = Vault::start(
+        "vault_secrets_written_after_planning_are_not_overwritten",
+        VaultClusterOptions::default(),
+    )
+    .await
+    else {
+        return;
+    };
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let paths = ["secret/first", "legacy/first"];
+    vault.put(paths[1], json!({"is": "there"})).await;
+    let point = back_up_complete(&agent).await;
+    for (path, in_api) in paths.into_iter().zip(["secret/data/first", "legacy/first"]) {
+        vault.put(path, json!({"is": "newer"})).await;
+        let read = vault.tap.intercept_read(in_api);
+        let writing = async {
+            let flowing = read.await.expect("the plan reads it");
+            vault.put(path, json!({"is": "newest"})).await;
+            flowing.forward_all().await;
+        };
+        let arguments = ["--to-vault", "--include", path, "--on-conflict", "overwrite"];
+        let (done, ()) = futures::future::join(restore(&agent, point, &arguments), writing).await;
+        done.assert_refused(path, Code::Partial, &["modified"]);
+        assert_eq!(vault.get(path).await["is"], "newest");
+    }
+}
+
+#[tokio::test]
+async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
+    let Some(vault) = Vault::start(
+        "vault_secrets_keep_versions_and_settings_or_report_loss",
+        VaultClusterOptions::default(),
+    )
+    .await
+    else {
+        return;
+    };
+    let (fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let metadata = async |path: &str| {
+        vault.call("GET", &format!("secret/metadata/{path}"), Value::Null).await["data"].take()
+    };
+    let set = async |path: &str, what: Value| {
+        vault.call("POST", &format!("secret/metadata/{path}"), what).await
+    };
+    for number in 1..=4 {
+        vault
+            .put("secret/app", json!({"price": 1.0, "account": 9_007_199_254_740_993_u64 + number}))
+            .await;
+    }
+    set("app", json!({"delete_version_after": "500h"})).await;
+    vault.put("secret/app", json!({"price": 1.0, "account": 12_345_678_901_234_567_891_u64})).await;
+    set("app", json!({"max_versions": 2})).await;
+    set("bare", json!({"custom_metadata": {"owner": "till"}})).await;
+    for number in 1..=3 {
+        vault.put("secret/app/db", json!({"is": number})).await;
+    }
+    let point = back_up_complete(&agent).await;
+    let into = async |arguments: &[&str]| {
+        restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
+    };
+    let all = ["--include", "secret/**"];
+    assert_eq!(into(&all).await.success().json()["changed"], false);
+    set("app", json!({"max_versions": 3})).await;
+    into(&all).await.assert_refused("other settings", Code::Conflict, &["secret/app"]);
+
+    vault.call("POST", "secret/config", json!({"max_versions": 1})).await;
+    for path in ["app", "bare"] {
+        vault.call("DELETE", &format!("secret/metadata/{path}"), Value::Null).await;
+    }
+    vault.put("secret/app/db", json!({"is": "newer"})).await;
+    let history =
+        run_with_kek(&agent, &["backup", "history", "secret/app", "--cluster", &agent.cluster])
+            .await
+            .success();
+    assert!(
+        history.stdout.contains("--include secret/app --exclude 'secret/app/*' --to-vault"),
+        "{}",
+        history.stdout
+    );
+    into(&["--include", "secret/app", "--exclude", "secret/app/*", "--include", "secret/bare"])
+        .await
+        .success();
+    let app = metadata("app").await;
+    let has_end = ["1", "4", "5"]
+        .map(|number| app["versions"][number]["deletion_time"].as_str().map(|end| !end.is_empty()));
+    assert_eq!(
+        (has_end, &app["max_versions"]),
+        ([Some(false), Some(false), Some(true)], &json!(2))
+    );
+    assert_eq!(metadata("bare").await["custom_metadata"]["owner"], "till");
+    assert_eq!(vault.get("secret/app/db").await["is"], "newer");
+
+    // A token that cannot raise the version limit loses the older versions, and the restore reports
+    // this.
+    vault.call("DELETE", "secret/metadata/app/db", Value::Null).await;
+    let policy = "path \"secret/data/*\" { capabilities = [\"create\", \"read\", \"update\"] }";
+    let token = vault.file("narrow", &vault.token("data", policy).await);
+    let by_token = ["--include", "secret/app/db", "--vault-token-file", text(&token)];
+    into(&by_token).await.assert_refused("fewer versions", Code::NotEqual, &["version 1 "]);
+    vault.file("narrow", "hvs.ended");
+    into(&by_token).await.assert_refused(
+        "no token",
+        Code::PermissionDenied,
+        &["VAULT_TOKEN", "recognize"],
+    );
+
+    let files =
+        restore(&agent, point, &["--to", text(&fleet.scratch("out")), "--include", "secret/app"])
+            .await;
+    files.assert_refused("a secret into a directory", Code::NothingMatches, &["--to-vault"]);
+    into(&["--include", "vault.snap"]).await.assert_refused(
+        "a file into Vault",
+        Code::NothingMatches,
+        &["--to DIR"],
+    );
+}

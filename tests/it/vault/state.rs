@@ -1,0 +1,195 @@
+//! Tests restoring Vault's full state into the same Vault, a different one, and an uninitialized
+//! node.
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::Agent;
+use tests::cli::CliOutput;
+use tests::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
+
+use crate::vault::backup::{
+    back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
+};
+
+async fn overwrite(agent: &Agent, point: u64, more: &[&str]) -> CliOutput {
+    restore(agent, point, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
+}
+
+fn write_requests(vault: &Vault) -> Vec<String> {
+    vault.tap.calls().into_iter().filter(|call| !call.starts_with("GET")).collect()
+}
+
+#[tokio::test]
+async fn vault_state_restore_forces_only_for_older_keys() {
+    let Some(mut vault) = Vault::start(
+        "vault_state_restore_forces_only_for_older_keys",
+        VaultClusterOptions::default(),
+    )
+    .await
+    else {
+        return;
+    };
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let point = back_up_complete(&agent).await;
+    vault.put("secret/first", json!({"is": "newer"})).await;
+    vault.put("legacy/later", json!({"is": "there"})).await;
+
+    restore(&agent, point, &["--to-vault"]).await.assert_refused(
+        "not told to overwrite",
+        Code::Conflict,
+        &["vault.snap"],
+    );
+    let diff = overwrite(&agent, point, &["--diff"]).await.success().json();
+    assert_eq!(
+        diff["diff"][0]["changes"].as_array().expect("changes")[1..],
+        ["legacy/later: not in the backup", "secret/first: differs"]
+    );
+    let weak = vault.file("weak", &vault.token("sample", SAMPLE_POLICY).await);
+    overwrite(&agent, point, &["--vault-token-file", text(&weak)]).await.assert_refused(
+        "the sample policy",
+        Code::PermissionDenied,
+        &["`update`"],
+    );
+    assert_eq!(write_requests(&vault), [""; 0]);
+
+    // Restore with the token that took the backup.
+    let report = overwrite(&agent, point, &["--vault-token-file", text(&vault.path("token"))])
+        .await
+        .success()
+        .json();
+    assert_eq!(
+        (outcome(&report, "vault.snap"), &report["report"]["forced"]),
+        ("overwritten", &json!(false))
+    );
+    assert_eq!(write_requests(&vault), ["POST snapshot"]);
+    // The state is visible immediately, because the restore waits for it.
+    let (status, _) = vault
+        .request(0, "GET", "legacy/later", &vault.root, &Value::Null)
+        .await
+        .expect("it serves");
+    assert_eq!(status, 404);
+    let safety = report["report"]["safety_file"].as_str().expect("a safety file");
+    let directory = agent.directory().join("safety");
+    run_with_kek(
+        &agent,
+        &[
+            "restore",
+            "--from",
+            safety,
+            "--to-vault",
+            "--on-conflict",
+            "overwrite",
+            "--safety-dir",
+            text(&directory),
+        ],
+    )
+    .await
+    .success();
+    assert_eq!(vault.get("legacy/later").await["is"], "there");
+
+    let older = vault.rekey().await;
+    let _ = write_requests(&vault);
+    overwrite(&agent, point, &[]).await.assert_refused(
+        "keys that go nowhere",
+        Code::KeyMissing,
+        &["next restart", "--keys-to"],
+    );
+    let taken = overwrite(&agent, point, &["--keys-to", text(&vault.keys_file())]).await;
+    taken.assert_refused("over the newer keys", Code::AlreadyExists, &["init.json"]);
+    let file = vault.path("older.json");
+    assert_eq!(
+        overwrite(&agent, point, &["--keys-to", text(&file)]).await.success().json()["report"]["forced"],
+        true
+    );
+    assert_eq!(write_requests(&vault), ["POST snapshot-force"]);
+    let written: Value =
+        serde_json::from_slice(&std::fs::read(&file).expect("keys")).expect("JSON");
+    assert_eq!(written["unseal_keys_hex"], json!(older));
+
+    // A sealed Vault is unsealed first, so that its contents can be saved to a safety file.
+    vault.kill(0);
+    vault.start_node(0).await;
+    let report = overwrite(&agent, point, &[]).await.success().json();
+    assert!(report["report"]["safety_file"].is_string());
+    assert_eq!(vault.get("secret/first").await["is"], "there");
+}
+
+#[tokio::test]
+async fn vault_state_restore_needs_flag_only_for_other_vault() {
+    let test = "vault_state_restore_needs_flag_only_for_other_vault";
+    let Some(lost) = Vault::start(
+        test,
+        VaultClusterOptions { version: Some(VERSIONS[2]), ..VaultClusterOptions::default() },
+    )
+    .await
+    else {
+        return;
+    };
+    let (_fleet, agent) = enroll_agent(&table(&lost).await).await;
+    let (point, root) = (back_up_complete(&agent).await, lost.root.clone());
+    drop(lost);
+    overwrite(&agent, point, &[]).await.assert_refused(
+        "nobody is there",
+        Code::Unavailable,
+        &["--vault-address"],
+    );
+
+    for (shares, threshold) in [(1, 1), (5, 3)] {
+        let mut other =
+            Vault::empty(test, VaultClusterOptions::default()).await.expect("it started once");
+        other.initialize(shares, threshold).await;
+        let (address, keys) = (other.address(0), other.keys_file());
+        let there = ["--vault-address", &address, "--vault-keys", text(&keys)];
+        for more in [&[][..], &["--include", "secret/first"]] {
+            let done = overwrite(&agent, point, &[&there[..], more].concat()).await;
+            done.assert_refused("another Vault", Code::WrongCluster, &["--into-other-vault"]);
+        }
+        let meant = [&there[..], &["--into-other-vault"]].concat();
+        if shares == 1 {
+            overwrite(&agent, point, &meant).await.assert_refused(
+                "other counts",
+                Code::Conflict,
+                &["1 of 1"],
+            );
+            overwrite(&agent, point, &[&meant[..], &["--include", "secret/first"]].concat())
+                .await
+                .success();
+        } else {
+            overwrite(&agent, point, &meant).await.success();
+            other.root.clone_from(&root);
+        }
+        assert_eq!(other.get("secret/first").await["is"], "there");
+    }
+
+    // These nodes do not join each other automatically.
+    let mut fresh =
+        Vault::empty(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() })
+            .await
+            .expect("it started once");
+    let there = ["--to-vault", "--vault-address", &fresh.addresses().join(",")];
+    restore(&agent, point, &[&there[..], &["--dry-run"]].concat()).await.success();
+    assert_eq!(fresh.seal_status(0).await.expect("it answers")["initialized"], false);
+    fresh.tap.refuse_restores(true);
+    restore(&agent, point, &there).await.assert_refused(
+        "too slow",
+        Code::Unavailable,
+        &["http_read_timeout"],
+    );
+    // The second node has not joined a Vault whose keys are about to change.
+    assert_eq!(fresh.seal_status(1).await.expect("it answers")["initialized"], false);
+    // The first node is now initialized, and the restart seals it again.
+    fresh.tap.refuse_restores(false);
+    fresh.kill(0);
+    fresh.start_node(0).await;
+    assert_eq!(
+        outcome(&restore(&agent, point, &there).await.success().json(), "vault.snap"),
+        "created"
+    );
+    assert_eq!(fresh.seal_status(1).await.expect("it answers")["sealed"], false);
+    fresh.root = root;
+    assert_eq!(fresh.get("secret/first").await["is"], "there");
+    let left = std::fs::read_dir(agent.directory().join("safety")).expect("listed").flatten();
+    assert!(
+        left.into_iter().all(|file| file.path().extension().is_some_and(|end| end == "strongroom"))
+    );
+}
