@@ -35,7 +35,8 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 /// Packages that only test or measure the product. The dependency rules do not apply to them.
-const TEST_PACKAGES: [&str; 4] = ["tests", "test-features", "benches", "storage-testing"];
+const TEST_PACKAGES: [&str; 6] =
+    ["tests", "test-macros", "test-features", "benches", "storage-testing", "strongroom-fuzz"];
 
 #[test]
 fn invariant_l1_edges_between_packages_point_down_only() {
@@ -209,6 +210,26 @@ fn invariant_l1_openraft_stays_in_the_raft_modules() {
             "{shown} names openraft: only coordinator/src/raft may"
         );
     }
+}
+
+/// The failover overrides the leader lease, so every read must be confirmed by a quorum.
+#[test]
+fn invariant_r6_no_read_uses_the_leader_lease() {
+    let mut reads = 0;
+    for (path, text) in sources(&root().join("coordinator/src")) {
+        let shown = path.display();
+        for name in ["LeaseRead", "LinearizerOption", "local_read_linearizer", "read: Some(true)"] {
+            assert!(!text.contains(name), "{shown} contains {name:?}: use `ReadPolicy::ReadIndex`");
+        }
+        for call in [".get_read_linearizer(", ".ensure_linearizable("] {
+            for arguments in text.split(call).skip(1) {
+                let is_confirmed = arguments.trim_start().starts_with("ReadPolicy::ReadIndex");
+                assert!(is_confirmed, "{shown} calls `{call}..)` without `ReadPolicy::ReadIndex`");
+                reads += 1;
+            }
+        }
+    }
+    assert!(reads > 0, "openraft's read methods have been renamed: update this test");
 }
 
 /// Only the packages under `sources/` may branch on the kind of a source.

@@ -5,8 +5,8 @@
 //! fails, the follower asks for pre-votes, which only voters whose own probe has failed grant. With
 //! a quorum, it holds the same kind of election as a leadership transfer, which ignores the lease.
 //!
-//! This affects only the timing of elections: no read or write relies on the lease. A follower
-//! without a quorum changes no Raft state, and openraft's timer remains as the fallback.
+//! This affects only the timing of elections: no read or write relies on the lease (invariant R6).
+//! A follower without a quorum changes no Raft state, and openraft's timer remains as the fallback.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -134,7 +134,7 @@ impl RaftNode {
         let payload = wire::vote_request(&VoteRequest {
             vote: Vote::new(failed.leader_id.term + 1, self.this.get()),
             last_log_id: self.log.bounds().last,
-            leadership_transfer: true,
+            leadership_transfer_from: Some(failed),
         });
         let message = &v1::RaftMessage { payload: payload.into() };
         let limit = Duration::from_millis(self.timing.heartbeat_ms);
@@ -171,7 +171,7 @@ pub(super) fn overrides_lease(
     own: &VoteResponse<C>,
     failed: Option<Vote>,
 ) -> bool {
-    request.leadership_transfer
+    request.leadership_transfer_from == Some(own.vote)
         && failed == Some(own.vote)
         && request.vote.leader_id.term > own.vote.leader_id.term
         && request.last_log_id >= own.last_log_id
@@ -187,15 +187,18 @@ mod tests {
     fn pre_vote_needs_a_failed_leader_and_current_log() {
         let leader = Vote::new_committed(3, 1);
         let own = VoteResponse::new(leader, Some(log_id(3, 1, 9)), false);
-        let grants = |term, index, leadership_transfer, failed| {
+        let grants = |term, index, leadership_transfer_from, failed| {
             let (vote, last_log_id) = (Vote::new(term, 2), Some(log_id(3, 1, index)));
-            overrides_lease(&VoteRequest { vote, last_log_id, leadership_transfer }, &own, failed)
+            let request = VoteRequest { vote, last_log_id, leadership_transfer_from };
+            overrides_lease(&request, &own, failed)
         };
-        assert!(grants(4, 9, true, Some(leader)));
-        assert!(!grants(4, 9, true, None), "the leader is healthy");
-        assert!(!grants(4, 9, true, Some(Vote::new_committed(2, 1))), "an earlier leader failed");
-        assert!(!grants(4, 8, true, Some(leader)), "the candidate's log is behind");
-        assert!(!grants(3, 9, true, Some(leader)), "the candidate's term is behind");
-        assert!(!grants(4, 9, false, Some(leader)), "the lease would reject the election");
+        let (current, earlier) = (Some(leader), Some(Vote::new_committed(2, 1)));
+        assert!(grants(4, 9, current, current));
+        assert!(!grants(4, 9, current, None), "the leader is healthy");
+        assert!(!grants(4, 9, current, earlier), "an earlier leader failed");
+        assert!(!grants(4, 9, earlier, current), "the candidate replaces an earlier leader");
+        assert!(!grants(4, 8, current, current), "the candidate's log is behind");
+        assert!(!grants(3, 9, current, current), "the candidate's term is behind");
+        assert!(!grants(4, 9, None, current), "the lease would reject the election");
     }
 }

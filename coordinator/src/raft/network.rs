@@ -11,7 +11,7 @@ use openraft::errors::{
 };
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
@@ -138,7 +138,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         // The second attempt answers the follower's challenge.
         for _ in 0..2 {
             let handshake = self.guard.append_handshake(self.challenge);
@@ -149,7 +149,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
                 self.call(RPCTypes::AppendEntries, option.hard_ttl(), payload, call).await?;
             self.challenge = wire::read_challenge(&reply);
             if self.challenge.is_none() {
-                return wire::read_append_reply(&reply).map_err(|error| unreadable(&error));
+                return wire::read_append_reply(&reply, &rpc).map_err(|error| unreadable(&error));
             }
         }
         let error = ApiError::new(

@@ -16,6 +16,8 @@ pub(super) fn settings(timing: &RaftConfig, fleet: FleetId) -> Result<OpenraftCo
         // Enabled after the membership check; see `allow_elections`.
         enable_elect: false,
         enable_leader_restore: Some(false),
+        // `failover` overrides the leader lease, so no read may rely on it (invariant R6).
+        enable_local_lease_read: Some(false),
         // A leader without a quorum would keep renewing its lease on the nodes that it still
         // reaches, which prevents an election. It therefore stays silent long enough for one, and
         // then probes again.

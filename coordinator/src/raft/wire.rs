@@ -4,7 +4,7 @@
 
 use openraft::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
@@ -33,7 +33,7 @@ struct AppendWire {
 
 #[derive(Message)]
 struct AppendReplyWire {
-    /// 1 success, 2 partial success, 3 conflict, 4 higher vote.
+    /// 1 success, 2 partial success (never sent), 3 conflict, 4 higher vote.
     #[prost(uint32, tag = "1")]
     outcome: u32,
     #[prost(bytes = "vec", optional, tag = "2")]
@@ -50,6 +50,10 @@ struct VoteWire {
     last_log_id: Option<Vec<u8>>,
     #[prost(bool, tag = "3")]
     leadership_transfer: bool,
+    /// The vote of the leader that the candidate replaces. Releases up to 0.2.0 send only
+    /// `leadership_transfer`, and ignore this field.
+    #[prost(bytes = "vec", optional, tag = "4")]
+    transfer_from: Option<Vec<u8>>,
 }
 
 #[derive(Message)]
@@ -200,23 +204,30 @@ pub(super) fn read_append_request(bytes: &[u8]) -> Result<AppendEntriesRequest<C
     })
 }
 
-pub(super) fn append_reply(message: &AppendEntriesResponse<C>) -> Vec<u8> {
-    let (outcome, log_id, vote) = match message {
-        AppendEntriesResponse::Success => (1, None, None),
-        AppendEntriesResponse::PartialSuccess(id) => (2, put_log_id(id.as_ref()), None),
-        AppendEntriesResponse::Conflict => (3, None, None),
-        AppendEntriesResponse::HigherVote(vote) => (4, None, Some(codec::encode_vote(vote))),
+pub(super) fn append_reply(message: &AppendResult<C>) -> Vec<u8> {
+    let (outcome, vote) = match message {
+        Ok(_) => (1, None),
+        // Without the hint, the leader finds the last matching entry by binary search.
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => (3, None),
+        Err(AppendError::HigherVote(vote)) => (4, Some(codec::encode_vote(vote))),
     };
-    pack(&AppendReplyWire { outcome, log_id, vote })
+    pack(&AppendReplyWire { outcome, log_id: None, vote })
 }
 
-pub(super) fn read_append_reply(bytes: &[u8]) -> Result<AppendEntriesResponse<C>, ApiError> {
+/// Decodes the reply to `request`, which supplies the log IDs that the reply omits.
+pub(super) fn read_append_reply(
+    bytes: &[u8],
+    request: &AppendEntriesRequest<C>,
+) -> Result<AppendResult<C>, ApiError> {
     let wire: AppendReplyWire = unpack(bytes)?;
     match wire.outcome {
-        1 => Ok(AppendEntriesResponse::Success),
-        2 => Ok(AppendEntriesResponse::PartialSuccess(log_id(wire.log_id)?)),
-        3 => Ok(AppendEntriesResponse::Conflict),
-        4 => Ok(AppendEntriesResponse::HigherVote(vote(&wire.vote.ok_or_else(malformed)?)?)),
+        1 => Ok(Ok(request.last_log_id())),
+        2 => Ok(Ok(log_id(wire.log_id)?)),
+        3 => {
+            let log_id = request.prev_log_id.ok_or_else(malformed)?;
+            Ok(Err(AppendError::Conflict { log_id, hint: None }))
+        }
+        4 => Ok(Err(AppendError::HigherVote(vote(&wire.vote.ok_or_else(malformed)?)?))),
         _ => Err(malformed()),
     }
 }
@@ -225,16 +236,23 @@ pub(super) fn vote_request(message: &VoteRequest<C>) -> Vec<u8> {
     pack(&VoteWire {
         vote: codec::encode_vote(&message.vote),
         last_log_id: put_log_id(message.last_log_id.as_ref()),
-        leadership_transfer: message.leadership_transfer,
+        leadership_transfer: message.leadership_transfer_from.is_some(),
+        transfer_from: message.leadership_transfer_from.as_ref().map(codec::encode_vote),
     })
 }
 
-pub(super) fn read_vote_request(bytes: &[u8]) -> Result<VoteRequest<C>, ApiError> {
+/// Decodes a vote request. An older release does not name the leader that it replaces, so its
+/// leadership transfer applies to `own_vote`, the receiver's current vote.
+pub(super) fn read_vote_request(
+    bytes: &[u8],
+    own_vote: VoteOf<C>,
+) -> Result<VoteRequest<C>, ApiError> {
     let wire: VoteWire = unpack(bytes)?;
+    let named = wire.transfer_from.as_deref().map(vote).transpose()?;
     Ok(VoteRequest {
         vote: vote(&wire.vote)?,
         last_log_id: log_id(wire.last_log_id)?,
-        leadership_transfer: wire.leadership_transfer,
+        leadership_transfer_from: wire.leadership_transfer.then(|| named.unwrap_or(own_vote)),
     })
 }
 

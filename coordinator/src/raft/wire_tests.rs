@@ -59,14 +59,27 @@ fn wire_append_bytes_of_version_1_are_frozen() {
         leader_commit: None,
     };
     assert_wire_bytes(&beat, append_request, read_append_request, "010a0701080310021801");
+    let read_reply = |bytes: &[u8]| read_append_reply(bytes, &full);
     for (reply, bytes) in [
-        (AppendEntriesResponse::Success, "010801"),
-        (AppendEntriesResponse::PartialSuccess(Some(id(3, 2, 900))), "01080212080108031002188407"),
-        (AppendEntriesResponse::Conflict, "010803"),
-        (AppendEntriesResponse::HigherVote(vote_of(4, 1)), "0108041a0701080410011801"),
+        (Ok(Some(id(3, 2, 900))), "010801"),
+        (Err(AppendError::Conflict { log_id: id(2, 1, 899), hint: None }), "010803"),
+        (Err(AppendError::HigherVote(vote_of(4, 1))), "0108041a0701080410011801"),
     ] {
-        assert_wire_bytes(&reply, append_reply, read_append_reply, bytes);
+        assert_wire_bytes(&reply, append_reply, read_reply, bytes);
     }
+    let partial = hex::decode("01080212080108021001188307").expect("hex");
+    assert_eq!(read_reply(&partial).expect("a partial success"), Ok(Some(id(2, 1, 899))));
+    assert!(read_append_reply(&[1, 8, 3], &beat).is_err(), "no entry can conflict");
+}
+
+#[test]
+fn transfer_from_an_older_release_replaces_the_current_leader() {
+    let read = |bytes| {
+        let request = read_vote_request(&hex::decode(bytes).expect("hex"), vote_of(3, 2));
+        request.expect("a vote request").leadership_transfer_from
+    };
+    assert_eq!(read("010a050108041001120801080310021884071801"), Some(vote_of(3, 2)));
+    assert_eq!(read("010a05010804100112080108031002188407"), None);
 }
 
 #[test]
@@ -74,13 +87,13 @@ fn wire_v1_vote_and_transfer_bytes_are_frozen() {
     let ask = VoteRequest {
         vote: uncommitted_vote(4, 1),
         last_log_id: Some(id(3, 2, 900)),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(vote_of(3, 2)),
     };
     assert_wire_bytes(
         &ask,
         vote_request,
-        read_vote_request,
-        "010a050108041001120801080310021884071801",
+        |bytes| read_vote_request(bytes, vote_of(2, 3)),
+        "010a050108041001120801080310021884071801220701080310021801",
     );
     let reply = VoteResponse {
         vote: uncommitted_vote(4, 1),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use openraft::Raft;
 use openraft::errors::{ClientWriteError, Fatal};
-use openraft::raft::{WriteResponse, WriteResult};
+use openraft::raft::{WriteOption, WriteResponse, WriteResult};
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::NodeId;
@@ -160,7 +160,7 @@ impl WriteSubmitter {
         batch: InFlightBatchGuard,
     ) {
         let this = self.this;
-        match self.raft.client_write_many(commands).await {
+        match self.raft.client_write_many(commands, WriteOption::default()).await {
             Ok(written) => self.env.spawn.task(
                 "answer-writes",
                 Box::pin(async move {
