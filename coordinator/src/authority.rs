@@ -4,6 +4,7 @@
 //! and raises a finding one year before the intermediate expires.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use coordinator_core::finding_kinds::AUTHORITY_EXPIRES;
@@ -33,6 +34,8 @@ pub(crate) struct Authority {
     sealed: Option<Vec<u8>>,
     /// The admin created at fleet initialization. Present only on the first coordinator.
     first_admin: Option<FirstAdmin>,
+    /// Whether the state machine has rejected one of the commands from [`Self::reconcile`].
+    was_refused: AtomicBool,
 }
 
 impl Authority {
@@ -61,7 +64,8 @@ impl Authority {
 
     fn of(files: AuthorityFiles, intermediate: IntermediateCa, sealed: Option<Vec<u8>>) -> Self {
         let intermediate = watch::Sender::new(Arc::new(intermediate));
-        Self { files, intermediate, next: Mutex::default(), sealed, first_admin: None }
+        let (next, was_refused) = Default::default();
+        Self { files, intermediate, next, sealed, first_admin: None, was_refused }
     }
 
     /// Returns the active intermediate.
@@ -125,25 +129,41 @@ impl Authority {
         for command in self.pending_commands(state, now) {
             let (outcome, _) = raft.propose_here(core_request(None, command)).await?;
             if let Outcome::Refused(refusal) = outcome {
+                self.was_refused.store(true, Ordering::Relaxed);
                 return Err(ApiError::new(Code::InvalidConfig, refusal.to_string()));
             }
         }
         Ok(())
     }
 
-    /// Returns whether the root CA still has to be stored in the replicated state.
-    pub(crate) fn needs_recording(&self, state: &State) -> bool {
-        self.sealed.is_some() && state.authority().is_none()
+    /// Returns whether this node has yet to record the root CA or a new fleet's first admin.
+    ///
+    /// Nothing waits for a command that the fleet's feature level does not support, or for an admin
+    /// whose enrollment was rejected.
+    pub(crate) fn is_initializing(&self, state: &State) -> bool {
+        let is_supported = |command: &Command| command.level() <= state.level();
+        if let Some(command) = self.recording_command(state) {
+            return is_supported(&command);
+        }
+        let is_new = state.fleet().is_some_and(|fleet| fleet.generation == 0);
+        let can_enroll =
+            is_new && state.authority().is_some() && !self.was_refused.load(Ordering::Relaxed);
+        self.first_admin.as_ref().filter(|_| can_enroll).is_some_and(|admin| {
+            let commands = admin.enrollment_commands(state);
+            !commands.is_empty() && commands.iter().all(is_supported)
+        })
+    }
+
+    fn recording_command(&self, state: &State) -> Option<Command> {
+        let sealed = self.sealed.as_ref().filter(|_| state.authority().is_none())?;
+        Some(Command::SetAuthority(SetAuthority {
+            root_certificate: self.intermediate().root().to_vec(),
+            sealed_root_key: sealed.clone(),
+        }))
     }
 
     fn pending_commands(&self, state: &State, now: LogTime) -> Vec<Command> {
-        let mut owed = Vec::new();
-        if let Some(sealed) = self.sealed.as_ref().filter(|_| self.needs_recording(state)) {
-            owed.push(Command::SetAuthority(SetAuthority {
-                root_certificate: self.intermediate().root().to_vec(),
-                sealed_root_key: sealed.clone(),
-            }));
-        }
+        let mut owed = Vec::from_iter(self.recording_command(state));
         if let Some(admin) = &self.first_admin
             && (state.authority().is_some() || !owed.is_empty())
         {

@@ -61,8 +61,12 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     let (mut state, _) = initialized_state();
     assert_eq!(round(&authority, &mut state, NOW), None);
     assert!(state.authority().is_none(), "a node without the CA key records nothing");
+    assert!(!authority.is_initializing(&state));
     authority.sealed = Some(b"sealed".to_vec());
+    assert!(authority.is_initializing(&state));
+    assert!(!authority.is_initializing(&State::new()), "feature level 1 cannot record a CA");
     assert_eq!(round(&authority, &mut state, NOW), None);
+    assert!(!authority.is_initializing(&state));
     let recorded = state.authority().unwrap();
     assert_eq!(recorded.root_certificate, root.certificate());
     assert_eq!(recorded.sealed_root_key, b"sealed");
@@ -75,7 +79,13 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     let certified = authority.intermediate().certify(&identity, &key, &term, NOW, &SystemRandom);
     let chain = certified.unwrap().chain;
     authority.first_admin = Some(FirstAdmin::from_pem(chain.as_bytes()).unwrap());
+    run(&mut state, Command::RaiseLevel(RaiseLevel { to: Level::NEWEST }));
+    assert!(authority.is_initializing(&state));
+    authority.was_refused.store(true, Ordering::Relaxed);
+    assert!(!authority.is_initializing(&state), "a rejected admin must not block the fleet");
+    authority.was_refused.store(false, Ordering::Relaxed);
     assert_eq!(round(&authority, &mut state, NOW), None);
+    assert!(!authority.is_initializing(&state));
     let boss = PrincipalId::Operator("boss".to_owned());
     let row = state.principal(&boss).unwrap();
     assert_eq!((row.role, row.issued), (Some(OperatorRole::Admin), term.generation));

@@ -18,6 +18,7 @@ use crate::bundle_manager;
 use crate::certificates;
 use crate::config::Config;
 use crate::initial_policies;
+use crate::initialization::is_initialized;
 use crate::key_maintenance;
 use crate::membership;
 use crate::missing_bundles::MissingBundleMonitor;
@@ -61,8 +62,7 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
             }
         }
         let state = raft.local().state;
-        let waited_for = state.fleet().is_none()
-            || authority.is_some_and(|authority| authority.needs_recording(&state))
+        let waited_for = !is_initialized(raft, authority, &state)
             || initial_policies::needs_initial_policies(config, &state)
             || membership::needs_reconciliation(raft, &state);
         tokio::time::sleep(if waited_for {

@@ -26,6 +26,7 @@ mod gauges;
 mod generation;
 mod heartbeats;
 mod initial_policies;
+mod initialization;
 mod inline_bundles;
 mod key_maintenance;
 mod leader;

@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 pub use repository::SnapshotRepository;
 
 use crate::config::{Config, SnapshotsConfig};
+use crate::initialization::is_initialized;
 use crate::raft::core_request;
 use crate::service::ServiceContext;
 use crate::telemetry;
@@ -52,7 +53,8 @@ pub(crate) async fn run(shared: &ServiceContext) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let state = shared.raft.local().state;
         telemetry::snapshot_age(age_ms(&state, shared.raft.log_time_now().await));
-        if state.fleet().is_none() || !shared.raft.status().is_leader {
+        let is_initialized = is_initialized(&shared.raft, shared.authority.as_deref(), &state);
+        if !is_initialized || !shared.raft.status().is_leader {
             continue;
         }
         if let Err(error) = round(shared).await {

@@ -50,6 +50,7 @@ use crate::bundle_manager::{
 use crate::config::Config;
 use crate::external_addresses::ExternalAddresses;
 use crate::fatal_error::fatal;
+use crate::initialization::is_initialized;
 use crate::inline_bundles::InlineBundleWriter;
 use crate::open_storage::StorageBackends;
 use crate::peer_heartbeat::{self, PeerHeartbeat};
@@ -253,9 +254,11 @@ async fn serve(
     );
     if let Some(status_server) = &status_server {
         let (raft, shutdown) = (raft.clone(), shutdown.clone());
-        let auto_promote = config.membership.auto_promote;
+        let (auto_promote, authority) = (config.membership.auto_promote, authority.clone());
         status_server.set_readiness_check(move || {
-            raft.readiness(shutdown.is_cancelled(), auto_promote).map_err(|why| why.to_string())
+            let is_initialized = is_initialized(&raft, authority.as_deref(), &raft.local().state);
+            raft.readiness(shutdown.is_cancelled(), is_initialized, auto_promote)
+                .map_err(|why| why.to_string())
         });
     }
     telemetry::serving(config.node_id, &config.listen, config.metrics_listen.as_deref());

@@ -69,6 +69,7 @@ use crate::external_addresses::{ClientAddress, ExternalAddresses};
 use crate::feature_levels::FeatureLevelRange;
 use crate::generation;
 use crate::heartbeats::Heartbeats;
+use crate::initialization;
 use crate::peers::Peers;
 use crate::raft::{RAFT_MESSAGES_VERSION, RaftNode, core_request};
 use crate::streams::ReceiverStreamOf;
@@ -193,16 +194,16 @@ impl ServiceContext {
     /// Returns the state to read from. It is confirmed by a quorum unless `stale` is set (R4). It
     /// lacks the clusters outside the calling user's cluster limit.
     async fn view(&self, stale: bool) -> Result<AppliedStateView, ApiError> {
-        let mut view = if stale { self.raft.local() } else { self.raft.read().await? };
-        if !stale && view.state.fleet().is_none() {
-            // A new leader is about to initialize the fleet. Scripts take a successful `status` to mean
-            // that it has.
-            let mut views = self.raft.watch();
-            let initialized = views.wait_for(|view| view.state.fleet().is_some());
-            let _ = tokio::time::timeout(self.raft.leader_timeout() / 2, initialized).await;
-            view = self.raft.local();
+        if stale {
+            return Ok(cluster_limit::filter(self.raft.local()));
         }
-        Ok(cluster_limit::filter(view))
+        self.raft.read().await?;
+        Ok(cluster_limit::filter(self.initialized().await?))
+    }
+
+    /// Waits until the fleet is initialized, and returns this node's latest state.
+    async fn initialized(&self) -> Result<AppliedStateView, ApiError> {
+        initialization::wait_until_initialized(&self.raft, self.authority.as_deref()).await
     }
 
     /// Returns the time from which the ages of backups and drills are measured.
@@ -241,6 +242,7 @@ impl ServiceContext {
     }
 
     async fn propose_checked(&self, mut request: CoreRequest) -> Result<Outcome, ApiError> {
+        self.initialized().await?;
         request.sender = request.sender.or_else(AuditContext::sender);
         let (outcome, _) = self.raft.propose(request).await?;
         match outcome {
@@ -257,7 +259,7 @@ impl ServiceContext {
     /// action, so that no action goes unrecorded.
     async fn record_act(&self, act: &str, subject: AuditSubject) -> Result<(), ApiError> {
         // The audit log does not exist below this feature level.
-        if self.raft.local().state.level() < Level::new(2) {
+        if self.initialized().await?.state.level() < Level::new(2) {
             return Ok(());
         }
         let act = RecordAct { act: act.to_owned(), subject, refusal: String::new(), count: 1 };

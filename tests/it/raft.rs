@@ -4,6 +4,7 @@ mod canary;
 mod degraded_nodes;
 mod failover;
 pub(crate) mod in_process;
+mod initialization;
 mod membership;
 mod quorum;
 pub(crate) mod restart;

@@ -216,7 +216,12 @@ impl RaftNode {
 
     /// Returns the reason why this node is not ready, if any. With `auto_promote`, only a voter is
     /// ready.
-    pub(crate) fn readiness(&self, is_stopping: bool, auto_promote: bool) -> Result<(), NotReady> {
+    pub(crate) fn readiness(
+        &self,
+        is_stopping: bool,
+        is_initialized: bool,
+        auto_promote: bool,
+    ) -> Result<(), NotReady> {
         let view = self.local();
         let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
         let applied = self.raft.metrics().borrow_watched().last_applied;
@@ -232,6 +237,7 @@ impl RaftNode {
             // With a longer lag, requests through this node would time out.
             is_caught_up: lag_ms
                 .is_some_and(|ms| Duration::from_millis(ms) <= self.leader_timeout()),
+            awaits_initialization: !is_initialized,
             awaits_promotion: auto_promote && !view.voters.all().contains(&self.this),
         };
         input.evaluate()
@@ -301,7 +307,7 @@ impl RaftNode {
 
     /// Shuts down Raft on this node.
     pub(crate) async fn shutdown(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
     }

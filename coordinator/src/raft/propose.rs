@@ -136,7 +136,7 @@ impl RaftNode {
         if request.command.requires_active_level() {
             self.require_level(request.command.level()).await?;
         }
-        self.await_audit_log(&request).await;
+        self.await_audit_log(&request).await?;
         let state = self.published.borrow().state.clone();
         // Versions below this level cannot decode a sender. A request without one comes from the
         // coordinator itself.
@@ -159,7 +159,7 @@ impl RaftNode {
     /// Delays a principal's audited request if the fleet is about to reach the level that has the
     /// audit log. Otherwise the first actions in a new fleet would not be recorded. There is no
     /// delay if a member is too old or unreachable.
-    async fn await_audit_log(&self, request: &Request) {
+    async fn await_audit_log(&self, request: &Request) -> Result<(), ApiError> {
         let is_act = request.command.act().is_some_and(|act| act.when != AuditCondition::Refused);
         let is_party =
             request.sender.as_ref().is_some_and(|s| !matches!(s.actor, Actor::Coordinator(_)));
@@ -167,9 +167,14 @@ impl RaftNode {
         let has_log = |view: &AppliedStateView| view.state.level() >= AUDIT_LOG_LEVEL;
         if is_act && is_party && self.audit_level_is_imminent().await {
             let limit = self.timing.leader_timeout() / 2;
-            // After the timeout, the request proceeds anyway.
-            let _ = tokio::time::timeout(limit, published.wait_for(has_log)).await;
+            if tokio::time::timeout(limit, published.wait_for(has_log)).await.is_err() {
+                return Err(ApiError::new(
+                    Code::Unavailable,
+                    "the fleet is still activating its audit log; try again",
+                ));
+            }
         }
+        Ok(())
     }
 
     /// Returns whether the fleet is about to reach the feature level that has the audit log. Leader

@@ -14,6 +14,8 @@ pub(crate) enum NotReady {
     NoLeader,
     #[error("catching up with the Raft log")]
     CatchingUp,
+    #[error("the fleet is still being initialized")]
+    Initializing,
     #[error("waiting to be promoted to a voter")]
     AwaitingPromotion,
 }
@@ -32,6 +34,8 @@ pub(super) struct ReadinessInput {
     pub(super) has_leader_contact: bool,
     /// Whether this node has applied a recent commit index of another leader.
     pub(super) is_caught_up: bool,
+    /// Whether a new fleet has yet to record its identity, its CA or its first admin.
+    pub(super) awaits_initialization: bool,
     /// Whether this node is a learner that will be promoted automatically.
     pub(super) awaits_promotion: bool,
 }
@@ -44,7 +48,13 @@ impl ReadinessInput {
         if self.is_stopping {
             Err(NotReady::Stopping)
         } else if follows || (leads && self.has_applied_own_entry) {
-            if self.awaits_promotion { Err(NotReady::AwaitingPromotion) } else { Ok(()) }
+            if self.awaits_initialization {
+                Err(NotReady::Initializing)
+            } else if self.awaits_promotion {
+                Err(NotReady::AwaitingPromotion)
+            } else {
+                Ok(())
+            }
         } else if leads || self.has_leader_contact {
             Err(NotReady::CatchingUp)
         } else if self.is_leader {
@@ -84,7 +94,9 @@ impl CatchUpTracker {
 
 #[cfg(test)]
 mod tests {
-    use super::NotReady::{AwaitingPromotion, CatchingUp, NoLeader, NoQuorum, Stopping};
+    use super::NotReady::{
+        AwaitingPromotion, CatchingUp, Initializing, NoLeader, NoQuorum, Stopping,
+    };
     use super::*;
 
     #[test]
@@ -104,6 +116,7 @@ mod tests {
             (ReadinessInput { is_leader: true, ..follower }, Ok(())),
             (elected, Err(CatchingUp)),
             (leader, Ok(())),
+            (ReadinessInput { awaits_initialization: true, ..leader }, Err(Initializing)),
             (ReadinessInput { has_quorum: false, ..leader }, Err(NoQuorum)),
             (ReadinessInput { is_stopping: true, ..leader }, Err(Stopping)),
         ] {

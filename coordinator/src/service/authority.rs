@@ -17,7 +17,7 @@ impl ServiceContext {
         caller: &Caller,
         request: &v1::GetAuthorityRequest,
     ) -> Result<v1::GetAuthorityResponse, ApiError> {
-        let view = self.raft.local();
+        let view = self.initialized().await?;
         let state = &view.state;
         let (Some(authority), Some(_)) = (&self.authority, state.authority()) else {
             return Ok(v1::GetAuthorityResponse::default());

@@ -73,7 +73,7 @@ impl LocalControl {
     pub async fn facts(&self) -> Result<FleetFacts, ApiError> {
         let view = self.0.view(false).await?;
         let (Some(fleet), Some(authority)) = (view.state.fleet(), view.state.authority()) else {
-            return Err(ApiError::new(Code::Unavailable, "the fleet is still being initialized"));
+            return Err(ApiError::new(Code::Unavailable, "the fleet has not recorded its CA"));
         };
         let coordinators = members::all_coordinators(&view).into_values();
         Ok(FleetFacts {

@@ -67,12 +67,6 @@ impl ServiceContext {
         let token = <[u8; 32]>::try_from(&message.token_hash[..])
             .map_err(|_| convert::invalid("token_hash: expected 32 bytes"))?;
         let state = self.view(false).await?.state;
-        if self.authority.as_ref().is_some_and(|authority| authority.needs_recording(&state)) {
-            return Err(ApiError::new(
-                Code::Unavailable,
-                "the fleet was just initialized and has not recorded its CA yet; try again",
-            ));
-        }
         if let Ok(known) = selection::cluster(&state, &message.cluster) {
             message.cluster.clone_from(&known.name);
         }

@@ -217,12 +217,6 @@ impl ServiceContext {
                 format!("the {taken} already belongs to coordinator {node} ({})", member.name),
             ));
         }
-        if self.authority.as_ref().is_some_and(|authority| authority.needs_recording(&view.state)) {
-            return Err(ApiError::new(
-                Code::Unavailable,
-                "the fleet was just initialized and has not recorded its CA yet; try again",
-            ));
-        }
         let command = Command::CreateJoinToken(CreateJoinToken {
             token,
             name: message.name,

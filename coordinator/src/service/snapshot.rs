@@ -155,13 +155,7 @@ impl ServiceContext {
         is_manual: bool,
         out: &SnapshotPartSender,
     ) -> Result<(), ApiError> {
-        if let Some(authority) = &self.authority {
-            // A new fleet records its CA just after it is initialized, and `fleet init --from-snapshot`
-            // needs the CA. A snapshot without it can still be restored, so the wait is limited.
-            let mut views = self.raft.watch();
-            let recorded = views.wait_for(|view| !authority.needs_recording(&view.state));
-            let _ = tokio::time::timeout(KEEPALIVE_INTERVAL, recorded).await;
-        }
+        self.initialized().await?;
         let include_bundles = request.include_bundles;
         let _protected = self.bundle_manager.protect_pruned_objects();
         // Protect the bundles before capturing the state, which determines the bundles to read.

@@ -1,0 +1,73 @@
+//! Tests that a new fleet serves requests only after it has recorded its identity, its CA and its
+//! first admin.
+
+use proto::v1;
+use proto::v1::enrolment_client::EnrolmentClient;
+use tests::wait::until_true;
+use tests::{BootstrappedFleet, CoordinatorHost, GrpcResultExt, TestPrincipal};
+
+async fn prepare() -> BootstrappedFleet {
+    let fleet =
+        BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
+    let _ = fleet.init(&[]).await.success();
+    fleet
+}
+
+#[tests::simulated]
+async fn requests_wait_until_a_new_fleet_is_initialized() {
+    let mut fleet = prepare().await;
+    fleet.hosts[0].start();
+    let admin = TestPrincipal::from_files(&fleet.admin());
+    let address = fleet.hosts[0].address();
+    let (mut status, channel) = (admin.fleet(address), admin.channel(address));
+    let users = async |stale| {
+        let request = v1::ListEnrolmentsRequest { stale, ..Default::default() };
+        let listed = EnrolmentClient::new(channel.clone()).list_enrolments(request).await.answer();
+        listed.map(|listed| listed.parties.iter().filter(|party| party.name == "admin").count())
+    };
+    // Stale reads do not wait, so they show the steps of the initialization.
+    until_true("the fleet has its identity", async || {
+        let request = v1::GetStatusRequest { stale: true, brief: true };
+        let status = status.get_status(request).await.answer();
+        users(true).await.is_ok() && status.is_ok_and(|status| !status.fleet_name.is_empty())
+    })
+    .await;
+
+    let mut client = EnrolmentClient::new(channel.clone());
+    let save_snapshot = async {
+        let request = v1::SaveSnapshotRequest::default();
+        let mut parts = status.save_snapshot(request).await.unwrap().into_inner();
+        let mut bytes = Vec::new();
+        while let Some(message) = parts.message().await.unwrap() {
+            if let Some(v1::snapshot_part::Part::Data(data)) = message.part {
+                bytes.extend_from_slice(&data);
+            }
+        }
+        bytes
+    };
+    let (stale, confirmed, authority, snapshot) = tokio::join!(
+        users(true),
+        users(false),
+        client.get_authority(v1::GetAuthorityRequest::default()),
+        save_snapshot,
+    );
+    assert_eq!(stale.unwrap(), 0, "the requests must arrive during the initialization");
+    assert_eq!(confirmed.unwrap(), 1, "the first admin is listed");
+    let root = authority.answer().unwrap().root;
+    assert!(!root.is_empty(), "the CA is recorded");
+    assert!(
+        snapshot.windows(root.len()).any(|bytes| *bytes == root[..]),
+        "the snapshot has the CA"
+    );
+}
+
+#[tests::simulated]
+async fn fleet_whose_level_cannot_record_the_ca_serves_requests() {
+    let mut fleet = prepare().await;
+    let host = &mut fleet.hosts[0];
+    let config = host.text("coordinator.toml") + "\n[upgrade]\nlevel_max = 1\n";
+    std::fs::write(host.directory().join("coordinator.toml"), config).unwrap();
+    host.start();
+    fleet.wait_until_serving().await;
+    fleet.json(0, &["cluster", "register", "harbour", "--signing-key", &"11".repeat(32)]).await;
+}
