@@ -2,17 +2,16 @@
 //! codes, JSON fields and metrics are preserved. The script is `cli.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use futures::future::{join, join_all};
+use futures::future::{OptionFuture, join, join_all};
 use serde_json::{Value, json};
 use tests::binary::{strongroom, workspace};
 use tests::cli::{CliOutput, TableTestFailures, clear_inherited_env};
 use tests::ports::Port;
 use tests::process::Process;
-use tests::skip::skip;
-use tests::{Cli, fleet_slots, metrics, released, until};
+use tests::{Cli, metrics, released, until};
 
 /// Results that were changed on purpose: the release, the start of the call, this build's exit code, and
 /// the reason. Each is also listed in `docs/operations/upgrade.md`.
@@ -65,7 +64,6 @@ struct ScriptRun<'a> {
 }
 
 async fn run_script(client: &Path, coordinator: &Path) -> Vec<Step> {
-    let _place = fleet_slots::acquire().await;
     let ports: Vec<Port> = (0..5).map(|_| Port::reserve()).collect();
     let mut variables: BTreeMap<_, _> =
         (1..).zip(&ports).map(|(n, port)| (format!("$PORT{n}"), port.address())).collect();
@@ -220,22 +218,25 @@ fn compare(release: &str, old: &Step, new: &Step) -> Result<(), String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_exit_codes_json_fields_and_metrics_are_preserved() {
-    let releases = match released::all() {
-        Ok(releases) => releases,
-        Err(why) => {
-            return skip("compatibility_exit_codes_json_fields_and_metrics_are_preserved", &why);
-        }
-    };
-    let directory = tempfile::tempdir().expect("a directory");
-    let programs: Vec<PathBuf> = releases.iter().map(|r| r.unpack(directory.path())).collect();
-    let new = strongroom();
-    // Each release runs alone, and also as the CLI and agent against upgraded coordinators.
-    let old_runs = programs.iter().map(|old| join(run_script(old, old), run_script(old, &new)));
+    let test = "compatibility_exit_codes_json_fields_and_metrics_are_preserved";
+    let releases = released::all(test);
+    if releases.is_empty() {
+        return;
+    }
+    let (new, mixed) = (strongroom(), released::for_mixed_fleets(test));
+    // Each release runs alone. Some also run as the CLI and agent against upgraded coordinators.
+    let old_runs = releases.iter().map(|release| {
+        let old = &release.program;
+        let is_mixed = mixed.iter().any(|other| other.commit == release.commit);
+        let skewed = OptionFuture::from(is_mixed.then(|| run_script(old, &new)));
+        join(run_script(old, old), skewed)
+    });
     let (upgraded, old_runs) = join(run_script(&new, &new), join_all(old_runs)).await;
 
     let mut problems = TableTestFailures::default();
     for (release, (baseline, skewed)) in releases.iter().zip(&old_runs) {
-        for (what, steps) in [("this build", &upgraded), ("new coordinators", skewed)] {
+        let skewed = skewed.as_ref().map(|steps| ("new coordinators", steps));
+        for (what, steps) in [("this build", &upgraded)].into_iter().chain(skewed) {
             for (old, new) in baseline.iter().zip(steps) {
                 let result = compare(&release.commit, old, new);
                 let context = format!("{} -> {what}: `{}`", release.commit, old.call);

@@ -9,12 +9,14 @@ use std::process::Command;
 use tests::binary::strongroom;
 use tests::cli::clear_inherited_env;
 use tests::fleet::NODES;
-use tests::skip::skip;
+use tests::released::{LEVEL_0_2_0, ReleasedVersion};
+use tests::skip::{faketime, skip};
 use tests::tree::{Tree, assert_same};
 use tests::wait::until;
-use tests::{Agent, Cli, Fleet, TestFleetSettings, fleet_slots, released};
+use tests::{Agent, Cli, Fleet, TestFleetSettings, released};
 
 use crate::compatibility::upgrade::BackgroundWriter;
+use crate::retention::policy::first_policy_after;
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
@@ -32,16 +34,27 @@ async fn restored(agent: &Agent, cli: &Cli, which: [&str; 2], to: &Path) -> Tree
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_upgrades_under_writes() {
-    let directory = tempfile::tempdir().expect("a directory");
-    for old in
-        released::programs("compatibility_a_released_fleet_upgrades_under_writes", directory.path())
+    for release in
+        released::for_mixed_fleets("compatibility_a_released_fleet_upgrades_under_writes")
     {
-        upgrade_from(&old).await;
+        upgrade_from(release).await;
     }
 }
 
-async fn upgrade_from(old: &Path) {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
+    let test = "compatibility_a_released_fleet_keeps_backups_until_policy_applies";
+    if let Err(why) = faketime() {
+        return skip(test, &why);
+    }
+    for release in released::for_mixed_fleets(test) {
+        first_policy_after(&release.program).await;
+    }
+}
+
+async fn upgrade_from(release: &ReleasedVersion) {
+    let old = release.program.as_path();
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
     fleet.ready().await;
@@ -58,11 +71,12 @@ async fn upgrade_from(old: &Path) {
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&source);
 
-    // Old coordinators cannot record a restore, which only causes a warning.
+    // Coordinators before 0.2.0 cannot record a restore, which only causes a warning.
     let (kek, to) = (agent.kek(), fleet.scratch("from-old"));
     let arguments = ["restore", "harbour", "--to", text(&to), "--kek", text(&kek)];
     let warnings = Cli::finish(new_cli.table_command(&arguments)).await.success().stderr;
-    assert_eq!(warnings.matches("runs an older release").count(), 1, "{warnings}");
+    let expected = usize::from(release.level < LEVEL_0_2_0);
+    assert_eq!(warnings.matches("runs an older release").count(), expected, "{warnings}");
     assert_same(&first, &Tree::read(&to));
 
     // Save a snapshot and an export with the old binary.
@@ -137,11 +151,13 @@ async fn upgrade_from(old: &Path) {
 /// Opens the data directories, exports and snapshots of a released fleet, with its agent and keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_released_data_stays_intact_and_usable() {
-    let all = match released::all() {
-        Ok(all) => all,
-        Err(why) => return skip("compatibility_released_data_stays_intact_and_usable", &why),
-    };
-    let _place = fleet_slots::acquire().await;
+    let all = released::all("compatibility_released_data_stays_intact_and_usable");
+    if all.is_empty() {
+        return;
+    }
+    if let Err(why) = tests::skip::programs(&["python3"]) {
+        return tests::skip::skip("compatibility_released_data_stays_intact_and_usable", &why);
+    }
     // The released configs use a fixed path and ports, which another test on this machine may be
     // using.
     let lock = File::create("/tmp/strongroom-released.lock").expect("a file can be made");

@@ -1,10 +1,9 @@
 //! Tests that released CLIs can save snapshots from upgraded coordinators.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use proto_types::{Code, Level};
-use tests::fleet::NODES;
-use tests::skip::skip;
+use tests::released::{LEVEL_0_2_0, ReleasedVersion};
 use tests::tree::{Tree, assert_same};
 use tests::wait::until_true;
 use tests::{Agent, Fleet, TestFleetSettings, released};
@@ -15,19 +14,16 @@ const POLICY: &str = "version: 1\npolicies:\n  - {name: all, clusters: {}, keep:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_old_cli_saves_snapshot_or_reports_version() {
-    let releases = match released::all() {
-        Ok(releases) => releases,
-        Err(why) => return skip("compatibility_old_cli_saves_snapshot_or_reports_version", &why),
-    };
-    let directory = tempfile::tempdir().expect("a directory");
-    let programs: Vec<PathBuf> = releases.iter().map(|r| r.unpack(directory.path())).collect();
-    tokio::join!(save_at_level(7, &programs), save_at_level(Level::NEWEST.get(), &programs));
+    let releases = released::all("compatibility_old_cli_saves_snapshot_or_reports_version");
+    if !releases.is_empty() {
+        tokio::join!(save_at_level(7, releases), save_at_level(Level::NEWEST.get(), releases));
+    }
 }
 
-async fn save_at_level(level: u16, programs: &[PathBuf]) {
+async fn save_at_level(level: u16, releases: &[ReleasedVersion]) {
     let extra = format!("[upgrade]\nlevel_max = {level}\n");
     let mut fleet =
-        Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
+        Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::single() }).await;
     until_true("the level rises", async || fleet.status(1).await.level == u32::from(level)).await;
     let (cli, source, files) = (fleet.admin_cli(), fleet.scratch("source"), fleet.scratch("files"));
     let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
@@ -45,8 +41,8 @@ async fn save_at_level(level: u16, programs: &[PathBuf]) {
 
     // Without a policy, level 6 can represent the state.
     let mut saved = Vec::new();
-    for (number, old) in programs.iter().enumerate() {
-        let (done, file) = save(old, &number.to_string()).await;
+    for release in releases {
+        let (done, file) = save(&release.program, &release.commit).await;
         assert_eq!(done.success().json()["state"]["points"], 2);
         saved.push(file);
     }
@@ -57,26 +53,31 @@ async fn save_at_level(level: u16, programs: &[PathBuf]) {
     cli.json(&["policy", "apply", text(&policy)]).await;
     let (done, newer) = save(&cli.program(), "newer").await;
     let _ = done.success();
-    for old in programs {
-        let (done, file) = save(old, "refused").await;
-        done.assert_refused("a policy", Code::UnsupportedVersion, &["newer strongroom"]);
-        assert!(!file.exists());
-        if level > 7 {
-            let done = cli.with_program(old).run(&["snapshot", "inspect", text(&newer)]).await;
+    for release in releases {
+        let supports_level = release.level.get() >= level;
+        let (done, file) = save(&release.program, &format!("{}-policy", release.commit)).await;
+        // Releases before 0.2.0 do not send their level, so they count as level 6.
+        if supports_level && release.level >= LEVEL_0_2_0 {
+            let _ = done.success();
+        } else {
+            done.assert_refused("a policy", Code::UnsupportedVersion, &["newer strongroom"]);
+            assert!(!file.exists());
+        }
+        let (old, inspect) =
+            (cli.with_program(&release.program), ["snapshot", "inspect", text(&newer)]);
+        if supports_level {
+            // A fleet that can still be rolled back saves files that the previous release reads.
+            old.json(&inspect).await;
+        } else if level > 7 {
+            let done = old.run(&inspect).await;
             done.assert_refused("a newer file", Code::UnsupportedVersion, &["newer strongroom"]);
         }
-    }
-    // A fleet that can still be rolled back saves files that the previous release reads.
-    if let Some(old) = programs.iter().find(|old| level == 7 && text(old).ends_with("06320ed")) {
-        cli.with_program(old).json(&["snapshot", "inspect", text(&newer)]).await;
     }
 
     // The converted snapshot is enough after losing every coordinator.
     agent.kill();
-    for id in NODES {
-        fleet.node_mut(id).kill();
-        std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
-    }
+    fleet.node_mut(1).kill();
+    std::fs::remove_dir_all(fleet.node(1).data()).expect("removed");
     fleet.start_all();
     fleet.ready().await;
     let key = fleet.recovery_files();

@@ -15,9 +15,10 @@ use proto_types::{Code, Level};
 use tests::binary::strongroom;
 use tests::client::{TestPrincipal, assert_refused};
 use tests::fleet::NODES;
+use tests::released::ReleasedVersion;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings, released, until};
+use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings, released};
 use tokio::task::JoinHandle;
 
 use crate::raft::in_process::InProcessCoordinator;
@@ -97,9 +98,8 @@ async fn write(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_one_node_at_a_time_fails_no_write() {
-    let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs("upgrade_one_node_at_a_time_fails_no_write", directory.path()) {
-        rise_from_the_first_level(&old).await;
+    for release in released::for_mixed_fleets("upgrade_one_node_at_a_time_fails_no_write") {
+        rise_from_the_first_level(&release.program).await;
     }
 }
 
@@ -107,7 +107,7 @@ async fn rise_from_the_first_level(old: &Path) {
     let newest = u32::from(Level::NEWEST.get());
     let settings =
         TestFleetSettings { extra: LEVEL_CAP_CONFIG.to_owned(), ..TestFleetSettings::default() };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
     fleet.ready().await;
@@ -221,24 +221,21 @@ fn start_next(fleet: &Fleet, node: u64) -> InProcessCoordinator {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_to_a_simulated_feature_level_prevents_downgrade() {
-    let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs(
-        "upgrade_to_a_simulated_feature_level_prevents_downgrade",
-        directory.path(),
-    ) {
-        rise_to_the_next_level(&old).await;
+    let test = "upgrade_to_a_simulated_feature_level_prevents_downgrade";
+    for release in released::for_mixed_fleets(test) {
+        rise_to_the_next_level(release).await;
     }
 }
 
-async fn rise_to_the_next_level(old: &Path) {
+async fn rise_to_the_next_level(release: &ReleasedVersion) {
+    let (old, released) = (release.program.as_path(), u32::from(release.level.get()));
     let (newest, next) = (u32::from(Level::NEWEST.get()), u32::from(NEXT.get()));
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
     fleet.ready().await;
-    let released = until("the fleet rises to what the released program knows", async || {
-        let status = fleet.status(1).await;
-        status.nodes.iter().all(|node| node.level_max == status.level).then_some(status.level)
+    until_true("the fleet reaches the release's level", async || {
+        fleet.status(1).await.level == released
     })
     .await;
     let writing = BackgroundWriter::begin(&fleet, 3);
