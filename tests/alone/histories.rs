@@ -1,5 +1,5 @@
 //! Linearizability tests on real fleets, and tests of the checker itself. For more runs, use
-//! `cargo run --release -p tests --bin histories`.
+//! `cargo run --release -p tests -- histories`.
 
 use tests::binary::workspace;
 use tests::histories::{
@@ -40,7 +40,7 @@ fn verdict(rows: &[CallRow]) -> LinearizabilityVerdict {
 fn histories_checker_detects_violations() {
     use HistoryCallKind::{Commit, Open, Read, Start};
     use HistoryCallOutcome::{Done, StaleEpoch, StaleHead, Unknown};
-    if let Err(why) = histories::checker() {
+    if let Err(why) = tests::peers::checker() {
         skip("histories_checker_detects_violations", &why);
         return;
     }
@@ -101,7 +101,7 @@ fn histories_of_two_fleets_under_faults_are_linearizable() {
     }
     let _turn = crate::exclusive_lock();
     let keep = workspace().join("target/histories");
-    let first = fastrand::u64(..1 << 40);
+    let first = tests::seed::seed();
     let (mut good, mut void) = (0, Vec::new());
     for seed in first.. {
         let run = histories::run(seed, ReadConsistency::Linearizable, &keep);

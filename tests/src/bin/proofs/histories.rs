@@ -1,23 +1,21 @@
 //! Runs the linearizability test in `tests::histories`. Exits with code 1 if a run fails or too
 //! many runs are inconclusive.
-//!
-//! Usage: `cargo run --release -p tests --bin histories -- --runs 300 [--seed N]`
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::Args;
 use tests::binary::workspace;
 use tests::histories::{self, ReadConsistency};
 
 /// Runs three-process fleets under kills, pauses and partitions, and checks that
 /// the client histories are linearizable.
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
     /// Number of conclusive runs required
     #[arg(long, default_value_t = 5)]
     runs: u64,
-    /// Seed of the first run, incremented for each later run [default: random]
+    /// Seed of the first run, incremented for each later run [default: derived from the commit]
     #[arg(long)]
     seed: Option<u64>,
     /// Allow stale reads, which the checker must detect
@@ -28,23 +26,21 @@ struct Arguments {
     keep: Option<PathBuf>,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     if let Err(why) = histories::available() {
         eprintln!("cannot run on this machine: {why}");
         return ExitCode::from(2);
     }
-    let keep = arguments.keep.unwrap_or_else(|| workspace().join("target/histories"));
+    let keep = arguments.keep.clone().unwrap_or_else(|| workspace().join("target/histories"));
     let reads =
         if arguments.local_reads { ReadConsistency::Local } else { ReadConsistency::Linearizable };
-    let first = arguments.seed.unwrap_or_else(|| fastrand::u64(..1 << 40));
+    let first = arguments.seed.unwrap_or_else(tests::seed::seed);
     let (mut good, mut void, mut bad, mut answered) = (0, 0, 0, 0);
     let mut seed = first;
     // Give up if inconclusive runs outnumber good ones by more than three, because the machine is
     // then unsuitable.
     while good + bad < arguments.runs && void <= good + 3 {
-        let again =
-            format!("cargo run --release -p tests --bin histories -- --runs 1 --seed {seed}");
+        let again = format!("cargo run --release -p tests -- histories --runs 1 --seed {seed}");
         // A run panics if its fleet does not recover. It has already printed the location of its
         // files.
         let Ok(run) = std::panic::catch_unwind(|| histories::run(seed, reads, &keep)) else {

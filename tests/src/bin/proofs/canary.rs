@@ -1,20 +1,19 @@
 //! Runs the snapshot consistency test in `tests::canary`, and exits with code 1 on any violation.
-//!
-//! Usage: `cargo run --release -p tests --bin canary -- --snapshots 100 [--seed N]`
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::Args;
 use tests::canary::{self, CanaryOptions};
 
 /// Saves snapshots during writes while killing and pausing processes at random, and checks
 /// that each valid snapshot contains exactly the expected data.
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
     /// Snapshots to save
     #[arg(long, default_value_t = 100)]
     snapshots: u32,
-    /// Seed that selects the faults, their targets and their timing [default: random]
+    /// Seed that selects the faults, their targets and their timing [default: derived from
+    /// the commit]
     #[arg(long)]
     seed: Option<u64>,
     /// Run only this round of the seed
@@ -26,9 +25,8 @@ struct Arguments {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..1 << 48));
+pub(crate) async fn run(arguments: &Arguments) -> ExitCode {
+    let seed = arguments.seed.unwrap_or_else(tests::seed::seed);
     eprintln!("seed {seed}");
     let options = CanaryOptions {
         snapshots: arguments.snapshots,

@@ -1,17 +1,15 @@
 //! Runs the full crash-point and corruption sweeps, and prints the tables for `docs/proof.md`. A
 //! run takes from minutes to an hour.
-//!
-//! Build the product first with the same profile: `cargo build --release -p strongroom`.
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Subcommand};
 use tests::sweep::{self, SweepRow};
 use tests::{Agent, Fleet, crash_points};
 
-#[derive(Debug, Parser)]
-#[command(about = "Corrupts files and kills processes, then checks the results")]
-struct Arguments {
+/// Corrupts files and kills processes, then checks the results.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     what: FaultCommand,
 }
@@ -47,8 +45,8 @@ fn report(rows: &[SweepRow]) -> ExitCode {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    match Arguments::parse().what {
+pub(crate) async fn run(arguments: &Arguments) -> ExitCode {
+    match arguments.what {
         FaultCommand::Corruption { step } => {
             let swept = sweep::full::run(step).await;
             for kind in &swept.unknown {

@@ -1,4 +1,4 @@
-//! Soak test: `cargo run --release -p tests --bin soak -- --minutes 20`. See `tests::load`.
+//! Runs the soak test in `tests::load`.
 //!
 //! Exits with code 1 if a commit failed or was too slow, a node exceeded its memory limit, or
 //! memory use or the number of open files kept growing.
@@ -6,12 +6,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::Args;
 use tests::load::{self, COMMIT_MAX, LoadTestOptions, MEMORY_MAX};
 
 /// Runs a fleet under normal and hostile load, and reports each node's memory and open files.
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
     /// Duration of the load with hostile clients
     #[arg(long, default_value_t = 20)]
     minutes: u64,
@@ -20,8 +20,7 @@ struct Arguments {
     crowd: usize,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let lasts = Duration::from_secs(arguments.minutes * 60);
     let report = load::run(LoadTestOptions { lasts, crowd: arguments.crowd, verbose: true });
     println!("{} commits, the longest took {:?}", report.commits, report.longest);

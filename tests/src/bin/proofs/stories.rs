@@ -1,17 +1,15 @@
-//! Runs the end-to-end backup and restore scenario on much more data than the tests use:
-//! `cargo run --release -p tests --bin stories`.
-//!
-//! Build the product first, with the same profile: `cargo build --release -p strongroom`.
+//! Runs the end-to-end backup and restore scenario on much more data than the tests use.
 
+use std::process::ExitCode;
 use std::time::Instant;
 
-use clap::Parser;
+use clap::Args;
 use tempfile::TempDir;
 use tests::dev_scenario;
 
 /// Runs the end-to-end scenario on many small files, then on a large one, and checks the restores.
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
     /// Number of small files in the first scenario
     #[arg(long, default_value_t = 20_000)]
     files: usize,
@@ -21,8 +19,7 @@ struct Arguments {
 }
 
 #[tokio::main]
-async fn main() {
-    let arguments = Arguments::parse();
+pub(crate) async fn run(arguments: &Arguments) -> ExitCode {
     let directory = TempDir::new().expect("a directory can be made");
     let (many, big) = (directory.path().join("many"), directory.path().join("big"));
     dev_scenario::many_files(&many, arguments.files);
@@ -36,4 +33,5 @@ async fn main() {
         dev_scenario::run_and_verify(&source).await;
         println!("{what}: restored intact, {:.0} s", begun.elapsed().as_secs_f64());
     }
+    ExitCode::SUCCESS
 }

@@ -9,13 +9,13 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::{Mutex, mpsc};
 use std::time::Instant;
 
-use clap::Parser;
+use clap::Args;
 use serde::{Deserialize, Serialize};
 use tests::sim;
 
 /// Simulates fleets of coordinators and agents under faults.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// Seeds to run, excluding the last
     #[arg(long, value_name = "A..B", default_value = "0..20", value_parser = range)]
     seeds: Range<u64>,
@@ -78,12 +78,11 @@ fn range(text: &str) -> Result<Range<u64>, String> {
     ends.filter(|seeds| !seeds.is_empty()).ok_or_else(|| "expected a range such as 0..2000".into())
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let summary = match arguments.seed {
-        Some(seed) => run_here(seed, &arguments),
-        None => run_in_parallel(&arguments, started),
+        Some(seed) => run_here(seed, arguments),
+        None => run_in_parallel(arguments, started),
     };
     if arguments.json {
         println!("{}", serde_json::to_string(&summary).expect("a summary is serializable"));
@@ -114,7 +113,7 @@ fn run_here(seed: u64, arguments: &Arguments) -> Summary {
 
 fn run_in_child(seed: u64, faults: u64) -> Summary {
     let output = Command::new(std::env::current_exe().expect("the simulator's path"))
-        .args(["--json", "--seed", &seed.to_string(), "--faults", &faults.to_string()])
+        .args(["sim", "--json", "--seed", &seed.to_string(), "--faults", &faults.to_string()])
         .stderr(Stdio::inherit())
         .output()
         .expect("the simulator starts");
