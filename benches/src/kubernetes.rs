@@ -40,7 +40,7 @@ const fn figure(name: &'static str, unit: &'static str, target: f64, peer: &'sta
         better: BetterDirection::Less,
         target: Some(target),
         peer_name: peer,
-        how: "kubectl 1.34 in PATH, or Go 1.24 to build it: tests/peers/find kubectl",
+        how: "kubectl 1.34 in PATH, or run tests/peers/install kubernetes",
         note: "10,000 Secrets and ConfigMaps of 1 to 4 KiB; kube-apiserver, etcd, three \
                coordinators, agent and peer share this machine",
     }

@@ -75,11 +75,12 @@ impl Cluster {
         });
         let tools = match kubeconfig {
             Some(_) if ip_family != "ipv4" => return Err("needs a cluster of its own".to_owned()),
-            Some(_) => find_tools().or_else(|_| var("PATH").map_err(|error| error.to_string()))?,
+            Some(_) => tests::peers::pods_path()
+                .or_else(|_| var("PATH").map_err(|error| error.to_string()))?,
             None if !rustix::process::geteuid().is_root() => {
-                return Err("pods-cluster needs root; or set STRONGROOM_TEST_KUBECONFIG".to_owned());
+                return Err("starting pods is not permitted to this user".to_owned());
             }
-            None => find_tools()?,
+            None => tests::peers::pods_path()?,
         };
         // `TMPDIR` may be below /dev or /var, which the node cannot see.
         let directory = tempfile::Builder::new().prefix("strongroom-pods-").tempdir_in("/tmp");
@@ -183,14 +184,6 @@ impl Drop for Cluster {
 
 fn pods_cluster() -> PathBuf {
     workspace().join("tests/peers/pods-cluster")
-}
-
-/// Returns a `PATH` with all required programs, including the Helm that `STRONGROOM_HELM` selects.
-fn find_tools() -> Result<String, String> {
-    let output = Command::new(workspace().join("tests/peers/pods-tools")).arg("path").output();
-    let output = output.expect("pods-tools starts");
-    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
 #[track_caller]

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use check::{LinearizabilityVerdict, check, checker};
+pub use check::{LinearizabilityVerdict, check};
 pub use fault::{HistoryFaultPlan, NodeFault};
 pub use history::{HistoryCall, HistoryCallKind, HistoryCallOutcome, write};
 
@@ -66,7 +66,7 @@ pub fn available() -> Result<(), String> {
     let net =
         NamespaceNetwork::create(2).ok_or("network namespaces are not permitted to this user")?;
     net.try_partition(&[(1, 2)]).map_err(|why| format!("no packet filter: {why}"))?;
-    checker().map(drop)
+    crate::peers::checker().map(drop)
 }
 
 /// Consistency level of the clients' reads.

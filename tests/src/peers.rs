@@ -1,7 +1,7 @@
 //! Locates the real third-party programs that the tests use.
 //!
-//! `tests/peers/find` finds or builds the Kubernetes components and documents its search order.
-//! `tests/peers/servers` installs Vault, Consul and MinIO. None of them is mocked.
+//! `tests/peers/install` installs them, and `tests/peers/find` documents the search order. Tests
+//! never download or build them. Errors have the format that [`crate::skip::skip`] expects.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,23 +13,19 @@ use crate::binary::workspace;
 /// The programs required for an API server with controllers.
 const ALL: [&str; 3] = ["etcd", "kube-apiserver", "kube-controller-manager"];
 
-fn find(arguments: &[&str]) -> Result<String, String> {
-    script("tests/peers/find", arguments)
-}
-
-fn script(path: &str, arguments: &[&str]) -> Result<String, String> {
-    let found = Command::new(workspace().join(path))
-        .args(arguments)
-        .output()
-        .map_err(|error| format!("{path} cannot be run: {error}"))?;
+/// Locates a dependency that the given group of `tests/peers/install` provides.
+fn find(group: &str, name: &str) -> Result<String, String> {
+    let found = Command::new(workspace().join("tests/peers/find")).arg(name).output();
+    let found = found.expect("tests/peers/find starts");
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
     if found.status.success() {
-        return Ok(String::from_utf8_lossy(&found.stdout).trim().to_owned());
+        return Ok(text(&found.stdout));
     }
-    Err(String::from_utf8_lossy(&found.stderr).trim().to_owned())
+    assert_eq!(found.status.code(), Some(3), "{}", text(&found.stderr));
+    Err(format!("{group}: {}", text(&found.stderr)))
 }
 
-/// Finds all Kubernetes components and builds any missing ones, which takes a few minutes once per
-/// machine.
+/// Checks that all Kubernetes components are installed.
 pub fn prepare() -> Result<(), String> {
     ALL.into_iter().try_for_each(|name| program(name).map(drop))
 }
@@ -37,7 +33,7 @@ pub fn prepare() -> Result<(), String> {
 fn program(name: &'static str) -> Result<PathBuf, String> {
     static FOUND: Mutex<BTreeMap<&str, Result<PathBuf, String>>> = Mutex::new(BTreeMap::new());
     let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
-    found.entry(name).or_insert_with(|| find(&[name]).map(PathBuf::from)).clone()
+    found.entry(name).or_insert_with(|| find("kubernetes", name).map(PathBuf::from)).clone()
 }
 
 /// Returns a command that runs a Kubernetes component until its standard input closes.
@@ -52,28 +48,37 @@ pub fn tied_to_stdin(program: &Path) -> Command {
     command
 }
 
-/// Returns the path of a version of Vault, Consul or MinIO. The error explains how to install it.
+/// Returns the path of a version of Vault, Consul, MinIO, Helm or moto.
 pub fn server(name: &str, version: &str) -> Result<PathBuf, String> {
     let home = || std::env::home_dir().unwrap_or_default().join(".cache/strongroom-tools");
     let tools = std::env::var_os("STRONGROOM_TOOLS").map_or_else(home, PathBuf::from);
     let program = tools.join(format!("{name}-{version}/bin/{name}"));
-    program
-        .exists()
-        .then_some(program)
-        .ok_or(format!("{name} {version} is missing: tests/peers/servers installs it"))
+    let group = if name == "moto_server" { "kms" } else { name };
+    program.exists().then_some(program).ok_or(format!("{group}: {name} {version} is missing"))
 }
 
-/// Checks that Chromium and Node.js are installed, and installs the packages of the browser tests.
+/// Checks that Chromium, Node.js and the packages of the browser tests are installed.
 pub fn browser() -> Result<(), String> {
-    script("tests/peers/browser", &[]).map(drop)
+    find("browser", "browser").map(drop)
 }
 
-/// Checks that the example clients can be built on this machine.
+/// Checks that both example clients are installed.
 pub fn clients_available() -> Result<(), String> {
-    script("tests/peers/clients", &["--try"]).map(drop)
+    client("python").and_then(|_| client("go")).map(drop)
 }
 
-/// Returns the launcher for the `python` or `go` example client, which is built once per machine.
+/// Returns the launcher for the `python` or `go` example client.
 pub fn client(language: &str) -> Result<PathBuf, String> {
-    script("tests/peers/clients", &[language]).map(PathBuf::from)
+    find("clients", &format!("{language}-client")).map(PathBuf::from)
+}
+
+/// Returns the path of the linearizability checker.
+pub fn checker() -> Result<PathBuf, String> {
+    find("checker", "checker").map(PathBuf::from)
+}
+
+/// Returns a `PATH` with the programs of the pod tests, including the Helm that `STRONGROOM_HELM`
+/// selects.
+pub fn pods_path() -> Result<String, String> {
+    find("pods", "pods")
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -15,12 +15,7 @@ const RULES: &str = "strongroom.rules.yml";
 
 /// Checks that `prometheus` and `promtool` are installed.
 pub fn available() -> Result<(), String> {
-    ["prometheus", "promtool"].into_iter().try_for_each(|program| {
-        match Command::new(program).arg("--version").stderr(Stdio::null()).output() {
-            Ok(done) if done.status.success() => Ok(()),
-            Ok(_) | Err(_) => Err(format!("{program} is missing; install the package prometheus")),
-        }
-    })
+    crate::skip::programs(&["prometheus", "promtool"])
 }
 
 /// Returns the directory of the shipped Prometheus files.

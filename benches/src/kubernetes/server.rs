@@ -13,13 +13,11 @@ use tokio::runtime::Runtime;
 
 use crate::ports;
 use crate::process;
-use crate::progress::print_progress;
 
 const READY_DEADLINE: Duration = Duration::from_secs(90);
 
-/// Returns the path of a binary, building it if necessary.
+/// Returns the path of a binary that `tests/peers/install kubernetes` installs.
 pub(super) fn find_binary(name: &str) -> Result<PathBuf> {
-    print_progress(&format!("locating {name}; building it the first time takes a few minutes"));
     let find = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/peers/find");
     let found = process::run(Command::new(find).arg(name))?;
     let text = String::from_utf8(found.stdout)?;

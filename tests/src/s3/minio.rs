@@ -1,5 +1,5 @@
 //! Runs MinIO as a separate process and configures it with its own client. Neither program is part
-//! of this project. `tests/peers/servers` installs both.
+//! of this project. `tests/peers/install` installs both.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

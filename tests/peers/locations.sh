@@ -1,0 +1,31 @@
+# Defines where `install` puts the test dependencies and `find` looks for them. Source it from the repository root.
+# shellcheck shell=bash
+
+tools=${STRONGROOM_TOOLS:-$HOME/.cache/strongroom-tools}
+# Includes the directories of Debian's administration tools and CNI plugins.
+system_path=$PATH:/usr/sbin:/sbin:/usr/lib/cni
+# Each entry is PROGRAM:DEBIAN_PACKAGE.
+# shellcheck disable=SC2034 # used by both scripts
+pods_programs=(containerd:containerd runc:runc host-local:containernetworking-plugins busybox:busybox-static
+    nft:nftables ip:iproute2 openssl:openssl jq:jq)
+
+digest() { cat "$@" | sha256sum | cut -c1-16; }
+
+# Prints the path of a program that `install` builds. It changes with the program's inputs.
+built_path() {
+    case $1 in
+        checker) echo "$tools/checker/$(digest tests/checker/{go.*,*.go})/checker" ;;
+        python-client) echo "$tools/clients/python-$(digest deploy/examples/python/requirements.txt)/bin/python" ;;
+        go-client) echo "$tools/clients/go-$(digest deploy/examples/go/{go.*,main.go,generate} proto/strongroom/v1/*.proto)/client" ;;
+        *) echo "${STRONGROOM_PEERS:-$HOME/.cache/strongroom-peers}/$(digest tests/peers/go.{mod,sum})/$1" ;;
+    esac
+}
+
+has_program() {
+    local program
+    program=$(PATH=$system_path command -v "$1") || return 1
+    # The sandbox image contains no libraries, so busybox must be statically linked.
+    [ "$1" != busybox ] || ! ldd "$program" >/dev/null 2>&1
+}
+
+has_npm_packages() { [ tests/browser/node_modules/.package-lock.json -nt tests/browser/package-lock.json ]; }
