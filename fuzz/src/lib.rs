@@ -1,10 +1,9 @@
-//! The functions behind the fuzz targets, one per target.
+//! The functions behind the fuzz targets, apart from those in `bundle::fuzz`.
 //!
 //! No parser may panic or use unbounded memory, and accepted input must match the writer's output.
 //! `pki` and `raw_codec` are symbolic links into the test harness, which is too large to depend on.
 //!
-//! The workspace also compiles this file as tests (`tests/Cargo.toml`). That checks that the
-//! functions called here exist, and runs a short fuzzing pass over each parser.
+//! The tests run a short fuzzing pass over each parser, with a fixed seed.
 
 use std::io::Write;
 use std::sync::LazyLock;
@@ -21,24 +20,6 @@ use proto_types::{ClusterId, FleetId, SigningPublicKey};
 mod grpc;
 pub mod pki;
 pub mod raw_codec;
-
-/// Parses a bundle of any kind and its plaintext header, and tries to decrypt it.
-#[cfg(not(test))] // the tests of `bundle` do it
-pub fn bundle_file(bytes: &[u8]) {
-    bundle::fuzz::file(bytes);
-}
-
-/// Parses a decrypted keyring and manifest, which only a key holder could forge.
-#[cfg(not(test))] // the tests of `bundle` do it
-pub fn plaintext(bytes: &[u8]) {
-    bundle::fuzz::plaintext(bytes);
-}
-
-/// Parses key files, shares, `recovery.pub` and the encrypted CA key.
-#[cfg(not(test))] // the tests of `bundle` do it
-pub fn key_text(bytes: &[u8]) {
-    bundle::fuzz::key_text(bytes);
-}
 
 /// Parses enrollment and join tokens as users paste them.
 pub fn token(bytes: &[u8]) {
@@ -217,7 +198,7 @@ mod tests {
     #[test]
     fn fuzz_fixtures_and_their_mutations() {
         fuzz_with_mutations(super::snapshot_file, &files("coordinator/tests/fixtures"));
-        fuzz_with_mutations(super::export_file, &files("agent/tests/fixtures"));
+        fuzz_with_mutations(super::export_file, &files("tests/fixtures/export"));
         fuzz_with_mutations(
             super::archive_file,
             &files("sources/vault/format/tests/fixtures/consul"),
