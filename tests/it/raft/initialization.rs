@@ -1,9 +1,11 @@
 //! Tests that a new fleet serves requests only after it has recorded its identity, its CA and its
 //! first admin.
 
+use std::time::Duration;
+
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
-use tests::wait::until_true;
+use proto::v1::fleet_client::FleetClient;
 use tests::{BootstrappedFleet, CoordinatorHost, GrpcResultExt, TestPrincipal};
 
 async fn prepare() -> BootstrappedFleet {
@@ -19,19 +21,22 @@ async fn requests_wait_until_a_new_fleet_is_initialized() {
     fleet.hosts[0].start();
     let admin = TestPrincipal::from_files(&fleet.admin());
     let address = fleet.hosts[0].address();
-    let (mut status, channel) = (admin.fleet(address), admin.channel(address));
+    let channel = admin.channel(address);
+    let mut status = FleetClient::new(channel.clone());
     let users = async |stale| {
         let request = v1::ListEnrolmentsRequest { stale, ..Default::default() };
         let listed = EnrolmentClient::new(channel.clone()).list_enrolments(request).await.answer();
         listed.map(|listed| listed.parties.iter().filter(|party| party.name == "admin").count())
     };
-    // Stale reads do not wait, so they show the steps of the initialization.
-    until_true("the fleet has its identity", async || {
+    // Stale reads do not wait, so they show the steps of the initialization. `until` would poll too
+    // slowly to see them.
+    let mut has_identity = false;
+    while !has_identity {
         let request = v1::GetStatusRequest { stale: true, brief: true };
-        let status = status.get_status(request).await.answer();
-        users(true).await.is_ok() && status.is_ok_and(|status| !status.fleet_name.is_empty())
-    })
-    .await;
+        let found = status.get_status(request).await.answer();
+        has_identity = found.is_ok_and(|status| !status.fleet_name.is_empty());
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
 
     let mut client = EnrolmentClient::new(channel.clone());
     let save_snapshot = async {
