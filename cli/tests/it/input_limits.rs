@@ -149,8 +149,8 @@ impl InputFixtures {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let files = Self { directory: tempfile::tempdir().unwrap(), listener };
         for (from, to) in [
-            ("agent/tests/fixtures/export-v1.tar", "point.srx"),
-            ("agent/tests/fixtures/recovery.key", "recovery.key"),
+            ("tests/fixtures/export/export-v1.tar", "point.srx"),
+            ("tests/fixtures/export/recovery.key", "recovery.key"),
             ("sources/vault/format/tests/fixtures/vault/one-term.snap", "vault.snap"),
             ("sources/vault/format/tests/fixtures/vault/shares-1.json", "shares.json"),
             ("sources/neuvector/format/tests/fixtures/example.conf", "export.conf"),

@@ -17,7 +17,7 @@ use crate::{CliRunOutput, run_in, strongroom};
 
 /// Returns the path of an `agent` fixture: an exported backup or its recovery key.
 pub(crate) fn agent_fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/tests/fixtures").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/export").join(name)
 }
 
 /// Returns the path of a `bundle` fixture: a key bundle, its wrapped keys or their recovery key.

@@ -12,7 +12,7 @@ fn files(directory: &Path) -> Vec<(&'static str, &'static str)> {
     made("agent init --dir a");
     made("key init --out k --seed-file k/recovery.key");
     let copy = |from, to| std::fs::copy(root.join(from), directory.join(to)).unwrap();
-    copy("agent/tests/fixtures/export-v1.tar", "point.srx");
+    copy("tests/fixtures/export/export-v1.tar", "point.srx");
     copy("sources/vault/format/tests/fixtures/vault/one-term.snap", "vault.snap");
     let write = |name, bytes: &[u8]| std::fs::write(directory.join(name), bytes).unwrap();
     write("fleet.snap", &zstd::encode_all(&b"meta.json\0\0\0"[..], 0).unwrap());

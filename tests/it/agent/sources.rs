@@ -6,8 +6,8 @@ use std::fs;
 use proto::v1::{self, ProofState};
 use proto_types::Code;
 
-use crate::story::AgentFixture;
-use crate::tree;
+use super::fixture::AgentFixture;
+use super::tree;
 
 const OTHER: &str =
     "[[sources]]\nname = \"vault\"\nkind = \"directory\"\npath = \"vault\"\nkeys = [\"*.key\"]\n";
@@ -16,7 +16,7 @@ fn proofs(point: &v1::Point) -> Vec<(&str, ProofState)> {
     point.proofs.iter().map(|proof| (proof.source.as_str(), proof.state())).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     use ProofState::{Failed, Proved};
     let mut story = AgentFixture::with_keys(&[]).await;
@@ -41,7 +41,7 @@ async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     let status = story.engine.as_ref().unwrap().status();
     assert!(status.incomplete.starts_with("vault: could not be read"), "{}", status.incomplete);
     let found = ("source-out-of-reach".to_owned(), "vault".to_owned());
-    assert!(story.fleet.lock().findings.contains_key(&found));
+    assert!(story.findings().await.contains_key(&found));
     // A full backup with a new key bundle still keeps the items that cannot be read.
     let third = story.try_backup(true).await.unwrap();
     assert_eq!(proofs(&third), [("directory", Proved), ("vault", Failed)]);
@@ -64,7 +64,7 @@ async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     assert_eq!(error.code(), Code::LocalIo);
     let words = error.to_string();
     assert!(words.contains("source directory") && words.contains("source vault"), "{words}");
-    assert_eq!(story.fleet.lock().findings.len(), 2);
+    assert_eq!(story.findings().await.len(), 2);
     fs::rename(story.path("lost"), &source).unwrap();
 
     // The source returns with fewer items, which counts as a deletion.
@@ -75,17 +75,17 @@ async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     let copy = story.path("copy");
     story.restore(last.sequence, &copy).await;
     tree::assert_equal(&vault, &copy.join("vault"));
-    assert!(story.fleet.lock().findings.is_empty());
+    assert!(story.findings().await.is_empty());
 }
 
 /// Kubernetes sources use an item with this name to identify their cluster.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn a_file_named_cluster_json_is_not_special() {
     let mut story = AgentFixture::with_keys(&[]).await;
     for content in ["one", "two", "three"] {
         tree::write(&story.source(), "cluster.json", content.as_bytes());
         story.backup().await;
-        let findings: Vec<_> = story.fleet.lock().findings.keys().cloned().collect();
+        let findings: Vec<_> = story.findings().await.keys().cloned().collect();
         assert_eq!(findings, [], "{content}");
     }
 }

@@ -4,11 +4,13 @@ use point::history::{self, HistoryReader};
 use point::pin_store::KnownHeads;
 use point::point_store::PointInfo;
 use point::progress::NoProgress;
+use proto::{ApiError, v1};
+use proto_types::Code;
 use sources::history::{BackupComparison, ComparedBackup, DiffDetail};
 
-use crate::story::AgentFixture;
+use super::fixture::AgentFixture;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn history_skips_backups_pruned_while_it_reads() {
     let mut story = AgentFixture::begin().await;
     let mut wires = Vec::new();
@@ -22,9 +24,11 @@ async fn history_skips_backups_pruned_while_it_reads() {
     let reader = HistoryReader::with(&newest, vec![&kek], &heads);
     // Remove backup 3 before its manifest is read, and backup 1 before its content is read.
     let of_first = story.open(1).await.manifest().config_bundles();
-    for id in of_first.into_iter().chain([points[2].manifest]) {
-        story.fleet.lock().bundles.remove(&id.as_bytes()[..]).unwrap();
-    }
+    let removed: Vec<_> = of_first.into_iter().chain([points[2].manifest]).collect();
+    story.proxy.respond("ReadBundle", move |request: v1::ReadBundleRequest| {
+        let is_removed = removed.iter().any(|id| id.as_bytes()[..] == request.bundle_id);
+        is_removed.then(|| Err::<(), _>(ApiError::new(Code::BundleNotFound, "no such bundle")))
+    });
     let named = sources::history::ItemNameMatcher::new("menu", None, &[]);
     let wanted: history::HistoryItemFilter = std::sync::Arc::new(move |item| named.matches(item));
     let (timeline, mut unread) =

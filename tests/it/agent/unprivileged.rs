@@ -16,8 +16,8 @@ use point::{DecryptionKey, OpenedPoint};
 use proto::env::Env;
 use proto_types::Code;
 
-use crate::story::{AgentFixture, lines, options, plan, restore};
-use crate::tree;
+use super::fixture::{AgentFixture, lines, options, plan, restore};
+use super::tree;
 
 /// Environment variable that passes the working directory to the child process.
 const WORK_DIR_ENV: &str = "STRONGROOM_TEST_UNPRIVILEGED";
@@ -67,7 +67,7 @@ async fn files_without_read_permission_are_compared_without_root() {
     // Let the other user traverse the temporary directory, which is private by default.
     std::fs::set_permissions(story.temp.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
     let done = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "unprivileged::restores_as_somebody_else"])
+        .args(["--exact", "agent::unprivileged::restores_as_somebody_else"])
         .env(WORK_DIR_ENV, &place)
         .uid(NOBODY)
         .gid(NOBODY)
@@ -162,7 +162,7 @@ fn state_directory_opens_under_another_uid() {
         paths.extend(std::fs::read_dir(&path).into_iter().flatten().map(|it| it.unwrap().path()));
     }
     let done = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "unprivileged::state_directory_opens_under_another_uid"])
+        .args(["--exact", "agent::unprivileged::state_directory_opens_under_another_uid"])
         .env(WORK_DIR_ENV, state.path())
         .uid(NOBODY)
         .gid(NOBODY)

@@ -1,9 +1,10 @@
-//! Integration tests for backups of a directory source against a mock control plane.
+//! Integration tests for backups of a directory source.
 
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use agent::backup::BackupRequest;
 use point::export::{ExportPointStore, write_export};
@@ -11,56 +12,21 @@ use point::opened::OpenedPoint;
 use point::pin_store::KnownHeads;
 use point::point_store::PointSelector;
 use point::progress::{NoProgress, Phase, Progress, ProgressEvent};
+use prost::Message;
 use proto::v1;
-use proto_types::{BundleId, Code};
+use proto_types::{BundleId, Code, SignedHeader};
+use tests::crash_points::copy_tree;
+use tests::malicious_coordinator::CallFault;
 
-use crate::story::AgentFixture;
-use crate::tree;
+use super::fixture::AgentFixture;
+use super::tree;
 
-/// Waits until the file timestamps are old enough to be trusted for change detection.
-fn wait_for_stable_timestamps(root: &std::path::Path) {
-    let path = root.to_owned();
-    // The ctime cannot be set, so wait until the clock is well past it.
-    let changed = || std::os::unix::fs::MetadataExt::ctime_nsec(&std::fs::metadata(&path).unwrap());
-    let _ = changed();
-    let probe = root.parent().unwrap().join("probe");
-    let newest = newest_change(root);
-    loop {
-        std::fs::write(&probe, "x").unwrap();
-        let now = std::os::unix::fs::MetadataExt::ctime(&std::fs::metadata(&probe).unwrap())
-            as i128
-            * 1_000_000_000
-            + i128::from(std::os::unix::fs::MetadataExt::ctime_nsec(
-                &std::fs::metadata(&probe).unwrap(),
-            ));
-        if now - newest > 100_000_000 {
-            break;
-        }
-        std::thread::yield_now();
-    }
-}
-
-fn newest_change(root: &std::path::Path) -> i128 {
-    use std::os::unix::fs::MetadataExt;
-    let mut newest = 0;
-    let mut pending = vec![root.to_owned()];
-    while let Some(path) = pending.pop() {
-        let meta = std::fs::symlink_metadata(&path).unwrap();
-        newest =
-            newest.max(i128::from(meta.ctime()) * 1_000_000_000 + i128::from(meta.ctime_nsec()));
-        if meta.is_dir() {
-            pending.extend(std::fs::read_dir(&path).unwrap().map(|e| e.unwrap().path()));
-        }
-    }
-    newest
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_full_unchanged_and_delta_all_restore() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
-    tree::rich(&source);
-    wait_for_stable_timestamps(&source);
+    tree::rich_and_large(&source);
+    story.age_files();
 
     let first = story.backup().await;
     assert_eq!(first.sequence, 1);
@@ -70,16 +36,16 @@ async fn backup_full_unchanged_and_delta_all_restore() {
     tree::assert_equal(&source, &copy);
 
     // An unchanged backup commits only a statement, without a lease or an upload.
-    story.fleet.take_calls();
+    story.take_calls();
     let second = story.backup().await;
     assert!(second.unchanged);
-    let calls = story.fleet.take_calls();
-    assert_eq!(calls.into_iter().collect::<Vec<_>>(), [("commit_point", 1)]);
+    let calls = story.take_calls();
+    assert_eq!(calls.into_iter().collect::<Vec<_>>(), [("CommitPoint".to_owned(), 1)]);
 
     tree::write(&source, "conf/deep/er/b.yaml", b"kind: Secret\nname: changed\n");
     std::fs::remove_file(source.join("dangling")).unwrap();
     symlink("elsewhere", source.join("new-link")).unwrap();
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let third = story.backup().await;
     assert!(!third.unchanged);
     assert_eq!(third.base_manifest_id, first.manifest_id, "a delta against the full one");
@@ -93,48 +59,47 @@ async fn backup_full_unchanged_and_delta_all_restore() {
     tree::assert_equal(&source, &now);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_touched_files_are_read_and_still_unchanged() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     story.backup().await;
     // Change only the ctime.
     tree::mode(&source, "big", 0o600);
     tree::mode(&source, "big", 0o400);
-    wait_for_stable_timestamps(&source);
-    let before = story.fleet.lock().uploaded;
+    story.age_files();
+    story.take_calls();
     let point = story.backup().await;
     assert!(point.unchanged);
-    assert_eq!(story.fleet.lock().uploaded, before);
+    assert!(!story.take_calls().contains_key("UploadBundle"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_continues_after_cache_loss_or_damage() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     story.backup().await;
     tree::write(&source, "conf/new", b"new");
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     story.backup().await;
 
     // A restarted agent trusts its cache and downloads nothing.
     story.start_agent();
-    story.fleet.take_calls();
+    story.take_calls();
     assert!(story.backup().await.unchanged);
-    assert!(!story.fleet.take_calls().contains_key("read_bundle"));
+    assert!(!story.take_calls().contains_key("ReadBundle"));
 
     // A lost cache is rebuilt from the coordinators, and no data is uploaded again.
     story.engine = None;
     std::fs::remove_dir_all(story.path("state/cache")).unwrap();
     story.start_agent();
-    let before = story.fleet.lock().uploaded;
     assert!(story.backup().await.unchanged);
-    assert!(story.fleet.take_calls()["read_bundle"] >= 4);
-    assert_eq!(story.fleet.lock().uploaded, before);
+    let calls = story.take_calls();
+    assert!(calls["ReadBundle"] >= 4 && !calls.contains_key("UploadBundle"), "{calls:?}");
 
     // A damaged cache is not trusted.
     story.engine = None;
@@ -148,36 +113,34 @@ async fn backup_continues_after_cache_loss_or_damage() {
     assert!(story.backup().await.unchanged);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_of_an_empty_directory_has_no_config_bundle() {
     let mut story = AgentFixture::begin().await;
-    wait_for_stable_timestamps(&story.source());
+    story.age_files();
     let point = story.backup().await;
     assert_eq!(point.items, 1);
-    assert_eq!(story.fleet.lock().bundles.len(), 3);
+    assert_eq!(story.catalog_entry(1).await.bundles.len(), 3);
     let copy = story.path("copy");
     story.restore(1, &copy).await;
     tree::assert_equal(&story.source(), &copy);
     assert!(story.backup().await.unchanged);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_secrets_stay_in_the_key_bundle() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
     tree::write(&source, "secrets/other.key", b"another secret");
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let first = story.backup().await;
     tree::write(&source, "secrets/unseal.key", b"rotated");
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let second = story.backup().await;
     assert_ne!(second.key_bundle_id, first.key_bundle_id);
-    {
-        let state = story.fleet.lock();
-        let needs = state.needs.last().unwrap();
-        assert!(!needs.contains(&first.key_bundle_id[..]), "the old one is dropped");
-        assert!(!needs.contains(&first.wraps_id[..]));
+    for bundle in story.catalog_entry(2).await.bundles {
+        assert_ne!(bundle.bundle_id, first.key_bundle_id, "the old one is dropped");
+        assert_ne!(bundle.bundle_id, first.wraps_id);
     }
     // The unchanged secret was copied from the previous key bundle instead of being read again.
     let copy = story.path("copy");
@@ -193,19 +156,19 @@ async fn invariant_b4_secrets_stay_in_the_key_bundle() {
     assert_eq!(secret, ["secrets/other.key", "secrets/unseal.key"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_after_large_change_is_full_and_repacks() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
     for n in 0..40 {
         tree::write(&source, &format!("f{n:02}"), &tree::noise(3000, n));
     }
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let first = story.backup().await;
     for n in 0..4 {
         tree::write(&source, &format!("f{n:02}"), &tree::noise(3000, 100 + n));
     }
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let delta = story.backup().await;
     assert_eq!(delta.base_manifest_id, first.manifest_id);
     // Over a quarter of the items changed and over half of the first bundle is unused, so it is
@@ -213,21 +176,18 @@ async fn backup_after_large_change_is_full_and_repacks() {
     for n in 4..30 {
         tree::write(&source, &format!("f{n:02}"), &tree::noise(3000, 200 + n));
     }
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let full = story.backup().await;
     assert!(full.base_manifest_id.is_empty());
-    {
-        let state = story.fleet.lock();
-        let config = |at: usize| {
-            state.needs[at]
-                .iter()
-                .filter(|id| state.headers[*id].header().kind.as_str() == "config")
-                .count()
-        };
-        assert_eq!((config(0), config(1), config(2)), (1, 2, 2));
-        let oldest = state.needs[0].intersection(&state.needs[2]).count();
-        assert_eq!(oldest, 2, "only key bundle and wraps are left of the first point");
+    let mut bundles = Vec::new();
+    for sequence in 1..=3 {
+        bundles.push(story.catalog_entry(sequence).await.bundles);
     }
+    let config = |at: usize| bundles[at].iter().filter(|bundle| bundle.kind == "config").count();
+    assert_eq!((config(0), config(1), config(2)), (1, 2, 2));
+    let is_kept = |old: &&v1::BundleInfo| bundles[2].iter().any(|it| it.bundle_id == old.bundle_id);
+    let oldest = bundles[0].iter().filter(is_kept).count();
+    assert_eq!(oldest, 2, "only key bundle and wraps are left of the first point");
     let copy = story.path("copy");
     story.restore(3, &copy).await;
     tree::assert_equal(&source, &copy);
@@ -240,38 +200,41 @@ async fn backup_after_large_change_is_full_and_repacks() {
     tree::assert_equal(&source, &copy);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_e1_an_older_agent_can_commit_nothing() {
     let mut story = AgentFixture::begin().await;
     story.backup().await;
-    story.fleet.lock().epoch += 1;
+    story.activate_other_agent().await;
     tree::write(&story.source(), "x", b"y");
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::StaleEpoch);
-    assert_eq!(story.fleet.lock().points.len(), 1);
+    assert_eq!(story.backups().await.len(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_rejects_keys_that_are_not_pinned() {
     let mut story = AgentFixture::begin().await;
-    let right = story.fleet.lock().recovery;
     let other = bundle::RecoverySecret::generate(&*story.env.random).public();
-    story.fleet.lock().recovery = Some(other);
+    story.rewrite_session(move |session| {
+        session.recovery_hpke = other.hpke.to_vec().into();
+        session.recovery_signing = other.signing.to_vec().into();
+    });
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::WrongKey);
     assert!(matches!(error, agent::backup::BackupError::OtherRecoveryKey { .. }), "{error}");
 
-    story.fleet.lock().recovery = right;
-    let ours = story.fleet.lock().signing_key.clone();
-    story.fleet.lock().signing_key = vec![7; 32];
+    story.reset_proxy();
+    story.rewrite_session(|session| {
+        session.cluster.as_mut().unwrap().signing_key = vec![7; 32].into()
+    });
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::WrongKey);
-    story.fleet.lock().signing_key = ours;
+    story.reset_proxy();
     // Backups resume once the keys are correct.
     assert_eq!(story.backup().await.sequence, 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_raises_and_clears_findings_for_skipped_files() {
     let mut story = AgentFixture::with_keys(&[]).await;
     let source = story.source();
@@ -279,51 +242,52 @@ async fn backup_raises_and_clears_findings_for_skipped_files() {
     let fifo = source.join("secret-name-of-a-fifo");
     rustix::fs::mknodat(rustix::fs::CWD, &fifo, rustix::fs::FileType::Fifo, 0o600.into(), 0)
         .unwrap();
-    story.backup().await;
-    {
-        let state = story.fleet.lock();
-        let found = &state.findings[&("source-special-file".to_owned(), "directory".to_owned())];
-        assert_eq!(found.message, "1 FIFO, socket or device was skipped");
-        assert!(!format!("{:?}", state.findings).contains("secret-name"), "K1");
-        assert_eq!(state.points[0].proofs[0].state(), proto::v1::ProofState::Proved);
-    }
+    let point = story.backup().await;
+    let findings = story.findings().await;
+    let found = &findings[&("source-special-file".to_owned(), "directory".to_owned())];
+    assert_eq!(found.message, "1 FIFO, socket or device was skipped");
+    assert!(!format!("{findings:?}").contains("secret-name"), "K1");
+    assert_eq!(point.proofs[0].state(), proto::v1::ProofState::Proved);
     std::fs::remove_file(fifo).unwrap();
     // A restarted agent also clears findings that it does not remember, including those of a
     // renamed source.
-    let (kind, subject) = ("source-unreadable".to_owned(), "before".to_owned());
-    let old = v1::Finding { kind: kind.clone(), subject: subject.clone(), ..Default::default() };
-    story.fleet.lock().findings.insert((kind, subject), old);
+    let old =
+        v1::Finding { kind: "source-unreadable".into(), subject: "before".into(), ..found.clone() };
+    let request =
+        v1::ReportFindingsRequest { epoch: point.epoch, raise: vec![old], ..Default::default() };
+    story.agent.backup(&story.fleet.address(1)).report_findings(request).await.unwrap();
+    assert_eq!(story.findings().await.len(), 2);
     story.start_agent();
     story.backup().await;
-    assert!(story.fleet.lock().findings.is_empty());
+    assert!(story.findings().await.is_empty());
     // No findings are reported again, even by a restarted agent when none are open.
     for restart in [false, true] {
         if restart {
             story.engine = None;
             story.start_agent();
         }
-        story.fleet.take_calls();
+        story.take_calls();
         story.backup().await;
-        assert!(!story.fleet.take_calls().contains_key("report_findings"), "{restart}");
+        assert!(!story.take_calls().contains_key("ReportFindings"), "{restart}");
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_clears_a_finding_after_a_lost_response() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "file", b"kept");
     let fifo = story.source().join("fifo");
     rustix::fs::mknodat(rustix::fs::CWD, &fifo, rustix::fs::FileType::Fifo, 0o600.into(), 0)
         .unwrap();
-    story.fleet.lock().faults.lose_report_answers = 1;
+    story.proxy.inject("ReportFindings", CallFault::LoseResponse(Code::Internal), 1);
     story.backup().await;
-    assert_eq!(story.fleet.lock().findings.len(), 1);
+    assert_eq!(story.findings().await.len(), 1);
     std::fs::remove_file(fifo).unwrap();
     story.backup().await;
-    assert!(story.fleet.lock().findings.is_empty());
+    assert!(story.findings().await.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_of_parent_directory_excludes_agent_state() {
     let mut story = AgentFixture::begin().await;
     story.tables = "[[sources]]\nkind = \"directory\"\nname = \"above\"\npath = \"source/..\"\n";
@@ -338,38 +302,25 @@ async fn backup_of_parent_directory_excludes_agent_state() {
     assert!(!paths.iter().any(|path| path.starts_with("state")), "{paths:?}");
 }
 
-/// The system clock, advanced by a number of days.
-struct DaysAheadClock(u64);
-
-impl proto_types::env::Clock for DaysAheadClock {
-    fn now(&self) -> proto_types::LogTime {
-        let days = 24 * 60 * 60 * 1000;
-        proto_types::env::SystemClock.now().plus_millis(self.0 * days)
-    }
-    fn elapsed_millis(&self) -> u64 {
-        proto_types::env::SystemClock.elapsed_millis()
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_data_key_rotation_keeps_the_old_key() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let first = story.backup().await;
-    story.env.clock = std::sync::Arc::new(DaysAheadClock(31));
+    story.advance_clock_days(31);
     story.start_agent();
     // Nothing new is encrypted, so no new key is needed.
     assert!(story.backup().await.unchanged);
     tree::write(&source, "conf/new", b"sealed under the new key");
-    wait_for_stable_timestamps(&source);
+    story.age_files();
     let third = story.backup().await;
     assert_ne!(third.key_bundle_id, first.key_bundle_id);
-    {
-        let state = story.fleet.lock();
-        let deks = |id: &[u8]| state.headers[id].header().dek_ids.len();
-        assert_eq!((deks(&first.key_bundle_id), deks(&third.key_bundle_id)), (1, 2));
+    for (point, data_keys) in [(first, 1), (third, 2)] {
+        let file = story.bundle_file(&point.key_bundle_id).await;
+        let signed = SignedHeader::from_tail(&file, file.len() as u64).unwrap();
+        assert_eq!(signed.header().dek_ids.len(), data_keys);
     }
     for (sequence, name) in [(1, "old"), (3, "new")] {
         let to = story.path(name);
@@ -379,87 +330,83 @@ async fn invariant_b4_data_key_rotation_keeps_the_old_key() {
     tree::assert_equal(&source, &story.path("new"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_and_restore_renew_their_leases_while_they_work() {
     let mut story = AgentFixture::begin().await;
     let noise: Vec<u8> =
         (0..300_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     std::fs::write(story.source().join("large"), noise).unwrap();
-    story.fleet.lock().faults.lease_millis = Some(90);
-    story.fleet.take_calls();
+    story.proxy.rewrite("OpenUpload", |lease: &mut v1::OpenUploadResponse| lease.ttl_ms = 90);
+    story.take_calls();
     let request = BackupRequest { limit_bytes_per_second: 1 << 20, ..BackupRequest::default() };
     let engine = story.engine.as_mut().unwrap();
     engine.run(request, Arc::new(NoProgress)).await.unwrap();
-    let renewals = story.fleet.take_calls().get("renew_upload").copied().unwrap_or(0);
+    let renewals = story.take_calls().get("RenewUpload").copied().unwrap_or(0);
     assert!(renewals >= 3, "{renewals} renewals in most of a second");
 
-    story.fleet.lock().faults.lease_millis = Some(2);
+    story.proxy.rewrite("OpenReadLease", |lease: &mut v1::OpenReadLeaseResponse| lease.ttl_ms = 2);
     story.restore(1, &story.path("copy")).await;
-    assert!(story.fleet.take_calls().contains_key("renew_read_lease"));
+    assert!(story.take_calls().contains_key("RenewReadLease"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn a_reader_renews_its_lease_until_it_ends() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "file", b"content");
     story.backup().await;
-    story.fleet.lock().faults.lease_millis = Some(60);
-    story.fleet.take_calls();
+    story.proxy.rewrite("OpenReadLease", |lease: &mut v1::OpenReadLeaseResponse| lease.ttl_ms = 60);
     let store = story.store(PointSelector::Newest).await;
-    let asked_ms = story.fleet.lock().read_ttl_ms;
+    let opened = &story.proxy.take_traffic()["OpenReadLease"];
+    let asked_ms = v1::OpenReadLeaseRequest::decode(&opened.last_request[..]).unwrap().ttl_ms;
     assert!((60_000..=600_000).contains(&asked_ms), "minutes, and not {asked_ms} ms");
     // The reader is idle. The coordinators drop its lease once, as they would after this machine
     // was suspended.
-    story.fleet.lock().faults.forget_reads = 1;
-    let mut calls = std::collections::BTreeMap::new();
-    for _ in 0..500 {
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        for (call, count) in story.fleet.take_calls() {
-            *calls.entry(call).or_insert(0) += count;
-        }
-        if calls.get("renew_read_lease") >= Some(&3) {
-            break;
-        }
-    }
-    assert!(calls.get("renew_read_lease") >= Some(&3), "{calls:?}");
-    assert_eq!(calls["open_read_lease"], 2, "the lease is reopened");
+    story.proxy.inject("RenewReadLease", CallFault::Refuse(Code::LeaseGone), 1);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let calls = story.take_calls();
+    assert!(calls.get("RenewReadLease") >= Some(&3), "{calls:?}");
+    assert_eq!(calls["OpenReadLease"], 1, "the lease is reopened");
     store.end().await;
-    assert!(story.fleet.take_calls().contains_key("end_read_lease"));
-    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-    assert!(story.fleet.take_calls().is_empty(), "it asks for nothing more");
+    assert!(story.take_calls().contains_key("EndReadLease"));
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!(story.take_calls().is_empty(), "it asks for nothing more");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_k3_agent_detects_lost_acknowledged_backups() {
     let mut story = AgentFixture::with_keys(&[]).await;
+    let (data, old_data) =
+        (story.fleet.node(1).data().to_owned(), story.fleet.directory().join("old"));
     for text in ["one", "two", "three"] {
         tree::write(&story.source(), "file", text.as_bytes());
-        story.backup().await;
+        if story.backup().await.sequence == 1 {
+            copy_tree(&data, &old_data);
+        }
     }
     // Closing flushes the acknowledgments from within a second of the last write.
     story.engine.as_mut().unwrap().close().await;
     // Roll the coordinators back to the first backup, and restart the agent.
-    {
-        let mut state = story.fleet.lock();
-        state.points.truncate(1);
-        state.needs.truncate(1);
-    }
+    story.fleet.node_mut(1).kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&old_data, &data).unwrap();
+    story.fleet.start_node(1).await;
     story.start_agent();
     let point = story.backup().await;
     assert_eq!(point.sequence, 2, "backups continue");
-    let found = story.fleet.lock().findings.keys().cloned().collect::<Vec<_>>();
+    let found = story.findings().await.keys().cloned().collect::<Vec<_>>();
     assert_eq!(found, [("head-rolled-back".to_owned(), String::new())]);
     tree::write(&story.source(), "file", b"four");
     story.backup().await;
-    assert!(!story.fleet.lock().findings.is_empty(), "only a person may clear it");
+    assert!(!story.findings().await.is_empty(), "only a person may clear it");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_k3_unchanged_backup_requires_a_valid_signature() {
     let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "file", b"content");
     story.backup().await;
-    let good = story.backup().await;
+    story.backup().await;
+    let good = story.catalog_entry(2).await;
     assert!(good.unchanged);
     story.open(2).await;
 
@@ -479,7 +426,11 @@ async fn invariant_k3_unchanged_backup_requires_a_valid_signature() {
         ("another number", repeated, Code::BadSignature),
         ("no signature", silent, Code::Rollback),
     ] {
-        story.fleet.lock().points[1] = point.clone();
+        story.reset_proxy();
+        story.rewrite_backup(2, move |real| *real = point.clone());
+        // The coordinator would not grant a lease on the backup with the forged number.
+        let lease = v1::OpenReadLeaseResponse { lease_id: vec![9; 16].into(), ttl_ms: 60_000 };
+        story.proxy.respond("OpenReadLease", move |()| Some(Ok(lease.clone())));
         let selector = PointSelector::Newest;
         let store = story.store(selector).await;
         let opened =
@@ -528,10 +479,9 @@ async fn backup_lists_the_bundle_of_a_reappearing_file() {
     let manifest = story.open(3).await.manifest().clone();
     let item = manifest.items.iter().find(|item| item.key.path == b"f0").unwrap();
     let (forgotten, _) = item.content[0].config_blob().unwrap();
-    {
-        let mut state = story.fleet.lock();
-        assert!(state.needs[4].remove(&forgotten.as_bytes()[..]));
-    }
+    story.rewrite_backup(5, move |point| {
+        point.bundles.retain(|bundle| bundle.bundle_id != forgotten.as_bytes()[..]);
+    });
     assert!(third.sequence == 3 && !lists_all(&story, 5).await);
     let there = story.path("there");
     story.restore(5, &there).await;
@@ -576,7 +526,7 @@ impl Progress for RenameDuringBackup {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn backup_includes_files_renamed_while_it_runs() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
@@ -596,11 +546,11 @@ async fn backup_includes_files_renamed_while_it_runs() {
     let proved = i32::from(v1::ProofState::Proved);
     assert!(point.proofs.iter().all(|proof| proof.state == proved), "{point:?}");
     let changed = ("source-changed-while-read".to_owned(), "directory".to_owned());
-    assert!(!story.fleet.lock().findings.contains_key(&changed));
+    assert!(!story.findings().await.contains_key(&changed));
 }
 
 /// In a source with few items, any change affects a quarter of them and triggers a full manifest.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn of_a_single_large_file_only_changes_are_uploaded() {
     const MIB: usize = 1 << 20;
     let mut story = AgentFixture::with_keys(&[]).await;

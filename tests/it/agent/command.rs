@@ -1,14 +1,14 @@
 //! Integration tests for the `command` source, which backs up a command's output.
 
 use std::path::Path;
-use std::time::Duration;
 
 use agent::backup::BackupRequest;
 use point::progress::NoProgress;
 use proto::v1::{self, ProofState};
+use tests::until;
 
-use crate::story::AgentFixture;
-use crate::tree;
+use super::fixture::AgentFixture;
+use super::tree;
 
 /// A command that counts its runs and reads its exit code from a file.
 const DUMP: &str = r#"
@@ -47,7 +47,7 @@ async fn command_failure_keeps_the_previous_output() {
         let failed = story.backup().await;
         assert_eq!(proof(&failed), ProofState::Unproved, "{dump} {code}");
         let kind = ("source-incomplete".to_owned(), "database".to_owned());
-        assert!(story.fleet.lock().findings.contains_key(&kind));
+        assert!(story.findings().await.contains_key(&kind));
         let copy = story.path(&format!("copy-{}", failed.sequence));
         story.restore(failed.sequence, &copy).await;
         assert_eq!(std::fs::read(copy.join("database/shop.dump")).unwrap(), b"all of it");
@@ -65,7 +65,7 @@ async fn command_failure_keeps_the_previous_output() {
     std::fs::write(story.path("dump"), "all of it, and more").unwrap();
     let last = story.backup().await;
     assert_eq!((runs(&story), proof(&last)), (before + 1, ProofState::Proved));
-    assert!(story.fleet.lock().findings.is_empty());
+    assert!(story.findings().await.is_empty());
     let again = story.backup().await;
     assert!(again.unchanged, "the same output is no change");
 }
@@ -87,26 +87,14 @@ async fn command_is_killed_on_interrupt_and_leaves_no_plaintext() {
     let running = story.path("running");
     let contents = tokio::select! {
         ended = story.try_backup(false) => panic!("{ended:?}"),
-        contents = until("it runs", || std::fs::read_to_string(&running).ok()) => contents,
+        contents = until("it runs", async || std::fs::read_to_string(&running).ok()) => contents,
     };
     let (process, output) = contents.trim().split_once(' ').unwrap();
     assert!(!Path::new(output).exists());
-    until("what it began has ended", || {
+    until("what it began has ended", async || {
         let state = std::fs::read_to_string(format!("/proc/{process}/stat"));
         // The process may remain a zombie if nothing reaps it.
         state.ok().is_none_or(|state| state.contains(") Z ")).then_some(())
     })
     .await;
-}
-
-async fn until<T>(what: &str, ask: impl Fn() -> Option<T>) -> T {
-    let waiting = async {
-        loop {
-            match ask() {
-                Some(found) => return found,
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect(what)
 }

@@ -1,13 +1,11 @@
 //! Integration tests for sources whose configuration in `agent.toml` changed since the last backup.
 
-use std::time::Duration;
-
 use agent::config::Config;
 use source_directory::DirectoryConfig;
 use tokio_util::sync::CancellationToken;
 
-use crate::story::AgentFixture;
-use crate::tree;
+use super::fixture::AgentFixture;
+use super::tree;
 
 /// Restarts the agent, and returns whether it would start a backup automatically.
 async fn needs_backup(story: &mut AgentFixture) -> bool {
@@ -17,7 +15,7 @@ async fn needs_backup(story: &mut AgentFixture) -> bool {
     engine.status().lacks_a_source
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn a_source_config_change_triggers_one_backup() {
     let mut story = AgentFixture::begin().await;
     tree::rich(&story.source());
@@ -41,21 +39,16 @@ async fn run_until(
     story: &AgentFixture,
     config: &Config,
     what: &str,
-    condition: impl Fn(&AgentFixture) -> bool,
+    condition: impl AsyncFnMut() -> bool,
 ) {
     let stop = CancellationToken::new();
     let running = tokio::spawn(agent::run(config.clone(), story.env.clone(), stop.clone()));
-    let waiting = async {
-        while !condition(story) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect(what);
+    tests::wait::until_true(what, condition).await;
     stop.cancel();
     running.await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn a_moved_source_is_checked_at_startup() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "conf", b"a = 1");
@@ -66,14 +59,14 @@ async fn a_moved_source_is_checked_at_startup() {
     let directory: &DirectoryConfig = config.sources[0].settings().unwrap();
     let moved = DirectoryConfig { path: story.path("moved"), ..directory.clone() };
     config.sources[0] = moved.named("directory");
-    run_until(&story, &config, "a finding that it is not there", |story| {
+    run_until(&story, &config, "a finding that it is not there", async || {
         let kind = ("source-out-of-reach".to_owned(), "directory".to_owned());
-        story.fleet.lock().findings.contains_key(&kind)
+        story.findings().await.contains_key(&kind)
     })
     .await;
     std::fs::rename(story.source(), story.path("moved")).unwrap();
     tree::write(&story.path("moved"), "more", b"b = 2");
-    run_until(&story, &config, "a point", |story| story.fleet.lock().points.len() == 2).await;
+    run_until(&story, &config, "a point", async || story.backups().await.len() == 2).await;
     let newest = story.open(2).await;
     assert!(newest.manifest().items.iter().any(|item| item.key.path == b"more"));
 }

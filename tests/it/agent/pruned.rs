@@ -3,18 +3,20 @@
 use futures::TryStreamExt;
 use point::point_store::PointSelector;
 use proto_types::Code;
+use tests::malicious_coordinator::CallFault;
 
-use crate::story::AgentFixture;
-use crate::tree;
+use super::fixture::AgentFixture;
+use super::tree;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn reading_a_pruned_backup_names_cause_and_next_step() {
     let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "a", b"content");
     story.backup().await;
     let store = story.store(PointSelector::Newest).await;
-    story.fleet.lock().points.clear();
-    story.fleet.lock().bundles.clear();
+    // The reader's lease would keep the coordinator from pruning the backup.
+    story.proxy.inject("ReadBundle", CallFault::Refuse(Code::BundleNotFound), usize::MAX);
+    story.proxy.inject("GetPoint", CallFault::Refuse(Code::PointNotFound), usize::MAX);
     let error = store.read(store.point().manifest, 0, 0).try_next().await.unwrap_err();
     assert_eq!(error.code(), Code::BundleNotFound);
     for part in ["prod-eu@1", "pruned", "strongroom backup list"] {

@@ -1,31 +1,36 @@
 //! Integration tests for restoring a backup into a directory.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::Arc;
 
 use bundle::{BundleIdentity, BundleOrigin, Freshness, Kek, Keyring, SigningKey};
-use bytes::Bytes;
 use point::export::ExportPointStore;
 use point::pin_store::KnownHeads;
 use point::point_store::PointSelector;
 use point::progress::NoProgress;
 use point::restore::{ConflictPolicy, PlanTotals, RestoreAction};
 use point::{DecryptionKey, OpenedPoint};
+use proto::v1;
 use proto_types::{ClusterId, Code, Epoch, LogTime, Sequence};
+use tests::malicious_coordinator::{CallFault, bundle_range};
 
-use crate::fleet::{CLUSTER, CLUSTER_NAME, FLEET};
-use crate::story::{AgentFixture, lines, options, plan, restore, run};
-use crate::tree;
+use super::fixture::{AgentFixture, CLUSTER_NAME, lines, options, plan, restore, run};
+use super::tree;
 
 async fn rich() -> AgentFixture {
+    backed_up(tree::rich).await
+}
+
+async fn backed_up(create_tree: fn(&Path)) -> AgentFixture {
     let mut story = AgentFixture::begin().await;
-    tree::rich(&story.source());
+    create_tree(&story.source());
     story.backup().await;
     story
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_a1_the_recovery_key_alone_opens_everything() {
     let story = rich().await;
     std::fs::remove_dir_all(story.path("state")).unwrap();
@@ -36,7 +41,7 @@ async fn invariant_a1_the_recovery_key_alone_opens_everything() {
     // be compared.
     assert_eq!(point.origin(), BundleOrigin::Unproven(point.signer().fingerprint()));
     assert_eq!(point.freshness(), Some(Freshness::Unproven));
-    assert!(heads.cluster(CLUSTER).is_none(), "an unverified backup is not pinned");
+    assert!(heads.cluster(story.cluster).is_none(), "an unverified backup is not pinned");
     let to = story.path("new/place");
     let report = restore(&point, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
@@ -58,9 +63,9 @@ fn tree_mode(root: &Path, path: &str) -> u32 {
     std::fs::metadata(root.join(path)).unwrap().permissions().mode() & 0o7777
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_again_finds_nothing_to_do() {
-    let story = rich().await;
+    let story = backed_up(tree::rich_and_large).await;
     let to = story.path("to");
     story.restore(1, &to).await;
     let point = story.open(1).await;
@@ -87,7 +92,7 @@ async fn restore_again_finds_nothing_to_do() {
     tree::assert_equal(&story.source(), &to);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_p1_a_conflict_changes_nothing() {
     let story = rich().await;
     let to = story.path("to");
@@ -102,7 +107,7 @@ async fn invariant_p1_a_conflict_changes_nothing() {
     assert_eq!(tree::describe(&to), before);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_p1_safety_file_restores_overwritten_data() {
     let story = rich().await;
     let to = story.path("to");
@@ -136,7 +141,7 @@ async fn invariant_p1_safety_file_restores_overwritten_data() {
     let mut heads = KnownHeads::in_memory();
     let newest = story.store(PointSelector::Newest).await;
     OpenedPoint::open(newest, &story.kek(), &mut heads, &story.env).await.unwrap();
-    assert!(heads.cluster(CLUSTER).unwrap().head.is_some());
+    assert!(heads.cluster(story.cluster).unwrap().head.is_some());
     let kek = story.kek();
     let kept = OpenedPoint::open(Arc::new(store), &kek, &mut heads, &story.env).await.unwrap();
     assert!(kept.is_safety_file());
@@ -147,7 +152,7 @@ async fn invariant_p1_safety_file_restores_overwritten_data() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_with_skip_policy_keeps_differing_files() {
     let story = rich().await;
     let to = story.path("to");
@@ -165,7 +170,7 @@ async fn restore_with_skip_policy_keeps_differing_files() {
     assert_eq!(std::fs::read(to.join("hard")).unwrap(), b"kind: ConfigMap\nname: a\n");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_never_writes_through_a_link_in_the_target() {
     let story = rich().await;
     let outside = story.path("outside");
@@ -191,7 +196,7 @@ async fn restore_never_writes_through_a_link_in_the_target() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_never_removes_a_directory_with_contents() {
     let story = rich().await;
     let to = story.path("to");
@@ -209,7 +214,7 @@ async fn restore_never_removes_a_directory_with_contents() {
     tree::assert_equal(&story.source(), &to);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_of_one_file_reads_little_data() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
@@ -219,37 +224,56 @@ async fn restore_of_one_file_reads_little_data() {
     tree::write(&source, "d/two.yaml", b"another");
     story.backup().await;
     let point = story.open(1).await;
-    story.fleet.lock().read = 0;
+    story.proxy.take_traffic();
     let to = story.path("to");
     let part = options(&to).with_patterns(&["*.yaml"], &["two*"]);
     restore(&point, &part).await.unwrap();
     assert_eq!(std::fs::read(to.join("d/one.yaml")).unwrap(), b"the one that is needed");
     assert!(!to.join("d/two.yaml").exists() && !to.join("big").exists());
-    assert!(story.fleet.lock().read < 1000, "{}", story.fleet.lock().read);
+    let read = story.proxy.take_traffic()["ReadBundle"].response_bytes;
+    assert!(read < 1000, "{read}");
     let none = options(&to).with_patterns(&["*.nothing"], &[]);
     let error = restore(&point, &none).await.unwrap_err();
     assert_eq!(error.code(), Code::NothingMatches);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// Flips a bit in the next `count` ranged reads of the first backup.
+async fn damage_ranges(story: &AgentFixture, mut count: usize) {
+    let mut files = BTreeMap::new();
+    for bundle in story.catalog_entry(1).await.bundles {
+        files.insert(bundle.bundle_id.to_vec(), story.bundle_file(&bundle.bundle_id).await);
+    }
+    story.proxy.respond("ReadBundle", move |request: v1::ReadBundleRequest| {
+        (request.length > 0 && count > 0).then(|| {
+            count -= 1;
+            let mut file = files[&request.bundle_id[..]].clone();
+            file[request.offset as usize + 20] ^= 1;
+            Ok(bundle_range(&file, &request))
+        })
+    });
+}
+
+#[tests::simulated]
 async fn invariant_b3_damaged_copy_falls_back_to_another() {
-    let story = rich().await;
+    let story = backed_up(tree::rich_and_large).await;
     let point = story.open(1).await;
-    story.fleet.lock().faults.damage_ranges = 2;
-    story.fleet.lock().faults.break_reads = vec![100_000, 0];
+    damage_ranges(&story, 2).await;
+    for bytes in [0, 100_000] {
+        story.proxy.inject("ReadBundle", CallFault::BreakResponse(bytes), 1);
+    }
     let to = story.path("to");
     restore(&point, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
 
     // If every copy is damaged, the restore fails and writes no wrong file.
-    story.fleet.lock().faults.damage_ranges = 1000;
+    damage_ranges(&story, usize::MAX).await;
     let to = story.path("never");
     let error = restore(&point, &options(&to)).await.unwrap_err();
     assert_eq!(error.code(), Code::Damaged);
     assert!(!to.join("big").exists());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_failure_reports_the_safety_file_path() {
     let story = rich().await;
     let to = story.path("to");
@@ -270,7 +294,7 @@ async fn restore_failure_reports_the_safety_file_path() {
     assert!(partials(&to).is_empty(), "nothing half written is left behind");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_into_a_locked_target_fails_immediately() {
     let story = rich().await;
     let to = story.path("to");
@@ -287,7 +311,7 @@ async fn restore_into_a_locked_target_fails_immediately() {
     tree::assert_equal(&story.source(), &to);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_reports_a_mismatch_with_the_backup() {
     let story = rich().await;
     let to = story.path("to");
@@ -302,7 +326,7 @@ async fn restore_reports_a_mismatch_with_the_backup() {
     assert_eq!(reports[0].items[0].path, "conf/deep/er/b.yaml");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_keeps_files_created_after_planning() {
     let story = rich().await;
     let to = story.path("to");
@@ -316,7 +340,7 @@ async fn restore_keeps_files_created_after_planning() {
     assert!(partials(&to).is_empty(), "nothing half written is left behind");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_diff_shows_text_and_hides_secrets() {
     let story = rich().await;
     let to = story.path("to");
@@ -342,7 +366,7 @@ async fn restore_diff_shows_text_and_hides_secrets() {
     assert_eq!(big.changes[0], "mode 0777 -> 0400");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn keys_that_are_wrong_fail_before_decryption() {
     let story = rich().await;
     let random = &*story.env.random;
@@ -375,7 +399,7 @@ fn forge(story: &AgentFixture, cluster: ClusterId) {
     let (kek, signing) = (Kek::generate(random), SigningKey::generate(random));
     let keyring = Keyring::create(0, &kek, &signing, LogTime::ZERO, random);
     let identity = BundleIdentity {
-        fleet: FLEET,
+        fleet: story.fleet.id,
         cluster,
         lineage: 0,
         sequence: Sequence::new(1),
@@ -392,22 +416,22 @@ fn forge(story: &AgentFixture, cluster: ClusterId) {
         metadata: Default::default(),
     };
     let none = proto_types::BundleId::ZERO;
-    let (sealed, bytes) =
+    let (_, bytes) =
         bundle::seal_manifest(Vec::new(), &keyring, &identity, none, &manifest, random).unwrap();
-    let id = sealed.id.as_bytes().to_vec();
-    let mut state = story.fleet.lock();
-    state.headers.insert(id.clone(), sealed.header);
-    state.bundles.insert(id.clone(), bytes);
-    state.needs[0].insert(id.clone());
-    state.points[0].manifest_id = Bytes::from(id);
+    let forged = story.serve_forged("manifest", bytes);
+    story.rewrite_backup(1, move |point| {
+        point.manifest_id = forged.bundle_id.clone();
+        point.bundles.push(forged.clone());
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_k3_foreign_and_forged_manifests_are_refused() {
+    let story = rich().await;
     for (cluster, code) in
-        [(ClusterId::from_bytes([9; 16]), Code::WrongCluster), (CLUSTER, Code::BadSignature)]
+        [(ClusterId::from_bytes([9; 16]), Code::WrongCluster), (story.cluster, Code::BadSignature)]
     {
-        let story = rich().await;
+        story.reset_proxy();
         forge(&story, cluster);
         for opener in [story.kek(), story.recovery()] {
             let store = story.store(PointSelector::Newest).await;
@@ -418,7 +442,7 @@ async fn invariant_k3_foreign_and_forged_manifests_are_refused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_k3_rolled_back_manifest_is_rejected() {
     let mut story = rich().await;
     tree::write(&story.source(), "conf/new", b"new");
@@ -427,11 +451,13 @@ async fn invariant_k3_rolled_back_manifest_is_rejected() {
     let store = story.store(PointSelector::Newest).await;
     let point = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
     assert_eq!(point.origin(), BundleOrigin::Proven, "the wrap requires the cluster key");
-    heads.pin(FLEET, CLUSTER, CLUSTER_NAME, *point.signer()).unwrap();
+    heads.pin(story.fleet.id, story.cluster, CLUSTER_NAME, *point.signer()).unwrap();
     heads.save().unwrap();
 
     let mut heads = KnownHeads::load(&story.path("pins.json")).unwrap();
-    story.fleet.lock().faults.offer_instead = Some(1);
+    let first = story.catalog_entry(1).await;
+    let offered = first.clone();
+    story.rewrite_backup(2, move |point| *point = offered.clone());
     let store = story.store(PointSelector::Newest).await;
     let error = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
     assert_eq!(error.err().unwrap().code(), Code::Rollback);
@@ -443,11 +469,10 @@ async fn invariant_k3_rolled_back_manifest_is_rejected() {
     assert_eq!((opened.origin(), opened.freshness()), (BundleOrigin::Proven, None));
 
     // Offer the old manifest under the new sequence number.
-    {
-        let mut state = story.fleet.lock();
-        state.points[1].manifest_id = state.points[0].manifest_id.clone();
-        state.needs[1] = state.needs[0].clone();
-    }
+    story.reset_proxy();
+    story.rewrite_backup(2, move |point| {
+        (point.manifest_id, point.bundles) = (first.manifest_id.clone(), first.bundles.clone());
+    });
     let store = story.store(PointSelector::Newest).await;
     let mut nothing = KnownHeads::in_memory();
     let error = OpenedPoint::open(store, &story.kek(), &mut nothing, &story.env).await;
@@ -456,7 +481,7 @@ async fn invariant_k3_rolled_back_manifest_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspect_verifies_shows_and_compares() {
-    let mut story = rich().await;
+    let mut story = backed_up(tree::rich_and_large).await;
     tree::write(&story.source(), "conf/new", b"new");
     std::fs::remove_file(story.source().join("dangling")).unwrap();
     story.backup().await;
@@ -481,21 +506,18 @@ async fn inspect_verifies_shows_and_compares() {
     assert_eq!(paths(&diff.removed), ["dangling"]);
 
     // A flipped bit is detected without a key.
-    let id = {
-        let mut state = story.fleet.lock();
-        let id = state.needs[1].iter().next().unwrap().clone();
-        let bytes = state.bundles.get_mut(&id).unwrap();
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 4;
-        id
-    };
+    let id = story.catalog_entry(2).await.bundles.remove(0).bundle_id;
+    let mut bytes = story.bundle_file(&id).await;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 4;
+    story.proxy.serve_bundle(id.clone(), bytes);
     let store = story.store(PointSelector::Newest).await;
     let error = point::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await;
     let error = error.unwrap_err();
     assert!(matches!(error.code(), Code::Damaged | Code::BadSignature), "{error} {id:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_gives_the_target_itself_its_mode_and_times() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
@@ -545,7 +567,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     assert_eq!(tree_mode(&theirs, "."), 0o755);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_plan_lists_differing_attributes() {
     let story = rich().await;
     let to = story.path("to");
@@ -587,7 +609,7 @@ fn access_list() -> Vec<u8> {
     2_u32.to_le_bytes().into_iter().chain(entries).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_recreates_lost_acls_and_capabilities() {
     let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "shared", b"for two");
@@ -627,7 +649,7 @@ async fn restore_recreates_lost_acls_and_capabilities() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn restore_sets_attributes_of_all_hard_links() {
     let story = rich().await;
     let to = story.path("to");

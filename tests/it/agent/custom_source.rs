@@ -13,8 +13,8 @@ use point::source::{
 use proto::v1::{self, ProofState};
 use proto_types::Code;
 
-use crate::story::AgentFixture;
-use crate::tree;
+use super::fixture::AgentFixture;
+use super::tree;
 
 const RECORD_BYTES: usize = 50_000;
 
@@ -120,7 +120,7 @@ async fn restored(story: &AgentFixture, point: &v1::Point) -> Option<KeyAndState
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn seam_state_and_key_commit_together_only_when_verified() {
     use ProofState::{Failed, Proved, Unproved};
     let (mut story, safe) = begin().await;
@@ -144,7 +144,7 @@ async fn seam_state_and_key_commit_together_only_when_verified() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn seam_stream_uploads_only_the_changed_record() {
     let (mut story, safe) = begin().await;
     story.backup().await;

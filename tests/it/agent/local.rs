@@ -1,32 +1,23 @@
 //! Integration tests for the agent's local gRPC API on its Unix socket.
 
-use std::time::{Duration, Instant};
-
 use agent::AgentError;
-use proto::channel::unix_channel;
+use proto::channel::local_channel;
 use proto::v1;
 use proto::v1::local_agent_client::LocalAgentClient;
 use proto_types::Code;
+use tests::malicious_coordinator::CallFault;
+use tests::ports::Port;
+use tests::until;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use crate::story::AgentFixture;
-use crate::tree;
-
-async fn until<T>(what: &str, mut fact: impl AsyncFnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = fact().await {
-            return found;
-        }
-        assert!(started.elapsed() < Duration::from_secs(120), "{what} did not come");
-        tokio::task::yield_now().await;
-    }
-}
+use super::fixture::AgentFixture;
+use super::tree;
 
 async fn connect(story: &AgentFixture) -> LocalAgentClient<Channel> {
     let socket = story.path("state/agent.sock");
-    let channel = until("the socket", async || unix_channel(&socket).await.ok()).await;
+    let channel =
+        until("the socket", async || local_channel(tests::env().net, &socket).await.ok()).await;
     let mut client = LocalAgentClient::new(channel);
     until("the session", async || {
         let status = client.get_agent_status(v1::GetAgentStatusRequest {}).await.unwrap();
@@ -101,7 +92,8 @@ async fn local_socket_with_a_long_path_answers() {
     config.socket = directory.join("agent.sock");
     let (socket, stop) = (config.socket.clone(), CancellationToken::new());
     let running = tokio::spawn(agent::run(config, story.env.clone(), stop.clone()));
-    let channel = until("the socket", async || unix_channel(&socket).await.ok()).await;
+    let channel =
+        until("the socket", async || local_channel(tests::env().net, &socket).await.ok()).await;
     let mut client = LocalAgentClient::new(channel);
     let stream = client.backup_now(v1::BackupNowRequest::default()).await.unwrap().into_inner();
     assert_eq!(last(stream).await.unwrap().1.sequence, 1);
@@ -110,7 +102,7 @@ async fn local_socket_with_a_long_path_answers() {
     assert!(!socket.exists());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn local_backup_is_exclusive_and_interrupted_by_stop() {
     let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "big", &tree::noise(1 << 20, 1));
@@ -131,11 +123,11 @@ async fn local_backup_is_exclusive_and_interrupted_by_stop() {
     let error = last(stream).await.unwrap_err();
     assert_eq!(code(error), Code::Unavailable);
     running.await.unwrap().unwrap();
-    assert!(story.fleet.lock().points.is_empty(), "nothing was committed");
+    assert!(story.backups().await.is_empty(), "nothing was committed");
 }
 
 /// A requested backup must capture the current state, which a running backup may have missed.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn local_backup_now_queues_behind_an_automatic_backup() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "conf", b"a = 1");
@@ -171,7 +163,7 @@ async fn local_backup_now_queues_behind_an_automatic_backup() {
     running.await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn local_errors_reach_caller_and_stale_epoch_stops_agent() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "conf", b"a = 1");
@@ -184,27 +176,26 @@ async fn local_errors_reach_caller_and_stale_epoch_stops_agent() {
     assert!(error.message().contains(story.source().to_str().unwrap()), "{error}");
     assert_eq!(code(error), Code::LocalIo);
     let out_of_reach = ("source-out-of-reach".to_owned(), "directory".to_owned());
-    assert!(story.fleet.lock().findings.contains_key(&out_of_reach));
+    assert!(story.findings().await.contains_key(&out_of_reach));
     std::fs::rename(story.path("gone"), story.source()).unwrap();
     let (_, point) = last(client.backup_now(request).await.unwrap().into_inner()).await.unwrap();
     assert_eq!(point.sequence, 2);
-    assert!(story.fleet.lock().findings.is_empty());
+    assert!(story.findings().await.is_empty());
 
-    story.fleet.lock().epoch += 1;
+    story.activate_other_agent().await;
     let error = last(client.backup_now(request).await.unwrap().into_inner()).await.unwrap_err();
     assert_eq!(code(error), Code::StaleEpoch);
     let error = running.await.unwrap().unwrap_err();
     assert_eq!(error.code(), Code::StaleEpoch);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn local_agent_tolerates_an_unreachable_coordinator() {
     let mut story = AgentFixture::begin().await;
     story.engine = None;
     let mut config = story.config();
-    // Use a port that was just free, so nothing is listening on it.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    config.coordinators.insert(0, free.to_string());
+    let unused = Port::reserve();
+    config.coordinators.insert(0, unused.address());
     let stop = CancellationToken::new();
     let running = tokio::spawn(agent::run(config, story.env.clone(), stop.clone()));
     let mut client = connect(&story).await;
@@ -214,23 +205,24 @@ async fn local_agent_tolerates_an_unreachable_coordinator() {
     running.await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn local_agent_retries_rejected_sessions() {
     let mut story = AgentFixture::begin().await;
     // These errors occur before the fleet is restored, while a certificate is expired, and after a
     // session expires.
-    story.fleet.lock().faults.refuse_sessions =
-        vec![Code::Unauthenticated, Code::ClusterNotFound, Code::SessionExpired];
+    for code in [Code::SessionExpired, Code::ClusterNotFound, Code::Unauthenticated] {
+        story.proxy.inject("OpenAgentSession", CallFault::Refuse(code), 1);
+    }
     let (stop, running) = start(&mut story);
     let mut client = connect(&story).await;
-    assert!(story.fleet.lock().faults.refuse_sessions.is_empty());
+    assert!(!story.proxy.has_pending_faults());
     let request = v1::BackupNowRequest::default();
     last(client.backup_now(request).await.unwrap().into_inner()).await.unwrap();
     stop.cancel();
     running.await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn local_backup_now_reports_why_it_waits() {
     let mut story = AgentFixture::begin().await;
     // Too large to be sent inline with the commit.
@@ -238,14 +230,14 @@ async fn local_backup_now_reports_why_it_waits() {
     let (stop, running) = start(&mut story);
     let mut client = connect(&story).await;
     // Reject uploads until the progress stream reports the cause.
-    story.fleet.lock().faults.refuse_uploads = vec![Code::NoSpace; 10_000];
+    story.proxy.inject("UploadBundle", CallFault::Refuse(Code::NoSpace), usize::MAX);
     let request = v1::BackupNowRequest::default();
     let mut stream = client.backup_now(request).await.unwrap().into_inner();
     let mut reasons = Vec::new();
     let mut point = None;
     while let Some(message) = stream.message().await.unwrap() {
-        if message.waits_for.contains("refused by the test") {
-            story.fleet.lock().faults.refuse_uploads.clear();
+        if message.waits_for.contains("injected by the test") {
+            story.reset_proxy();
         }
         reasons.push(message.waits_for);
         point = message.point;
@@ -253,7 +245,7 @@ async fn local_backup_now_reports_why_it_waits() {
     reasons.dedup();
     assert_eq!(point.unwrap().sequence, 1);
     assert_eq!(
-        reasons.iter().map(|why| why.contains("refused by the test")).max(),
+        reasons.iter().map(|why| why.contains("injected by the test")).max(),
         Some(true),
         "{reasons:?}"
     );
@@ -262,7 +254,7 @@ async fn local_backup_now_reports_why_it_waits() {
     running.await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn local_two_agents_in_one_directory_are_refused() {
     let mut story = AgentFixture::begin().await;
     let (stop, running) = start(&mut story);

@@ -3,21 +3,24 @@
 //! trigger the changes, so the timing is deterministic.
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use agent::backup::{BackupError, BackupRequest};
+use agent::backup::{BackupError, BackupRequest, Engine};
 use bundle::Kek;
 use point::pin_store::KnownHeads;
 use point::point_store::PointSelector;
 use point::progress::{Phase, Progress, ProgressEvent};
 use point::{DecryptionKey, OpenedPoint};
 use proto::v1;
-use proto_types::env::{Clock, SystemClock, SystemRandom};
-use proto_types::{Code, LogTime};
+use proto_types::Code;
+use proto_types::env::SystemRandom;
+use tests::malicious_coordinator::CallFault;
+use tokio::sync::Notify;
 
-use crate::story::{AgentFixture, options, restore};
-use crate::tree;
+use super::fixture::{AgentFixture, CLUSTER_NAME, options, restore};
+use super::tree;
 
 /// Runs a callback once, when a backup reaches a phase.
 struct PhaseHook<F>(Phase, AtomicBool, F);
@@ -31,7 +34,7 @@ impl<F: Fn() + Send + Sync + 'static> Progress for PhaseHook<F> {
 }
 
 async fn backup_with(
-    story: &mut AgentFixture,
+    engine: &mut Option<Engine>,
     phase: Phase,
     work: impl Fn() + Send + Sync + 'static,
 ) -> Result<v1::Point, BackupError> {
@@ -39,9 +42,39 @@ async fn backup_with(
     // With a bandwidth limit, even a small backup is uploaded before its commit.
     let limit_bytes_per_second = if phase == Phase::Uploading { 1 << 30 } else { 0 };
     let request = BackupRequest { limit_bytes_per_second, ..BackupRequest::default() };
-    let result = story.engine.as_mut().unwrap().run(request, at.clone()).await;
+    let engine = engine.as_mut().unwrap();
+    let result = engine.run(request, at.clone()).await;
+    engine.wait_for_caching().await;
     assert!(at.1.load(Ordering::SeqCst), "the backup came to {}", phase.as_str());
     result
+}
+
+/// Runs a backup, and suspends it in `phase` until `work` has finished.
+async fn backup_suspended_for<T>(
+    story: &mut AgentFixture,
+    phase: Phase,
+    work: impl AsyncFnOnce(&AgentFixture) -> T,
+) -> Result<v1::Point, BackupError> {
+    let (mut engine, reached) = (story.engine.take(), Arc::new(Notify::new()));
+    let notify = reached.clone();
+    let result = {
+        let mut backup = pin!(backup_with(&mut engine, phase, move || notify.notify_one()));
+        tokio::select! {
+            biased;
+            () = reached.notified() => work(story).await,
+            result = &mut backup => panic!("the backup ended early: {result:?}"),
+        };
+        backup.await
+    };
+    story.engine = engine;
+    result
+}
+
+/// Requests a new cluster key, and optionally a new data key.
+async fn request_rotation(story: &AgentFixture, dek: bool) {
+    let (write_id, cluster_name) = (Some(story.admin.write_id()), CLUSTER_NAME.to_owned());
+    let request = v1::OrderKeysRequest { write_id, cluster_name, kek: true, dek };
+    story.keys_client().order_keys(request).await.unwrap();
 }
 
 /// Asserts that the stored KEK restores the newest backup, and that its keyring decrypts every
@@ -78,7 +111,7 @@ fn kek_path(story: &AgentFixture) -> PathBuf {
     story.path("state/kek.key")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_manually_replaced_kek_decrypts_next_backup() {
     let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
@@ -90,70 +123,57 @@ async fn invariant_b4_manually_replaced_kek_decrypts_next_backup() {
         let (path, text) = (kek_path(&story), Kek::generate(&SystemRandom).to_text().to_string());
         let written = text.clone();
         let point =
-            backup_with(&mut story, phase, move || std::fs::write(&path, &written).unwrap()).await;
+            backup_with(&mut story.engine, phase, move || std::fs::write(&path, &written).unwrap())
+                .await;
         point.unwrap();
         assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), text, "it is kept");
         assert_every_point_decrypts(&story).await;
     }
     let key = ("store-secret-changed".to_owned(), String::new());
-    assert!(story.fleet.lock().findings.contains_key(&key));
+    assert!(story.findings().await.contains_key(&key));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_kek_lost_during_upload_is_regenerated() {
     let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     write_source(&story, "second");
     let path = kek_path(&story);
-    backup_with(&mut story, Phase::Uploading, move || std::fs::remove_file(&path).unwrap())
+    backup_with(&mut story.engine, Phase::Uploading, move || std::fs::remove_file(&path).unwrap())
         .await
         .unwrap();
     assert_every_point_decrypts(&story).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_rotation_requested_mid_backup_applies_next() {
     let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
     write_source(&story, "second");
-    let state = story.fleet.state.clone();
-    let orders = v1::KeyOrders { kek: 1, kek_done: 0, dek: 1, dek_done: 0 };
-    let point = backup_with(&mut story, Phase::Sealing, move || {
-        state.lock().unwrap().orders = orders;
+    let point = backup_suspended_for(&mut story, Phase::Sealing, async |story| {
+        request_rotation(story, true).await;
     });
     let point = point.await.unwrap();
     assert_eq!(point.sequence, 3, "the order is fulfilled at once, with a point of its own");
     assert!(!point.unchanged);
     assert_ne!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
     assert!(!story.path("state/kek.next").exists());
-    let done = story.fleet.lock().orders;
+    let done = story.key_status().await.orders.unwrap();
     assert_eq!((done.kek_done, done.dek_done), (1, 1));
     assert_every_point_decrypts(&story).await;
     assert!(story.backup().await.unchanged, "once ordered, once done");
 }
 
-/// The system clock, advanced by a number of milliseconds.
-struct OffsetClock(u64);
-
-impl Clock for OffsetClock {
-    fn now(&self) -> LogTime {
-        SystemClock.now().plus_millis(self.0)
-    }
-    fn elapsed_millis(&self) -> u64 {
-        SystemClock.elapsed_millis()
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn data_key_rotates_after_thirty_days() {
     let mut story = AgentFixture::begin().await;
     write_source(&story, "at first");
     let mut key_bundles = Vec::new();
-    for (days, content) in [(0, "first"), (29, "second"), (31, "third"), (32, "fourth")] {
-        story.env.clock = Arc::new(OffsetClock(days * 24 * 3_600_000));
+    for (days, content) in [(0, "first"), (29, "second"), (2, "third"), (1, "fourth")] {
+        story.advance_clock_days(days);
         story.start_agent();
         // Do not change a secret, because that alone would require a new key bundle.
         tree::write(&story.source(), "conf/a.yaml", content.as_bytes());
@@ -167,20 +187,16 @@ async fn data_key_rotates_after_thirty_days() {
 
 /// Another agent becomes active just before this one commits a rotated KEK. The rotation has no
 /// effect, and the stored KEK still decrypts the newest backup (E1).
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_fenced_agent_changes_no_key() {
     let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
-    story.fleet.lock().orders = v1::KeyOrders { kek: 1, ..v1::KeyOrders::default() };
+    request_rotation(&story, false).await;
     story.start_agent();
-    let state = story.fleet.state.clone();
-    let fenced = backup_with(&mut story, Phase::Uploading, move || {
-        let mut state = state.lock().unwrap();
-        state.epoch += 1;
-        state.active = vec![7; 16];
-    });
+    let fenced =
+        backup_suspended_for(&mut story, Phase::Uploading, AgentFixture::activate_other_agent);
     assert_eq!(fenced.await.unwrap_err().code(), Code::StaleEpoch);
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
     assert_every_point_decrypts(&story).await;
@@ -194,21 +210,18 @@ async fn invariant_b4_fenced_agent_changes_no_key() {
 
 /// A rotation is committed, but the response is lost or the agent crashes before it promotes the
 /// new KEK.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
     let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
-    {
-        let mut state = story.fleet.lock();
-        state.orders = v1::KeyOrders { kek: 1, ..v1::KeyOrders::default() };
-        state.faults.lose_commit_answers = 1000;
-    }
+    request_rotation(&story, false).await;
+    story.proxy.inject("CommitPoint", CallFault::LoseResponse(Code::Unavailable), usize::MAX);
     story.start_agent();
     assert!(story.try_backup(false).await.is_err(), "the answer is lost for good");
-    assert_eq!(story.fleet.lock().points.len(), 2, "and the point is there");
-    story.fleet.lock().faults.lose_commit_answers = 0;
+    assert_eq!(story.backups().await.len(), 2, "and the point is there");
+    story.reset_proxy();
     assert_every_point_decrypts(&story).await;
     story.backup().await;
     let after = std::fs::read_to_string(kek_path(&story)).unwrap();
@@ -219,10 +232,10 @@ async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
     story.engine = None;
     std::fs::rename(kek_path(&story), story.path("state/kek.next")).unwrap();
     std::fs::write(kek_path(&story), &before).unwrap();
-    let points = story.fleet.lock().points.len();
+    let points = story.backups().await.len();
     story.start_agent();
     assert!(story.backup().await.unchanged, "nothing has to be sealed for it");
-    assert_eq!(story.fleet.lock().points.len(), points + 1);
+    assert_eq!(story.backups().await.len(), points + 1);
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), after);
     assert!(!story.path("state/kek.next").exists());
     assert_every_point_decrypts(&story).await;
@@ -238,7 +251,7 @@ async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
 }
 
 /// The agent encrypts nothing to a recovery key that the coordinators substitute (K3).
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
@@ -246,7 +259,6 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     let random = &SystemRandom;
     let (stranger, other) =
         (bundle::RecoverySecret::generate(random), bundle::RecoverySecret::generate(random));
-    story.fleet.lock().recovery = Some(stranger.public());
     let pinned = point::files::load_recovery_public(&story.path("recovery.pub")).unwrap();
     let former = |key: bundle::RecoveryPublic, signature: [u8; 64]| v1::FormerRecoveryKey {
         hpke: key.hpke.to_vec().into(),
@@ -254,7 +266,7 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
         signature: signature.to_vec().into(),
         ..v1::FormerRecoveryKey::default()
     };
-    let fleet = crate::fleet::FLEET;
+    let fleet = story.fleet.id;
     let elsewhere = proto_types::FleetId::from_bytes([9; 16]);
     let own = point::files::load_recovery_secret(&story.path("recovery.key")).unwrap();
     for (what, chain) in [
@@ -276,17 +288,33 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
             ],
         ),
     ] {
-        story.fleet.lock().former = chain;
+        let offered = stranger.public();
+        story.rewrite_session(move |session| {
+            session.recovery_hpke = offered.hpke.to_vec().into();
+            session.recovery_signing = offered.signing.to_vec().into();
+            session.former_recovery_keys = chain.clone();
+        });
         story.start_agent();
         let refused = story.try_backup(true).await.unwrap_err();
         assert_eq!(refused.code(), Code::WrongKey, "{what}: {refused}");
     }
-    assert_eq!(story.fleet.lock().points.len(), 1);
+    assert_eq!(story.backups().await.len(), 1);
     // A key signed by the pinned key through one intermediate key is accepted.
-    story.fleet.lock().former = vec![
+    story.reset_proxy();
+    let request = v1::RotateRecoveryRequest {
+        write_id: Some(story.admin.write_id()),
+        hpke: stranger.public().hpke.to_vec().into(),
+        signing: stranger.public().signing.to_vec().into(),
+        signature: own.sign_successor(fleet, &stranger.public()).to_vec().into(),
+        ..Default::default()
+    };
+    story.keys_client().rotate_recovery(request).await.unwrap();
+    // A second real rotation would have to wait until the first one has finished.
+    let chain = vec![
         former(pinned, own.sign_successor(fleet, &other.public())),
         former(other.public(), other.sign_successor(fleet, &stranger.public())),
     ];
+    story.rewrite_session(move |session| session.former_recovery_keys = chain.clone());
     story.start_agent();
     write_source(&story, "second");
     story.backup().await;
@@ -294,14 +322,14 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     let opener = DecryptionKey::Recovery(stranger);
     OpenedPoint::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await.unwrap();
     // The agent remembers the new key, so the chain is no longer required.
-    story.fleet.lock().former = vec![];
+    story.rewrite_session(|session| session.former_recovery_keys.clear());
     story.start_agent();
     assert!(story.backup().await.unchanged);
 }
 
-/// Simulates a malicious coordinator that replaces the newest key bundle with its own keyring, for
-/// this cluster or another. The keyring is wrapped to the fleet's recovery key and an arbitrary
-/// KEK.
+/// Simulates a malicious coordinator that replaces the first backup's key bundle with its own
+/// keyring, for this cluster or another. The keyring is wrapped to the fleet's recovery key and an
+/// arbitrary KEK.
 fn replace_keys(
     story: &AgentFixture,
     cluster: proto_types::ClusterId,
@@ -312,15 +340,12 @@ fn replace_keys(
     let kek = Kek::generate(random);
     let now = proto_types::LogTime::from_millis(1_790_000_000_000);
     let keyring = bundle::Keyring::create(0, &kek, signing, now, random);
-    let mut state = story.fleet.lock();
-    let state = &mut *state;
-    let point = state.points.last_mut().unwrap();
     let identity = bundle::BundleIdentity {
-        fleet: crate::fleet::FLEET,
+        fleet: story.fleet.id,
         cluster,
         lineage: 0,
-        sequence: proto_types::Sequence::new(point.sequence),
-        epoch: proto_types::Epoch::new(point.epoch),
+        sequence: proto_types::Sequence::new(1),
+        epoch: proto_types::Epoch::new(1),
         created: now,
     };
     let none = proto_types::BundleId::ZERO;
@@ -328,7 +353,7 @@ fn replace_keys(
     let (keys, content_key, key_bytes) =
         bundle::seal_key_bundle(Vec::new(), &keyring, &secrets, &identity, none, &recovery, random)
             .unwrap();
-    let (wraps, wraps_bytes) = bundle::seal_wraps(
+    let (_, wraps_bytes) = bundle::seal_wraps(
         Vec::new(),
         &keyring,
         &content_key,
@@ -338,49 +363,42 @@ fn replace_keys(
         random,
     )
     .unwrap();
-    let needs = state.needs.last_mut().unwrap();
-    needs.remove(&point.key_bundle_id[..]);
-    needs.remove(&point.wraps_id[..]);
-    for (id, bytes) in [(keys.id, key_bytes), (wraps.id, wraps_bytes)] {
-        let header =
-            proto_types::SignedHeader::from_tail(&bytes, bytes.len() as u64).expect("just sealed");
-        let id = id.as_bytes().to_vec();
-        needs.insert(id.clone());
-        state.headers.insert(id.clone(), header);
-        state.bundles.insert(id, bytes);
-    }
-    point.key_bundle_id = keys.id.as_bytes().to_vec().into();
-    point.wraps_id = wraps.id.as_bytes().to_vec().into();
+    let (keys, wraps) =
+        (story.serve_forged("key", key_bytes), story.serve_forged("wraps", wraps_bytes));
+    story.rewrite_backup(1, move |point| {
+        point.bundles.retain(|bundle| bundle.kind != keys.kind && bundle.kind != wraps.kind);
+        point.bundles.extend([keys.clone(), wraps.clone()]);
+        (point.key_bundle_id, point.wraps_id) = (keys.bundle_id.clone(), wraps.bundle_id.clone());
+    });
 }
 
 /// If a coordinator substitutes its own key bundle or another cluster's, the agent neither builds
 /// on it nor starts a new lineage, and a reader gets an error (K3).
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_k3_forged_key_bundle_is_detected() {
     let stranger = bundle::SigningKey::generate(&SystemRandom);
     let elsewhere = proto_types::ClusterId::from_bytes([9; 16]);
-    for (cluster, own_key, expected) in
-        [(crate::fleet::CLUSTER, false, Code::BadSignature), (elsewhere, true, Code::WrongCluster)]
-    {
+    for (own_key, expected) in [(false, Code::BadSignature), (true, Code::WrongCluster)] {
         let mut story = AgentFixture::begin().await;
         write_source(&story, "first");
         story.backup().await;
         let path = story.path("state/signing.key");
         let text = std::fs::read_to_string(path).unwrap();
         let own = bundle::SigningKey::from_text(&text).unwrap();
-        replace_keys(&story, cluster, if own_key { &own } else { &stranger });
+        let (cluster, signing) =
+            if own_key { (elsewhere, &own) } else { (story.cluster, &stranger) };
+        replace_keys(&story, cluster, signing);
         // Delete the agent's cache.
         std::fs::remove_dir_all(story.path("state/cache")).unwrap();
         story.start_agent();
         write_source(&story, "second");
         let refused = story.try_backup(false).await.unwrap_err();
         assert_eq!(refused.code(), expected, "{refused}");
-        assert_eq!(story.fleet.lock().points.len(), 1, "nothing is built on it");
+        assert_eq!(story.backups().await.len(), 1, "nothing is built on it");
         assert!(!story.path("state/notices").exists(), "no key of its own was given up for it");
         // A reader with a pinned signing key and the matching recovery key also detects it.
         let mut heads = KnownHeads::in_memory();
-        let id = crate::fleet::CLUSTER;
-        heads.pin(crate::fleet::FLEET, id, crate::fleet::CLUSTER_NAME, own.public()).unwrap();
+        heads.pin(story.fleet.id, story.cluster, CLUSTER_NAME, own.public()).unwrap();
         let store = story.store(PointSelector::Newest).await;
         let opened = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
         let error = opened.err().unwrap();

@@ -1,96 +1,98 @@
 //! Integration tests for interrupted and rejected uploads and commits.
 
 use proto_types::Code;
+use tests::malicious_coordinator::CallFault;
+use tests::{Agent, Fleet};
 
-use crate::story::AgentFixture;
-use crate::tree;
+use super::fixture::AgentFixture;
+use super::tree;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn upload_resumes_after_repeated_interruptions() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::write(&source, "big", &tree::noise(8 << 20, 5));
     // The largest bundle's upload breaks each time it starts. Small bundles may use up some of
     // these faults.
-    story.fleet.lock().faults.break_uploads = vec![3 << 20, 3 << 20, 3 << 20, 3 << 20];
+    story.proxy.inject("UploadBundle", CallFault::BreakRequest(3 << 20), 4);
     let point = story.backup().await;
     assert_eq!(point.sequence, 1);
+    assert!(story.take_calls().contains_key("GetUploadOffset"), "an upload was resumed");
     let copy = story.path("copy");
     story.restore(1, &copy).await;
     tree::assert_equal(&source, &copy);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn upload_resumes_at_the_same_node_without_sending_again() {
     let mut story = AgentFixture::begin().await;
-    story.fleet.addresses.truncate(1);
-    story.start_agent();
     tree::write(&story.source(), "big", &tree::noise(8 << 20, 5));
-    story.fleet.lock().faults.break_uploads = vec![5 << 20; 4];
+    story.proxy.inject("UploadBundle", CallFault::BreakRequest(5 << 20), 4);
     story.backup().await;
-    let uploaded = story.fleet.lock().uploaded;
+    let traffic = story.proxy.take_traffic();
+    assert!(traffic.contains_key("GetUploadOffset"), "an upload was resumed");
+    let uploaded = traffic["UploadBundle"].request_bytes;
     assert!(uploaded < (8 << 20) + 100_000, "sent {uploaded} bytes for 8 MiB");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn upload_moves_on_when_a_coordinator_dies() {
-    let mut story = AgentFixture::begin().await;
-    tree::write(&story.source(), "big", &tree::noise(4 << 20, 5));
-    story.backup().await;
-    story.fleet.nodes[0].abort();
-    tree::write(&story.source(), "big", &tree::noise(4 << 20, 6));
-    assert_eq!(story.backup().await.sequence, 2);
+    let mut fleet = Fleet::start().await;
+    let source = fleet.scratch("source");
+    tree::write(&source, "big", &tree::noise(1 << 20, 5));
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+    // The agent uses the first configured coordinator until it fails.
+    fleet.node_mut(1).kill();
+    tree::write(&source, "big", &tree::noise(1 << 20, 6));
+    assert_eq!(agent.try_backup().await.success().json()["sequence"], 2);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn upload_rejection_fails_cleanly_and_next_backup_succeeds() {
     let mut story = AgentFixture::begin().await;
     // Too large to be sent inline with the commit.
     tree::write(&story.source(), "a", &tree::noise(32 << 10, 1));
-    story.fleet.lock().faults.refuse_uploads = vec![Code::PermissionDenied; 4];
+    story.proxy.inject("UploadBundle", CallFault::Refuse(Code::PermissionDenied), usize::MAX);
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
-    assert_eq!(story.fleet.take_calls()["end_upload"], 1, "the lease is given up");
-    assert!(story.fleet.lock().points.is_empty());
-    story.fleet.lock().faults.refuse_uploads.clear();
+    assert_eq!(story.take_calls()["EndUpload"], 1, "the lease is given up");
+    assert!(story.backups().await.is_empty());
+    story.reset_proxy();
     assert_eq!(story.backup().await.sequence, 1);
     let spool = std::fs::read_dir(story.path("state/spool")).unwrap().count();
     assert_eq!(spool, 0, "nothing is left in the spool");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn upload_restarts_immediately_after_lease_expiry() {
     let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "a", &tree::noise(32 << 10, 1));
-    story.fleet.lock().faults.refuse_uploads = vec![Code::LeaseGone];
+    story.proxy.inject("UploadBundle", CallFault::Refuse(Code::LeaseGone), 1);
     assert_eq!(story.backup().await.sequence, 1);
-    assert_eq!(story.fleet.take_calls()["open_upload"], 2);
+    assert_eq!(story.take_calls()["OpenUpload"], 2);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn commit_with_lost_response_is_applied_once() {
     let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "a", b"b");
-    story.fleet.lock().faults.lose_commit_answers = 2;
+    story.proxy.inject("CommitPoint", CallFault::LoseResponse(Code::Unavailable), 2);
     assert_eq!(story.backup().await.sequence, 1);
-    assert_eq!(story.fleet.lock().points.len(), 1);
+    assert_eq!(story.backups().await.len(), 1);
     assert_eq!(story.backup().await.sequence, 2);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_e1_agent_does_not_reclaim_epoch_after_error() {
     let mut story = AgentFixture::begin().await;
     story.backup().await;
     tree::write(&story.source(), "a", &tree::noise(32 << 10, 1));
-    story.fleet.lock().faults.refuse_uploads = vec![Code::LeaseGone; 4];
+    story.proxy.inject("UploadBundle", CallFault::Refuse(Code::LeaseGone), usize::MAX);
     story.try_backup(false).await.unwrap_err();
-    story.fleet.lock().faults.refuse_uploads.clear();
+    story.reset_proxy();
     // Another agent of the cluster becomes active in the meantime.
-    {
-        let mut state = story.fleet.lock();
-        state.epoch += 1;
-        state.active = vec![1; 16];
-    }
+    let epoch = story.activate_other_agent().await;
     assert_eq!(story.try_backup(false).await.unwrap_err().code(), Code::StaleEpoch);
-    assert_eq!(story.fleet.lock().active, [1; 16]);
+    assert_eq!(story.key_status().await.cluster.unwrap().epoch, epoch);
 }

@@ -11,8 +11,8 @@ use point::point_store::PointSelector;
 use point::progress::NoProgress;
 use proto_types::Code;
 
-use crate::story::{AgentFixture, options, restore};
-use crate::tree;
+use super::fixture::{AgentFixture, options, restore};
+use super::tree;
 
 async fn exported(story: &AgentFixture, out: &Path) {
     let store = story.store(PointSelector::Newest).await;
@@ -42,7 +42,7 @@ async fn invariant_a1_an_export_restores_with_no_coordinator() {
     assert!(!second.base_manifest_id.is_empty());
     let file = story.path("point.strongroom");
     exported(&story, &file).await;
-    story.fleet.nodes.iter().for_each(tokio::task::JoinHandle::abort);
+    story.fleet.node_mut(1).kill();
 
     let store = Arc::new(ExportPointStore::open(&file, &story.env).await.unwrap());
     let mut heads = KnownHeads::in_memory();
@@ -79,11 +79,10 @@ async fn export_is_a_checksummed_tar_and_never_overwrites() {
     let again = write_export(&store, &file, &story.env, Arc::new(NoProgress)).await;
     assert!(matches!(again, Err(ExportError::Exists { .. })));
     // A damaged bundle on the coordinators fails the export and leaves no file.
-    {
-        let mut state = story.fleet.lock();
-        for bytes in state.bundles.values_mut() {
-            bytes[30] ^= 1;
-        }
+    for bundle in story.catalog_entry(1).await.bundles {
+        let mut bytes = story.bundle_file(&bundle.bundle_id).await;
+        bytes[30] ^= 1;
+        story.proxy.serve_bundle(bundle.bundle_id, bytes);
     }
     let out = story.path("never");
     let error = write_export(&store, &out, &story.env, Arc::new(NoProgress)).await.unwrap_err();
@@ -220,15 +219,15 @@ async fn export_damage_loses_only_the_reported_items() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_that_is_some_other_file_is_refused() {
-    let story = small().await;
-    let file = story.path("some");
+    let (directory, env) = (tempfile::tempdir().unwrap(), tests::env());
+    let file = directory.path().join("some");
     for bytes in [vec![], b"text".to_vec(), vec![7; 4096], vec![0; 4096]] {
         std::fs::write(&file, &bytes).unwrap();
-        let error = ExportPointStore::open(&file, &story.env).await.err().unwrap();
+        let error = ExportPointStore::open(&file, &env).await.err().unwrap();
         assert_eq!(error.code(), Code::Damaged, "{error}");
         assert!(error.to_string().contains("some"), "{error}");
     }
-    let missing = ExportPointStore::open(&story.path("none"), &story.env).await.err().unwrap();
+    let missing = ExportPointStore::open(&directory.path().join("none"), &env).await.err().unwrap();
     assert_eq!(missing.code(), Code::LocalIo);
 }
 
@@ -237,7 +236,7 @@ async fn export_that_is_some_other_file_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn export_of_version_1_stays_readable() {
     proto::tls::install_crypto_provider();
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/export");
     let env = proto::env::Env::system();
     let opener = point::DecryptionKey::from_recovery_file(&fixtures.join("recovery.key")).unwrap();
     let store = ExportPointStore::open(&fixtures.join("export-v1.tar"), &env).await.unwrap();

@@ -9,9 +9,20 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+pub(crate) use tests::crash_points::noise;
+
 /// Creates a tree with unusual names, symlinks, hard links, sparse files, modes, timestamps,
 /// extended attributes and secrets.
 pub(crate) fn rich(root: &Path) {
+    rich_with_unit(root, 32 << 10);
+}
+
+/// Like [`rich`], but the big file and the sparse file's holes span several blobs.
+pub(crate) fn rich_and_large(root: &Path) {
+    rich_with_unit(root, 1 << 20);
+}
+
+fn rich_with_unit(root: &Path, unit_bytes: u64) {
     fs::create_dir_all(root.join("conf/deep/er")).unwrap();
     fs::create_dir_all(root.join("secrets")).unwrap();
     fs::create_dir(root.join("empty")).unwrap();
@@ -29,11 +40,11 @@ pub(crate) fn rich(root: &Path) {
     fs::hard_link(root.join("conf/a.yaml"), root.join("hard")).unwrap();
     fs::hard_link(root.join("conf/a.yaml"), root.join("conf/deep/hard2")).unwrap();
     let mut sparse = fs::File::create(root.join("sparse")).unwrap();
-    sparse.seek(SeekFrom::Start(3 << 20)).unwrap();
+    sparse.seek(SeekFrom::Start(3 * unit_bytes)).unwrap();
     sparse.write_all(b"data in the middle").unwrap();
-    sparse.set_len(9 << 20).unwrap();
+    sparse.set_len(9 * unit_bytes).unwrap();
     drop(sparse);
-    write(root, "big", &noise(2_500_000, 1));
+    write(root, "big", &noise(unit_bytes as usize * 12 / 5, 1));
     mode(root, "conf/a.yaml", 0o640);
     mode(root, "conf/zero", 0o4755);
     mode(root, "big", 0o400);
@@ -45,20 +56,6 @@ pub(crate) fn rich(root: &Path) {
     times(root, "conf", 1_000_000_000, 5);
     times(root, "empty", 0, 0);
     set_mtime(&root.join("big"), UNIX_EPOCH - Duration::from_secs(1000));
-}
-
-/// Returns deterministic, incompressible bytes.
-pub(crate) fn noise(len: usize, seed: u64) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut bytes = Vec::with_capacity(len + 8);
-    while bytes.len() < len {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
-    }
-    bytes.truncate(len);
-    bytes
 }
 
 pub(crate) fn write(root: &Path, path: &str, bytes: &[u8]) {
@@ -95,7 +92,9 @@ pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
             format!("-> {:?}", OsStr::from_bytes(&target))
         } else {
             let bytes = fs::read(&full).unwrap();
-            format!("{} {}", bytes.len(), proto_types::BundleId::of(&bytes).short())
+            let mut checksum = flate2::Crc::new();
+            checksum.update(&bytes);
+            format!("{} {:08x}", bytes.len(), checksum.sum())
         };
         let mut attributes: Vec<(String, Vec<u8>)> = Vec::new();
         if !meta.is_symlink() {

@@ -1,0 +1,117 @@
+//! Measures the peak resident memory of the agent during a backup, and of the CLI during a restore.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use proto::identity::Role;
+use proto::v1;
+use tests::{Agent, Fleet};
+use tokio::sync::OnceCell;
+
+use super::tree;
+
+/// Returns the peak resident set size of a process in MiB, or `None` if it has exited. It excludes
+/// the program's code, which is several times larger in an unoptimized build.
+fn peak_mebibytes(process: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    let kibibytes = |field: &str| -> Option<u64> {
+        let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+        value.split_whitespace().next()?.parse().ok()
+    };
+    Some(kibibytes("VmHWM:")?.saturating_sub(kibibytes("RssFile:")?) / 1024)
+}
+
+/// Writes a large file that neither compresses nor deduplicates.
+fn big(path: &Path, mebibytes: u64) {
+    let mut block = tree::noise(1 << 20, 7);
+    let mut file = File::create(path).unwrap();
+    for number in 0..mebibytes {
+        block[..8].copy_from_slice(&number.to_le_bytes());
+        file.write_all(&block).unwrap();
+    }
+}
+
+/// Writes `count` distinct small files, 100 per directory.
+fn many(root: &Path, count: usize) {
+    for number in 0..count {
+        let directory = root.join(format!("d{:03}", number / 100));
+        std::fs::create_dir_all(&directory).unwrap();
+        let bytes = tree::noise(64 + (number * 37) % 192, number as u64 + 1);
+        std::fs::write(directory.join(format!("f{number}")), bytes).unwrap();
+    }
+}
+
+/// Restores the newest backup with the CLI, and returns its peak memory in MiB.
+async fn measure_restore(agent: &Agent, to: &Path) -> u64 {
+    let mut command = agent.cli.command(&["restore", "--cluster", &agent.cluster]);
+    command.args(["--on-conflict", "overwrite", "--kek"]).arg(agent.kek()).arg("--to").arg(to);
+    let log = to.with_extension("log");
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log).unwrap());
+    let (mut child, mut peak) = (command.spawn().unwrap(), None);
+    // The kernel reports the peak only while the process runs.
+    while let Some(so_far) = peak_mebibytes(child.id()) {
+        peak = peak.max(Some(so_far));
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(child.wait().unwrap().success(), "{}", std::fs::read_to_string(log).unwrap());
+    peak.unwrap()
+}
+
+/// Peak resident memory in MiB.
+struct MemoryPeaks {
+    backup: u64,
+    restore: u64,
+}
+
+/// Backs up and restores 20,000 small files and one that exceeds the limit, once for both tests.
+async fn peaks() -> &'static MemoryPeaks {
+    static PEAKS: OnceCell<MemoryPeaks> = OnceCell::const_new();
+    PEAKS.get_or_init(measure).await
+}
+
+async fn measure() -> MemoryPeaks {
+    let fleet = Fleet::start_single().await;
+    let (source, to) = (fleet.scratch("source"), fleet.scratch("restored").join("to"));
+    big(&source.join("big"), 130);
+    many(&source, 20_000);
+    for number in 0..4 {
+        big(&source.join(format!("middle{number}")), 5);
+    }
+    let agent = Agent::enroll(&fleet, "harbour", &source, &["secrets/**"]).await;
+    agent.backup().await;
+    // A delta backup keeps its base and the new item list in memory.
+    tree::write(&source, "d000/new", b"new");
+    agent.backup().await;
+    let request = v1::ListPointsRequest { cluster_name: "harbour".into(), ..Default::default() };
+    let listed = fleet.operator(Role::Viewer).catalog(&fleet.address(1)).list_points(request).await;
+    let delta = listed.unwrap().into_inner().points.remove(0);
+    assert!(delta.items > 20_000 && delta.logical_bytes > 150 << 20);
+    assert!(!delta.base_manifest_id.is_empty());
+    let backup = peak_mebibytes(agent.process_id()).unwrap();
+
+    // The restore overwrites these files, so it writes them to a safety file first.
+    std::fs::create_dir_all(to.join("d000")).unwrap();
+    tree::write(&to, "big", &vec![0; 1 << 20]);
+    for number in 0..100 {
+        tree::write(&to, &format!("d000/f{number}"), b"changed");
+    }
+    let restore = measure_restore(&agent, &to).await;
+    tree::assert_equal(&source, &to);
+    println!("peak memory: {backup} MiB for a backup, {restore} MiB for a restore");
+    MemoryPeaks { backup, restore }
+}
+
+#[tokio::test]
+async fn memory_of_a_backup_stays_under_128_mebibytes() {
+    let peak = peaks().await.backup;
+    assert!(peak < 128, "{peak} MiB resident");
+}
+
+#[tokio::test]
+async fn memory_of_a_restore_stays_under_128_mebibytes() {
+    let peak = peaks().await.restore;
+    assert!(peak < 128, "{peak} MiB resident");
+}
