@@ -4,8 +4,7 @@
 //! Only the user that runs the agent can connect. One backup runs at a time, and only one on-demand
 //! request is accepted at a time.
 
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,12 +12,11 @@ use futures::{Stream, stream};
 use point::progress::{NoProgress, Phase, Progress, ProgressEvent};
 use point::retry_log::RetryLog;
 use point::source::{AgentBackupAccess, GuardError, GuardHost};
-use proto::env::{BoxFuture, Connection, Env};
+use proto::env::{BoxFuture, Env};
 use proto::fleet_client::FleetClient;
 use proto::v1::local_agent_server::LocalAgent;
-use proto::{ApiError, local_socket, v1};
+use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, LogTime, Sequence};
-use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -722,35 +720,4 @@ impl Progress for ProgressForwarder {
 pub struct SocketError {
     pub path: PathBuf,
     pub source: std::io::Error,
-}
-
-/// Listens on a Unix socket that only this user can open. Replaces a socket left by a crash, which
-/// is safe because the agent's directory is locked.
-pub(crate) fn listen(path: &Path) -> Result<UnixListener, SocketError> {
-    let error = |source| SocketError { path: path.to_owned(), source };
-    let mut fresh = path.to_owned().into_os_string();
-    fresh.push(".new");
-    let fresh = PathBuf::from(fresh);
-    if let Err(source) = std::fs::remove_file(&fresh)
-        && source.kind() != std::io::ErrorKind::NotFound
-    {
-        return Err(error(source));
-    }
-    // Bind under a temporary name, so that the socket cannot be opened before its mode is set.
-    let listener = local_socket::listen(&fresh).map_err(error)?;
-    std::fs::set_permissions(&fresh, PermissionsExt::from_mode(0o600))
-        .and_then(|()| std::fs::rename(&fresh, path))
-        .map_err(error)?;
-    Ok(listener)
-}
-
-/// Returns the connection stream that tonic serves. A failed accept does not end it.
-pub(crate) fn incoming(
-    listener: UnixListener,
-) -> impl Stream<Item = std::io::Result<Connection>> + Send {
-    stream::unfold(listener, |listener| async move {
-        let accepted = listener.accept().await;
-        let wrap = |(stream, _): (UnixStream, _)| Connection::new(stream, None, None);
-        Some((accepted.map(wrap), listener))
-    })
 }

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use point::files::{HomeError, load_recovery_public};
 use point::retry_log::{RetryLog, retry_delays};
 use point::source::ChangeWatchers;
-use proto::env::Env;
+use proto::env::{Env, incoming};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::serving::status_server::StatusServer;
 use proto::tls::TlsMaterial;
@@ -35,7 +35,7 @@ use crate::config_reload::{ConfigFile, ConfigWatcher};
 use crate::heartbeat::AgentHeartbeatSender;
 use crate::home::AgentHome;
 use crate::identity_secret::{IdentitySecret, StateMirror};
-use crate::local::{self, CurrentAgentService, LocalAgentService, PausedAgent, SocketError};
+use crate::local::{CurrentAgentService, LocalAgentService, PausedAgent, SocketError};
 use crate::requests;
 use crate::{certificate_reload, guards, key_polling, on_change, scheduled, telemetry};
 
@@ -215,7 +215,9 @@ async fn serve(
     let engine = Engine::new(config.clone(), env.clone(), home, client.clone(), recovery)
         .map_err(AgentError::Fatal)?;
     let mut watchers = (engine.followers().clone(), engine.points().clone());
-    let listener = local::listen(&socket)?;
+    // Replacing a socket that a crash left behind is safe, because the directory is locked.
+    let listener = env.net.listen_local(&socket);
+    let listener = listener.map_err(|source| SocketError { path: socket.clone(), source })?;
 
     let stop = shutdown.child_token();
     let (fatal, mut fatals) = mpsc::channel(1);
@@ -232,7 +234,7 @@ async fn serve(
     tracing::info!(cluster, socket = %socket.display(), "agent_ready");
     let serving = tonic::transport::Server::builder()
         .add_service(LocalAgentServer::new(CurrentAgentService(current.subscribe())))
-        .serve_with_incoming_shutdown(local::incoming(listener), stop.clone().cancelled_owned());
+        .serve_with_incoming_shutdown(incoming(listener), stop.clone().cancelled_owned());
     let running = async {
         // A fatal error also stops the local server.
         let _stop_server = stop.clone().drop_guard();

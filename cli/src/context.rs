@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use client::datetime::{self, TimeArgument, TimeArgumentUsage};
 use client::{Client, Error, Result, Session};
-use jiff::Zoned;
+use jiff::{Timestamp, Zoned};
 use proto::env::Env;
 use proto_types::LogTime;
 
@@ -29,9 +29,11 @@ pub struct Context {
 }
 
 impl Context {
-    /// Creates the context for this process. `home` is the user's home directory.
-    pub fn for_process(
+    /// Creates the context for a command. `home` is the user's home directory.
+    pub fn new(
         global: &GlobalArgs,
+        screen: Screen,
+        env: Env,
         home: Option<PathBuf>,
         root_command: fn() -> clap::Command,
     ) -> Self {
@@ -42,10 +44,12 @@ impl Context {
             .operator_dir
             .clone()
             .or_else(|| home.map(|home| home.join(".config").join("strongroom")));
-        let (screen, env) = (Screen::for_process(global.output), Env::system());
         let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
+        let injected = i64::try_from(env.clock.now().as_millis()).ok();
+        let injected = injected.and_then(|millis| Timestamp::from_millisecond(millis).ok());
+        let now = injected.unwrap_or(now.timestamp()).to_zoned(now.time_zone().clone());
         Self {
-            session: Session::new(operator_dir, env.clone(), Arc::new(screen))
+            session: Session::new(operator_dir, env.clone(), Arc::new(screen.clone()))
                 .with_time_zone(now.time_zone().clone()),
             has_default_operator_dir,
             screen,

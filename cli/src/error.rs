@@ -1,7 +1,5 @@
 //! Converts errors to text and exit codes.
 
-use std::process::ExitCode;
-
 use client::Error;
 use point::escape::{plain, plain_json, plain_lines};
 use serde_json::json;
@@ -17,19 +15,15 @@ pub(crate) fn stdout_closed() -> Error {
 /// Presents an [`Error`] on the command line.
 pub trait ErrorExt {
     /// Returns the process exit code.
-    fn exit_code(&self) -> ExitCode;
+    fn exit_code(&self) -> u8;
 
     /// Renders the error for standard error. Returns `None` if the command was cancelled.
     fn render(&self, format: Format) -> Option<String>;
 }
 
 impl ErrorExt for Error {
-    fn exit_code(&self) -> ExitCode {
-        if self.is_cancelled() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::from(self.code().exit_code())
-        }
+    fn exit_code(&self) -> u8 {
+        if self.is_cancelled() { 0 } else { self.code().exit_code() }
     }
 
     fn render(&self, format: Format) -> Option<String> {
@@ -48,7 +42,7 @@ impl ErrorExt for Error {
                 }
                 None => format!("error[{}]: {}\n", code, plain(message)),
             },
-            // `output::final_report` converts it to YAML after adding the warnings.
+            // `Screen::final_report` converts it to YAML after adding the warnings.
             Format::Json | Format::Yaml => {
                 let mut error = json!({ "code": code.as_str(), "message": message });
                 if let Some(remedy) = remedy {
@@ -179,6 +173,6 @@ mod tests {
     fn a_closed_stdout_is_not_a_failure() {
         let error = stdout_closed();
         assert_eq!(error.render(Format::Table), None);
-        assert_eq!(error.exit_code(), ExitCode::SUCCESS);
+        assert_eq!(error.exit_code(), 0);
     }
 }

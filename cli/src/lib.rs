@@ -9,6 +9,7 @@ pub mod completion;
 mod completion_script;
 pub mod context;
 pub mod dev;
+pub mod embedded;
 pub mod environment;
 pub mod error;
 mod error_hints;
@@ -41,7 +42,8 @@ use futures::future::LocalBoxFuture;
 /// Runs one command to completion.
 pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     // Boxing compiles the future in this crate instead of again in `main`.
-    Box::pin(async move {
+    let is_wide = cli.global.output == global_args::Format::Wide;
+    Box::pin(output::WIDE_OUTPUT.scope(is_wide, async move {
         let given = std::mem::take(&mut cli.given);
         let done = match dispatch(cli, context).await {
             Err(error) => Err(error_hints::refine_error(error, &given, context).await),
@@ -52,7 +54,7 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
             context.session.renew_if_due(done.is_ok()).await;
         }
         done
-    })
+    }))
 }
 
 async fn dispatch(cli: Cli, context: &Context) -> Result<()> {

@@ -13,9 +13,10 @@ use cli::context::Context;
 use cli::error::ErrorExt;
 use cli::global_args::Format;
 use cli::log_file::LogWriter;
-use cli::output::{Screen, final_report};
+use cli::output::Screen;
 use cli::telemetry;
 use client::{Error, Result};
+use proto::env::Env;
 use proto_types::Code;
 
 #[global_allocator]
@@ -29,21 +30,24 @@ fn main() -> ExitCode {
     }
     match args::parse(std::env::args_os()) {
         ParseOutcome::Print(text) => {
-            report_and_exit_code(Screen::for_process(Format::Table).text(&text), Format::Table)
+            let screen = Screen::for_process(Format::Table);
+            report_and_exit_code(screen.text(&text), &screen)
         }
-        ParseOutcome::Refused(error, format) => report_and_exit_code(Err(error), format),
+        ParseOutcome::Refused(error, format) => {
+            report_and_exit_code(Err(error), &Screen::for_process(format))
+        }
         ParseOutcome::Run(cli) => {
-            let format = cli.global.output;
+            let screen = Screen::for_process(cli.global.output);
             if cli::is_server(&cli) || cli::restores_objects(&cli) {
                 allocator::reexec_with_options();
             }
-            let done = std::panic::catch_unwind(AssertUnwindSafe(|| start(*cli)));
-            report_and_exit_code(done.unwrap_or_else(|_| Err(panic_error())), format)
+            let done = std::panic::catch_unwind(AssertUnwindSafe(|| start(*cli, screen.clone())));
+            report_and_exit_code(done.unwrap_or_else(|_| Err(panic_error())), &screen)
         }
     }
 }
 
-fn start(cli: Cli) -> Result<()> {
+fn start(cli: Cli, screen: Screen) -> Result<()> {
     cli::signals::emulate_default_actions_as_init()?;
     let usual = if cli::is_server(&cli) { "info" } else { "error" };
     telemetry::start(cli.global.log, cli.global.log_level.as_deref(), usual)?;
@@ -59,7 +63,7 @@ fn start(cli: Cli) -> Result<()> {
     })?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.map(std::path::PathBuf::from);
-    let context = Context::for_process(&cli.global, home, Cli::command);
+    let context = Context::new(&cli.global, screen, Env::system(), home, Cli::command);
     let done = runtime.block_on(cli::run(cli, &context));
     // All required work is done. Do not wait for a thread that is blocked on standard input, as
     // under `dev`.
@@ -67,13 +71,13 @@ fn start(cli: Cli) -> Result<()> {
     done
 }
 
-fn report_and_exit_code(result: Result<()>, format: Format) -> ExitCode {
+fn report_and_exit_code(result: Result<()>, screen: &Screen) -> ExitCode {
     let error = result.err();
-    if let Some(text) = final_report(error.as_ref(), format) {
+    if let Some(text) = screen.final_report(error.as_ref()) {
         // A failure to write to standard error cannot be reported.
         let _ = LogWriter.write_all(text.as_bytes());
     }
-    error.map_or(ExitCode::SUCCESS, |error| error.exit_code())
+    error.map_or(0, |error| error.exit_code()).into()
 }
 
 fn panic_error() -> Error {

@@ -33,7 +33,7 @@ impl Observer for Screen {
             ProgressUnit::Bytes => self.byte_bar(),
             ProgressUnit::Items => self.count_bar(),
         };
-        Arc::new(TerminalProgress { bar, screen: *self })
+        Arc::new(TerminalProgress { bar, screen: self.clone() })
     }
 
     fn prepare_for_interrupt(
@@ -42,8 +42,9 @@ impl Observer for Screen {
         message: Option<&'static str>,
     ) -> Result<()> {
         let mut has_handler = HAS_HANDLER.lock().unwrap_or_else(PoisonError::into_inner);
-        if !*has_handler {
-            signals::on_interrupt(clean_up(*self, leases.clone()))?;
+        // Signals belong to the program that captures the output.
+        if !*has_handler && self.captured().is_none() {
+            signals::on_interrupt(clean_up(self.clone(), leases.clone()))?;
             *has_handler = true;
         }
         if let Some(message) = message {

@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::{Error, Result};
 use comfy_table::Table;
@@ -21,6 +22,7 @@ use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
+use self::warnings::WarningQueue;
 use crate::error::{ErrorExt, stdout_closed};
 use crate::global_args::Format;
 
@@ -33,36 +35,24 @@ const WARNING_PREFIX: &str = "warning: ";
 /// Maximum line width for prose.
 const MAX_PROSE_WIDTH: usize = 100;
 
-/// Whether `-o wide` was given. Shared by the whole process, like standard output.
-static WIDE_OUTPUT: AtomicBool = AtomicBool::new(false);
-/// Whether standard output already has a YAML document.
-static YAML_STARTED: AtomicBool = AtomicBool::new(false);
+tokio::task_local! {
+    /// Whether the running command was given `-o wide`.
+    pub(crate) static WIDE_OUTPUT: bool;
+}
+
+/// Whether the output goes to this process's streams. Captured output ignores their terminal.
+static USES_PROCESS_STREAMS: AtomicBool = AtomicBool::new(false);
 
 /// Whether `-o wide` asks for details that tables hide by default.
 pub fn is_wide() -> bool {
-    WIDE_OUTPUT.load(Ordering::Relaxed)
-}
-
-/// Returns what to print before the next YAML document on standard output.
-fn yaml_separator() -> &'static str {
-    if YAML_STARTED.swap(true, Ordering::Relaxed) { "---\n" } else { "" }
-}
-
-/// Returns the final text for standard error: the error, if any, and the warnings that are still queued.
-pub fn final_report(error: Option<&Error>, format: Format) -> Option<String> {
-    let report = warnings::final_report(error.and_then(|error| error.render(format)))?;
-    Some(match format {
-        // JSON is valid YAML too.
-        Format::Yaml => {
-            format!("{}{}", yaml_separator(), yaml::from_json(&report).unwrap_or(report))
-        }
-        Format::Json => report,
-        Format::Table | Format::Wide | Format::Html => for_terminal(report, &std::io::stderr()),
-    })
+    WIDE_OUTPUT.try_get().unwrap_or(false)
 }
 
 /// Wraps and colors escaped text if `stream` is a terminal.
 fn for_terminal(text: String, stream: &(impl AsFd + IsTerminal)) -> String {
+    if !USES_PROCESS_STREAMS.load(Ordering::Relaxed) {
+        return text;
+    }
     let text = match width_of(stream) {
         Some(columns) => wrap::prose(&text, columns.into()),
         None => text,
@@ -71,18 +61,68 @@ fn for_terminal(text: String, stream: &(impl AsFd + IsTerminal)) -> String {
 }
 
 /// A command's handle to standard output and standard error.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Screen {
     format: Format,
     progress: bool,
+    state: Arc<ScreenState>,
+}
+
+/// The state that the clones of a [`Screen`] share.
+#[derive(Debug, Default)]
+struct ScreenState {
+    warnings: WarningQueue,
+    /// Whether standard output already has a YAML document.
+    has_yaml: AtomicBool,
+    /// Replaces the process's streams if set.
+    captured: Option<Mutex<CapturedOutput>>,
+}
+
+/// The bytes that a command would have written to the process's streams.
+#[derive(Debug, Default)]
+pub struct CapturedOutput {
+    pub stdout: Vec<u8>,
+    pub stderr: Vec<u8>,
 }
 
 impl Screen {
     /// Creates the handle for this process. Progress bars are shown only for table output on a
     /// terminal.
     pub fn for_process(format: Format) -> Self {
-        WIDE_OUTPUT.fetch_or(format == Format::Wide, Ordering::Relaxed);
-        Self { format, progress: !format.is_structured() && std::io::stderr().is_terminal() }
+        USES_PROCESS_STREAMS.store(true, Ordering::Relaxed);
+        let progress = !format.is_structured() && std::io::stderr().is_terminal();
+        Self { format, progress, state: Arc::default() }
+    }
+
+    /// Creates a handle that collects the output in memory.
+    pub(crate) fn capturing(format: Format) -> Self {
+        let state = ScreenState { captured: Some(Mutex::default()), ..ScreenState::default() };
+        Self { format, progress: false, state: Arc::new(state) }
+    }
+
+    /// Returns the output so far, if this handle captures it.
+    pub(crate) fn captured(&self) -> Option<MutexGuard<'_, CapturedOutput>> {
+        Some(self.state.captured.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns what to print before the next YAML document.
+    fn yaml_separator(&self) -> &'static str {
+        if self.state.has_yaml.swap(true, Ordering::Relaxed) { "---\n" } else { "" }
+    }
+
+    /// Returns the final text for standard error: the error, if any, and the warnings that are
+    /// still queued.
+    pub fn final_report(&self, error: Option<&Error>) -> Option<String> {
+        let error = error.and_then(|error| error.render(self.format));
+        let report = self.state.warnings.final_report(error)?;
+        Some(match self.format {
+            // JSON is valid YAML too.
+            Format::Yaml => {
+                format!("{}{}", self.yaml_separator(), yaml::from_json(&report).unwrap_or(report))
+            }
+            Format::Json => report,
+            Format::Table | Format::Wide | Format::Html => for_terminal(report, &std::io::stderr()),
+        })
     }
 
     /// Returns `true` if the output format is JSON or YAML.
@@ -102,27 +142,31 @@ impl Screen {
     /// Fails if standard output cannot be written. The error is silent for a closed pipe.
     pub fn text(&self, text: &str) -> Result<()> {
         if self.is_json() {
-            return Self::data(text);
+            return self.data(text);
         }
-        Self::write(for_terminal(plain_lines(text), &std::io::stdout()).as_bytes())
+        self.write(for_terminal(plain_lines(text), &std::io::stdout()).as_bytes())
     }
 
     /// Prints escaped text without wrapping or coloring it.
-    fn data(text: &str) -> Result<()> {
-        Self::write(plain_lines(text).as_bytes())
+    fn data(&self, text: &str) -> Result<()> {
+        self.write(plain_lines(text).as_bytes())
     }
 
     /// Prints a backed-up value: byte for byte to a pipe or file, or as escaped text on a terminal.
     pub fn value(&self, bytes: &[u8]) -> Result<()> {
-        match std::io::stdout().is_terminal() {
+        match self.state.captured.is_none() && std::io::stdout().is_terminal() {
             true => {
-                Self::data(&format!("{}\n", String::from_utf8_lossy(bytes).trim_end_matches('\n')))
+                self.data(&format!("{}\n", String::from_utf8_lossy(bytes).trim_end_matches('\n')))
             }
-            false => Self::write(bytes),
+            false => self.write(bytes),
         }
     }
 
-    fn write(bytes: &[u8]) -> Result<()> {
+    fn write(&self, bytes: &[u8]) -> Result<()> {
+        if let Some(mut captured) = self.captured() {
+            captured.stdout.extend_from_slice(bytes);
+            return Ok(());
+        }
         let mut out = std::io::stdout().lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| {
             if error.kind() == ErrorKind::BrokenPipe {
@@ -141,7 +185,7 @@ impl Screen {
     /// Prints a value as one line of JSON, or as a YAML document. An object also gets the queued
     /// warnings.
     pub fn json(&self, value: &impl Serialize) -> Result<()> {
-        self.document(&warnings::attach(to_json(value)?))
+        self.document(&self.state.warnings.attach(to_json(value)?))
     }
 
     fn document(&self, json: &str) -> Result<()> {
@@ -150,7 +194,7 @@ impl Screen {
             return self.line(&json);
         }
         let yaml = yaml::from_json(&json).map_err(encoding_error)?;
-        self.text(&format!("{}{yaml}", yaml_separator()))
+        self.text(&format!("{}{yaml}", self.yaml_separator()))
     }
 
     /// Like [`Screen::show`], for backed-up data such as a Vault secret: never adds a `warnings`
@@ -160,7 +204,7 @@ impl Screen {
         value: &T,
         text: impl FnOnce(&T) -> String,
     ) -> Result<()> {
-        if self.is_json() { self.document(&to_json(value)?) } else { Self::data(&text(value)) }
+        if self.is_json() { self.document(&to_json(value)?) } else { self.data(&text(value)) }
     }
 
     /// Prints `value` as JSON or YAML, or as the text that `people` renders.
@@ -188,7 +232,7 @@ impl Screen {
             json.push(b'\n');
             if self.format == Format::Yaml {
                 text = Zeroizing::new(String::with_capacity(2 * SECRET_BYTES_MAX));
-                text.push_str(yaml_separator());
+                text.push_str(self.yaml_separator());
                 yaml::write(&String::from_utf8_lossy(&json), &mut text).map_err(encoding_error)?;
                 text.as_bytes()
             } else {
@@ -198,6 +242,9 @@ impl Screen {
             text = people(value);
             text.as_bytes()
         };
+        if self.state.captured.is_some() {
+            return self.write(bytes);
+        }
         let out = std::io::stdout().as_fd().try_clone_to_owned().map_err(failed)?;
         File::from(out).write_all(bytes).map_err(failed)
     }
@@ -214,9 +261,13 @@ impl Screen {
         if !self.is_json() {
             // A failure to print a note is not an error.
             let stderr = std::io::stderr();
-            let _ = writeln!(stderr.lock(), "{}", for_terminal(plain(line), &stderr));
+            let line = for_terminal(plain(line), &stderr);
+            let _ = match self.captured() {
+                Some(mut captured) => writeln!(captured.stderr, "{line}"),
+                None => writeln!(stderr.lock(), "{line}"),
+            };
         } else if let Some(message) = line.strip_prefix(WARNING_PREFIX) {
-            warnings::queue(message);
+            self.state.warnings.push(message);
         }
     }
 
@@ -320,8 +371,7 @@ pub(crate) fn columns() -> Option<u16> {
 }
 
 fn width_of(stream: &impl AsFd) -> Option<u16> {
-    // Keep test output independent of the terminal.
-    if cfg!(test) {
+    if cfg!(test) || !USES_PROCESS_STREAMS.load(Ordering::Relaxed) {
         return None;
     }
     let size = rustix::termios::tcgetwinsize(stream).ok()?;

@@ -248,8 +248,8 @@ async fn receive(
     client: &Client,
 ) -> Result<VerifiedSnapshot> {
     let (sender, receiver) = mpsc::channel(PIECES_MAX);
-    let path = partial.to_owned();
-    let writing = client.env().blocking("write a snapshot", move || write(&path, receiver));
+    let (path, env) = (partial.to_owned(), client.env().clone());
+    let writing = client.env().blocking("write a snapshot", move || write(&path, receiver, &env));
     let bar = TransferProgress::start(client);
     let (shown, limit) = (bar.clone(), options.limit);
     // The future owns the sender, so the writer's stream ends when it completes.
@@ -283,7 +283,7 @@ async fn receive(
     written
 }
 
-fn write(path: &Path, mut parts: mpsc::Receiver<Part>) -> Result<VerifiedSnapshot> {
+fn write(path: &Path, mut parts: mpsc::Receiver<Part>, env: &Env) -> Result<VerifiedSnapshot> {
     let io = |doing: &'static str| move |error| Error::io(doing, path, &error);
     let file = std::fs::OpenOptions::new()
         .write(true)
@@ -293,7 +293,7 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>) -> Result<VerifiedSnapsho
         .map_err(io("write"))?;
     let bad = |error: SnapshotFileError| file_error(&error, path);
     let mut writer = VerifyingSnapshotWriter::new(file).map_err(bad)?;
-    while let Some(part) = parts.blocking_recv() {
+    while let Some(part) = env.wait(parts.recv()) {
         match part {
             Part::Entry(entry) => writer.entry(&entry.name, entry.bytes).map_err(bad)?,
             Part::Data(data) => writer.data(&data).map_err(bad)?,

@@ -339,10 +339,9 @@ impl PeerHeartbeatLoop<'_> {
         verdict: ClockRoundResult,
     ) -> Result<(), ApiError> {
         let state = &view.state;
-        if let Some(freeze) = state.freeze() {
-            return self.settle(view, &TimeFreeze::topic(), Some(freeze.raise())).await;
-        }
-        if state.fleet().is_none() {
+        // This also clears the finding if an earlier round raised it just after a confirmation.
+        self.settle(view, &TimeFreeze::topic(), state.freeze().map(|it| it.raise())).await?;
+        if state.time_is_frozen() || state.fleet().is_none() {
             return Ok(());
         }
         match verdict {

@@ -71,8 +71,9 @@ pub async fn verify_sealed(
             ..BundleExpectation::of(info.fleet, info.cluster).with_id(entry.id)
         };
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+        let chunks = ChannelReader::new(receiver, env.clone());
         let verifying = env.blocking("verify a bundle", move || {
-            let reader = BufReader::with_capacity(1 << 20, ChannelReader::new(receiver));
+            let reader = BufReader::with_capacity(1 << 20, chunks);
             bundle::verify_file(reader, &expect)
         });
         let ids = [entry.id];

@@ -13,7 +13,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-use crate::env::{Connection, Net};
+use crate::env::{Connection, Net, TcpNet};
 use crate::error::ApiError;
 use crate::tls::ClientTls;
 use proto_types::Code;
@@ -128,15 +128,17 @@ async fn tls_handshake(
 
 /// Connects to an agent's local socket. Fails with `UNAVAILABLE` if no agent is listening.
 pub async fn unix_channel(path: &std::path::Path) -> Result<Channel, ApiError> {
+    local_channel(Arc::new(TcpNet), path).await
+}
+
+/// Like [`unix_channel`], over the injected network.
+pub async fn local_channel(net: Arc<dyn Net>, path: &std::path::Path) -> Result<Channel, ApiError> {
     let path = path.to_owned();
     let shown = path.display().to_string();
     Endpoint::from_static("http://agent")
         .connect_with_connector(service_fn(move |_: Uri| {
-            let path = path.clone();
-            async move {
-                let stream = crate::local_socket::connect(&path).await?;
-                Ok::<_, std::io::Error>(TokioIo::new(Connection::new(stream, None, None)))
-            }
+            let (net, path) = (net.clone(), path.clone());
+            async move { net.connect_local(&path).await.map(TokioIo::new) }
         }))
         .await
         .map_err(|error| {

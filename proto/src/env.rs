@@ -6,6 +6,7 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,10 +15,14 @@ use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 
+use crate::local_socket;
 use crate::log_throttle::LogThrottle;
 
 /// A boxed future that is `Send`.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The destination of a server's metrics.
+pub type MetricsRecorder = Box<dyn metrics::Recorder + Send + Sync>;
 
 /// Handles to the clock, randomness, network and task spawner. Cloning is cheap.
 #[derive(Clone)]
@@ -88,6 +93,10 @@ pub trait Spawn: Send + Sync + 'static {
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>);
     /// Runs a future to completion on the current blocking thread.
     fn wait(&self, future: Pin<&mut dyn Future<Output = ()>>);
+    /// Sends the metrics of all tasks and blocking work to `recorder`. Fails if there already is one.
+    fn install_metrics(&self, recorder: MetricsRecorder) -> io::Result<()> {
+        metrics::set_global_recorder(recorder).map_err(|error| io::Error::other(error.to_string()))
+    }
 }
 
 /// Spawns on Tokio's runtime and blocking thread pool.
@@ -112,6 +121,14 @@ pub trait Net: Send + Sync + 'static {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>>;
     /// Listens on `host:port`. Port 0 selects a free port.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
+    /// Connects to a local socket.
+    fn connect_local<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(async move { Ok(Connection::new(local_socket::connect(path).await?, None, None)) })
+    }
+    /// Listens on a local socket that only this user can open. Replaces an existing socket.
+    fn listen_local(&self, path: &Path) -> io::Result<Box<dyn Listener>> {
+        Ok(Box::new(local_socket::listen_privately(path)?))
+    }
 }
 
 /// A listening socket.

@@ -5,11 +5,15 @@
 
 use std::fs::File;
 use std::io::{Error, ErrorKind};
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tokio::net::{UnixListener, UnixStream};
+
+use crate::env::{BoxFuture, Connection, Listener};
 
 /// Capacity of `sun_path`, excluding the terminating NUL.
 const PATH_BYTES_MAX: usize = 107;
@@ -18,6 +22,31 @@ const PATH_BYTES_MAX: usize = 107;
 pub fn listen(path: &Path) -> std::io::Result<UnixListener> {
     let (short, _directory) = shorten(path)?;
     UnixListener::bind(short)
+}
+
+/// Listens on a socket that only this user can open. Replaces an existing socket.
+pub(crate) fn listen_privately(path: &Path) -> std::io::Result<UnixListener> {
+    let fresh = path.with_added_extension("new");
+    if let Err(error) = std::fs::remove_file(&fresh)
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(error);
+    }
+    // Bind under a temporary name, so that the socket cannot be opened before its mode is set.
+    let listener = listen(&fresh)?;
+    std::fs::set_permissions(&fresh, PermissionsExt::from_mode(0o600))?;
+    std::fs::rename(&fresh, path)?;
+    Ok(listener)
+}
+
+impl Listener for UnixListener {
+    fn local_address(&self) -> std::io::Result<SocketAddr> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    fn accept(&mut self) -> BoxFuture<'_, std::io::Result<Connection>> {
+        Box::pin(async move { Ok(Connection::new(Self::accept(self).await?.0, None, None)) })
+    }
 }
 
 /// Connects to a socket path of any length.

@@ -1,5 +1,5 @@
 //! Load test with concurrent well-behaved and hostile clients. For a long run, use
-//! `cargo run --release -p tests --bin soak`.
+//! `cargo run --release -p tests -- soak`.
 
 use std::time::Duration;
 

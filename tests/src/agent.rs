@@ -211,7 +211,7 @@ impl Agent {
             if let Some(status) = process.exit_status() {
                 panic!("the agent ended with {status}: {}", ServerLog::at(&log_path).tail());
             }
-            std::os::unix::net::UnixStream::connect(&socket).ok().map(drop)
+            crate::env().net.connect_local(&socket).await.ok().map(drop)
         })
         .await;
         self.process = Some(process);

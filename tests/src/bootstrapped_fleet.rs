@@ -11,15 +11,13 @@ use bundle::RecoverySecret;
 use proto::identity::Principal as Who;
 use proto::tls::TlsFiles;
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::binary::strongroom;
 use crate::cli::{Cli, CliOutput, clear_inherited_env};
-use crate::fleet_slots::{self, FleetSlot};
 use crate::logs::ServerLog;
 use crate::ports::Port;
 use crate::process::Process;
-use crate::skip::print_uncaptured;
+use crate::test_directory::TestDirectory;
 use crate::wait::until;
 
 /// A simulated machine that runs one coordinator.
@@ -155,8 +153,8 @@ pub struct BootstrappedFleet {
     /// The hosts. `fleet init` runs on the first.
     pub hosts: Vec<CoordinatorHost>,
     pub recovery: RecoverySecret,
-    directory: Option<TempDir>,
-    _place: FleetSlot,
+    /// Declared last, so that the servers are stopped before it is removed.
+    directory: TestDirectory,
 }
 
 impl BootstrappedFleet {
@@ -173,9 +171,8 @@ impl BootstrappedFleet {
     /// Creates the hosts and a recovery key, with its files in `keys`, without initializing the
     /// fleet.
     pub async fn prepare(hosts: impl FnOnce(&Path) -> Vec<CoordinatorHost>) -> Self {
-        let place = fleet_slots::acquire().await;
         proto::tls::install_crypto_provider();
-        let directory = tempfile::Builder::new().prefix("srf-").tempdir().expect("a directory");
+        let directory = TestDirectory::new("srf-");
         let hosts = hosts(directory.path());
         let keys = directory.path().join("keys");
         let seed = keys.join("recovery.key");
@@ -186,7 +183,7 @@ impl BootstrappedFleet {
         let _ = made.success();
         let text = std::fs::read_to_string(seed).expect("a key");
         let recovery = RecoverySecret::from_text(&text).expect("a recovery key");
-        Self { hosts, recovery, directory: Some(directory), _place: place }
+        Self { hosts, recovery, directory }
     }
 
     /// Runs `fleet init` on the first host, with additional arguments.
@@ -201,7 +198,7 @@ impl BootstrappedFleet {
 
     /// Returns the fixture's root directory.
     pub fn directory(&self) -> &Path {
-        self.directory.as_ref().expect("there until the fleet is dropped").path()
+        self.directory.path()
     }
 
     /// Returns the first user's directory.
@@ -269,7 +266,6 @@ impl BootstrappedFleet {
     /// Issues a certificate for a principal, as a coordinator would.
     pub fn certify(&self, name: &str, party: Who) -> TlsFiles {
         use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey};
-        use proto_types::env::{Clock, SystemClock, SystemRandom};
         let host = &self.hosts[0];
         let authority = IntermediateCa::from_pem(
             host.text("tls/authority.pem").as_bytes(),
@@ -284,8 +280,8 @@ impl BootstrappedFleet {
                     &identity,
                     &key,
                     &CertificateTerms::first(&identity.party),
-                    SystemClock.now(),
-                    &SystemRandom,
+                    crate::env().clock.now(),
+                    &*crate::env().random,
                 )
             })
             .expect("a certificate");
@@ -293,19 +289,5 @@ impl BootstrappedFleet {
         std::fs::write(at("pem"), certified.chain).expect("a file");
         std::fs::write(at("key"), key.to_pem().as_bytes()).expect("a file");
         TlsFiles { ca: self.admin().ca, certificate: at("pem"), key: at("key") }
-    }
-}
-
-impl Drop for BootstrappedFleet {
-    fn drop(&mut self) {
-        self.hosts.clear();
-        if std::thread::panicking()
-            && let Some(directory) = self.directory.take()
-        {
-            print_uncaptured(&format!(
-                "the fleet's files are kept in {}",
-                directory.keep().display()
-            ));
-        }
     }
 }

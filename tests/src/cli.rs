@@ -1,4 +1,4 @@
-//! Runs the `strongroom` CLI as a subprocess and parses its output.
+//! Runs the `strongroom` CLI as a subprocess, or in the simulation, and parses its output.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use proto::tls::TlsFiles;
 use serde_json::Value;
 
 use crate::binary::strongroom;
+use crate::sim::scenario;
 
 /// A command that runs longer than this fails the test.
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -107,9 +108,15 @@ impl Cli {
     /// Runs `command` to completion. Panics on a timeout or if a signal terminates it.
     pub async fn finish(command: Command) -> CliOutput {
         let shown = format!("{command:?}");
-        let mut command = tokio::process::Command::from(command);
-        command.stdin(std::process::Stdio::null()).kill_on_drop(true);
-        let output: Output = tokio::time::timeout(DEADLINE, command.output())
+        let simulated = scenario::current().map(|scenario| scenario.run_command(&command));
+        let running = async {
+            if let Some(simulated) = simulated {
+                return simulated.await.map_err(std::io::Error::other);
+            }
+            let mut command = tokio::process::Command::from(command);
+            command.stdin(std::process::Stdio::null()).kill_on_drop(true).output().await
+        };
+        let output: Output = tokio::time::timeout(DEADLINE, running)
             .await
             .unwrap_or_else(|_| panic!("does not end: {shown}"))
             .unwrap_or_else(|error| panic!("cannot run {shown}: {error}"));

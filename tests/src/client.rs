@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use proto::channel::{ChannelTimeouts, lazy_channel};
-use proto::env::{Env, TcpNet};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::{ClientTls, TlsFiles};
 use proto::v1::backup_client::BackupClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::fleet_client::FleetClient as FleetServiceClient;
 use proto::{ApiError, v1};
-use proto_types::env::SystemRandom;
 use proto_types::{FleetId, SessionId};
 use tonic::transport::Channel;
+
+use crate::env;
 
 /// A principal that calls coordinators, with a session for writes.
 pub struct TestPrincipal {
@@ -57,7 +57,7 @@ impl TestPrincipal {
     }
 
     fn new(tls: ClientTls, files: Option<TlsFiles>) -> Self {
-        let session = SessionId::random(&SystemRandom);
+        let session = SessionId::random(&*env().random);
         Self { tls, files, session, sequence: AtomicU64::new(0) }
     }
 
@@ -68,7 +68,7 @@ impl TestPrincipal {
 
     /// Returns a channel to one coordinator.
     pub fn channel(&self, address: &str) -> Channel {
-        lazy_channel(Arc::new(TcpNet), address, self.tls.clone(), ChannelTimeouts::default())
+        lazy_channel(env().net, address, self.tls.clone(), ChannelTimeouts::default())
     }
 
     /// Returns a new write ID.
@@ -98,7 +98,7 @@ impl TestPrincipal {
     /// has no certificate.
     pub fn retrying_client(&self, addresses: Vec<String>) -> Arc<FleetClient> {
         let tls = self.files().load().expect("a test's certificate can be read");
-        FleetClient::new(Env::system(), addresses, &tls, RetryPolicy::default())
+        FleetClient::new(env(), addresses, &tls, RetryPolicy::default())
             .expect("a client can be made")
     }
 }

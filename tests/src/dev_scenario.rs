@@ -7,12 +7,10 @@ use tempfile::TempDir;
 
 use crate::cli::Cli;
 use crate::crash_points::noise;
-use crate::fleet_slots;
 use crate::tree::{Tree, assert_same};
 
 /// Runs the scenario on a directory, and asserts that the restored files equal the source.
 pub async fn run_and_verify(source: &Path) {
-    let _place = fleet_slots::acquire().await;
     let directory = TempDir::new().expect("a directory can be made");
     let (out, state) = (directory.path().join("out"), directory.path().join("state"));
     let before = Tree::read(source);

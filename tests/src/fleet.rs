@@ -1,4 +1,4 @@
-//! Test fixture that runs three coordinator processes on loopback, with config files, certificates,
+//! Test fixture that runs coordinators on loopback or in the simulation, with config files, certificates,
 //! data directories and JSON logs as in a real installation. Its directory is kept if the test
 //! fails.
 
@@ -8,32 +8,36 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bundle::{RecoveryPublic, RecoveryPublicFile, RecoverySecret, ShareDigests};
 use proto::identity::{Principal as Who, Role};
 use proto::v1;
-use proto_types::env::SystemRandom;
 use proto_types::{FleetId, NodeId};
-use tempfile::TempDir;
 
 pub use node::Node;
 
+use crate::env;
 use crate::cli::Cli;
 use crate::client::{GrpcResultExt, TestPrincipal};
-use crate::fleet_slots::{self, FleetSlot};
 use crate::netns::NamespaceNetwork;
 use crate::pki::Pki;
-use crate::skip::print_uncaptured;
+use crate::sim::scenario;
+use crate::test_directory::TestDirectory;
 use crate::wait::until;
 
-/// IDs of the initial nodes.
+/// IDs of the initial nodes of a fleet with three coordinators.
 pub const NODES: [u64; 3] = [1, 2, 3];
 
 /// Coordinator settings that a test can override.
 #[derive(Debug, Clone)]
 pub struct TestFleetSettings {
+    /// Number of initial nodes.
+    pub coordinators: u64,
+    /// Whether election timeouts last several seconds, so that load spikes on the machine cause no
+    /// leader change. It is the default for real processes.
+    pub has_slow_elections: bool,
     /// Number of log entries between Raft snapshots.
     pub snapshot_every_entries: u64,
     /// Number of log entries to keep after a snapshot.
@@ -54,6 +58,8 @@ pub struct TestFleetSettings {
 impl Default for TestFleetSettings {
     fn default() -> Self {
         Self {
+            coordinators: 3,
+            has_slow_elections: scenario::current().is_none(),
             snapshot_every_entries: 5000,
             snapshot_keep_entries: 1000,
             request_bytes_max: 2 << 20,
@@ -62,6 +68,13 @@ impl Default for TestFleetSettings {
             extra: String::new(),
             hosts: None,
         }
+    }
+}
+
+impl TestFleetSettings {
+    /// Returns the settings for a fleet with one coordinator.
+    pub fn single() -> Self {
+        Self { coordinators: 1, has_slow_elections: false, ..Self::default() }
     }
 }
 
@@ -77,12 +90,9 @@ pub struct Fleet {
     pub pki: Pki,
     nodes: Vec<Node>,
     settings: TestFleetSettings,
-    directory: Option<TempDir>,
-    /// Whether to keep the directory because a test failed.
-    is_kept: AtomicBool,
+    directory: TestDirectory,
     /// Number of user certificates issued.
     operators: AtomicU64,
-    _place: FleetSlot,
 }
 
 impl Fleet {
@@ -93,35 +103,32 @@ impl Fleet {
 
     /// Starts a fleet with custom settings and waits until every node serves requests.
     pub async fn start_with(settings: TestFleetSettings) -> Self {
-        let mut fleet = Self::prepare(settings).await;
+        let mut fleet = Self::prepare(settings);
         fleet.start_all();
         fleet.ready().await;
         fleet
     }
 
-    /// Starts a fleet with election timeouts of several seconds. Load spikes on the machine do not
-    /// cause a leader change, but a lost node is detected late.
-    pub async fn start_with_slow_elections() -> Self {
-        let mut fleet = Self::prepare(TestFleetSettings::default()).await;
-        let calm = "[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000";
-        for node in NODES {
-            fleet.node(node).edit_config("[raft]", calm);
-        }
-        fleet.start_all();
-        fleet.ready().await;
-        fleet
+    /// Starts a fleet with one coordinator, for tests that do not involve replication.
+    pub async fn start_single() -> Self {
+        Self::start_with(TestFleetSettings::single()).await
+    }
+
+    /// Prepares a fleet that is never dropped to run until the test process exits.
+    pub(crate) fn until_exit(mut self) -> Self {
+        self.directory.remove_at_exit();
+        self
     }
 
     /// Creates all of a fleet's files without starting any node.
-    pub async fn prepare(settings: TestFleetSettings) -> Self {
-        let place = fleet_slots::acquire().await;
+    pub fn prepare(settings: TestFleetSettings) -> Self {
         proto::tls::install_crypto_provider();
-        let directory = tempfile::Builder::new().prefix("srt-").tempdir().expect("a directory");
-        let id = FleetId::random(&SystemRandom);
+        let directory = TestDirectory::new("srt-");
+        let id = FleetId::random(&*env().random);
         let pki = Pki::create(&directory.path().join("pki"), id);
-        let recovery = RecoverySecret::generate(&SystemRandom);
+        let recovery = RecoverySecret::generate(&*env().random);
         let mut nodes: Vec<Node> =
-            NODES.iter().map(|id| Node::new(directory.path(), *id, &settings)).collect();
+            (1..=settings.coordinators).map(|id| Node::new(directory.path(), id, &settings)).collect();
         let addresses: Vec<String> = nodes.iter().map(|node| node.address()).collect();
         for node in &mut nodes {
             let tls =
@@ -134,10 +141,8 @@ impl Fleet {
             pki,
             nodes,
             settings,
-            directory: Some(directory),
-            is_kept: AtomicBool::new(false),
+            directory,
             operators: AtomicU64::new(0),
-            _place: place,
         }
     }
 
@@ -204,7 +209,7 @@ impl Fleet {
     /// Waits until every running node answers a linearizable read.
     pub async fn ready(&mut self) {
         let admin = self.operator(Role::Admin);
-        for id in NODES {
+        for id in 1..=self.settings.coordinators {
             if self.node(id).is_running() {
                 self.wait_until_serving(&admin, id).await;
             }
@@ -230,7 +235,7 @@ impl Fleet {
 
     /// Returns the fleet's root directory.
     pub fn directory(&self) -> &Path {
-        self.directory.as_ref().expect("there until the fleet is dropped").path()
+        self.directory.path()
     }
 
     /// Creates and returns a subdirectory for a test's own files.
@@ -242,12 +247,12 @@ impl Fleet {
 
     /// Returns a node. Panics if the ID is unknown.
     pub fn node(&self, id: u64) -> &Node {
-        self.nodes.iter().find(|node| node.id == id).expect("nodes are 1 to 3")
+        self.nodes.iter().find(|node| node.id == id).expect("the node exists")
     }
 
     /// Returns a node for starting or stopping. Panics if the ID is unknown.
     pub fn node_mut(&mut self, id: u64) -> &mut Node {
-        self.nodes.iter_mut().find(|node| node.id == id).expect("nodes are 1 to 3")
+        self.nodes.iter_mut().find(|node| node.id == id).expect("the node exists")
     }
 
     /// Returns a node's `host:port`.
@@ -275,7 +280,7 @@ impl Fleet {
 
     /// Stops each node in turn with SIGTERM, and asserts that it exits successfully.
     pub async fn stop_all(&mut self) {
-        for id in NODES {
+        for id in 1..=self.settings.coordinators {
             if self.node(id).is_running() {
                 let status: ExitStatus = self.node_mut(id).stop().await;
                 assert!(status.success(), "node {id} ended with {status}");
@@ -299,6 +304,54 @@ impl Fleet {
             }
         })
         .await
+    }
+
+    /// Polls the running nodes until `predicate` accepts a status, and returns that status.
+    pub async fn status_when(
+        &self,
+        what: &str,
+        predicate: impl Fn(&v1::GetStatusResponse) -> bool,
+    ) -> v1::GetStatusResponse {
+        let viewer = self.operator(Role::Viewer);
+        let mut clients: Vec<_> =
+            self.running().into_iter().map(|id| viewer.fleet(&self.address(id))).collect();
+        until(what, async || {
+            for client in &mut clients {
+                let request = v1::GetStatusRequest { stale: false, brief: false };
+                let status = client.get_status(request).await.answer().ok();
+                if let Some(status) = status.filter(&predicate) {
+                    return Some(status);
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    /// Appends a log entry through a node, and returns the log time after it.
+    pub async fn log_time(&self, id: u64) -> u64 {
+        let admin = self.operator(Role::Admin);
+        let mut client = admin.fleet(&self.address(id));
+        until("a log entry is appended", async || {
+            let request = v1::ClearFindingRequest {
+                write_id: Some(admin.write_id()),
+                kind: "none".to_owned(),
+                ..Default::default()
+            };
+            client.clear_finding(request).await.answer().ok()?;
+            let request = v1::GetStatusRequest { stale: false, brief: false };
+            client.get_status(request).await.answer().ok().map(|status| status.log_time_ms)
+        })
+        .await
+    }
+
+    /// Stops all nodes, sets their clocks `millis` ahead, and starts them again. Only for simulated
+    /// tests.
+    pub async fn restart_with_clock_offset(&mut self, millis: i64) {
+        self.stop_all().await;
+        self.nodes.iter_mut().for_each(|node| node.set_clock_offset(millis));
+        self.start_all();
+        self.ready().await;
     }
 
     /// Waits until the running nodes agree on a running leader, and returns its ID.
@@ -364,7 +417,7 @@ impl Fleet {
 
     /// Keeps the fleet's directory on drop, for debugging a failed test.
     pub fn keep(&self) {
-        self.is_kept.store(true, Ordering::Relaxed);
+        self.directory.keep();
     }
 
     /// Returns the public recovery key.
@@ -392,7 +445,7 @@ impl Fleet {
     /// Splits the recovery key into five shares with a threshold of three, and returns the files of
     /// the first three. A `recovery.pub` that lists all five is written next to them.
     pub fn recovery_shares(&self) -> [PathBuf; 3] {
-        let shares = self.recovery.split(3, 5, &SystemRandom).expect("three of five");
+        let shares = self.recovery.split(3, 5, &*env().random).expect("three of five");
         let digests = ShareDigests::of(&shares);
         let file = RecoveryPublicFile { public: self.recovery_public(), shares: digests };
         let directory = self.scratch("shares");
@@ -433,19 +486,15 @@ impl Drop for Fleet {
         for node in &mut self.nodes {
             node.kill_if_running();
         }
-        if !std::thread::panicking() && !self.is_kept.load(Ordering::Relaxed) {
-            return;
-        }
-        if let Some(directory) = self.directory.take() {
-            let kept = directory.keep();
-            print_uncaptured(&format!("the failed test's fleet is kept in {}", kept.display()));
+        if std::thread::panicking() {
             for node in &self.nodes {
-                print_uncaptured(&format!(
-                    "end of the log of node {}:\n{}",
-                    node.id,
-                    node.log().tail()
-                ));
+                eprintln!("end of the log of node {}:\n{}", node.id, node.log().tail());
             }
         }
     }
+}
+
+/// Returns whether a finding of this kind is active for `node`. Use 0 for a finding without a node.
+pub fn has_active_finding(status: &v1::GetStatusResponse, kind: &str, node: u64) -> bool {
+    status.findings.iter().any(|finding| finding.kind == kind && finding.node_id == node)
 }

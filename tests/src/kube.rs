@@ -32,7 +32,10 @@ pub struct KubeServer {
 
 /// Returns the command for a program that [`peers::prepare`] has found.
 fn command(name: &'static str) -> Command {
-    peers::command(name).unwrap_or_else(|why| panic!("{why}"))
+    let mut command = peers::command(name).unwrap_or_else(|why| panic!("{why}"));
+    // Collecting garbage only near a limit saves a third of the CPU time of a start.
+    command.env("GOGC", "off").env("GOMEMLIMIT", "600MiB");
+    command
 }
 
 /// Name of the user with full permissions.

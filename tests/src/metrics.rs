@@ -1,7 +1,6 @@
 //! Scrapes a coordinator's `/metrics` endpoint, as Prometheus does.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 /// Returns the body of `/metrics`. Panics if the request fails or the status is not 200.
 pub async fn scrape(address: &str) -> String {
@@ -17,7 +16,7 @@ pub async fn get(address: &str, path: &str) -> std::io::Result<String> {
 
 /// Returns the raw HTTP response, whatever its status.
 pub async fn raw_response(address: &str, path: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
+    let mut stream = crate::env().net.connect(address).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();

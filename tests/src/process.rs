@@ -1,7 +1,7 @@
 //! Manages a test's child process and captures its output in a log file.
 //!
 //! The process is stopped, paused or killed only through its own handle, and is never leaked. It
-//! also exits if the test process dies.
+//! also exits if the test process dies. In a simulated test, it is a simulated host instead.
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::sim::scenario::{self, programs::SimServer};
 use crate::wait::{WAIT_TIMEOUT, until_with_timeout};
 
 /// Maximum time for a graceful shutdown. The last of two voters tries to transfer leadership, waits
@@ -20,32 +21,52 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Process {
     name: String,
-    child: Child,
+    child: ChildKind,
     log: PathBuf,
+}
+
+#[derive(Debug)]
+enum ChildKind {
+    Real(Child),
+    Simulated(SimServer),
 }
 
 impl Process {
     /// Starts a command with standard output and standard error appended to `log`. Its standard
     /// input stays open while the test runs.
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Self {
+        let child = match scenario::current() {
+            Some(scenario) => ChildKind::Simulated(scenario.start_server(name, command, log)),
+            None => ChildKind::Real(Self::spawn(name, command, log)),
+        };
+        Self { name: name.to_owned(), child, log: log.to_owned() }
+    }
+
+    fn spawn(name: &str, command: &mut Command, log: &Path) -> Child {
         let output = OpenOptions::new()
             .create(true)
             .append(true)
             .open(log)
             .unwrap_or_else(|error| panic!("cannot open the log {}: {error}", log.display()));
         let errors = output.try_clone().expect("a file can be opened twice");
-        let child = command
+        command
             .stdin(Stdio::piped())
             .stdout(output)
             .stderr(errors)
             .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
-        Self { name: name.to_owned(), child, log: log.to_owned() }
+            .unwrap_or_else(|error| panic!("cannot start {name}: {error}"))
     }
 
-    /// Returns the process ID.
+    /// Returns the process ID. Panics in a simulated test.
     pub fn id(&self) -> u32 {
-        self.child.id()
+        let ChildKind::Real(child) = &self.child else { panic!("{} is simulated", self.name) };
+        child.id()
+    }
+
+    /// Sets the offset of the wall clock while the process runs. Panics unless it is simulated.
+    pub fn set_clock_offset(&self, millis: i64) {
+        let ChildKind::Simulated(server) = &self.child else { panic!("{} is real", self.name) };
+        server.set_clock_offset(millis);
     }
 
     /// Returns the path of the log file.
@@ -55,13 +76,15 @@ impl Process {
 
     /// Returns the exit status if the process has exited.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("a child can be waited for")
+        match &mut self.child {
+            ChildKind::Real(child) => child.try_wait().expect("a child can be waited for"),
+            ChildKind::Simulated(server) => server.exit_status(),
+        }
     }
 
     /// Kills the process with SIGKILL, so it cannot flush data or notify peers.
-    pub fn kill(mut self) {
-        self.child.kill().expect("an own child can be killed");
-        self.child.wait().expect("a child can be waited for");
+    pub fn kill(self) {
+        drop(self);
     }
 
     /// Sends a signal, unless the process has already exited.
@@ -69,7 +92,10 @@ impl Process {
         if self.exit_status().is_some() {
             return;
         }
-        let id = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
+        if let ChildKind::Simulated(server) = &self.child {
+            return server.signal(signal);
+        }
+        let id = i32::try_from(self.id()).ok().and_then(Pid::from_raw);
         kill_process(id.expect("a child has a process id"), signal).expect("a signal can be sent");
     }
 
@@ -89,9 +115,11 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        match &mut self.child {
+            // The process may have exited already.
+            ChildKind::Real(child) => drop((child.kill(), child.wait())),
+            ChildKind::Simulated(server) => server.kill(),
+        }
     }
 }
 

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use proto::env::Connection;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 
+use crate::env;
 use crate::ports::Port;
 
 /// Forwards connections to one address. It stops with the test's runtime.
@@ -25,7 +26,7 @@ impl BlackholeProxy {
     /// Starts a proxy in front of `to`.
     pub async fn start(to: &str) -> Self {
         let port = Port::reserve();
-        let listener = TcpListener::bind(port.address()).await.expect("a reserved port is free");
+        let mut listener = env().net.listen(&port.address()).await.expect("a reserved port is free");
         let state = Arc::new(BlackholeProxyState {
             to: to.to_owned(),
             is_silent: AtomicBool::new(false),
@@ -33,7 +34,7 @@ impl BlackholeProxy {
         });
         let for_task = state.clone();
         tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
+            while let Ok(client) = listener.accept().await {
                 for_task.accepted.fetch_add(1, Ordering::SeqCst);
                 tokio::spawn(forward(client, for_task.clone()));
             }
@@ -62,14 +63,14 @@ impl BlackholeProxy {
     }
 }
 
-async fn forward(client: TcpStream, state: Arc<BlackholeProxyState>) {
+async fn forward(client: Connection, state: Arc<BlackholeProxyState>) {
     let silent = Arc::new(AtomicBool::new(state.is_silent.load(Ordering::SeqCst)));
-    let (from_client, to_client) = client.into_split();
+    let (from_client, to_client) = split(client);
     let (from_server, to_server) = if silent.load(Ordering::SeqCst) {
         (None, None)
     } else {
-        let Ok(server) = TcpStream::connect(&state.to).await else { return };
-        let (read, write) = server.into_split();
+        let Ok(server) = env().net.connect(&state.to).await else { return };
+        let (read, write) = split(server);
         (Some(read), Some(write))
     };
     let up = pump(from_client, to_server, silent.clone(), state.clone());
@@ -86,8 +87,8 @@ async fn forward(client: TcpStream, state: Arc<BlackholeProxyState>) {
 }
 
 async fn pump(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: Option<tokio::net::tcp::OwnedWriteHalf>,
+    mut from: ReadHalf<Connection>,
+    mut to: Option<WriteHalf<Connection>>,
     silent: Arc<AtomicBool>,
     state: Arc<BlackholeProxyState>,
 ) {
@@ -108,5 +109,9 @@ async fn pump(
     // Close the other half only if the connection was never blackholed.
     if silent.load(Ordering::SeqCst) {
         std::future::pending::<()>().await;
+    }
+    if let Some(to) = &mut to {
+        // The peer may have closed the connection already.
+        let _ = to.shutdown().await;
     }
 }

@@ -1,17 +1,17 @@
 //! A cluster whose agent is played by the test. It drives the protocol one call at a time, so that
 //! a test can stop halfway, send false data or respond late.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bundle::{BundleIdentity, Kek, Keyring, RecoveryPublic, SigningKey};
 use bytes::Bytes;
 use proto::identity::{Principal as Who, Role};
 use proto::{ApiError, v1};
-use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
 use proto_types::{BundleId, ClusterId, Epoch, FleetId, PointStatement, Sequence};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::env;
 use crate::client::{GrpcResultExt, TestPrincipal};
 use crate::fleet::Fleet;
 use crate::test_bundles::{ParentBundles, PointFiles, TestBundle, TestFileContent};
@@ -79,7 +79,8 @@ impl RawCluster {
 
     /// Like `register`, but through the given node.
     pub async fn register_at(fleet: &Fleet, name: &str, node: u64) -> Self {
-        let random = &SystemRandom;
+        let random = env().random;
+        let random = &*random;
         let signing = SigningKey::generate(random);
         let kek = Kek::generate(random);
         let admin = fleet.operator(Role::Admin);
@@ -95,7 +96,7 @@ impl RawCluster {
         });
         let cluster = registered.await.expect("it is registered").cluster.expect("a cluster");
         let id = ClusterId::from_slice(&cluster.cluster_id).expect("a cluster id");
-        let keyring = Keyring::create(0, &kek, &signing, SystemClock.now(), random);
+        let keyring = Keyring::create(0, &kek, &signing, env().clock.now(), random);
         let party =
             TestPrincipal::from_files(&fleet.pki.issue(&format!("raw-{name}"), Who::Agent(id)));
         let mut instance = [0; 16];
@@ -135,7 +136,7 @@ impl RawCluster {
 
     /// Switches to a new agent instance ID, as after a move to another machine.
     pub fn new_instance(&mut self) {
-        SystemRandom.fill(&mut self.instance);
+        env().random.fill(&mut self.instance);
     }
 
     /// Returns the sequence number of the last known backup, or 0 if there is none.
@@ -157,7 +158,7 @@ impl RawCluster {
             lineage: 0,
             sequence: Sequence::new(self.next_sequence()),
             epoch: Epoch::new(self.epoch),
-            created: SystemClock.now(),
+            created: env().clock.now(),
         }
     }
 
@@ -303,7 +304,7 @@ impl RawCluster {
                 .head
                 .as_ref()
                 .map_or_else(Bytes::new, |head| head.manifest_id.clone()),
-            taken_ms: SystemClock.now().as_millis(),
+            taken_ms: env().clock.now().as_millis(),
             content: Some(v1::commit_point_request::Content::Changed(changed)),
             proofs: vec![v1::SourceProof {
                 source: "directory".to_owned(),
@@ -320,7 +321,7 @@ impl RawCluster {
     /// Panics if there is no backup yet.
     pub fn unchanged_request(&self, write_id: v1::WriteId) -> v1::CommitPointRequest {
         let head = self.head.as_ref().expect("there is a first point");
-        let taken = SystemClock.now();
+        let taken = env().clock.now();
         let statement = PointStatement {
             fleet: self.fleet,
             cluster: self.id,
@@ -395,7 +396,7 @@ impl RawCluster {
         match self.try_backup(address, contents).await {
             Ok(point) => Some(point),
             Err(error) if error.is_retryable() => {
-                let begun = Instant::now();
+                let begun = tokio::time::Instant::now();
                 while let Err(error) = self.open_session(address).await {
                     let goes_away = error.is_retryable() && begun.elapsed() < WAIT_TIMEOUT;
                     assert!(goes_away, "no session: {}: {error}", error.code());

@@ -5,6 +5,8 @@
 //! every applied state. Then the faults stop, and the fleet must heal in bounded time. Most seeds
 //! end with a disaster: rolled-back disks, or a bundle that is corrupted everywhere. The same seed
 //! produces the same log, byte for byte.
+//!
+//! [`scenario`] runs scripted tests on the same hosts and network.
 
 pub mod blocking;
 pub mod checks;
@@ -18,8 +20,10 @@ pub mod operator;
 pub mod oracle;
 pub mod retention;
 pub mod rollback;
+pub mod scenario;
 pub mod snapshot;
 pub mod tasks;
+pub mod telemetry;
 pub mod trace;
 pub mod workload;
 pub mod world;
@@ -60,7 +64,7 @@ enum Disaster {
 }
 
 /// Returns a seed's policy and disaster. Any six consecutive seeds cover all combinations.
-fn scenario(seed: u64) -> (Option<RetentionPolicy>, Option<Disaster>) {
+fn plan(seed: u64) -> (Option<RetentionPolicy>, Option<Disaster>) {
     let policy =
         |has_holds| Some(RetentionPolicy::random(&mut fastrand::Rng::with_seed(seed), has_holds));
     match seed % 6 {
@@ -102,7 +106,7 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> SimReport {
     proto::tls::install_crypto_provider();
     trace::set_current_host("world");
     trace::install_panic_hook();
-    let (policy, disaster) = scenario(seed);
+    let (policy, disaster) = plan(seed);
     let mut world = SimWorld::new(seed, is_printed, None, policy);
     // Seed the randomness that libraries use internally, for retry jitter and election timeouts.
     // This must follow the generation of the directory names.
@@ -242,7 +246,7 @@ impl SimReport {
     /// Returns the command that reproduces this run.
     pub fn reproduce_command(&self) -> String {
         let (seed, faults) = (self.seed, self.faults_ms / 1000);
-        format!("cargo run --release -p tests --bin sim -- --seed {seed} --faults {faults} --trace")
+        format!("cargo run --release -p tests -- sim --seed {seed} --faults {faults} --trace")
     }
 }
 

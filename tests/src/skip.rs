@@ -1,11 +1,12 @@
 //! Optional test prerequisites and the reporting of skipped tests.
 //!
-//! A test whose prerequisite is missing calls [`skip`], and `tests/summary.rs` lists those tests at
+//! A test whose prerequisite is missing calls [`skip`], and `tests/summary.rs` counts those tests at
 //! the end of the run. `STRONGROOM_E2E` turns skips into failures: `required` allows none, and
 //! `programs` allows only those for inputs in `../shared`.
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::binary::workspace;
 
@@ -23,18 +24,32 @@ pub fn data(product: &str) -> Result<PathBuf, String> {
     path.is_dir().then_some(path).ok_or(why)
 }
 
+/// Checks that these programs from the `tools` group of `tests/peers/install` are in `PATH`.
+pub fn programs(names: &[&str]) -> Result<(), String> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = |name| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    match names.iter().copied().find(|name| !is_installed(*name)) {
+        Some(name) => Err(format!("tools: {name} is missing")),
+        None => Ok(()),
+    }
+}
+
 /// Checks that restic is installed. It is the reference for the retention rules.
 pub fn restic() -> Result<(), String> {
-    let ran = std::process::Command::new("restic").arg("version").output();
-    ran.map(drop).map_err(|_| "install the package restic".to_owned())
+    programs(&["restic"])
 }
 
 /// Checks that the shells for completion tests and the man page formatter are installed.
 pub fn shells() -> Result<(), String> {
-    ["bash", "zsh", "fish", "groff"].into_iter().try_for_each(|program| {
-        let ran = std::process::Command::new(program).arg("--version").output();
-        ran.map(drop).map_err(|_| "install the packages zsh, fish and groff-base".to_owned())
-    })
+    programs(&["bash", "zsh", "fish", "groff"])
+}
+
+/// Checks that strace is installed and may trace a child process.
+pub fn strace() -> Result<(), String> {
+    programs(&["strace"])?;
+    let traced = Command::new("strace").args(["-qq", "-e", "trace=none", "true"]).output();
+    let works = traced.is_ok_and(|traced| traced.status.success());
+    if works { Ok(()) } else { Err("tracing processes is not permitted".to_owned()) }
 }
 
 /// Returns the path of libfaketime, which fakes a program's wall clock.
@@ -42,7 +57,7 @@ pub fn faketime() -> Result<PathBuf, String> {
     let library =
         format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     let library = PathBuf::from(library);
-    if library.exists() { Ok(library) } else { Err("install the package libfaketime".to_owned()) }
+    if library.exists() { Ok(library) } else { Err("tools: libfaketime is missing".to_owned()) }
 }
 
 /// Returns environment variables that set a program's clock `hours` ahead. Panics if [`faketime`]
@@ -58,6 +73,9 @@ pub fn clock_behind(hours: u64) -> Vec<(&'static str, String)> {
 }
 
 fn clock_off(by: &str) -> Vec<(&'static str, String)> {
+    if crate::sim::scenario::current().is_some() {
+        return vec![("FAKETIME", by.to_owned())];
+    }
     let library = faketime().expect("libfaketime is installed");
     vec![
         ("LD_PRELOAD", library.display().to_string()),
@@ -69,11 +87,7 @@ fn clock_off(by: &str) -> Vec<(&'static str, String)> {
 
 /// Checks that `systemd-analyze` is installed. It validates unit files without running systemd.
 pub fn systemd_analyze() -> Result<(), String> {
-    let found = std::process::Command::new("systemd-analyze").arg("--version").output();
-    match found {
-        Ok(done) if done.status.success() => Ok(()),
-        Ok(_) | Err(_) => Err("systemd-analyze is missing; install the package systemd".to_owned()),
-    }
+    programs(&["systemd-analyze"])
 }
 
 /// Returns the file that lists the skips of this `cargo test` run, one `REASON<tab>TEST` per line.
@@ -85,7 +99,11 @@ pub fn skip_log() -> PathBuf {
 }
 
 /// Reports that `test` was skipped in whole or in part, and why. Panics if `STRONGROOM_E2E` forbids
-/// the skip. If an input in `../shared` is missing, `why` must start with its path.
+/// the skip.
+///
+/// `why` selects the group in the summary. It starts with `GROUP: ` if that group of
+/// `tests/peers/install` is missing, or with the path of a missing input in `../shared`. If the test
+/// needs root, it contains "not permitted".
 pub fn skip(test: &str, why: &str) {
     let mode = std::env::var("STRONGROOM_E2E").unwrap_or_default();
     let is_required = mode == "required" || (mode == "programs" && !why.starts_with("../shared"));

@@ -7,7 +7,6 @@ use bundle::{
     SealedBundle,
 };
 use bytes::Bytes;
-use proto_types::env::SystemRandom;
 use proto_types::{BundleFormat, BundleId};
 
 /// One encrypted bundle file.
@@ -92,7 +91,8 @@ impl PointFiles {
         contents: &[TestFileContent],
         recovery: &RecoveryPublic,
     ) -> Self {
-        let random = &SystemRandom;
+        let random = crate::env().random;
+        let random = &*random;
         let mut sealer = ConfigSealer::new(BundleFormat::V1, Vec::new(), keyring, identity)
             .expect("one lineage");
         let mut secrets = KeyBundleSecrets::new();

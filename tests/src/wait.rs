@@ -1,13 +1,15 @@
 //! Polling helpers that wait until a condition holds or a deadline passes. Tests use them instead
 //! of fixed sleeps.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// The default timeout. It is generous enough for operations that take seconds on an idle machine
 /// to finish on a busy one.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// Minimum and maximum delay between polls. Expensive checks, such as those that run a program, are
-/// polled less often so that they do not starve the awaited operation.
+/// Minimum and maximum delay between polls. Expensive checks, such as those that run a program, and
+/// long waits are polled less often so that they do not starve the awaited operation.
 const POLL_DELAY_RANGE: (Duration, Duration) =
     (Duration::from_millis(25), Duration::from_millis(500));
 
@@ -29,8 +31,8 @@ pub async fn until_with_timeout<T>(
             return found;
         }
         assert!(started.elapsed() < deadline, "not so after {deadline:?}: {what}");
-        tokio::time::sleep((asked.elapsed() * 3).clamp(POLL_DELAY_RANGE.0, POLL_DELAY_RANGE.1))
-            .await;
+        let delay = (asked.elapsed() * 3).max(started.elapsed() / 8);
+        tokio::time::sleep(delay.clamp(POLL_DELAY_RANGE.0, POLL_DELAY_RANGE.1)).await;
     }
 }
 

@@ -229,7 +229,9 @@ mod tests {
             log: crate::global_args::LogFormat::Text,
             log_level: None,
         };
-        Context::for_process(&global, None, || clap::Command::new("strongroom"))
+        let (screen, env) =
+            (crate::output::Screen::capturing(global.output), proto::env::Env::system());
+        Context::new(&global, screen, env, None, || clap::Command::new("strongroom"))
     }
 
     #[test]

@@ -9,34 +9,37 @@ use point::escape::plain_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// Shared by the whole process, like standard output.
-static QUEUE: Mutex<Vec<String>> = Mutex::new(Vec::new());
+/// The warnings of one command that have not been printed yet.
+#[derive(Debug, Default)]
+pub(super) struct WarningQueue(Mutex<Vec<String>>);
 
-/// Queues a warning, unless the same one is already queued.
-pub(super) fn queue(message: &str) {
-    let mut queue = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
-    if !queue.iter().any(|queued| queued == message) {
-        queue.push(message.to_owned());
-    }
-}
-
-/// Moves the queued warnings into `json` if it is an object. Otherwise they stay queued.
-pub(super) fn attach(json: String) -> String {
-    let mut queue = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
-    match with_warnings(&json, &queue) {
-        Some(extended) => {
-            queue.clear();
-            extended
+impl WarningQueue {
+    /// Queues a warning, unless the same one is already queued.
+    pub(super) fn push(&self, message: &str) {
+        let mut queue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !queue.iter().any(|queued| queued == message) {
+            queue.push(message.to_owned());
         }
-        None => json,
     }
-}
 
-/// Returns the final text for standard error: the rendered error, if any, with the remaining warnings.
-pub(super) fn final_report(error: Option<String>) -> Option<String> {
-    let queue = std::mem::take(&mut *QUEUE.lock().unwrap_or_else(PoisonError::into_inner));
-    let extended = with_warnings(error.as_deref().unwrap_or("{}\n"), &queue);
-    extended.map(|json| plain_json(&json)).or(error)
+    /// Moves the queued warnings into `json` if it is an object. Otherwise they stay queued.
+    pub(super) fn attach(&self, json: String) -> String {
+        let mut queue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match with_warnings(&json, &queue) {
+            Some(extended) => {
+                queue.clear();
+                extended
+            }
+            None => json,
+        }
+    }
+
+    /// Returns the final text for standard error: the rendered error, if any, with the remaining warnings.
+    pub(super) fn final_report(&self, error: Option<String>) -> Option<String> {
+        let queue = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let extended = with_warnings(error.as_deref().unwrap_or("{}\n"), &queue);
+        extended.map(|json| plain_json(&json)).or(error)
+    }
 }
 
 /// Appends to the `warnings` array of a JSON object, creating it if necessary. Edits the text, so that the order

@@ -41,7 +41,8 @@ pub async fn request_backup(
         full: options.full,
     };
     // The local agent is unreachable, so the default remedy about coordinators does not apply.
-    let channel = proto::channel::unix_channel(socket).await.map_err(|error| {
+    let net = session.env().net.clone();
+    let channel = proto::channel::local_channel(net, socket).await.map_err(|error| {
         Error::from(error).with_remedy(
             "check that the agent is running and that --config is its agent.toml. The agent listens on the \
              path in `socket`, by default `agent.sock` in its `state_dir`",

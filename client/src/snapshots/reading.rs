@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use coordinator::snapshot_file::{self, SnapshotFileEntry, SnapshotFileError};
+use proto::env::Env;
 use proto::input_file;
 use proto_types::BundleId;
 use tokio::sync::mpsc;
@@ -51,6 +52,7 @@ impl From<SnapshotFileError> for SnapshotReadError {
 /// Streams the remaining entries in two passes, because the state precedes the bundles in the file
 /// but is sent after them.
 pub(super) fn read_snapshot(
+    env: &Env,
     path: &Path,
     whole: Option<&BTreeSet<BundleId>>,
     renumbered: Option<&Bytes>,
@@ -74,7 +76,7 @@ pub(super) fn read_snapshot(
             }
             let (pieces, receiver) = mpsc::channel(PIECES_MAX);
             let item = SnapshotUploadItem { entry, bytes, pieces: receiver };
-            items.blocking_send(item).map_err(|_| SnapshotReadError::Stopped)?;
+            env.wait(items.send(item)).map_err(|_| SnapshotReadError::Stopped)?;
             let mut renumbered =
                 renumbered.filter(|_| entry == SnapshotFileEntry::State).map(|state| &state[..]);
             let content: &mut dyn Read = match &mut renumbered {
@@ -88,7 +90,7 @@ pub(super) fn read_snapshot(
             }
             // A coordinator that already has the entry responds without reading it, so continue
             // with the next. After a rejection, sending the next entry fails.
-            pump(content, &pieces).map_err(io)
+            pump(env, content, &pieces).map_err(io)
         };
         let read = match whole {
             None => snapshot_file::entries(BufReader::with_capacity(1 << 20, file), each),
@@ -104,11 +106,15 @@ pub(super) fn read_snapshot(
 }
 
 /// Copies `content` into the channel until EOF or until the receiver is dropped.
-pub(super) fn pump(content: &mut dyn Read, pieces: &mpsc::Sender<Bytes>) -> std::io::Result<()> {
+pub(super) fn pump(
+    env: &Env,
+    content: &mut dyn Read,
+    pieces: &mpsc::Sender<Bytes>,
+) -> std::io::Result<()> {
     loop {
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         content.take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-        if piece.is_empty() || pieces.blocking_send(piece.into()).is_err() {
+        if piece.is_empty() || env.wait(pieces.send(piece.into())).is_err() {
             return Ok(());
         }
     }

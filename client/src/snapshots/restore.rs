@@ -283,9 +283,9 @@ impl SnapshotRestorer<'_> {
         let (path, done) = (self.file.clone(), self.done.clone());
         let received = self.begun.received;
         let whole = self.found.damage.as_ref().map(|damage| damage.whole.clone());
-        let renumbered = self.renumbered.clone();
+        let (renumbered, env) = (self.renumbered.clone(), self.client.env().clone());
         let reading = self.client.env().blocking("read the snapshot", move || {
-            read_snapshot(&path, whole.as_ref(), renumbered.as_ref(), &done, received, &items)
+            read_snapshot(&env, &path, whole.as_ref(), renumbered.as_ref(), &done, received, &items)
         });
         let (sent, read) = futures::join!(self.send_items(receiver), reading);
         let read = read.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
@@ -305,10 +305,10 @@ impl SnapshotRestorer<'_> {
     async fn send_file(&self, id: BundleId, path: &Path, bytes: u64) -> Result<()> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
         let shown = point::escape::path(path).to_string();
-        let source = path.to_owned();
+        let (source, env) = (path.to_owned(), self.client.env().clone());
         let reading = self.client.env().blocking("read a bundle", move || {
             let mut file = File::open(&source)?;
-            pump(&mut file, &pieces)
+            pump(&env, &mut file, &pieces)
         });
         let item =
             SnapshotUploadItem { entry: SnapshotFileEntry::Bundle(id), bytes, pieces: receiver };

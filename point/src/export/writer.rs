@@ -46,12 +46,12 @@ pub async fn write_export(
     info.bundles.sort_by_key(|entry| entry.kind == BundleKind::Config.as_str());
     let ids: Vec<BundleId> = info.bundles.iter().map(|entry| entry.id).collect();
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+    let inner = ChannelReader::new(receiver, env.clone());
     let out = out.to_owned();
     let total = info.bundles.iter().map(|entry| entry.bytes).sum();
     let writing = env.blocking("write an export", move || {
         let mut writer = ExportWriter::create(&out, ExportKind::RecoveryPoint, &info)?;
-        let mut source =
-            ExportProgressReader { inner: ChannelReader::new(receiver), done: 0, total, progress };
+        let mut source = ExportProgressReader { inner, done: 0, total, progress };
         for entry in &info.bundles {
             writer.add(entry.id, entry.bytes, &mut source)?;
         }

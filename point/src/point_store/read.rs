@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use bundle::BlobRef;
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
+use proto::env::Env;
 use proto_types::BundleId;
 use tokio::sync::mpsc;
 
@@ -115,18 +116,19 @@ pub(crate) async fn pump(
 pub(crate) struct ChannelReader {
     receiver: mpsc::Receiver<Bytes>,
     chunk: Bytes,
+    env: Env,
 }
 
 impl ChannelReader {
-    pub(crate) fn new(receiver: mpsc::Receiver<Bytes>) -> Self {
-        Self { receiver, chunk: Bytes::new() }
+    pub(crate) fn new(receiver: mpsc::Receiver<Bytes>, env: Env) -> Self {
+        Self { receiver, chunk: Bytes::new(), env }
     }
 }
 
 impl Read for ChannelReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
-            match self.receiver.blocking_recv() {
+            match self.env.wait(self.receiver.recv()) {
                 Some(chunk) => self.chunk = chunk,
                 None => return Ok(0),
             }

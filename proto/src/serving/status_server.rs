@@ -54,10 +54,10 @@ impl StatusServer {
     /// Fails if the address is unavailable or a recorder is already installed.
     pub async fn start(env: &Env, address: SocketAddr) -> io::Result<Self> {
         let listener = env.net.listen(&address.to_string()).await?;
-        let metrics = PrometheusBuilder::new()
-            .set_buckets(&SECONDS)
-            .and_then(PrometheusBuilder::install_recorder)
-            .map_err(io::Error::other)?;
+        let builder = PrometheusBuilder::new().set_buckets(&SECONDS).map_err(io::Error::other)?;
+        let recorder = builder.build_recorder();
+        let metrics = recorder.handle();
+        env.spawn.install_metrics(Box::new(recorder))?;
         Ok(Self::serve(env, listener, metrics))
     }
 

@@ -117,7 +117,7 @@ impl Disk for RealDisk {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(RealLock { _file: file }))
+        Ok(Box::new(RealLock::holding(file)))
     }
 }
 
@@ -171,19 +171,24 @@ impl DiskFile for RealFile {
     }
 }
 
-/// An `flock` that is released when its file descriptor is closed.
+/// An `flock` that is released on drop.
 #[derive(Debug)]
-pub(super) struct RealLock {
-    _file: File,
-}
+pub(super) struct RealLock(File);
 
 impl RealLock {
     pub(super) const fn holding(file: File) -> Self {
-        Self { _file: file }
+        Self(file)
     }
 }
 
 impl DiskLock for RealLock {}
+
+impl Drop for RealLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough while a child process that is starting has a copy of it.
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
 
 fn measured(kind: &'static str, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let start = Instant::now();

@@ -205,12 +205,12 @@ pub(super) fn parse_record(bytes: &[u8]) -> Option<(WalRecordRef<'_>, usize)> {
 pub(super) fn durable_according_to_later_frames(
     segment_bytes: &[u8],
     segment: u64,
-    from: u64,
+    starts: std::ops::Range<u64>,
 ) -> Option<WalPosition> {
     let mut latest = None;
-    let mut offset = from.next_multiple_of(ALIGNMENT);
+    let mut offset = starts.start.next_multiple_of(ALIGNMENT);
     while let Some(rest) = usize::try_from(offset).ok().and_then(|o| segment_bytes.get(o..)) {
-        if rest.len() < FRAME_HEADER_BYTES {
+        if offset >= starts.end || rest.len() < FRAME_HEADER_BYTES {
             break;
         }
         if rest[..4] == MAGIC

@@ -296,11 +296,11 @@ impl SegmentScanner<'_> {
         if end < mark.durable && mark.durable.segment == self.number {
             return Err(damaged("the marker file shows that data beyond this offset was durable"));
         }
-        let later = frame::durable_according_to_later_frames(&bytes, self.number, at);
+        let garbage = length_without_trailing_zeros(rest_of(&bytes, at));
+        let later = frame::durable_according_to_later_frames(&bytes, self.number, at..at + garbage);
         if later.is_some_and(|durable| durable > end) {
             return Err(damaged("a later frame shows that data beyond this offset was durable"));
         }
-        let garbage = rest_of(&bytes, at).iter().rposition(|b| *b != 0).map_or(0, |i| i as u64 + 1);
         if is_sealed && garbage > 0 {
             return Err(damaged("data follows the segment's end marker"));
         }
@@ -328,6 +328,14 @@ impl SegmentScanner<'_> {
 
 fn rest_of(bytes: &[u8], at: u64) -> &[u8] {
     usize::try_from(at).ok().and_then(|at| bytes.get(at..)).unwrap_or_default()
+}
+
+/// Compares whole blocks first, because most of a preallocated segment is zeros.
+fn length_without_trailing_zeros(mut bytes: &[u8]) -> u64 {
+    while let Some(shorter) = bytes.strip_suffix(&[0; 4096]) {
+        bytes = shorter;
+    }
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)
 }
 
 fn replay(

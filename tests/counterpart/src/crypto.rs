@@ -1,7 +1,7 @@
 //! Encrypts stored fields and computes salted hashes for the fake NeuVector controller.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
 use aes::Aes128;
 use aes::cipher::KeyIvInit;
@@ -19,6 +19,10 @@ const ENCRYPTED_FIELDS: &str = "bind_password x509_cert signing_cert signing_key
     accountID apikey providerId personal_access_token auth_token gitlab_private_token \
     access_key_id secret_access_key json_key secret ca_cert client_key client_cert";
 
+/// The salt of all fields and hashes. A real controller has one per value, which costs a slow key
+/// derivation each. The tests with real exports cover that.
+static SALT: LazyLock<[u8; 16]> = LazyLock::new(random);
+
 /// Encrypts and decrypts fields as a specific controller version does.
 pub(crate) struct FieldCipher {
     pub(crate) keys: Keys,
@@ -34,7 +38,7 @@ impl FieldCipher {
             return STANDARD.encode([&iv[..], &bytes].concat());
         }
         let (number, key) = self.keys.last_key_value().expect("a current key");
-        let (salt, nonce) = (random::<16>(), random::<12>());
+        let (salt, nonce) = (*SALT, random::<12>());
         let payload = Payload { msg: text.as_bytes(), aad: &[&salt[..], &nonce].concat() };
         let sealed = cipher(key, &salt).encrypt(&nonce.into(), payload).expect("a short text");
         format!("a-{number}-{}-{}-{}", hex::encode(salt), hex::encode(nonce), hex::encode(sealed))
@@ -128,7 +132,7 @@ fn for_each_encrypted_field(value: &mut Value, visit: &mut dyn FnMut(&str, &mut 
 
 /// Hashes a password or API key secret for storage.
 pub(crate) fn hash(secret: &str) -> String {
-    let salt = random::<16>();
+    let salt = *SALT;
     format!("s-{}-{}", hex::encode(salt), hex::encode(derive(secret.as_bytes(), &salt)))
 }
 

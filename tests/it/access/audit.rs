@@ -52,11 +52,6 @@ async fn assert_audit_intact(fleet: &Fleet, asked: u64) -> u64 {
     seen["head"]["number"].as_u64().expect("a number")
 }
 
-async fn confirm_time(party: &TestPrincipal, address: &str) -> Result<(), proto::ApiError> {
-    let request = v1::ConfirmTimeRequest { write_id: Some(party.write_id()) };
-    party.fleet(address).confirm_time(request).await.answer().map(drop)
-}
-
 async fn register_refused(party: &TestPrincipal, address: &str) {
     let request = v1::RegisterClusterRequest {
         write_id: Some(party.write_id()),
@@ -81,7 +76,7 @@ fn single_entry<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a 
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn audit_log_is_replicated_and_survives_node_loss() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 2).await;
@@ -118,7 +113,7 @@ async fn audit_log_is_replicated_and_survives_node_loss() {
     })
     .await;
     let entries = list(&viewer_cli, &["--limit", "0"]).await;
-    let now = proto_types::env::Clock::now(&proto_types::env::SystemClock).as_millis();
+    let now = tests::env().clock.now().as_millis();
     for entry in &entries {
         let age = now.abs_diff(entry["time_ms"].as_u64().expect("when"));
         assert!(age < 600_000, "{entry}");
@@ -248,12 +243,10 @@ async fn fill(fleet: &Fleet, entries: u64) {
         let party = fleet.operator(Role::Admin);
         let address = fleet.address(1 + worker % 3);
         async move {
+            let mut client = party.fleet(&address);
             for _ in 0..entries.div_ceil(32) {
-                // Retry during leader changes.
-                while let Err(error) = confirm_time(&party, &address).await {
-                    assert!(error.is_retryable(), "{}: {error}", error.code());
-                    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-                }
+                let request = v1::ConfirmTimeRequest { write_id: Some(party.write_id()) };
+                client.confirm_time(request).await.answer().expect("an audited request");
             }
         }
     });
@@ -287,7 +280,7 @@ async fn wait_for_finding(fleet: &Fleet, asked: u64, kind: &str, node: u64) {
     .await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn audit_segment_damage_is_detected_and_repaired() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 300,
@@ -409,7 +402,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn audit_aggregates_flood_of_refusals() {
     let fleet = Fleet::start().await;
     let viewer = fleet.operator(Role::Viewer);
@@ -474,7 +467,7 @@ async fn audit_aggregates_flood_of_refusals() {
     .await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn audit_records_forced_recovery() {
     let mut fleet = Fleet::start().await;
     RawCluster::register(&fleet, "harbour").await;

@@ -7,7 +7,6 @@ use client::backup::{BackupLocation, PointKey};
 use client::restore::{RestoreObserver, RestoreReport, RestoreRequest, restore};
 use client::{Observer, Session};
 use point::restore::RestoreOutcome;
-use proto::env::Env;
 use proto::identity::Role;
 use proto_types::Code;
 use serde_json::Value;
@@ -42,7 +41,7 @@ async fn backed_up_agent(fleet: &Fleet, cluster: &str, files: u32) -> Agent {
     agent
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn audit_log_records_each_restore_without_item_names() {
     let fleet = SharedFleet::fleet().await;
     let agent = backed_up_agent(&fleet, fleet.cluster(), 2).await;
@@ -130,14 +129,14 @@ impl RestoreObserver for QuorumLoss<'_> {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn restore_warns_but_succeeds_if_audit_entry_fails() {
     let mut fleet = Fleet::start().await;
     let agent = backed_up_agent(&fleet, "harbour", 1).await;
     let (user, to) = (fleet.scratch("user"), fleet.scratch("targets").join("files"));
     let _ = Cli::for_fleet(&user, &fleet.addresses(), fleet.operator(Role::Viewer).files());
     let warnings = Arc::new(Warnings::default());
-    let session = Session::new(Some(user), Env::system(), warnings.clone());
+    let session = Session::new(Some(user), tests::env(), warnings.clone());
     let key = PointKey::from_cluster_key_file(agent.kek()).expect("a key");
     let (backup, request) = (BackupLocation::newest("harbour"), RestoreRequest::to_directory(&to));
     let observer = QuorumLoss(Mutex::new(&mut fleet));

@@ -24,7 +24,7 @@ async fn status(party: &TestPrincipal, address: &str) -> Result<v1::GetStatusRes
         .answer()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn bad_credentials_are_rejected_with_a_reason() {
     let fleet = Fleet::start().await;
     let address = fleet.address(1);
@@ -132,8 +132,7 @@ async fn assert_other_cluster_denied(
     let refused = keys.replace_wraps(request).await.answer();
     assert_refused("another's wraps", refused, Code::PermissionDenied, &["role admin"]);
     // An agent can place a hold only on its own backups, and only for a limited time.
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let now = u64::try_from(now.expect("after 1970").as_millis()).expect("not yet");
+    let now = tests::env().clock.now().as_millis();
     for (who, days, words) in
         [(harbour, 7, None), (harbour, 9, None), (other, 7, Some("own cluster"))]
     {
@@ -231,7 +230,7 @@ async fn assert_task_roles_enforced(fleet: &Fleet, harbour: &RawCluster, other: 
 }
 
 /// A revocation cannot take effect on an isolated coordinator until it reaches a peer that has it.
-#[tokio::test]
+#[tests::simulated]
 async fn revoke_reaches_isolated_coordinator_after_reconnect() {
     let mut fleet = Fleet::start().await;
     let leader = fleet.leader().await;

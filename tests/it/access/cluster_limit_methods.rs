@@ -191,7 +191,7 @@ fn shape(result: &Result<Vec<u8>, ApiError>, target: &Target) -> Option<(Code, S
     Some((error.code(), text.replace(|c: char| c.is_ascii_hexdigit(), "")))
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn every_method_hides_and_protects_other_clusters() {
     let mut limited = LimitedFleet::start().await;
     // Without agents, tasks stay pending.

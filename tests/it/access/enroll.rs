@@ -92,7 +92,7 @@ impl EnrolledAgent {
             Some(Process::start("agent", &mut command, &self.directory.join("log.json")));
         let socket = self.directory.join("state/agent.sock");
         until("the agent's socket answers", async || {
-            std::os::unix::net::UnixStream::connect(&socket).ok().map(drop)
+            tests::env().net.connect_local(&socket).await.ok().map(drop)
         })
         .await;
     }
@@ -159,7 +159,7 @@ fn refusals<'a>(entries: &'a Value, act: &str) -> Vec<&'a Value> {
     entries.iter().filter(|e| e["act"] == act && e["outcome"] == "refused").collect()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn enroll_creates_working_agent_with_single_use_token() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let token = cluster_token(&fleet, &["harbour", "--label", "env=prod"]).await;
@@ -245,7 +245,7 @@ async fn token_count(fleet: &BootstrappedFleet) -> usize {
     client.list_enrolments(request).await.answer().expect("listed").tokens.len()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn enroll_detects_substituted_recovery_key() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let strange = fleet.directory().join("strange");
@@ -363,7 +363,7 @@ async fn agent_of_an_unknown_cluster(fleet: &BootstrappedFleet, address: &str) {
     );
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn revoke_ends_open_streams_and_every_new_request() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let address = fleet.hosts[0].address().to_owned();
@@ -440,7 +440,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     refused.assert_refused("after a restart", Code::Unauthenticated, &["revoked"]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(3)).await;
     for host in [1, 2] {
@@ -479,7 +479,7 @@ async fn upload_and_hold(agent: &TestPrincipal, address: &str) -> Result<(), Api
     done
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn enroll_from_a_list_creates_each_token_once() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let list = fleet.directory().join("clusters.yaml");
@@ -503,7 +503,7 @@ async fn enroll_from_a_list_creates_each_token_once() {
     assert_eq!(states().await, ["enrolled", "new"], "a token that is no good is replaced");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn enroll_with_shared_token_needs_approval() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let arguments = ["cluster", "token", "create", "--count", "2", "--label", "env=edge"];
@@ -533,7 +533,7 @@ async fn enroll_with_shared_token_needs_approval() {
     assert_eq!(listed[0]["labels"]["env"], "edge");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn auto_approved_token_enrolls_new_clusters_until_revoked() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let create = "cluster token create --count 3 --ttl 1h --label env=edge --auto-approve --quiet";
@@ -704,7 +704,7 @@ async fn certificates_expired_are_recovered_by_runbook() {
     assert_eq!(done.json()["sequence"], 3);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let token = cluster_token(&fleet, &["harbour"]).await;

@@ -21,7 +21,7 @@ fn source(name: &str, path: &Path, more: &str) -> String {
     format!("[[sources]]\nkind = \"directory\"\nname = \"{name}\"\npath = {path:?}\n{more}")
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn agent_without_schedule_backs_up_once_and_warns() {
     const KIND: &str = "backups-not-scheduled";
     let fleet = SharedFleet::fleet().await;
@@ -50,7 +50,7 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
     until_true("the finding is over", async || !has_finding(&agent, KIND).await).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn agent_matches_file_names_containing_glob_characters() {
     let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");
@@ -82,7 +82,7 @@ async fn agent_matches_file_names_containing_glob_characters() {
     assert!(agent.log().tail().contains("gone [1].conf"), "{}", agent.log().tail());
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn agent_reports_emptied_source_and_holds_last_backup() {
     const KIND: &str = "source-emptied";
     let fleet = SharedFleet::fleet().await;

@@ -10,7 +10,7 @@ async fn has_copied_finding(agent: &Agent) -> bool {
     found.as_array().expect("a list").iter().any(|finding| finding["kind"] == "agent-copied")
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn copied_agent_is_blocked_while_original_is_alive() {
     let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");
@@ -34,7 +34,7 @@ async fn copied_agent_is_blocked_while_original_is_alive() {
         .await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn overlapping_replacement_takes_over_without_a_timeout() {
     let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");

@@ -11,7 +11,7 @@ use tests::{Agent, SharedFleet};
 
 use crate::cli::warnings::warnings;
 
-#[tokio::test]
+#[tests::simulated]
 async fn filters_without_a_match_are_reported() {
     let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");

@@ -81,7 +81,7 @@ fn count_files(directory: &Path) -> usize {
     std::fs::read_dir(directory).expect("listed").count()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn mass_overwrite_of_files_is_found_but_edits_are_not() {
     let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
@@ -108,7 +108,7 @@ async fn mass_overwrite_of_files_is_found_but_edits_are_not() {
     assert_loss(&agent, OVERWRITE, baseline).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn slow_mass_overwrite_is_found_across_a_reinstallation() {
     let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
@@ -120,7 +120,7 @@ async fn slow_mass_overwrite_is_found_across_a_reinstallation() {
     assert_loss(&agent, OVERWRITE, 1).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn unreported_mass_deletion_is_raised_when_the_agent_starts() {
     let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
@@ -145,9 +145,9 @@ async fn unreported_mass_deletion_is_raised_when_the_agent_starts() {
     assert_loss(&agent, DELETION, 1).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn mass_deletion_uses_a_timed_hold_below_level_8() {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for id in NODES {
         fleet.node(id).edit_config("[limits]", "[upgrade]\nlevel_max = 7\n[limits]");
     }
@@ -272,7 +272,7 @@ async fn mass_loss_in_consul_is_found() {
     assert_loss(&agent, DELETION, overwritten).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn cluster_key_deleted_while_stopped_is_reported_at_start() {
     let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
@@ -286,11 +286,11 @@ async fn cluster_key_deleted_while_stopped_is_reported_at_start() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     let policy =
         "version: 1\npolicies:\n  - name: all\n    clusters: {}\n    keep: {last: 3, yearly: 1}\n";
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for id in NODES {
         std::fs::write(fleet.node(id).directory().join("policy.yaml"), policy).expect("written");
         fleet.node(id).edit_config("[raft]", "policy = \"policy.yaml\"\n[raft]");

@@ -39,7 +39,7 @@ fn store(directory: &Path) -> (S3, String) {
 
 /// Starts a fleet with one bucket config per coordinator, and makes the first one the leader.
 async fn fleet_with(buckets: [&str; 3]) -> Fleet {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for (id, bucket) in (1..).zip(buckets) {
         fleet.node(id).edit_config("[limits]", &format!("[bucket]\n{bucket}[limits]"));
     }

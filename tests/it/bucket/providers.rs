@@ -90,7 +90,7 @@ fn put_in_parts(bucket: &Bucket, name: &str) -> Result<(), String> {
 }
 
 async fn fleet_with(sections: &str) -> Fleet {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for id in NODES {
         fleet.node(id).edit_config("[limits]", &format!("{sections}[limits]"));
     }
@@ -347,7 +347,7 @@ fn bucket_conflicting_put_is_retried() {
 async fn bucket_without_root_certificates_names_the_package() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
-    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let fleet = Fleet::prepare(TestFleetSettings::default());
     fleet.node(1).edit_config("[limits]", &format!("[bucket]\n{}[limits]", s3.config("url", "b")));
     let (none, empty) = (fleet.scratch("no-roots"), directory.path().join("none.pem"));
     std::fs::write(&empty, "").expect("written");

@@ -77,7 +77,7 @@ async fn assert_no_key_loss(agent: &Agent) {
     assert!(kinds.all(|kind| kind != "key-lineage-begun"), "{findings}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;
@@ -136,7 +136,7 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     assert_newest(&fleet, &agent, &Tree::read(&agent.source)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
     let bucket = tempfile::tempdir().expect("a directory");
     let fleet = fleet_with_bucket(bucket.path()).await;
@@ -171,7 +171,7 @@ async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn restore_names_an_intact_backup_when_bundles_are_lost() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;
@@ -225,7 +225,7 @@ async fn restore_names_an_intact_backup_when_bundles_are_lost() {
     assert_no_key_loss(&agent).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn recovery_key_rotation_triggers_a_scheduled_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let to = format!("file://{}", text(directory.path()));

@@ -15,7 +15,7 @@ async fn run_human_output(cli: &Cli, words: &[&str]) -> CliOutput {
     Cli::finish(cli.table_command(words)).await
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn advice_on_verification_stops_once_cluster_is_pinned() {
     let fleet = SharedFleet::fleet().await;
     let (source, cluster) = (fleet.scratch("source"), fleet.cluster());

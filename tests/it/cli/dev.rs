@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tests::cli::clear_inherited_env;
-use tests::{binary, fleet_slots};
+use tests::{binary};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 
@@ -31,7 +31,6 @@ async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, end: &str) -> Vec
 
 #[tokio::test]
 async fn dev_prints_commands_that_work_verbatim() {
-    let _place = fleet_slots::acquire().await;
     let directory = tempfile::tempdir().expect("a directory can be made");
     let mut command = std::process::Command::new(binary::strongroom());
     clear_inherited_env(&mut command);

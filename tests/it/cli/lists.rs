@@ -29,7 +29,7 @@ async fn table(cli: &Cli, arguments: &[&str]) -> String {
 
 #[tokio::test]
 async fn lists_select_clusters_by_label_or_name() {
-    let fleet = Fleet::start_with_slow_elections().await;
+    let fleet = Fleet::start_single().await;
     let cli = fleet.admin_cli();
     for (name, label) in [("quay", "env=prod"), ("harbour", "env=lab"), ("pier", "tier=gold")] {
         let mut cluster = RawCluster::register(&fleet, name).await;
@@ -114,7 +114,7 @@ async fn lists_select_clusters_by_label_or_name() {
     assert!(table(&cli, &["status", "-o", "wide"]).await.contains("LAG"));
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn lists_verify_all_continues_after_failures() {
     let mut fleet = Fleet::start().await;
     let cli = fleet.admin_cli();

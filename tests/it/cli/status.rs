@@ -1,22 +1,22 @@
 //! Tests `strongroom status` against real coordinators: the summary line, and the output without a
 //! quorum.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proto_types::Code;
+use tokio::time::Instant;
 use tests::test_bundles::TestFileContent;
 use tests::{Cli, Fleet, RawCluster};
 
-/// Time limit for `status`: two seconds plus a margin for a busy machine. A client that waits for a
-/// leader takes 15 seconds.
-const STATUS_TIME_LIMIT: Duration = Duration::from_secs(8);
+/// Time limit for `status`: a client that waits for a leader takes 15 seconds.
+const STATUS_TIME_LIMIT: Duration = Duration::from_secs(4);
 
 /// Returns the summary, which is the last line of the output.
 pub(crate) fn summary(output: &str) -> &str {
     output.lines().last().unwrap_or_default()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     let mut fleet = Fleet::start().await;
     let cli = fleet.admin_cli();
@@ -52,12 +52,8 @@ async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     let hangs =
         format!("coordinator-1 at {}: accepts connections but does not respond", fleet.address(1));
     let refuses = format!("coordinator-2 at {}: connection refused", fleet.address(2));
-    // Retry, because the last coordinator may also be slow on a busy machine.
-    let done = tests::wait::until("it is told soon", async || {
-        let (done, took) = screen(&[]).await;
-        (took < STATUS_TIME_LIMIT && !done.stdout.is_empty()).then_some(done)
-    })
-    .await;
+    let (done, took) = screen(&[]).await;
+    assert!(took < STATUS_TIME_LIMIT, "{took:?}");
     assert!(
         done.exit == 3 && done.stderr.contains(&hangs) && done.stderr.contains(&refuses),
         "{done:?}"

@@ -9,7 +9,7 @@ pub(crate) fn warnings(object: &Value) -> Vec<String> {
     serde_json::from_value(object["warnings"].clone()).unwrap_or_default()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn warnings_reach_json_for_objects_lists_and_errors() {
     let fleet = SharedFleet::fleet().await;
     let cli = fleet.admin_cli();
@@ -35,7 +35,7 @@ async fn warnings_reach_json_for_objects_lists_and_errors() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn warnings_are_absent_for_comma_separated_labels() {
     let fleet = SharedFleet::fleet().await;
     let (cli, name, key) = (fleet.admin_cli(), fleet.cluster(), "cd".repeat(32));
@@ -56,9 +56,9 @@ async fn warnings_are_absent_for_comma_separated_labels() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn warnings_name_policy_selectors_without_clusters() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let (cli, key) = (fleet.admin_cli(), "cd".repeat(32));
     let _ = cli
         .json(&["cluster", "register", "harbour", "--signing-key", &key, "--label", "env=prod"])

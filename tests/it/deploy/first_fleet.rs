@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tests::machines::SimulatedMachines;
 use tests::ports::Port;
 use tests::wait::until_true;
-use tests::{Cli, KubeServer, fleet_slots};
+use tests::{Cli, KubeServer};
 
 const SECRET: &str = "/api/v1/namespaces/shop/secrets/db";
 
@@ -27,7 +27,6 @@ async fn operations_the_start_page_works_verbatim() {
     let root = directory.path();
     let test = "operations_the_start_page_works_verbatim";
     let Some(server) = KubeServer::start(test, &root.join("server")).await else { return };
-    let _place = fleet_slots::acquire().await;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let secret = json!({"metadata": {"name": "db"}, "stringData": {"password": "as it was"}});
     server.create("/api/v1/namespaces/shop/secrets", &secret).await;

@@ -34,7 +34,7 @@ fn file_contains(path: &Path, wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|window| window == wanted)
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn fleet_init_starts_fleet_and_encrypts_root_key() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let host = fleet.hosts[0].directory().to_owned();
@@ -320,7 +320,7 @@ async fn assert_reinit_rejected_while_running(fleet: &BootstrappedFleet) {
     assert!(trial["node_id"].as_u64().is_some_and(|id| id > 3), "{trial}");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn join_rejects_coordinator_of_another_fleet() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(2)).await;
     let token = fleet.token(1, &[]).await;
@@ -344,7 +344,7 @@ async fn join_rejects_coordinator_of_another_fleet() {
 }
 
 /// Every RPC except joining requires a client certificate, including any added to the schema later.
-#[tokio::test]
+#[tests::simulated]
 async fn join_is_the_only_unauthenticated_service() {
     let fleet = Fleet::start().await;
     let nobody = TestPrincipal::without_certificate(&fleet.pki.ca(), fleet.id);

@@ -40,12 +40,8 @@ impl Helm {
     /// Returns Helm 3 and 4. Reports the test as skipped for each one that is missing.
     fn all(test: &str) -> Vec<Self> {
         let find = |version| {
-            let program = tests::peers::server("helm", version).ok();
-            if program.is_none() {
-                let why = format!("Helm {version} is missing: tests/peers/pods-tools installs it");
-                tests::skip::skip(test, &why);
-            }
-            program.map(Self)
+            let program = tests::peers::server("helm", version);
+            program.inspect_err(|why| tests::skip::skip(test, why)).ok().map(Self)
         };
         ["3", "4"].into_iter().filter_map(find).collect()
     }

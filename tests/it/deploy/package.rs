@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tests::binary::{strongroom, workspace};
-use tests::skip::{shells, skip};
+use tests::skip::{programs, shells, skip};
 
 /// Runs a command, asserts that it succeeds, and returns its stdout and stderr.
 fn run(command: &mut Command) -> (String, String) {
@@ -40,10 +40,13 @@ fn assert_man_pages_render(directory: &Path) {
 
 #[test]
 fn package_and_tarball_contain_binary_units_and_user() {
+    if let Err(why) = programs(&["jq"]) {
+        return skip("package_*", &why);
+    }
     let directory = tempfile::tempdir().expect("a directory");
     let [made, from_tarball, from_package] =
         ["made", "tarball", "package"].map(|name| directory.path().join(name));
-    let (names, stderr) = run(Command::new(workspace().join("deploy/package"))
+    let (names, _) = run(Command::new(workspace().join("deploy/package"))
         .args(["--fast", "--to"])
         .args([&made, &strongroom()]));
     let mut names = names.lines().map(PathBuf::from);
@@ -80,7 +83,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
     }
 
     let Some(package) = names.next() else {
-        skip("package_*: Debian package", stderr.trim());
+        skip("package_*: Debian package", "tools: dpkg-dev is missing");
         return;
     };
     run(Command::new("dpkg-deb").arg("--raw-extract").args([&package, &from_package]));
@@ -121,9 +124,8 @@ fn read_json(path: &Path) -> Value {
 
 #[test]
 fn image_is_reproducible_licensed_and_has_no_shell() {
-    if ["dpkg-query", "jq"].iter().any(|tool| Command::new(tool).arg("--version").output().is_err())
-    {
-        return skip("image_*", "deploy/image needs jq, and Debian or Ubuntu");
+    if let Err(why) = programs(&["dpkg-query", "jq"]) {
+        return skip("image_*", &why);
     }
     let directory = tempfile::tempdir().expect("a directory");
     let [first, second, layout, root] =

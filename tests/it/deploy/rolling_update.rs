@@ -21,9 +21,9 @@ async fn wait_for_status(address: &str, status: u16, text: &str) {
     until_true(&what, async || reports(address, status, text).await).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn rolling_update_under_load_fails_no_write() {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     // The other coordinators reach node 3 through a proxy, which stands in for its Service.
     let service = BlackholeProxy::start(&fleet.address(3)).await;
     let member = |address: String| format!("address = {address:?}");

@@ -10,7 +10,6 @@ use proto::v1::acts_client::ActsClient;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::keys_client::KeysClient;
 use proto_types::Code;
-use proto_types::env::{Clock, SystemClock};
 use tests::client::assert_refused;
 use tests::test_bundles::TestFileContent;
 use tests::{BootstrappedFleet, Cli, Fleet, GrpcResultExt, RawCluster, TestPrincipal};
@@ -29,7 +28,7 @@ fn registration(name: &str, labels: HashMap<String, String>) -> v1::RegisterClus
 
 /// With maximum-size labels, a few thousand clusters take as much space as ten thousand typical
 /// ones.
-#[tokio::test]
+#[tests::simulated]
 async fn grpc_lists_handle_fleet_larger_than_one_message() {
     const CLUSTERS: usize = 2200;
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
@@ -77,9 +76,9 @@ async fn grpc_lists_handle_fleet_larger_than_one_message() {
     );
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn grpc_lists_support_filters_ordering_names_and_ids() {
-    let fleet = Fleet::start_with_slow_elections().await;
+    let fleet = Fleet::start().await;
     let (address, admin, cli) = (fleet.address(1), fleet.operator(Role::Admin), fleet.admin_cli());
     let mut client = admin.fleet(&address);
     let mut quay = RawCluster::register(&fleet, "quay").await;
@@ -165,7 +164,7 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
     for (cluster_name, sequence) in
         [(harbour.id.to_string(), 1), ("harbour".into(), 2), ("quay".into(), 1)]
     {
-        let until_ms = SystemClock.now().as_millis() + 3_600_000;
+        let until_ms = tests::env().clock.now().as_millis() + 3_600_000;
         let hold = v1::HoldPointRequest { write_id: None, cluster_name, sequence, until_ms };
         acts.hold_point(hold).await.answer().expect("it is held");
     }

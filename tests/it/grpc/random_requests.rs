@@ -104,7 +104,7 @@ impl RandomMessageGenerator<'_> {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn bad_input_random_requests_cause_no_internal_errors() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

@@ -2,7 +2,6 @@
 //! resume.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use proto::identity::Role;
 use proto::v1::fleet_client::FleetClient;
@@ -10,6 +9,7 @@ use proto::v1::update::What;
 use proto::v1::updates_client::UpdatesClient;
 use proto::{ApiError, v1};
 use proto_types::Code;
+use tokio::time::Instant;
 use tests::client::assert_refused;
 use tests::fleet::{NODES, TestFleetSettings};
 use tests::test_bundles::TestFileContent;
@@ -65,9 +65,9 @@ async fn collect_updates(mut answers: WatchStream, index: u64) -> Vec<String> {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn grpc_watch_resumes_from_list_on_any_coordinator() {
-    let mut fleet = Fleet::start_with_slow_elections().await;
+    let mut fleet = Fleet::start().await;
     let (address, cli, viewer) =
         (fleet.address(1), fleet.admin_cli(), fleet.operator(Role::Viewer));
     let mut quay = RawCluster::register(&fleet, "quay").await;
@@ -148,7 +148,7 @@ async fn grpc_watch_resumes_from_list_on_any_coordinator() {
     assert!(ended.is_retryable(), "{ended}");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn grpc_watch_before_snapshot_returns_oldest_index() {
     let settings = TestFleetSettings { snapshot_every_entries: 10, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
@@ -207,11 +207,11 @@ impl WatchProgress {
 }
 
 /// At each kill, the watch is connected to the leader and writes are in progress.
-#[tokio::test]
+#[tests::simulated]
 async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
     const KILLS: usize = 100;
     const WRITES: usize = 3;
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for node in NODES {
         let quick = "[raft]\nheartbeat_ms = 75\nelection_timeout_min_ms = 200\nelection_timeout_max_ms = 400";
         fleet.node(node).edit_config("[raft]", quick);

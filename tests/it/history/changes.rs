@@ -50,7 +50,7 @@ async fn cluster(fleet: &Fleet, name: &str) -> Agent {
     Agent::enroll(fleet, name, &fleet.scratch(&format!("{name}/source")), &["*.key"]).await
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn changes_show_file_diffs_and_hide_keys() {
     let fleet = SharedFleet::fleet().await;
     let agent = cluster(&fleet, fleet.cluster()).await;
@@ -116,7 +116,7 @@ async fn changes_show_file_diffs_and_hide_keys() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn changes_between_clusters_compare_contents() {
     let fleet = SharedFleet::fleet().await;
     let one = cluster(&fleet, fleet.cluster()).await;
@@ -144,9 +144,9 @@ async fn changes_between_clusters_compare_contents() {
     run_with_kek(&one, &diff).await.assert_refused("one key of two", Code::WrongKey, &[&new]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn changes_group_clusters_and_report_unreadable_ones() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let mut agents = Vec::new();
     for (name, label) in [("dock", "env=prod"), ("quay", "env=prod"), ("lab", "env=test")] {
         let (source, labels) = (fleet.scratch(name), [label, "sea=north"]);
@@ -230,7 +230,7 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn changes_are_reported_across_key_lineages() {
     let fleet = SharedFleet::fleet().await;
     let mut agent = cluster(&fleet, fleet.cluster()).await;

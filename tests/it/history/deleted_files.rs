@@ -15,7 +15,7 @@ fn states(history: &Value) -> Vec<(String, String, String)> {
     states.map(state).collect()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn history_finds_deleted_file() {
     let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");

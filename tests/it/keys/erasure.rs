@@ -6,7 +6,6 @@ use std::path::Path;
 use proto::identity::{Principal as Who, Role};
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
-use proto_types::env::{Clock, SystemClock};
 use proto_types::{BundleId, Code};
 use tests::cli::Cli;
 use tests::fleet::NODES;
@@ -15,7 +14,7 @@ use tests::wait::{until, until_with_timeout};
 use tests::{Agent, Fleet, GrpcResultExt, RawCluster};
 
 use crate::keys::validation::{contains, files_below};
-use crate::raft::in_process::{CLOCK_SPEED, InProcessFleet, has_active_finding};
+use tests::fleet::has_active_finding;
 
 const HOUR: i64 = 3600 * 1000;
 
@@ -34,23 +33,23 @@ fn middle(bytes: &[u8]) -> Vec<u8> {
     bytes[at..at + 32].to_vec()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn erasure_removes_keys_from_every_node_and_confirms() {
-    let mut inside = InProcessFleet::start().await;
-    let source = inside.fleet.scratch("source");
+    let mut fleet = Fleet::start().await;
+    let source = fleet.scratch("source");
     std::fs::write(source.join("conf"), "something to keep\n").expect("a file");
-    let mut gone = Agent::enroll(&inside.fleet, "harbour", &source, &[]).await;
-    let mut stays = Agent::enroll(&inside.fleet, "quay", &source, &[]).await;
+    let mut gone = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    let mut stays = Agent::enroll(&fleet, "quay", &source, &[]).await;
     assert_eq!((gone.backup().await, stays.backup().await), (1, 1));
     // Create copies that erasure cannot reach: an export, and a snapshot with bundles.
-    let out = inside.fleet.scratch("out");
+    let out = fleet.scratch("out");
     let text = |name: &str| out.join(name).to_str().expect("UTF-8").to_owned();
     gone.cli.json(&["backup", "export", "--point", "harbour@1", "--out", &text("1.srx")]).await;
     gone.cli.json(&["snapshot", "save", "--include-bundles", &text("all.srs")]).await;
 
-    let viewer = inside.fleet.operator(Role::Viewer);
+    let viewer = fleet.operator(Role::Viewer);
     let mut needles = Vec::new();
-    let address = inside.fleet.address(2);
+    let address = fleet.address(2);
     for agent in [&gone, &stays] {
         let request =
             v1::ListPointsRequest { cluster_name: agent.cluster.clone(), ..Default::default() };
@@ -62,10 +61,10 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
             needles.push((agent.cluster.clone(), kind, middle(&read)));
         }
     }
-    let directory = |inside: &InProcessFleet, node| inside.fleet.node(node).data().to_owned();
+    let directory = |fleet: &Fleet, node| fleet.node(node).data().to_owned();
     for node in NODES {
         for (cluster, kind, needle) in &needles {
-            let places = files_containing(&directory(&inside, node), needle);
+            let places = files_containing(&directory(&fleet, node), needle);
             assert!(
                 places.iter().any(|place| place.ends_with(".wal")),
                 "the log of {node} carried {kind} of {cluster}: {places:?}"
@@ -75,12 +74,8 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     gone.kill();
     stays.kill();
 
-    // A hold blocks the deletion request. It expires long before the deletion is due. The fleet's
-    // clocks run ahead of the CLI's.
-    let ends = inside.clock(1).true_millis() + 15_000 * CLOCK_SPEED;
-    let length = (ends - SystemClock.now().as_millis()).div_ceil(1000);
-    let until = format!("{length}s");
-    let held = gone.cli.json(&["backup", "hold", "harbour@1", "--until", &until]).await;
+    // A hold blocks the deletion request. It expires long before the deletion is due.
+    let held = gone.cli.json(&["backup", "hold", "harbour@1", "--until", "1m"]).await;
     assert_eq!(held["point"], "harbour@1");
     let asking = ["cluster", "delete", "harbour"];
     let refused = gone.cli.run(&asking).await;
@@ -99,37 +94,34 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
         .collect();
     assert_eq!(kinds, ["export", "snapshot"], "{asked}");
     let second = Who::Operator { name: "second".to_owned(), role: Role::Admin };
-    let second = inside.fleet.pki.issue("operator-second", second);
-    let other = inside.fleet.scratch("second");
-    let second = Cli::for_fleet(&other, &inside.fleet.addresses(), &second);
+    let second = fleet.pki.issue("operator-second", second);
+    let other = fleet.scratch("second");
+    let second = Cli::for_fleet(&other, &fleet.addresses(), &second);
     let act = asked["act"].as_u64().expect("a number").to_string();
     second.json(&["pending", "approve", &act]).await;
 
     // Advance past the three-day delay in steps, because a stopped fleet accepts a jump of at most
     // one day.
     for days in 1..=3 {
-        inside.stop_all().await;
-        for node in NODES {
-            inside.clock(node).set_offset(days * 23 * HOUR);
-        }
-        inside.start_all().await;
-        inside.log_time(1).await;
+        fleet.restart_with_clock_offset(days * 23 * HOUR).await;
+        fleet.log_time(1).await;
     }
     // One node is down when the deletion runs. A finding is raised after an hour.
     for hours in [4 * 23, 4 * 23 + 2] {
-        inside.stop_all().await;
+        fleet.stop_all().await;
         for node in NODES {
-            inside.clock(node).set_offset(hours * HOUR);
+            fleet.node_mut(node).set_clock_offset(hours * HOUR);
         }
-        inside.start_only(&[1, 2]);
-        inside.log_time(1).await;
-        inside.status_when("the cluster is gone", |status| status.clusters.len() == 1).await;
+        fleet.node_mut(1).start();
+        fleet.node_mut(2).start();
+        fleet.log_time(1).await;
+        fleet.status_when("the cluster is gone", |status| status.clusters.len() == 1).await;
     }
     let is_reported =
         |status: &v1::GetStatusResponse| has_active_finding(status, "keys-not-erased", 0);
-    inside.status_when("people are told", is_reported).await;
-    inside.start_only(&[3]);
-    let address = inside.fleet.address(1);
+    fleet.status_when("people are told", is_reported).await;
+    fleet.node_mut(3).start();
+    let address = fleet.address(1);
     let erased =
         until_with_timeout(std::time::Duration::from_secs(90), "every node says so", async || {
             let request = v1::ListErasuresRequest { stale: false };
@@ -139,12 +131,12 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
             row.nodes.iter().all(|node| node.acknowledged_ms > 0).then_some(row)
         })
         .await;
-    inside.status_when("nothing is left to do", |status| !is_reported(status)).await;
+    fleet.status_when("nothing is left to do", |status| !is_reported(status)).await;
     assert_eq!((erased.cluster.as_str(), erased.nodes.len()), ("harbour", 3));
     assert_eq!((erased.requested_by.as_str(), erased.approved_by.as_str()), ("test", "second"));
     for node in NODES {
         for (cluster, kind, needle) in &needles {
-            let places = files_containing(&directory(&inside, node), needle);
+            let places = files_containing(&directory(&fleet, node), needle);
             let is_there = !places.is_empty();
             assert_eq!(is_there, cluster == "quay", "{kind} of {cluster} on {node}: {places:?}");
         }
@@ -153,15 +145,13 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     assert_eq!(shown[0]["complete"], true, "{shown}");
     let copies = shown[0]["copies"].as_array().expect("a list");
     assert_eq!(copies.len(), 2, "{shown}");
-    let table = async |width| tests::terminal::output(&second, &["cluster", "erased"], width).await;
-    tests::terminal::same_rows(table).await.unwrap_or_else(|why| panic!("{why}"));
     // The other cluster is unaffected, even after a restart from the purged log.
-    inside.stop_all().await;
-    inside.start_all().await;
+    fleet.stop_all().await;
+    fleet.start_all();
+    fleet.ready().await;
     stays.start().await;
     std::fs::write(source.join("conf"), "something new\n").expect("a file");
     assert_eq!(stays.backup().await, 2);
-    inside.stop_all().await;
 }
 
 /// Checks with real process clocks that a deletion waits the full 72 hours.
@@ -170,7 +160,7 @@ async fn erasure_waits_three_days_on_real_clocks() {
     if let Err(why) = tests::skip::faketime() {
         return tests::skip::skip("erasure_waits_three_days_on_real_clocks", &why);
     }
-    let mut fleet = Fleet::start().await;
+    let mut fleet = Fleet::start_single().await;
     let _harbour = RawCluster::register(&fleet, "harbour").await;
     let first = fleet.admin_cli();
     let asked = first.json(&["cluster", "delete", "harbour"]).await;
@@ -179,7 +169,7 @@ async fn erasure_waits_three_days_on_real_clocks() {
     let second = fleet.pki.issue("operator-second", second);
     let second = Cli::for_fleet(&fleet.scratch("second"), &fleet.addresses(), &second);
     second.json(&["pending", "approve", &act]).await;
-    let begun = SystemClock.now().as_millis();
+    let begun = tests::env().clock.now().as_millis();
     let admin = fleet.operator(Role::Admin);
     let clusters = async || {
         let status = second.json(&["status"]).await;
@@ -188,9 +178,7 @@ async fn erasure_waits_three_days_on_real_clocks() {
     // A stopped fleet accepts a clock jump of at most one day.
     for (hours, left) in [(23, 1), (46, 1), (69, 1), (71, 1), (73, 0)] {
         fleet.stop_all().await;
-        for node in NODES {
-            fleet.node_mut(node).set_clock_ahead(hours);
-        }
+        fleet.node_mut(1).set_clock_ahead(hours);
         fleet.start_all();
         fleet.ready().await;
         // Log time advances with each entry, including no-op entries.
@@ -212,4 +200,6 @@ async fn erasure_waits_three_days_on_real_clocks() {
             assert_eq!(clusters().await, Some(left), "after {hours} hours");
         }
     }
+    let table = async |width| tests::terminal::output(&second, &["cluster", "erased"], width).await;
+    tests::terminal::same_rows(table).await.unwrap_or_else(|why| panic!("{why}"));
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use prost::Message;
 use proto::identity::{Principal as Who, Role};
 use proto::v1;
-use proto_types::env::{Clock, SystemClock, SystemRandom};
+use proto_types::env::SystemRandom;
 use proto_types::{Code, Epoch, NodeId, Sequence};
 use tests::agent::text;
 use tests::cli::Cli;
@@ -38,14 +38,14 @@ async fn newest(fleet: &Fleet, cluster: &str, sequence: u64) -> v1::GetPointResp
 fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
     let random = &SystemRandom;
     let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
-    let keyring = bundle::Keyring::create(0, &kek, &signing, SystemClock.now(), random);
+    let keyring = bundle::Keyring::create(0, &kek, &signing, tests::env().clock.now(), random);
     let identity = bundle::BundleIdentity {
         fleet: fleet.id,
         cluster: agent.id,
         lineage: second.lineage,
         sequence: Sequence::new(second.sequence),
         epoch: Epoch::new(second.epoch),
-        created: SystemClock.now(),
+        created: tests::env().clock.now(),
     };
     let contents = [TestFileContent::file("conf", b"what the coordinator wants\n")];
     PointFiles::seal(&keyring, identity, ParentBundles::NONE, &contents, &fleet.recovery_public())
@@ -91,7 +91,7 @@ pub(crate) async fn insert_proxy(fleet: &Fleet, agent: &Agent) -> MaliciousCoord
     liar
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k3_clients_detect_tampered_responses() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -292,7 +292,7 @@ async fn dispute(agent: &Agent) -> Option<String> {
     found.find(|finding| finding["kind"] == "point-disputed").map(|it| text(it, "message"))
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -320,7 +320,7 @@ async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k3_failed_confirmation_never_blocks_backups() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");

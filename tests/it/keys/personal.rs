@@ -8,7 +8,6 @@ use proto::identity::{Principal, Role};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::{CliOutput, clear_inherited_env};
-use tests::skip::skip;
 use tests::wait::until_true;
 use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestPrincipal, released};
 use tokio::io::AsyncWriteExt;
@@ -214,9 +213,9 @@ async fn enrolled_user_restores_without_key_flags() {
     assert_eq!(alice.json("access fingerprint").await["fingerprint"], alice.fingerprint);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn selector_adds_no_cluster_until_it_is_signed() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let (_harbour, _lab, admin, alice) = tokio::join!(
         enroll(&fleet, "harbour", "env=prod"),
         enroll(&fleet, "lab", "env=test"),
@@ -250,9 +249,9 @@ async fn selector_adds_no_cluster_until_it_is_signed() {
     assert_eq!(alice.restore("harbour").await.unwrap(), "harbour");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn readers_and_shares_grant_a_cluster_that_is_gone() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let (mut harbour, mut quay, admin, alice, bob) = tokio::join!(
         enroll(&fleet, "harbour", "env=prod"),
         enroll(&fleet, "quay", "env=prod"),
@@ -291,9 +290,9 @@ async fn readers_and_shares_grant_a_cluster_that_is_gone() {
     assert_eq!(admin.restore(&format!("quay {shares}")).await.unwrap(), "quay");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn signers_change_and_survive_a_recovery_key_rotation() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let (mut harbour, root, bob, alice) = tokio::join!(
         enroll(&fleet, "harbour", "env=prod"),
         User::first_signer(&fleet),
@@ -343,12 +342,10 @@ async fn signers_change_and_survive_a_recovery_key_rotation() {
 
 #[tokio::test]
 async fn compatibility_old_agents_keys_are_shared_only_by_name() {
-    let releases = match released::all() {
-        Ok(releases) => releases,
-        Err(why) => return skip("compatibility_old_agents_keys_are_shared_only_by_name", &why),
-    };
-    let fleet = Fleet::start().await;
-    let old = fleet.admin_cli().with_program(&releases[0].unpack(&fleet.scratch("release")));
+    let test = "compatibility_old_agents_keys_are_shared_only_by_name";
+    let Some(release) = released::below(test, released::LEVEL_0_2_0).last() else { return };
+    let fleet = Fleet::start_single().await;
+    let old = fleet.admin_cli().with_program(&release.program);
     let source = fleet.scratch("source");
     let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
     let mut agent = Agent::enroll_with_cli(old, &fleet, "harbour", &source, &tables).await;

@@ -67,9 +67,9 @@ async fn start_with_log(
     until_true(refusal, async || std::fs::read_to_string(&path).unwrap().contains(refusal)).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k4_coordinators_cannot_add_a_reader() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let (mut agent, admin, alice, mallory) = tokio::join!(
         enroll(&fleet, "harbour", "env=prod"),
         User::first_signer(&fleet),
@@ -124,9 +124,9 @@ async fn invariant_k4_coordinators_cannot_add_a_reader() {
     refused.assert_refused("a substituted signing key", Code::BadSignature, &["cluster pin"]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k4_replayed_grant_cannot_undo_a_revocation() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let (mut agent, admin, alice, bob) = tokio::join!(
         enroll(&fleet, "harbour", "env=prod"),
         User::first_signer(&fleet),
@@ -170,9 +170,9 @@ async fn invariant_k4_replayed_grant_cannot_undo_a_revocation() {
     alice.assert_cannot_restore(&after, &["have not received"]).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k4_reader_gets_no_cluster_or_signing_key() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
     let (agent, admin, alice) = tokio::join!(
         Agent::enroll(&fleet, "harbour", &source, &["*.key"]),

@@ -66,9 +66,9 @@ async fn uploaded(agent: &Agent, sequence: u64) -> u64 {
     point["added_bytes"].as_u64().unwrap_or_else(|| panic!("no added_bytes in {point}"))
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn kek_changes_keep_backups_readable_and_raise_findings() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let source = source(&fleet, "source");
     // Enough data that a second upload would be noticeable.
     let big: Vec<u8> =
@@ -170,9 +170,9 @@ async fn kek_changes_keep_backups_readable_and_raise_findings() {
 
 /// If the cluster key changes between a backup's upload and its commit, the new key must decrypt
 /// the committed backup.
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_b4_kek_changed_before_commit_decrypts_backup() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let source = source(&fleet, "source");
     let mut agent = Agent::enroll(&fleet, "harbour", &source, &["secrets/**"]).await;
     assert_eq!(agent.backup().await, 1);
@@ -200,9 +200,9 @@ async fn invariant_b4_kek_changed_before_commit_decrypts_backup() {
     assert_restores_with_kek(&agent, &fleet, sequence, "raced\n").await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn key_rotation_and_loss_are_handled_between_backups() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let source = source(&fleet, "source");
     let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     agent.kill();
@@ -231,9 +231,9 @@ async fn key_rotation_and_loss_are_handled_between_backups() {
     .await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn signing_key_lost_is_recovered_or_needs_approval() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let source = source(&fleet, "source");
     let mut agent = Agent::enroll(&fleet, "harbour", &source, &["secrets/**"]).await;
     assert_eq!(agent.backup().await, 1);
@@ -320,7 +320,7 @@ async fn restore_with(agent: &Agent, key: &[String], point: &str, to: &Path) -> 
     agent.cli.run(&arguments).await
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn key_rotate_rewraps_online_and_offline_clusters() {
     let fleet = Fleet::start().await;
     let first_source = source(&fleet, "first");

@@ -7,7 +7,7 @@ use bundle::{Keyring, SigningKey};
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
-use proto_types::env::{Clock, SystemClock, SystemRandom};
+use proto_types::env::SystemRandom;
 use tests::client::assert_refused;
 use tests::metrics::scrape;
 use tests::raw::{RawUploadLease, read_bundle};
@@ -55,7 +55,7 @@ fn without(files: &PointFiles, changed: &v1::ChangedPoint, kinds: &[&str]) -> v1
     changed
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -81,7 +81,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
 
     // B4: the key bundle lacks the key that encrypts the config bundle and manifest.
     let random = &SystemRandom;
-    let other_keys = Keyring::create(0, &cluster.kek, &cluster.signing, SystemClock.now(), random);
+    let other_keys = Keyring::create(0, &cluster.kek, &cluster.signing, tests::env().clock.now(), random);
     let foreign = cluster.seal_under(&other_keys, &SAMPLE_CONTENTS());
     for sealed in [&foreign.config, &foreign.manifest] {
         cluster.upload(&address, &lease, sealed).await.expect("taken");
@@ -96,7 +96,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
 
     // K3: everything is valid, but signed with an unknown key.
     let stranger = SigningKey::generate(random);
-    let strangers = Keyring::create(0, &cluster.kek, &stranger, SystemClock.now(), random);
+    let strangers = Keyring::create(0, &cluster.kek, &stranger, tests::env().clock.now(), random);
     let forged = cluster.seal_under(&strangers, &SAMPLE_CONTENTS());
     for sealed in forged.all() {
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
@@ -176,7 +176,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_e1_overtaken_commit_gets_stale_epoch() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -213,7 +213,7 @@ fn text(path: &Path) -> &str {
 
 #[tokio::test]
 async fn operations_recovery_key_runbook_works() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("app.yaml"), "replicas: 3\n").expect("made");
     let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
@@ -288,7 +288,7 @@ pub(crate) fn keys_in(file: &Path) -> Vec<(String, Vec<u8>)> {
         .collect()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k1_logs_and_metrics_hold_no_plaintext() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -366,7 +366,7 @@ async fn invariant_k1_logs_and_metrics_hold_no_plaintext() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_k3_bundles_are_served_unmodified() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

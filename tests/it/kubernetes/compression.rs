@@ -23,10 +23,11 @@ async fn kubernetes_dictionaries_shrink_backups_and_survive_damage() {
         server.create(MAPS, &map).await;
     }
 
-    // A released agent makes the first backup, if one is available.
+    // An agent without dictionaries makes the first backup, if one is available.
     let admin = fleet.operator(proto::identity::Role::Admin);
     let new = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
-    let old = tests::released::programs(test, &directory).first().map(|it| new.with_program(it));
+    let release = tests::released::below(test, tests::released::LEVEL_0_2_0).last();
+    let old = release.map(|release| new.with_program(&release.program));
     let first = old.clone().unwrap_or(new.clone());
     let tables = source(&server, "admin", "");
     let mut agent =

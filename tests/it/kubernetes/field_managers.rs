@@ -155,7 +155,7 @@ async fn kubernetes_field_managers_are_compatible_with_releases() {
     let test = "kubernetes_field_managers_are_compatible_with_releases";
     let fleet = SharedFleet::fleet().await;
     let directory = fleet.scratch("server");
-    let Some(released) = tests::released::programs(test, &directory).into_iter().next() else {
+    let Some(release) = tests::released::below(test, tests::released::LEVEL_0_2_0).last() else {
         return;
     };
     let Some(server) = KubeServer::start(test, &directory).await else { return };
@@ -163,7 +163,7 @@ async fn kubernetes_field_managers_are_compatible_with_releases() {
     let tables = source(&server, "admin", "");
     let admin = fleet.operator(Role::Admin);
     let new = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
-    let old = new.with_program(&released);
+    let old = new.with_program(&release.program);
     let mut agent =
         Agent::enroll_with_cli(old.clone(), &fleet, fleet.cluster(), &directory, &tables).await;
     agent.backup().await;

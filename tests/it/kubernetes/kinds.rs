@@ -59,7 +59,7 @@ async fn finding_kinds(agent: &Agent) -> Vec<String> {
 async fn kubernetes_kinds_resolve_from_stored_discovery() {
     let test = "kubernetes_kinds_resolve_from_stored_discovery";
     // Without the CRD in the backup, only discovery data knows the names.
-    let Some((fleet, server, agent)) = start_cluster(test, "exclude = [\"crds\"]\n").await else {
+    let Some((_fleet, server, agent)) = start_cluster(test, "exclude = [\"crds\"]\n").await else {
         return;
     };
     populate(&server).await;
@@ -93,9 +93,9 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
         with_key(&agent, &["changes", "--cluster", &agent.cluster, "-n", "dock,nosuch"]).await;
     assert_eq!(warnings(&changes).len(), 1, "{changes}");
 
-    for program in released::programs(test, &fleet.scratch("released")) {
+    for release in released::all(test) {
         let arguments = arguments_by(&agent, &server.kubeconfig("admin"), &["-n", "dock"]);
-        let _ = agent.cli.with_program(&program).run(&arguments).await.success();
+        let _ = agent.cli.with_program(&release.program).run(&arguments).await.success();
     }
 
     server.delete(&format!("{CRDS}/mice.zoo.example.com")).await;
@@ -131,12 +131,12 @@ async fn kubernetes_label_selectors_choose_objects_in_backups() {
 async fn kubernetes_kinds_of_older_backups_come_from_crds() {
     let test = "kubernetes_kinds_of_older_backups_come_from_crds";
     let fleet = tests::SharedFleet::fleet().await;
-    let Some(program) = released::programs(test, &fleet.scratch("released")).pop() else { return };
+    let Some(oldest) = released::all(test).first() else { return };
     let Some(server) = KubeServer::start(test, &fleet.scratch("server")).await else { return };
     populate(&server).await;
     let tables = source(&server, "admin", "");
     let agent = Agent::enroll_with_cli(
-        fleet.admin_cli().with_program(&program),
+        fleet.admin_cli().with_program(&oldest.program),
         &fleet,
         fleet.cluster(),
         &fleet.scratch("source"),

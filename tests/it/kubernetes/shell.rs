@@ -21,9 +21,7 @@ impl KubeShell {
     /// Starts a cluster with the namespace `shop`. `flags` are passed to the API server.
     pub(crate) async fn start(test: &str, flags: &[&str]) -> Option<Self> {
         let helm = tests::peers::server("helm", "4")
-            .map_err(|_| {
-                tests::skip::skip(test, "Helm is missing: tests/peers/pods-tools installs it")
-            })
+            .inspect_err(|why| tests::skip::skip(test, why))
             .ok()?;
         let tools = helm.ancestors().nth(3).unwrap().display();
         let prelude = format!(

@@ -40,7 +40,7 @@ pub(crate) async fn recorded_drills(fleet: &Fleet, agent: &Agent) -> Vec<v1::Dri
     drills
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn drill_is_recorded_and_detects_damage_despite_cache() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -112,7 +112,7 @@ async fn drill_is_recorded_and_detects_damage_despite_cache() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn drill_of_incomplete_backup_fails_and_names_source() {
     let directory = tempfile::tempdir().unwrap();
     let table = |name: &str| {

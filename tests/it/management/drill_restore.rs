@@ -70,7 +70,7 @@ async fn create_custom_resource(server: &KubeServer) -> String {
 #[tokio::test]
 async fn drill_restores_without_workloads_and_refuses_protected_clusters() {
     let test = "drill_restores_without_workloads_and_refuses_protected_clusters";
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let directories = ["production", "scratch"].map(|name| fleet.scratch(name));
     let (Some(production), Some(mut scratch)) = tokio::join!(
         KubeServer::start(test, &directories[0]),

@@ -30,9 +30,9 @@ async fn assert_prints(cli: &Cli, arguments: &[&str], parts: &[&str]) -> String 
     text
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn missed_rpo_is_shown_until_the_next_backup() {
-    let fleet = Fleet::start_with_slow_elections().await;
+    let fleet = Fleet::start_single().await;
     let (cli, source) = (fleet.admin_cli(), fleet.scratch("source"));
     std::fs::write(source.join("file"), "content").expect("written");
     let mut agent = Agent::enroll_labeled(&fleet, "harbour", &source, &["env=prod"]).await;

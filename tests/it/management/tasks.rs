@@ -40,7 +40,7 @@ async fn protection(fleet: &Fleet, cluster: &str) -> proto::v1::ClusterProtectio
     clusters.find(|row| row.name == cluster).and_then(|row| row.protection).unwrap_or_default()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn task_backs_up_selected_clusters_once_and_names_failures() {
     let mut fleet = Fleet::start().await;
     let (harbour, mut quay, lab) = tokio::join!(
@@ -107,10 +107,10 @@ async fn task_backs_up_selected_clusters_once_and_names_failures() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_m1_policy_only_adds_to_the_agents_schedule() {
     use proto::v1::PolicyStatus;
-    let mut fleet = Fleet::start().await;
+    let mut fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("file"), "text").unwrap();
     let tables = format!(
@@ -150,7 +150,7 @@ async fn invariant_m1_policy_only_adds_to_the_agents_schedule() {
     assert_eq!(std::fs::read(agent.config()).unwrap(), config);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_m1_agent_limits_the_rate_of_requests() {
     let fleet = tests::SharedFleet::fleet().await;
     let source = fleet.scratch("source");
@@ -170,17 +170,16 @@ async fn invariant_m1_agent_limits_the_rate_of_requests() {
 
 #[tokio::test]
 async fn task_and_policy_show_released_agents_as_unsupported() {
-    let directory = tempfile::tempdir().unwrap();
     let test = "task_and_policy_show_released_agents_as_unsupported";
-    let programs = tests::released::programs(test, directory.path());
-    if programs.is_empty() {
+    let releases = tests::released::below(test, tests::released::LEVEL_0_2_0);
+    if releases.is_empty() {
         return;
     }
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let cli = fleet.admin_cli();
     apply_policy(&fleet, r#"[{name: all, clusters: {}, schedule: "0 * * * *", drill: daily}]"#)
         .await;
-    for (number, program) in programs.iter().enumerate() {
+    for (number, program) in releases.iter().map(|release| &release.program).enumerate() {
         let cluster = format!("old-{number}");
         let source = fleet.scratch(&cluster);
         std::fs::write(source.join("file"), "text").unwrap();
@@ -197,7 +196,7 @@ async fn task_and_policy_show_released_agents_as_unsupported() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn task_runs_after_the_coordinators_are_restored() {
     let mut fleet = Fleet::start().await;
     let _agent = enroll(&fleet, "harbour", "env=prod").await;

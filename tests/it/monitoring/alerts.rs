@@ -215,7 +215,7 @@ async fn alerts_and_panels_reflect_live_fleet() {
     }
     let settings =
         TestFleetSettings { disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     let snapshots = fleet.scratch("shelf").join("snapshots");
     let section = format!(
         "[snapshots]\nschedule = \"*/3 * * * * *\"\nto = \"file://{}\"\n[limits]\ncluster_bytes_max = 200000\n",

@@ -8,9 +8,9 @@ use tests::{Fleet, TestFleetSettings};
 
 const CONNECTIONS_MAX: usize = 100;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::simulated]
 async fn connections_near_limit_raise_finding_until_released() {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     let limit = format!("[limits]\nconnections_max = {CONNECTIONS_MAX}");
     fleet.node(3).edit_config("[limits]", &limit);
     fleet.start_all();

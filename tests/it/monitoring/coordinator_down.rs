@@ -14,7 +14,7 @@ use tests::{Fleet, RawCluster, TestFleetSettings};
 async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
     let extra = "[findings]\ncoordinator_silent_after_seconds = 2\n".to_owned();
     let mut fleet =
-        Fleet::prepare(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
+        Fleet::prepare(TestFleetSettings { extra, ..TestFleetSettings::default() });
     // Simulate the low file descriptor limits of a shell or an old container, scaled down.
     let program = fleet.scratch("bin").join("few-handles");
     let text = format!(
@@ -79,7 +79,7 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
 
 #[tokio::test]
 async fn log_text_has_no_colors_when_piped() {
-    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let fleet = Fleet::prepare(TestFleetSettings::default());
     let mut command = std::process::Command::new(strongroom());
     tests::cli::clear_inherited_env(&mut command);
     command

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coordinator::telemetry::{METRICS, MetricKind};
 use proto::identity::Role;
 use proto::metric::COMMON;
 use proto::v1;
+use tokio::time::Instant;
 use tests::fleet::NODES;
 use tests::metrics::scrape;
 use tests::test_bundles::TestFileContent;
@@ -19,7 +20,7 @@ use tonic_reflection::pb::v1 as reflection;
 
 use tests::crash_points::noise;
 
-#[tokio::test]
+#[tests::simulated]
 async fn operable_health_reflection_metrics_and_json() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -168,7 +169,7 @@ async fn json_everywhere(fleet: &Fleet) {
     done.assert_refused("no such verb", proto_types::Code::InvalidArgument, &["paint"]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn operable_sigterm_transfers_leadership_without_failed_writes() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -209,7 +210,7 @@ async fn operable_sigterm_transfers_leadership_without_failed_writes() {
         let (writes, slowest) = writer.await.expect("no write failed");
         assert!(writes > 0);
         // A leadership transfer is much faster than an election timeout.
-        assert!(slowest < Duration::from_secs(3), "a write took {slowest:?}");
+        assert!(slowest < Duration::from_millis(1200), "a write took {slowest:?}");
         let log = fleet.node(leader).log();
         assert_eq!(log.named("stopping").len(), log.named("serving").len());
         fleet.start_node(leader).await;
@@ -223,7 +224,7 @@ async fn operable_sigterm_transfers_leadership_without_failed_writes() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn operable_stopping_node_finishes_active_upload() {
     let mut fleet = Fleet::start().await;
     let harbour = RawCluster::register(&fleet, "harbour").await;
@@ -247,7 +248,7 @@ async fn operable_stopping_node_finishes_active_upload() {
     assert!(taken.expect("it is taken").holders.len() >= 2);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn operable_backups_are_listed_in_pages_newest_first() {
     let fleet = Fleet::start().await;
     let address = fleet.address(1);

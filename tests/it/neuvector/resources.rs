@@ -10,7 +10,7 @@ use tests::neuvector::{NeuVector, RULES, STORE_SECRET, rule};
 use tests::wait::until_with_timeout;
 use tests::{Agent, until};
 
-use crate::kubernetes::backup::{self, items};
+use crate::kubernetes::backup::{self as kubernetes, items};
 use crate::neuvector::backup::{change, enrol_with, find_finding, restore_to_neuvector, state};
 use crate::vault::backup::{back_up_complete, outcome, restore, run_with_kek, text};
 

@@ -1,11 +1,11 @@
 //! Tests coordinator snapshots under concurrent writes and faults. For a long run, use
-//! `cargo run --release -p tests --bin canary`.
+//! `cargo run --release -p tests -- canary`.
 
 use tests::canary::{self, CanaryOptions};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invariant_s1_canary_five_snapshots_under_writes() {
-    let seed = fastrand::u64(..1 << 48);
+    let seed = tests::seed::seed();
     let options =
         CanaryOptions { snapshots: 5, seed, only: None, filler_bytes: 16 << 20, verbose: false };
     let report = canary::run(options).await;

@@ -6,13 +6,14 @@ use std::time::Duration;
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
+use tests::fleet::has_active_finding;
 use tests::metrics::value;
 use tests::proxy::BlackholeProxy;
 use tests::test_bundles::TestFileContent;
 use tests::wait::{until, until_true, until_with_timeout};
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 
-use crate::raft::in_process::{InProcessFleet, has_active_finding};
+use crate::raft::in_process::InProcessFleet;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_disk_moves_leadership_and_raises_finding() {
@@ -21,7 +22,7 @@ async fn slow_disk_moves_leadership_and_raises_finding() {
     inside.disk(1).set_delay(Duration::from_millis(250));
     // Each poll appends an entry, so that every log has something to sync.
     let leader = until_with_timeout(Duration::from_secs(60), "another node leads", async || {
-        inside.log_time(2).await;
+        inside.fleet.log_time(2).await;
         let viewer = inside.fleet.operator(Role::Viewer);
         let request = v1::GetStatusRequest { stale: false, brief: false };
         let status = viewer.fleet(&inside.fleet.address(2)).get_status(request).await.answer();
@@ -35,7 +36,7 @@ async fn slow_disk_moves_leadership_and_raises_finding() {
 
     inside.disk(1).set_delay(Duration::ZERO);
     until_with_timeout(Duration::from_secs(60), "the finding ends by itself", async || {
-        inside.log_time(2).await;
+        inside.fleet.log_time(2).await;
         let viewer = inside.fleet.operator(Role::Viewer);
         let request = v1::GetStatusRequest { stale: false, brief: false };
         let status = viewer.fleet(&inside.fleet.address(2)).get_status(request).await.answer();
@@ -53,9 +54,9 @@ async fn gauge(fleet: &Fleet, node: u64, name: &str) -> Option<f64> {
     value(&fleet.node(node).metrics_address(), name).await
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn silent_connection_times_out() {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     let proxy = BlackholeProxy::start(&fleet.address(3)).await;
     for node in tests::fleet::NODES {
         let own = format!("address = \"{}\"", fleet.address(3));
@@ -107,14 +108,14 @@ async fn silent_connection_times_out() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn metrics_track_rejections_snapshots_elections_and_quorum() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 20,
         snapshot_keep_entries: 5,
         ..TestFleetSettings::default()
     };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     fleet.start_all();
     fleet.ready().await;
     let leader = fleet.leader().await;

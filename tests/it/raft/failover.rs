@@ -1,15 +1,17 @@
 //! Tests how quickly followers replace a failed leader.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tests::{Fleet, TestFleetSettings};
+use tokio::time::Instant;
 
-/// The leader's lease in [`Fleet::start_with_slow_elections`].
-const LEASE: Duration = Duration::from_secs(6);
+/// The leader's lease with slow elections.
+const LEASE: Duration = Duration::from_secs(4);
 
-#[tokio::test]
+#[tests::simulated]
 async fn failover_from_killed_leader_does_not_await_its_lease() {
-    let mut fleet = Fleet::start_with_slow_elections().await;
+    let settings = TestFleetSettings { has_slow_elections: true, ..Default::default() };
+    let mut fleet = Fleet::start_with(settings).await;
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
     let killed = Instant::now();
@@ -17,9 +19,9 @@ async fn failover_from_killed_leader_does_not_await_its_lease() {
     assert!(killed.elapsed() < LEASE, "{:?}", killed.elapsed());
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn failover_keeps_the_leader_when_followers_stall() {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     let leader = 1;
     // Only a failed probe can make these followers start an election.
     let timeouts = "[raft]\nelection_timeout_min_ms = 59000\nelection_timeout_max_ms = 60000";

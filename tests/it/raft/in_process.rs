@@ -1,8 +1,8 @@
-//! Test fixture that runs a fleet's coordinators inside the test process, so that tests can inject
-//! clocks and disks.
+//! Test fixture that runs a fleet's coordinators inside the test process, so that tests can block
+//! their threads. The simulation has only one thread, so it cannot do that.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -22,38 +22,19 @@ use tokio_util::sync::CancellationToken;
 
 /// Speed of the coordinators' clocks relative to real time. It shortens waits but also tightens
 /// their deadlines, so it is kept small.
-pub(crate) const CLOCK_SPEED: u64 = 3;
+const CLOCK_SPEED: u64 = 3;
 /// Timeout for every wait in this module.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A clock with an adjustable offset. All clocks in a test start together.
-pub(crate) struct TestClock {
+/// A clock that runs at [`CLOCK_SPEED`].
+struct FastClock {
     started: Instant,
     wall: u64,
-    offset: AtomicI64,
 }
 
-impl TestClock {
-    fn new(started: Instant) -> Self {
-        let wall = proto_types::env::SystemClock.now().as_millis();
-        Self { started, wall, offset: AtomicI64::new(0) }
-    }
-
-    /// Sets the offset from the true time in milliseconds.
-    pub(crate) fn set_offset(&self, millis: i64) {
-        self.offset.store(millis, Ordering::SeqCst);
-    }
-
-    /// Returns the true time, ignoring the offset.
-    pub(crate) fn true_millis(&self) -> u64 {
-        self.wall + self.elapsed_millis()
-    }
-}
-
-impl Clock for TestClock {
+impl Clock for FastClock {
     fn now(&self) -> LogTime {
-        let shown = self.true_millis().saturating_add_signed(self.offset.load(Ordering::SeqCst));
-        LogTime::from_millis(shown)
+        LogTime::from_millis(self.wall + self.elapsed_millis())
     }
     fn elapsed_millis(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).expect("not that long") * CLOCK_SPEED
@@ -215,7 +196,7 @@ impl InProcessCoordinator {
 /// Three coordinators in this process.
 pub(crate) struct InProcessFleet {
     pub(crate) fleet: Fleet,
-    clocks: Vec<Arc<TestClock>>,
+    clock: Arc<FastClock>,
     disks: Vec<Arc<SlowDisk>>,
     brakes: Vec<Arc<ApplyGate>>,
     running: Vec<Option<InProcessCoordinator>>,
@@ -226,25 +207,16 @@ fn at(node: u64) -> usize {
 }
 
 impl InProcessFleet {
-    /// Prepares the fleet without starting it.
-    pub(crate) async fn prepare() -> Self {
-        let fleet = Fleet::prepare(TestFleetSettings::default()).await;
-        let started = Instant::now();
-        let clocks = NODES.map(|_| Arc::new(TestClock::new(started))).into();
+    /// Starts the fleet and waits until it serves requests.
+    pub(crate) async fn start() -> Self {
+        let fleet = Fleet::prepare(TestFleetSettings::default());
+        let wall = proto_types::env::SystemClock.now().as_millis();
+        let clock = Arc::new(FastClock { started: Instant::now(), wall });
         let disks = NODES.map(|_| Arc::new(SlowDisk::default())).into();
         let brakes = NODES.map(|_| Arc::new(ApplyGate::default())).into();
-        Self { fleet, clocks, disks, brakes, running: NODES.map(|_| None).into() }
-    }
-
-    /// Starts the fleet and waits until it is at the newest feature level.
-    pub(crate) async fn start() -> Self {
-        let mut inside = Self::prepare().await;
+        let mut inside = Self { fleet, clock, disks, brakes, running: NODES.map(|_| None).into() };
         inside.start_all().await;
         inside
-    }
-
-    pub(crate) fn clock(&self, node: u64) -> &TestClock {
-        &self.clocks[at(node)]
     }
 
     pub(crate) fn disk(&self, node: u64) -> &SlowDisk {
@@ -268,14 +240,9 @@ impl InProcessFleet {
         .await;
     }
 
-    /// Starts only these nodes, without waiting for them.
-    pub(crate) fn start_only(&mut self, nodes: &[u64]) {
-        nodes.iter().for_each(|node| self.start_node(*node));
-    }
-
     fn start_node(&mut self, node: u64) {
         let config = Config::load(&self.fleet.node(node).config()).expect("a config");
-        let env = Env { clock: self.clocks[at(node)].clone(), ..Env::system() };
+        let env = Env { clock: self.clock.clone(), ..Env::system() };
         let brake = self.brakes[at(node)].clone();
         let machine = StorageBackends {
             disk: self.disks[at(node)].clone(),
@@ -334,27 +301,4 @@ impl InProcessFleet {
         .await;
         self.status_when("the node leads", |status| status.leader_id == node).await;
     }
-
-    /// Appends a log entry and returns the log time after it.
-    pub(crate) async fn log_time(&self, node: u64) -> u64 {
-        let admin = self.fleet.operator(Role::Admin);
-        let address = self.fleet.address(node);
-        until_with_timeout(WAIT_TIMEOUT, "an entry is made", async || {
-            let request = v1::ClearFindingRequest {
-                write_id: Some(admin.write_id()),
-                kind: "none".to_owned(),
-                ..Default::default()
-            };
-            let mut client = admin.fleet(&address);
-            client.clear_finding(request).await.answer().ok()?;
-            let request = v1::GetStatusRequest { stale: false, brief: false };
-            client.get_status(request).await.answer().ok().map(|status| status.log_time_ms)
-        })
-        .await
-    }
-}
-
-/// Returns whether a finding of this kind is active for `node`. Use 0 for a finding without a node.
-pub(crate) fn has_active_finding(status: &v1::GetStatusResponse, kind: &str, node: u64) -> bool {
-    status.findings.iter().any(|finding| finding.kind == kind && finding.node_id == node)
 }

@@ -40,7 +40,7 @@ async fn wait_for_exit(fleet: &mut Fleet, node: u64) -> String {
     tail
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -104,7 +104,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     assert!(last.contains("`strongroom node add`"), "{last}");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn membership_below_three_voters_raises_finding_with_remedy() {
     let extra = "[findings]\nfew_voters_after_seconds = 1\n".to_owned();
     let mut fleet =
@@ -126,7 +126,7 @@ async fn membership_below_three_voters_raises_finding_with_remedy() {
     until_true("it ends by itself", async || remedy(&fleet).await.is_none()).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn membership_wiped_node_rejoins_with_new_id() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -157,7 +157,7 @@ async fn membership_wiped_node_rejoins_with_new_id() {
     harbour.backup(&fleet.address(4), &[TestFileContent::file("a", b"and on")]).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_b1_promotion_waits_for_bundles_on_new_quorum() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -194,7 +194,7 @@ async fn invariant_b1_promotion_waits_for_bundles_on_new_quorum() {
 }
 
 /// The promotion waits only for log replication, because there are no bundles.
-#[tokio::test]
+#[tests::simulated]
 async fn membership_new_node_votes_only_after_catching_up() {
     let mut fleet = Fleet::start().await;
     let id = fleet.admit_node().await;
@@ -225,10 +225,10 @@ async fn membership_new_node_votes_only_after_catching_up() {
     .await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn membership_change_without_quorum_waits_until_abandoned() {
     // A node that has just failed still appears to be up.
-    let mut fleet = Fleet::start_with_slow_elections().await;
+    let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
     let leader = fleet.leader().await;
@@ -252,7 +252,7 @@ async fn membership_change_without_quorum_waits_until_abandoned() {
     harbour.backup(&fleet.address(mistaken), &[TestFileContent::file("a", b"and on still")]).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn membership_bad_input_is_rejected_with_advice() {
     let fleet = Fleet::start().await;
     let cli = fleet.admin_cli();

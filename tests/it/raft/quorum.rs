@@ -2,8 +2,6 @@
 //! read is requested (R4). Without a quorum, nothing is acknowledged (R2) and requests fail in
 //! bounded time.
 
-use std::time::{Duration, Instant};
-
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
@@ -11,6 +9,7 @@ use tests::fleet::{LEADER_WAIT_TIMEOUT, NODES};
 use tests::raw::read_bundle;
 use tests::test_bundles::TestFileContent;
 use tests::{Fleet, GrpcResultExt, RawCluster};
+use tokio::time::Instant;
 
 use crate::raft::restart::bundles_of;
 
@@ -22,7 +21,7 @@ fn newest_of(cluster: &RawCluster, stale: bool) -> v1::GetPointRequest {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
     let fleet = Fleet::start().await;
     let viewer = fleet.operator(Role::Viewer);
@@ -59,7 +58,7 @@ async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_r2_acknowledged_write_survives_acknowledging_node() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -85,8 +84,8 @@ async fn assert_no_quorum_responses(fleet: &Fleet, cluster: &RawCluster, survivo
     let viewer = fleet.operator(Role::Viewer);
     let admin = fleet.operator(Role::Admin);
     let address = fleet.address(survivor);
-    // Time to find a leader and get its response, plus a margin for a busy machine.
-    let bound = LEADER_WAIT_TIMEOUT * 2 + Duration::from_secs(5);
+    // Time to find a leader and get its response.
+    let bound = LEADER_WAIT_TIMEOUT * 2;
 
     let started = Instant::now();
     let read = viewer.catalog(&address).get_point(newest_of(cluster, false)).await.answer();
@@ -128,7 +127,7 @@ async fn assert_no_quorum_responses(fleet: &Fleet, cluster: &RawCluster, survivo
     assert_eq!(reachable, [survivor]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_r4_without_quorum_only_stale_reads_succeed() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

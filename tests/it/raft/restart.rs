@@ -58,7 +58,7 @@ async fn two_backups(fleet: &Fleet, cluster: &mut RawCluster) -> Vec<v1::Point> 
     points
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn restart_of_any_nodes_loses_no_acknowledged_data() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -102,7 +102,7 @@ async fn restart_of_any_nodes_loses_no_acknowledged_data() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn restart_upload_completes_after_leader_is_killed() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -159,7 +159,7 @@ async fn restart_upload_completes_after_leader_is_killed() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn restart_after_downtime_installs_snapshot_and_repairs_bundles() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 20,

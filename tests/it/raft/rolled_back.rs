@@ -106,7 +106,7 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
     assert_same(&Tree::read(&source), &Tree::read(&restored.join("next")));
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_r5_leader_snapshot_does_not_replace_newer_state() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 8,

@@ -1,5 +1,5 @@
 //! Tests fleets under injected faults in the deterministic simulator, with a few seeds. To run
-//! more: `cargo run --release -p tests --bin sim -- --seeds 0..2000`.
+//! more: `cargo run --release -p tests -- sim --seeds 0..2000`.
 
 use std::process::{Child, Command, Stdio};
 
@@ -17,7 +17,8 @@ fn run(seed: u64) -> std::thread::JoinHandle<SimReport> {
 /// Starts a traced run of a seed. It needs its own process, because threads share some process-wide
 /// state.
 fn trace(seed: u64) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_sim"))
+    Command::new(env!("CARGO_BIN_EXE_proofs"))
+        .arg("sim")
         .args(["--seed", &seed.to_string(), "--faults", &(FAULTS_MS / 1000).to_string(), "--trace"])
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

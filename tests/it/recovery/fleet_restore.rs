@@ -149,7 +149,7 @@ async fn interrupt_restore(fleet: &Fleet, snapshot: &Path) {
     assert_eq!(answer.received, 100);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn snapshot_restore_recovers_fleet_and_agents_resume() {
     let mut before = SnapshotFixture::make(true).await;
     let key = before.fleet.recovery_files();
@@ -213,7 +213,7 @@ async fn snapshot_restore_recovers_fleet_and_agents_resume() {
     before.fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn snapshot_restore_survives_leader_loss() {
     let mut before = SnapshotFixture::make(true).await;
     let key = before.fleet.recovery_files();
@@ -241,7 +241,7 @@ async fn snapshot_restore_survives_leader_loss() {
     assert_eq!(before.agent.backup().await, 1_000_001);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn snapshot_restore_recovers_missing_bundles_from_old_disks() {
     let mut before = SnapshotFixture::make(false).await;
     let key = before.fleet.recovery_files();
@@ -402,9 +402,9 @@ fn with_a_damaged_authority(fleet: &Fleet) -> Vec<u8> {
 }
 
 /// No coordinator is running, so the error must be detected before the fleet is contacted.
-#[tokio::test]
+#[tests::simulated]
 async fn snapshot_restore_decrypts_ca_first() {
-    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let fleet = Fleet::prepare(TestFleetSettings::default());
     let file = fleet.scratch("snapshots").join("bad.snapshot");
     std::fs::write(&file, with_a_damaged_authority(&fleet)).expect("written");
     let alone = Cli::without_operator().json(&["snapshot", "inspect", text(&file)]).await;

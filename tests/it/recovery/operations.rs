@@ -100,7 +100,7 @@ async fn invariant_a1_one_data_directory_restores_its_backups() {
     assert_same(&before, &Tree::read(fleet.node(2).data()));
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_a1_offline_export_reads_unsynced_bundles_from_log() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -130,7 +130,7 @@ async fn invariant_a1_offline_export_reads_unsynced_bundles_from_log() {
     assert_eq!(names(&answer["incomplete"]), [] as [&str; 0], "{answer}");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_a1_offline_export_reports_missing_bundles() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -188,7 +188,7 @@ async fn invariant_a1_offline_export_reports_missing_bundles() {
     assert_eq!(before.len(), Tree::read(node.data()).len(), "nothing was added");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
     let settings = tests::TestFleetSettings {
         snapshot_every_entries: 8,
@@ -340,7 +340,7 @@ async fn recover_from_one_node_excludes_the_lost_nodes() {
     assert_same(&Tree::read(&source), &Tree::read(&out));
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn recover_makes_paused_nodes_exit_soon_after_resuming() {
     let mut fleet = Fleet::start().await;
     fleet.caught_up(1).await;
@@ -370,7 +370,7 @@ async fn recover_makes_paused_nodes_exit_soon_after_resuming() {
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"alone")]).await;
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn recover_reports_lost_bundles_and_backups() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -500,9 +500,7 @@ async fn operations_node_moves_without_failed_writes() {
 fn write_filling_disk_samples(data: &Path) {
     let space = rustix::fs::statvfs(data).expect("a file system says how full it is");
     let free = space.f_bavail * space.f_frsize;
-    let now =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
-    let now = u64::try_from(now.as_millis()).expect("a time");
+    let now = tests::env().clock.now().as_millis();
     let lines = (1..=72)
         .rev()
         .map(|hour| format!("{} {} -\n", now - hour * 3_600_000, free + free / 100 * hour));

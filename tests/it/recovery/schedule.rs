@@ -19,8 +19,8 @@ const BEGAN: &str = "scheduled_snapshot_began";
 const SAVED: &str = "scheduled_snapshot_saved";
 const FAILED: &str = "scheduled_snapshot_failed";
 
-async fn prepare_fleet(section: &str) -> Fleet {
-    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
+fn prepare_fleet(section: &str) -> Fleet {
+    let fleet = Fleet::prepare(TestFleetSettings::default());
     for id in tests::fleet::NODES {
         fleet.node(id).edit_config("[limits]", &format!("[snapshots]\n{section}[limits]"));
     }
@@ -28,7 +28,7 @@ async fn prepare_fleet(section: &str) -> Fleet {
 }
 
 async fn fleet_with(section: &str) -> Fleet {
-    let mut fleet = prepare_fleet(section).await;
+    let mut fleet = prepare_fleet(section);
     fleet.start_all();
     fleet.ready().await;
     fleet
@@ -67,7 +67,7 @@ fn sha256(path: &Path) -> Vec<u8> {
     sha2::Sha256::digest(std::fs::read(path).expect("readable")).to_vec()
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn schedule_saves_to_directory_and_prunes_only_own_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let place = directory.path().display();
@@ -137,7 +137,7 @@ async fn schedule_saves_to_directory_and_prunes_only_own_files() {
 }
 
 /// Stalled readers each hold a snapshot stream open. The schedule has a stream of its own.
-#[tokio::test]
+#[tests::simulated]
 async fn schedule_saves_when_all_streams_are_busy() {
     let directory = tempfile::tempdir().expect("a directory");
     let section =
@@ -223,12 +223,12 @@ async fn schedule_rereads_credentials_for_each_snapshot() {
 
 /// A brief loss of quorum is not a fault of the snapshot target, so the retry does not wait five
 /// minutes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::simulated]
 async fn schedule_retries_promptly_after_brief_quorum_loss() {
     let directory = tempfile::tempdir().expect("a directory");
     let schedule = "schedule = \"*/2 * * * * *\"\ninclude_bundles = true";
     let to = directory.path().display();
-    let mut fleet = prepare_fleet(&format!("{schedule}\nto = \"file://{to}\"\n")).await;
+    let mut fleet = prepare_fleet(&format!("{schedule}\nto = \"file://{to}\"\n"));
     // With the default timeout, the paused followers would elect another leader, which would save
     // the snapshot normally.
     let leader = 1;

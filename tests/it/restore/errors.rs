@@ -30,9 +30,9 @@ fn make_source(source: &Path) {
     std::os::unix::fs::symlink("app.yaml", source.join("conf/link")).expect("made");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn bad_input_invalid_keys_and_damaged_exports_restore_nothing() {
-    let mut fleet = Fleet::start().await;
+    let mut fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
     make_source(&source);
     let agent = Agent::enroll(&fleet, "harbour", &source, &["keys/**"]).await;

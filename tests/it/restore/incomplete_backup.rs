@@ -4,7 +4,7 @@ use proto_types::Code;
 use serde_json::Value;
 use tests::{Agent, SharedFleet};
 
-#[tokio::test]
+#[tests::simulated]
 async fn incomplete_backup_restore_suggests_latest_complete_backup() {
     let fleet = SharedFleet::fleet().await;
     let (conf, data) = (fleet.scratch("conf"), fleet.scratch("data"));

@@ -27,7 +27,7 @@ async fn restore_and_signal(mut command: Command, to: &Path, signal: Signal) -> 
 
 #[tokio::test]
 async fn an_interrupted_restore_releases_lease_and_reraises_signal() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
     std::fs::create_dir_all(source.join("many")).expect("made");
     for number in 0..6000 {

@@ -32,7 +32,7 @@ async fn restore_output(agent: &Agent, to: &Path, more: &[&str]) -> String {
     done.stdout + &done.stderr
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn excluding_directories_keeps_sibling_files() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
@@ -52,7 +52,7 @@ async fn excluding_directories_keeps_sibling_files() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn skipping_conflicts_reports_differences() {
     const SAME: &str = "already matches";
     let fleet = SharedFleet::fleet().await;
@@ -70,7 +70,7 @@ async fn skipping_conflicts_reports_differences() {
     assert_eq!(std::fs::read(to.join("top")).expect("read"), b"mine");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn selecting_an_excluded_path_names_the_exclude_flag() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
@@ -80,7 +80,7 @@ async fn selecting_an_excluded_path_names_the_exclude_flag() {
     assert!(!hidden.error().1.contains("--include"), "{hidden:?}");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn selecting_through_a_symlink_suggests_the_real_path() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
@@ -91,7 +91,7 @@ async fn selecting_through_a_symlink_suggests_the_real_path() {
     }
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn overwriting_nonempty_directory_gets_advice() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;

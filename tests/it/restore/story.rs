@@ -1,5 +1,5 @@
 //! Tests the full backup and restore round trip on real input and on edge cases. For large inputs,
-//! run `cargo run --release -p tests --bin stories`.
+//! run `cargo run --release -p tests -- stories`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

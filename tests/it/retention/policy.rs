@@ -11,7 +11,7 @@ use tests::bootstrapped_fleet::{BootstrappedFleet, CoordinatorHost};
 use tests::fleet::NODES;
 use tests::skip::{clock_ahead, faketime, skip};
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, TestFleetSettings, released, until};
+use tests::{Agent, Cli, Fleet, TestFleetSettings, until};
 
 use crate::retention::pruning::{
     assert_restores, backup_sequences, change_and_back_up, text,
@@ -43,26 +43,15 @@ async fn text_output(cli: &Cli, arguments: &[&str]) -> String {
     stdout.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
-    let test = "compatibility_a_released_fleet_keeps_backups_until_policy_applies";
-    if let Err(why) = faketime() {
-        return skip(test, &why);
-    }
-    let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs(test, directory.path()) {
-        first_policy_after(&old).await;
-    }
-}
-
-async fn first_policy_after(old: &Path) {
+/// Upgrades a fleet of the released binary `old`, and applies its first policy.
+pub(crate) async fn first_policy_after(old: &Path) {
     // Take Raft snapshots often, so that the released binary writes backups into them.
     let settings = TestFleetSettings {
         snapshot_every_entries: 10,
         snapshot_keep_entries: 2,
         ..TestFleetSettings::default()
     };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
     fleet.ready().await;
@@ -128,7 +117,8 @@ async fn first_policy_after(old: &Path) {
     // After downtime, log time advances by at most one day, so move the clock in steps.
     for day in 1..=4 {
         assert_eq!(backup_sequences(&ann, "harbour").await, [1, 2, 3, 4, 5]);
-        fleet.stop_all().await;
+        // With SIGTERM, the last coordinator would wait to transfer leadership to a stopped one.
+        NODES.into_iter().for_each(|id| fleet.node_mut(id).kill());
         NODES.into_iter().for_each(|id| fleet.node_mut(id).set_clock_ahead(23 * day));
         fleet.start_all();
         fleet.ready().await;
@@ -163,7 +153,7 @@ async fn first_policy_after(old: &Path) {
     assert_eq!(ann.json(&["policy", "apply", file]).await["counts"], true, "it keeps more");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     let mut founded =
         BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
@@ -217,7 +207,7 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     assert_eq!(founded.json(0, &["pending", "list"]).await["acts"], json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn retention_reinitialized_fleet_takes_policy_from_snapshot() {
     for policy in [&["--policy", "default"][..], &[]] {
         let mut founded =

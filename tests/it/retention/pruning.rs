@@ -37,7 +37,7 @@ pub(crate) async fn start_fleet_keeping_last_two(more: &str) -> Fleet {
         snapshot_keep_entries: 2,
         ..TestFleetSettings::default()
     };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     for id in NODES {
         let node = fleet.node(id);
         std::fs::write(node.directory().join("first.yaml"), LAST_TWO).expect("written");
@@ -109,7 +109,7 @@ pub(crate) async fn agent_of(fleet: &Fleet) -> Agent {
     Agent::enroll(fleet, "harbour", &source, &[]).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     let mut fleet = start_fleet_keeping_last_two("").await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());

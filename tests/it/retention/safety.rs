@@ -65,7 +65,7 @@ async fn assert_survives_damage(fleet: &Fleet, agent: &Agent, damage: impl Async
     assert_restores(fleet, agent, 5, &Tree::read(&agent.source)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::simulated]
 async fn invariant_b5_bit_flip_on_all_disks_keeps_the_older_backup() {
     let fleet = start_fleet_keeping_last_two("").await;
     let agent = agent_of(&fleet).await;
@@ -131,12 +131,8 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     let fleet = start_fleet_keeping_last_two("").await;
     let cli = fleet.admin_cli();
     let mut programs = vec![tests::binary::strongroom()];
-    match released::all() {
-        Ok(all) => programs.extend(all.iter().map(|release| release.unpack(fleet.directory()))),
-        Err(why) => {
-            tests::skip::skip("invariant_b6_last_good_backup_survives_every_agent_release", &why)
-        }
-    }
+    let releases = released::all("invariant_b6_last_good_backup_survives_every_agent_release");
+    programs.extend(releases.iter().map(|release| release.program.clone()));
     let (fleet, cli) = (&fleet, &cli);
     let trials = programs.iter().enumerate().map(async |(index, program)| {
         let cluster = format!("cluster-{index}");
@@ -189,7 +185,8 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     {
         let warnings = Cli::finish(cli.table_command(arguments)).await.success().stderr;
         for (index, (cluster, _)) in agents.iter().enumerate() {
-            assert_eq!(warnings.contains(cluster), index > 0, "{cluster}: {warnings}");
+            let is_outdated = index > 0 && releases[index - 1].level < released::LEVEL_0_2_0;
+            assert_eq!(warnings.contains(cluster), is_outdated, "{cluster}: {warnings}");
         }
     }
     for (cluster, _) in &agents {

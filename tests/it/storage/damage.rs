@@ -255,7 +255,7 @@ async fn bad_input_busy_directory_or_port_is_named() {
 }
 
 /// Simulates restoring a disk snapshot. Nothing in the directory shows that it is old.
-#[tokio::test]
+#[tests::simulated]
 async fn damage_rolled_back_directory_is_detected_by_peers() {
     let mut fleet = Fleet::start().await;
     let leader = fleet.leader().await;

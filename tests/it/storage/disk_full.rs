@@ -27,7 +27,7 @@ fn free(tmpfs: &Tmpfs) -> u64 {
 async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     let settings =
         TestFleetSettings { disk_reserve_bytes: RESERVE, ..TestFleetSettings::default() };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     // A log segment is 16 MiB and is preallocated, and there may be a second one.
     let disk = fleet.directory().join("small-disk");
     let Some(tmpfs) = Tmpfs::mount(&disk, 64) else {
@@ -110,7 +110,7 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
         disk_reserve_bytes: 0,
         ..TestFleetSettings::default()
     };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     let disk = fleet.directory().join("small-disk");
     let Some(tmpfs) = Tmpfs::mount(&disk, 64) else {
         return skip("bad_input_no_space_under_the_log_stops_safely", "mounting is not permitted");
@@ -203,7 +203,7 @@ async fn bad_input_externally_filled_disks_stop_no_coordinator() {
         disk_reserve_bytes: RESERVE,
         ..TestFleetSettings::default()
     };
-    let mut fleet = Fleet::prepare(settings).await;
+    let mut fleet = Fleet::prepare(settings);
     let mut disks = Vec::new();
     for id in tests::fleet::NODES {
         let disk = fleet.directory().join(format!("small-disk-{id}"));
@@ -320,7 +320,7 @@ async fn bad_input_no_space_for_leaders_snapshot_stops_node() {
 
 #[tokio::test]
 async fn bad_input_no_space_under_an_agent_raises_finding() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let Some(tmpfs) = Tmpfs::mount(&fleet.directory().join("agent-harbour"), 64) else {
         return skip(
             "bad_input_no_space_under_an_agent_raises_finding",

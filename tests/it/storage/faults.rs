@@ -1,7 +1,7 @@
 //! A quick subset of the crash point tests and the corruption sweep. For the full set, run
-//! `cargo run --release -p tests --bin faults` (see `docs/proof.md`).
+//! `cargo run --release -p tests -- faults` (see `docs/proof.md`).
 
-use tests::{Agent, Fleet, crash_points, sweep};
+use tests::{Agent, Fleet, crash_points, skip, sweep};
 
 #[tokio::test]
 async fn corruption_of_any_file_is_detected_or_harmless() {
@@ -41,13 +41,19 @@ async fn corruption_of_bundles_is_repaired_from_peers() {
 
 #[tokio::test]
 async fn crash_points_of_a_coordinator_lose_nothing() {
+    if let Err(why) = skip::strace() {
+        return skip::skip("crash_points_of_a_coordinator_lose_nothing", &why);
+    }
     let tally = crash_points::coordinator(&crash_points::COORDINATOR_CRASH_POINTS[..3]).await;
     assert_eq!(tally.runs(), 3);
 }
 
 #[tokio::test]
 async fn crash_points_of_restore_and_backup_are_atomic() {
-    let fleet = Fleet::start().await;
+    if let Err(why) = skip::strace() {
+        return skip::skip("crash_points_of_restore_and_backup_are_atomic", &why);
+    }
+    let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
     std::fs::create_dir_all(source.join("deep")).expect("made");
     std::fs::write(source.join("deep/file"), crash_points::noise(30_000, 1)).expect("made");
@@ -62,6 +68,9 @@ async fn crash_points_of_restore_and_backup_are_atomic() {
 
 #[tokio::test]
 async fn crash_points_of_forced_recovery_are_atomic() {
+    if let Err(why) = skip::strace() {
+        return skip::skip("crash_points_of_forced_recovery_are_atomic", &why);
+    }
     let tally = crash_points::recover(4).await;
     assert!(tally.runs() > 1, "{tally:?}");
 }

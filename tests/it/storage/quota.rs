@@ -9,9 +9,9 @@ use tests::{Fleet, RawCluster, TestFleetSettings};
 
 use tests::crash_points::noise;
 
-#[tokio::test]
+#[tests::simulated]
 async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for node in NODES {
         fleet.node(node).edit_config("[limits]\n", "[limits]\ncluster_bytes_max = 200000\n");
     }
@@ -38,7 +38,7 @@ async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn damaged_snapshot_raises_finding() {
     let settings = TestFleetSettings { snapshot_every_entries: 15, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;

@@ -23,7 +23,7 @@ fn is_anywhere(fleet: &Fleet, bundle: BundleId) -> bool {
     NODES.into_iter().any(|node| fleet.node(node).bundle_path(bundle).exists())
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn bad_input_uploads_are_rejected_without_side_effects() {
     let settings = TestFleetSettings {
         bundle_bytes_max: BUNDLE_BYTES_MAX,
@@ -252,7 +252,7 @@ async fn end_upload_lease(fleet: &Fleet, cluster: &RawCluster, lease: &tests::ra
     ended.expect("an upload can be ended");
 }
 
-#[tokio::test]
+#[tests::simulated]
 async fn bad_input_repeated_write_is_applied_once() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

@@ -13,7 +13,7 @@ use crate::keys::personal::User;
 
 async fn start_fleet(test: &str) -> Option<Fleet> {
     peers::browser().inspect_err(|why| skip(test, why)).ok()?;
-    Some(Fleet::start_with_slow_elections().await)
+    Some(Fleet::start().await)
 }
 
 /// Runs a scenario, which finds its users and servers in `fixture`.

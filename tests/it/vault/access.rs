@@ -226,7 +226,7 @@ async fn vault_certificate_from_p521_ca_can_be_trusted() {
         let mut openssl = std::process::Command::new("openssl");
         let Ok(output) = openssl.args(arguments.split(' ')).current_dir(&directory).output() else {
             let test = "vault_certificate_from_p521_ca_can_be_trusted";
-            return tests::skip::skip(test, "openssl is not installed");
+            return tests::skip::skip(test, "tools: openssl is missing");
         };
         assert!(output.status.success(), "{output:?}");
     }

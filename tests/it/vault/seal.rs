@@ -114,7 +114,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
 #[tokio::test]
 async fn vault_seal_documented_command_decrypts_awskms() {
     let test = "vault_seal_documented_command_decrypts_awskms";
-    let moto = peers::server("moto_server", "5.2.7").map_err(|_| "tests/peers/kms has not run");
+    let moto = peers::server("moto_server", "5.2.7");
     let Ok(moto) = moto.inspect_err(|why| tests::skip::skip(test, why)) else { return };
     let (port, logs) = (Port::reserve(), tempfile::tempdir().expect("a directory can be made"));
     let mut command = peers::tied_to_stdin(&moto);

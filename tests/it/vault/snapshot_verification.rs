@@ -223,7 +223,7 @@ pub(crate) async fn start_stub_with_agent(
     others: &[&VaultStub],
 ) -> (VaultStub, Fleet, Agent) {
     // Use the coordinator's default bundle size limit.
-    let settings = TestFleetSettings { bundle_bytes_max: 64 << 30, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings { bundle_bytes_max: 64 << 30, ..TestFleetSettings::single() };
     let (stub, fleet) = (VaultStub::start(snapshot).await, Fleet::start_with(settings).await);
     let files = fleet.scratch("source");
     std::fs::write(files.join("token"), "any").expect("written");

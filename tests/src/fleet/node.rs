@@ -16,6 +16,10 @@ use crate::netns::NamespaceNetwork;
 use crate::ports::Port;
 use crate::process::Process;
 
+/// Raft timers that tolerate a busy machine.
+const SLOW_ELECTIONS: &str =
+    "heartbeat_ms = 500\nelection_timeout_min_ms = 2000\nelection_timeout_max_ms = 4000\n";
+
 /// A coordinator, running or stopped.
 pub struct Node {
     pub id: u64,
@@ -27,6 +31,7 @@ pub struct Node {
     host: (String, Option<String>),
     program: PathBuf,
     environment: Vec<(&'static str, String)>,
+    clock_offset_ms: Option<i64>,
     process: Option<Process>,
 }
 
@@ -50,6 +55,7 @@ impl Node {
             host,
             program: strongroom(),
             environment: Vec::new(),
+            clock_offset_ms: None,
             process: None,
         }
     }
@@ -89,6 +95,12 @@ impl Node {
         self.environment = if hours == 0 { Vec::new() } else { crate::skip::clock_behind(hours) };
     }
 
+    /// Sets the node's clock `millis` ahead, at once and after restarts. Only for simulated tests.
+    pub fn set_clock_offset(&mut self, millis: i64) {
+        self.clock_offset_ms = Some(millis);
+        self.process.iter().for_each(|process| process.set_clock_offset(millis));
+    }
+
     /// Returns the process ID. Panics if the node is not running.
     pub fn process_id(&self) -> u32 {
         self.process.as_ref().expect("it runs").id()
@@ -126,9 +138,10 @@ impl Node {
              [tls]\nca = \"{ca}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\"\n\
              [fleet]\nid = \"{fleet}\"\nname = \"test\"\nrecovery_hpke = \"{hpke}\"\n\
              recovery_signing = \"{signing}\"\n\
-             [raft]\nsnapshot_every_entries = {every}\nsnapshot_keep_entries = {keep}\n\
+             [raft]\n{timers}snapshot_every_entries = {every}\nsnapshot_keep_entries = {keep}\n\
              [limits]\nrequest_bytes_max = {request}\nbundle_bytes_max = {bundle}\n\
              disk_reserve_bytes = {reserve}\n",
+            timers = if settings.has_slow_elections { SLOW_ELECTIONS } else { "" },
             id = self.id,
             listen = self.address(),
             metrics = self.metrics_address(),
@@ -192,6 +205,9 @@ impl Node {
         assert!(self.process.is_none(), "node {} runs already", self.id);
         let name = format!("coordinator-{}", self.id);
         self.process = Some(Process::start(&name, &mut self.command(), &self.log_path()));
+        if let Some(millis) = self.clock_offset_ms {
+            self.set_clock_offset(millis);
+        }
     }
 
     /// Returns whether the test has started the node and not yet stopped it.

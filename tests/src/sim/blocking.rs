@@ -12,14 +12,15 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use proto::env::{BoxFuture, Spawn};
+use proto::env::{BoxFuture, MetricsRecorder, Spawn};
 use tracing::dispatcher;
 
+use super::telemetry::{self, HostTelemetry};
 use super::trace;
 
 /// Names of the blocking jobs that wait for async tasks.
-const WAITING_JOBS: [&str; 4] =
-    ["write-bundle", "send-snapshot", "receive-snapshot", "fetch-object"];
+const WAITING_JOBS: [&str; 9] =
+    ["write-bundle", "send-snapshot", "receive-snapshot", "fetch-object", "write an export", "verify a bundle", "write a snapshot", "read the snapshot", "read a bundle"];
 
 thread_local! {
     static IS_WORKING: Cell<bool> = const { Cell::new(false) };
@@ -29,12 +30,13 @@ thread_local! {
 /// Spawns tasks on the simulated host's runtime, and runs blocking work in turns with it.
 pub struct SimSpawn {
     random: Mutex<fastrand::Rng>,
+    telemetry: HostTelemetry,
 }
 
 impl SimSpawn {
     /// Creates a spawner for one host. `seed` determines the delays before blocking work runs.
-    pub fn new(seed: u64) -> Self {
-        Self { random: Mutex::new(fastrand::Rng::with_seed(seed)) }
+    pub fn new(seed: u64, telemetry: HostTelemetry) -> Self {
+        Self { random: Mutex::new(fastrand::Rng::with_seed(seed)), telemetry }
     }
 
     fn delay(&self) -> Duration {
@@ -54,13 +56,13 @@ impl Spawn for SimSpawn {
             // Nested blocking work runs inline.
             return work();
         }
-        let delay = self.delay();
+        let (delay, telemetry) = (self.delay(), self.telemetry.clone());
         tokio::spawn(async move {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
             if WAITING_JOBS.contains(&name) {
-                BlockingWorkFuture::begin(name, work).await;
+                BlockingWorkFuture::begin(name, work, telemetry).await;
             } else {
                 IS_WORKING.set(true);
                 let _done = InlineWorkGuard;
@@ -71,7 +73,12 @@ impl Spawn for SimSpawn {
 
     fn wait(&self, future: Pin<&mut dyn Future<Output = ()>>) {
         let turns = TURNS.with_borrow(Clone::clone);
-        turns.expect("work that waits stands in `WAITS`").wait(future);
+        turns.expect("work that waits stands in `WAITING_JOBS`").wait(future);
+    }
+
+    fn install_metrics(&self, recorder: MetricsRecorder) -> std::io::Result<()> {
+        self.telemetry.set_recorder(Some(recorder));
+        Ok(())
     }
 }
 
@@ -150,7 +157,7 @@ struct BlockingWorkFuture {
 }
 
 impl BlockingWorkFuture {
-    fn begin(name: &'static str, work: Box<dyn FnOnce() + Send>) -> Self {
+    fn begin(name: &'static str, work: Box<dyn FnOnce() + Send>, telemetry: HostTelemetry) -> Self {
         let turns =
             Arc::new(ThreadHandoff { turn: Mutex::new(Turn::Tasks), changed: Condvar::new() });
         let (here, runtime) = (turns.clone(), tokio::runtime::Handle::current());
@@ -159,6 +166,7 @@ impl BlockingWorkFuture {
         let started = thread.spawn(move || {
             let _runtime = runtime.enter();
             trace::set_current_host(host);
+            telemetry::set_current(Some(telemetry));
             IS_WORKING.set(true);
             TURNS.set(Some(here.clone()));
             if here.wait_for_turn().is_none() {

@@ -16,11 +16,12 @@ use tokio::time::Instant;
 
 use super::blocking::SimSpawn;
 use super::net::{HostId, SimNetwork};
+use super::telemetry::{self, HostTelemetry};
 use super::trace;
 
-/// Wall-clock time at which every simulation begins, in milliseconds: a day in 2026, 15 seconds
+/// Wall-clock time at which a simulation begins by default, in milliseconds: a day in 2026, 15 seconds
 /// before a full hour, so that `hourly` retention sees two hours.
-const BEGIN_MS: i64 = 1_790_002_785_000;
+const BEGIN_MS: u64 = 1_790_002_785_000;
 
 /// A deterministic random number generator.
 pub struct SimRandom(Mutex<fastrand::Rng>);
@@ -39,16 +40,16 @@ impl Random for SimRandom {
 
 /// A process's clocks: the runtime's clock, and the offset of the machine's wall clock.
 struct SimClock {
-    started: i64,
+    /// The correct wall-clock time at `epoch`, in milliseconds.
+    started: u64,
     epoch: Instant,
     wrong_by: Arc<AtomicI64>,
 }
 
 impl Clock for SimClock {
     fn now(&self) -> LogTime {
-        let elapsed = i64::try_from(self.elapsed_millis()).unwrap_or(i64::MAX);
-        let now = BEGIN_MS + self.started + elapsed + self.wrong_by.load(Ordering::Relaxed);
-        LogTime::from_millis(u64::try_from(now).unwrap_or(0))
+        let correct = self.started + self.elapsed_millis();
+        LogTime::from_millis(correct.saturating_add_signed(self.wrong_by.load(Ordering::Relaxed)))
     }
     fn elapsed_millis(&self) -> u64 {
         u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
@@ -60,8 +61,8 @@ struct SimProcess<T> {
     main: JoinHandle<T>,
     epoch: Instant,
     started: u64,
-    /// Simulated time up to which the process has run, in milliseconds.
-    ran_to: u64,
+    /// Simulated time to which the clock jumps before the process runs again.
+    resumed_at: Option<u64>,
 }
 
 /// A simulated host. `T` is the result of its process.
@@ -74,6 +75,8 @@ pub struct SimHost<T> {
     wrong_by: Arc<AtomicI64>,
     process: Option<SimProcess<T>>,
     is_paused: bool,
+    begin_ms: u64,
+    telemetry: HostTelemetry,
     random: fastrand::Rng,
 }
 
@@ -83,8 +86,17 @@ impl<T: Send + 'static> SimHost<T> {
         // Leak a few bytes per host, so that a thread can record which host it is running.
         let name = String::leak(name.to_owned());
         let random = fastrand::Rng::with_seed(seed ^ u64::from(id) << 48);
-        let wrong_by = Arc::default();
-        Self { id, name, network, wrong_by, process: None, is_paused: false, random }
+        Self {
+            id,
+            name,
+            network,
+            wrong_by: Arc::default(),
+            process: None,
+            is_paused: false,
+            begin_ms: BEGIN_MS,
+            telemetry: HostTelemetry::default(),
+            random,
+        }
     }
 
     /// Starts a process at the simulated time `now`. Panics if one is already running.
@@ -93,8 +105,19 @@ impl<T: Send + 'static> SimHost<T> {
         F: Future<Output = T> + Send + 'static,
     {
         assert!(self.process.is_none(), "{} runs already", self.name);
+        let _current = CurrentHost::enter(self.name, &self.telemetry);
+        let (runtime, env) = self.boot(now);
+        let entered = runtime.enter();
+        let epoch = Instant::now();
+        let main = runtime.spawn(program(env));
+        drop(entered);
+        self.process = Some(SimProcess { runtime, main, epoch, started: now, resumed_at: None });
+    }
+
+    /// Creates the runtime and the environment for a process that starts at the simulated time `now`.
+    pub(super) fn boot(&mut self, now: u64) -> (Runtime, Env) {
         self.network.set_powered_off(self.id, false);
-        let before = trace::set_current_host(self.name);
+        self.telemetry.set_recorder(None);
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -102,28 +125,30 @@ impl<T: Send + 'static> SimHost<T> {
             .build()
             .expect("a runtime can be made");
         let entered = runtime.enter();
-        let epoch = Instant::now();
-        let started = i64::try_from(now).unwrap_or(i64::MAX);
+        let (started, wrong_by) = (self.begin_ms + now, self.wrong_by.clone());
         let env = Env {
-            clock: Arc::new(SimClock { started, epoch, wrong_by: self.wrong_by.clone() }),
+            clock: Arc::new(SimClock { started, epoch: Instant::now(), wrong_by }),
             random: Arc::new(SimRandom::new(self.random.u64(..))),
             net: self.network.sockets(self.id),
-            spawn: Arc::new(SimSpawn::new(self.random.u64(..))),
+            spawn: Arc::new(SimSpawn::new(self.random.u64(..), self.telemetry.clone())),
         };
-        let main = runtime.spawn(program(env));
         drop(entered);
-        trace::set_current_host(before);
-        self.process = Some(SimProcess { runtime, main, epoch, started: now, ran_to: now });
+        (runtime, env)
     }
 
     /// Runs the process up to the simulated time `to`. Returns its result if it has exited.
     pub fn run(&mut self, to: u64) -> Option<T> {
         let process = self.process.as_mut().filter(|_| !self.is_paused)?;
-        let before = trace::set_current_host(self.name);
-        let end = process.epoch + Duration::from_millis(to - process.started);
-        process.runtime.block_on(async { tokio::time::sleep_until(end).await });
-        process.ran_to = to;
-        let result = match process.main.is_finished() {
+        let _current = CurrentHost::enter(self.name, &self.telemetry);
+        let instant = |at: u64| process.epoch + Duration::from_millis(at - process.started);
+        let (resumed, end) = (process.resumed_at.take().map(instant), instant(to));
+        process.runtime.block_on(async {
+            if let Some(resumed) = resumed {
+                tokio::time::advance(resumed.saturating_duration_since(Instant::now())).await;
+            }
+            tokio::time::sleep_until(end).await;
+        });
+        match process.main.is_finished() {
             false => None,
             true => {
                 let SimProcess { runtime, main, .. } = self.process.take()?;
@@ -131,9 +156,7 @@ impl<T: Send + 'static> SimHost<T> {
                 drop(runtime);
                 Some(result)
             }
-        };
-        trace::set_current_host(before);
-        result
+        }
     }
 
     /// Returns whether the host has a process.
@@ -149,11 +172,13 @@ impl<T: Send + 'static> SimHost<T> {
     /// Kills the process immediately. If `with_power` is false, peers do not even see its
     /// connections close.
     pub fn kill(&mut self, with_power: bool) {
-        let before = trace::set_current_host(self.name);
+        let _current = CurrentHost::enter(self.name, &self.telemetry);
         self.network.set_powered_off(self.id, !with_power);
         self.is_paused = false;
-        drop(self.process.take());
-        trace::set_current_host(before);
+        if let Some(process) = self.process.take() {
+            // Unlike a drop, this is allowed inside another runtime.
+            process.runtime.shutdown_background();
+        }
     }
 
     /// Pauses the process.
@@ -163,18 +188,38 @@ impl<T: Send + 'static> SimHost<T> {
 
     /// Resumes the process, and advances its clocks to the simulated time `now`.
     pub fn resume(&mut self, now: u64) {
-        self.is_paused = false;
-        if let Some(process) = &mut self.process {
-            let before = trace::set_current_host(self.name);
-            let missed = Duration::from_millis(now.saturating_sub(process.ran_to));
-            process.runtime.block_on(async { tokio::time::advance(missed).await });
-            process.ran_to = now;
-            trace::set_current_host(before);
+        if let (true, Some(process)) = (std::mem::take(&mut self.is_paused), &mut self.process) {
+            process.resumed_at = Some(now);
         }
+    }
+
+    /// Sets the wall-clock time at which the simulation began, in milliseconds.
+    pub(super) const fn set_begin(&mut self, millis: u64) {
+        self.begin_ms = millis;
+    }
+
+    pub(super) const fn telemetry(&self) -> &HostTelemetry {
+        &self.telemetry
     }
 
     /// Sets the wall clock's offset, in milliseconds.
     pub fn set_clock_offset(&self, millis: i64) {
         self.wrong_by.store(millis, Ordering::Relaxed);
+    }
+}
+
+/// Attributes this thread's logs and metrics to a host until it is dropped.
+struct CurrentHost(&'static str, Option<HostTelemetry>);
+
+impl CurrentHost {
+    fn enter(name: &'static str, telemetry: &HostTelemetry) -> Self {
+        Self(trace::set_current_host(name), telemetry::set_current(Some(telemetry.clone())))
+    }
+}
+
+impl Drop for CurrentHost {
+    fn drop(&mut self) {
+        trace::set_current_host(self.0);
+        telemetry::set_current(self.1.take());
     }
 }

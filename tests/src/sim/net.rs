@@ -10,6 +10,7 @@ mod sockets;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
@@ -54,7 +55,8 @@ struct SimNetworkState {
     cut: BTreeSet<(HostId, HostId)>,
     /// Powered-off hosts. They send nothing, and packets to them are dropped.
     silent: BTreeSet<HostId>,
-    doors: BTreeMap<HostId, mpsc::UnboundedSender<Connection>>,
+    /// The latest listener on each endpoint, and its host.
+    listeners: BTreeMap<Endpoint, (HostId, mpsc::UnboundedSender<Connection>)>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
     due: BTreeMap<(u64, u64), SimNetworkEvent>,
@@ -86,7 +88,7 @@ enum PipeEnding {
 enum SimNetworkEvent {
     Bytes { pipe: u64, bytes: Vec<u8> },
     End { pipe: u64, end: PipeEnding },
-    Knock { from: HostId, to: HostId, answer: oneshot::Sender<io::Result<Connection>> },
+    Knock { from: HostId, to: Endpoint, answer: oneshot::Sender<io::Result<Connection>> },
     Answer { result: io::Result<Connection>, answer: oneshot::Sender<io::Result<Connection>> },
 }
 
@@ -95,13 +97,34 @@ pub fn address(host: HostId) -> String {
     format!("10.0.0.{host}:7400")
 }
 
-fn host_of(address: &str) -> io::Result<HostId> {
-    let host = address.strip_prefix("10.0.0.").and_then(|rest| rest.strip_suffix(":7400"));
-    host.and_then(|host| host.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidInput.into())
+/// A place where a host can listen.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Endpoint {
+    /// The [`address`] of a host.
+    Host(HostId),
+    /// A loopback port. All hosts share these, like the processes of one machine.
+    Loopback(u16),
+    /// A local socket.
+    Local(PathBuf),
 }
 
-fn socket(host: HostId) -> Option<SocketAddr> {
-    Some(SocketAddr::from(([10, 0, 0, host], 7400)))
+impl Endpoint {
+    fn parse(address: &str) -> io::Result<Self> {
+        let endpoint = address.rsplit_once(':').and_then(|(host, port)| match host {
+            "127.0.0.1" | "localhost" | "0.0.0.0" => port.parse().ok().map(Self::Loopback),
+            _ => host.strip_prefix("10.0.0.")?.parse().ok().map(Self::Host),
+        });
+        endpoint.ok_or_else(|| io::ErrorKind::InvalidInput.into())
+    }
+
+    /// Returns the address that `host` has on a connection to this endpoint.
+    fn socket(&self, host: HostId) -> Option<SocketAddr> {
+        match self {
+            Self::Host(_) => Some(SocketAddr::from(([10, 0, 0, host], 7400))),
+            Self::Loopback(port) => Some(SocketAddr::from(([127, 0, 0, 1], *port))),
+            Self::Local(_) => None,
+        }
+    }
 }
 
 impl SimNetwork {
@@ -113,7 +136,7 @@ impl SimNetwork {
             network_conditions: NetworkConditions::HEALTHY,
             cut: BTreeSet::new(),
             silent: BTreeSet::new(),
-            doors: BTreeMap::new(),
+            listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
             next_pipe: 0,
             due: BTreeMap::new(),
@@ -229,7 +252,10 @@ impl SimNetworkState {
                     None => return,
                 }
             }
-            SimNetworkEvent::Knock { from, to, .. } => (*from, *to),
+            SimNetworkEvent::Knock { from, to: Endpoint::Host(to), .. } => (*from, *to),
+            SimNetworkEvent::Knock { from, to, .. } => {
+                (*from, self.listeners.get(to).map_or(*from, |(host, _)| *host))
+            }
             SimNetworkEvent::Answer { .. } => (0, 0),
         };
         if self.silent.contains(&to) {
@@ -267,10 +293,10 @@ impl SimNetworkState {
                 }
             }
             SimNetworkEvent::End { pipe, end } => self.end(pipe, end, wake),
-            SimNetworkEvent::Knock { from, to, answer } => {
-                let result = match self.doors.get(&to).cloned() {
-                    Some(door) if !door.is_closed() => {
-                        let (near, far) = self.connect(network, from, to);
+            SimNetworkEvent::Knock { to: endpoint, answer, .. } => {
+                let result = match self.listeners.get(&endpoint).cloned() {
+                    Some((_, door)) if !door.is_closed() => {
+                        let (near, far) = self.connect(network, from, to, &endpoint);
                         // If the listener is gone, drop the connection, which the other end
                         // notices.
                         if let Err(refused) = door.send(far) {
@@ -323,7 +349,9 @@ impl SimNetworkState {
         network: &SimNetwork,
         from: HostId,
         to: HostId,
+        endpoint: &Endpoint,
     ) -> (Connection, Connection) {
+        let socket = |host| endpoint.socket(host);
         let there = self.next_pipe;
         self.next_pipe += 2;
         for (pipe, from, to) in [(there, from, to), (there + 1, to, from)] {

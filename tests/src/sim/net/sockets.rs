@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -9,48 +10,66 @@ use proto::env::{BoxFuture, Connection, Listener, Net};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{HostId, Pipe, PipeEnding, SimNetwork, SimNetworkEvent, WINDOW, host_of, socket};
+use super::{Endpoint, HostId, Pipe, PipeEnding, SimNetwork, SimNetworkEvent, WINDOW};
 
 pub(super) struct SimSockets {
     pub(super) network: SimNetwork,
     pub(super) host: HostId,
 }
 
-impl Net for SimSockets {
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
-        Box::pin(async move {
-            let to = host_of(address)?;
-            let (answer, answered) = oneshot::channel();
-            {
-                let mut inner = self.network.lock();
-                let at = inner.now + inner.latency();
-                inner.schedule(at, SimNetworkEvent::Knock { from: self.host, to, answer });
-            }
-            // If there is no response, wait until the caller times out.
-            match answered.await {
-                Ok(result) => result,
-                Err(_) => std::future::pending().await,
-            }
-        })
+impl SimSockets {
+    async fn connect_to(&self, to: Endpoint) -> io::Result<Connection> {
+        let (answer, answered) = oneshot::channel();
+        {
+            let mut inner = self.network.lock();
+            let at = inner.now + inner.latency();
+            inner.schedule(at, SimNetworkEvent::Knock { from: self.host, to, answer });
+        }
+        // If there is no response, wait until the caller times out.
+        match answered.await {
+            Ok(result) => result,
+            Err(_) => std::future::pending().await,
+        }
     }
 
-    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        Box::pin(async move {
-            let (door, arrivals) = mpsc::unbounded_channel();
-            self.network.lock().doors.insert(self.host, door);
-            Ok(Box::new(SimTcpListener { host: self.host, arrivals }) as Box<dyn Listener>)
-        })
+    fn listen_on(&self, endpoint: Endpoint) -> io::Result<Box<dyn Listener>> {
+        let listeners = &mut self.network.lock().listeners;
+        if listeners.get(&endpoint).is_some_and(|(_, door)| !door.is_closed()) {
+            return Err(io::ErrorKind::AddrInUse.into());
+        }
+        let (door, arrivals) = mpsc::unbounded_channel();
+        let address = endpoint.socket(self.host);
+        listeners.insert(endpoint, (self.host, door));
+        Ok(Box::new(SimTcpListener { address, arrivals }))
+    }
+}
+
+impl Net for SimSockets {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(async move { self.connect_to(Endpoint::parse(address)?).await })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move { self.listen_on(Endpoint::parse(address)?) })
+    }
+
+    fn connect_local<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(self.connect_to(Endpoint::Local(path.to_owned())))
+    }
+
+    fn listen_local(&self, path: &Path) -> io::Result<Box<dyn Listener>> {
+        self.listen_on(Endpoint::Local(path.to_owned()))
     }
 }
 
 struct SimTcpListener {
-    host: HostId,
+    address: Option<SocketAddr>,
     arrivals: mpsc::UnboundedReceiver<Connection>,
 }
 
 impl Listener for SimTcpListener {
     fn local_address(&self) -> io::Result<SocketAddr> {
-        socket(self.host).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.address.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async move {
