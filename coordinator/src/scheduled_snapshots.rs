@@ -276,12 +276,12 @@ async fn save_to_target(
     };
     target.require_fitting(bytes_max)?;
     let mut stream = shared.save_scheduled_snapshot(config.include_bundles);
-    let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
+    let (sender, mut receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing = {
-        let target = target.clone();
-        shared
-            .env
-            .blocking("write-scheduled-snapshot", move || target.save(due, bytes_max, receiver))
+        let (target, env) = (target.clone(), shared.env.clone());
+        let parts = std::iter::from_fn(move || env.wait(receiver.recv()));
+        let save = move || target.save(due, bytes_max, Box::new(parts));
+        shared.env.blocking("write-scheduled-snapshot", save)
     };
     // This future owns the sender, so the writer's input ends with it.
     let reading = async move {

@@ -18,9 +18,9 @@ use proto_types::{FleetId, NodeId};
 
 pub use node::Node;
 
-use crate::env;
 use crate::cli::Cli;
 use crate::client::{GrpcResultExt, TestPrincipal};
+use crate::env;
 use crate::netns::NamespaceNetwork;
 use crate::pki::Pki;
 use crate::sim::scenario;
@@ -127,23 +127,16 @@ impl Fleet {
         let id = FleetId::random(&*env().random);
         let pki = Pki::create(&directory.path().join("pki"), id);
         let recovery = RecoverySecret::generate(&*env().random);
-        let mut nodes: Vec<Node> =
-            (1..=settings.coordinators).map(|id| Node::new(directory.path(), id, &settings)).collect();
+        let mut nodes: Vec<Node> = (1..=settings.coordinators)
+            .map(|id| Node::new(directory.path(), id, &settings))
+            .collect();
         let addresses: Vec<String> = nodes.iter().map(|node| node.address()).collect();
         for node in &mut nodes {
             let tls =
                 pki.issue(&format!("node-{}", node.id), Who::Coordinator(NodeId::new(node.id)));
             node.write_config(id, &recovery.public(), &tls, &addresses, &settings);
         }
-        Self {
-            id,
-            recovery,
-            pki,
-            nodes,
-            settings,
-            directory,
-            operators: AtomicU64::new(0),
-        }
+        Self { id, recovery, pki, nodes, settings, directory, operators: AtomicU64::new(0) }
     }
 
     /// Adds a node, starts it in join mode with an empty data directory, and returns its ID.

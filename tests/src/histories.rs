@@ -94,7 +94,11 @@ async fn run_inside(
     keep: PathBuf,
 ) -> LinearizabilityRun {
     let plan = HistoryFaultPlan::generate(seed);
-    let settings = TestFleetSettings { hosts: Some(net.clone()), has_slow_elections: false, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        hosts: Some(net.clone()),
+        has_slow_elections: false,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     let history = Arc::new(CallHistory::begin());
     let clients = HistoryClients::begin(&fleet, seed, reads, &history).await;

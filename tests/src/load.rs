@@ -120,7 +120,11 @@ pub fn run(options: LoadTestOptions) -> LoadTestReport {
     let hostile = net.runtime(HOSTILE);
     let (enemies, hosts) = (hostile.handle().clone(), net.clone());
     let report = net.on_host(HONEST, move || async move {
-        let settings = TestFleetSettings { hosts: Some(hosts), has_slow_elections: false, ..TestFleetSettings::default() };
+        let settings = TestFleetSettings {
+            hosts: Some(hosts),
+            has_slow_elections: false,
+            ..TestFleetSettings::default()
+        };
         let mut fleet = Fleet::start_with(settings).await;
         run_with(&mut fleet, &enemies, options).await
     });

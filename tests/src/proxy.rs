@@ -26,7 +26,8 @@ impl BlackholeProxy {
     /// Starts a proxy in front of `to`.
     pub async fn start(to: &str) -> Self {
         let port = Port::reserve();
-        let mut listener = env().net.listen(&port.address()).await.expect("a reserved port is free");
+        let mut listener =
+            env().net.listen(&port.address()).await.expect("a reserved port is free");
         let state = Arc::new(BlackholeProxyState {
             to: to.to_owned(),
             is_silent: AtomicBool::new(false),

@@ -11,8 +11,8 @@ use proto_types::{BundleId, ClusterId, Epoch, FleetId, PointStatement, Sequence}
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::env;
 use crate::client::{GrpcResultExt, TestPrincipal};
+use crate::env;
 use crate::fleet::Fleet;
 use crate::test_bundles::{ParentBundles, PointFiles, TestBundle, TestFileContent};
 use crate::wait::WAIT_TIMEOUT;

@@ -11,7 +11,6 @@ use proto::v1::snapshot_part::Part;
 use proto_types::{Code, LogTime};
 use storage::bucket::{Bucket, BucketError, READ_ONLY_ADVICE};
 use storage::disk::reopen_from_disk;
-use tokio::sync::mpsc;
 
 use super::plan;
 use crate::config::SnapshotsConfig;
@@ -90,7 +89,7 @@ impl ScheduledSnapshotTarget {
         &self,
         due: LogTime,
         bytes_max: u64,
-        mut parts: mpsc::Receiver<Part>,
+        mut parts: SnapshotParts,
     ) -> Result<SavedScheduledSnapshot, ApiError> {
         let (meta, meta_bytes) = read_meta(&mut parts)?;
         let name = plan::name(meta.index, meta.term, due);
@@ -156,10 +155,13 @@ impl ScheduledSnapshotTarget {
     }
 }
 
+/// The parts of a snapshot. Fetching the next one blocks.
+pub(super) type SnapshotParts = Box<dyn Iterator<Item = Part>>;
+
 /// A snapshot stream whose `meta.json` has already been read.
 struct SnapshotPartStream {
     meta_bytes: Vec<u8>,
-    parts: mpsc::Receiver<Part>,
+    parts: SnapshotParts,
 }
 
 fn truncated_error() -> ApiError {
@@ -171,8 +173,8 @@ fn malformed_error(what: &str) -> ApiError {
 }
 
 /// Reads the first entry, which determines the snapshot's name.
-fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(SnapshotFileMeta, Vec<u8>), ApiError> {
-    let bytes = match parts.blocking_recv() {
+fn read_meta(parts: &mut SnapshotParts) -> Result<(SnapshotFileMeta, Vec<u8>), ApiError> {
+    let bytes = match parts.next() {
         Some(Part::Entry(entry)) if entry.name == META && entry.bytes <= META_BYTES_MAX => {
             entry.bytes
         }
@@ -181,7 +183,7 @@ fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(SnapshotFileMeta, Vec<
     };
     let mut text = Vec::new();
     while (text.len() as u64) < bytes {
-        match parts.blocking_recv() {
+        match parts.next() {
             Some(Part::Data(data)) => text.extend_from_slice(&data),
             Some(_) => {
                 return Err(malformed_error("has another entry before the end of its meta.json"));
@@ -195,14 +197,11 @@ fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(SnapshotFileMeta, Vec<
 }
 
 /// Writes all parts and validates them as `snapshot inspect` does. Nothing is synced.
-fn write<W: Write>(
-    out: W,
-    mut begun: SnapshotPartStream,
-) -> Result<(W, WrittenSnapshot), ApiError> {
+fn write<W: Write>(out: W, begun: SnapshotPartStream) -> Result<(W, WrittenSnapshot), ApiError> {
     let mut writer = VerifyingSnapshotWriter::new(out).map_err(file_error)?;
     writer.entry(META, begun.meta_bytes.len() as u64).map_err(file_error)?;
     writer.data(&begun.meta_bytes).map_err(file_error)?;
-    while let Some(part) = begun.parts.blocking_recv() {
+    for part in begun.parts {
         match part {
             Part::Entry(entry) => writer.entry(&entry.name, entry.bytes).map_err(file_error)?,
             Part::Data(data) => writer.data(&data).map_err(file_error)?,

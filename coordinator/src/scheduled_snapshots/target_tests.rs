@@ -29,7 +29,7 @@ fn due() -> LogTime {
 }
 
 /// Returns the parts that a leader sends. A deposed leader omits the final seal.
-fn parts(is_sealed: bool) -> mpsc::Receiver<Part> {
+fn parts(is_sealed: bool) -> SnapshotParts {
     let mut state = State::new();
     let command = Command::InitFleet(InitFleet {
         fleet: FLEET,
@@ -44,12 +44,12 @@ fn parts(is_sealed: bool) -> mpsc::Receiver<Part> {
     codec::write_state(&state, &mut encoded).unwrap();
     let meta = SnapshotFileMeta::new(&state, (3, 7), (40, 41), false, [1, 2, 3].into()).unwrap();
     let mut sums = ChecksumList::default();
-    let (sender, receiver) = mpsc::channel(64);
+    let mut parts = Vec::new();
     for (name, bytes) in [(META, serde_json::to_vec(&meta).unwrap()), (STATE, encoded)] {
         let entry = v1::SnapshotEntry { name: name.to_owned(), bytes: bytes.len() as u64 };
-        sender.try_send(Part::Entry(entry)).unwrap();
+        parts.push(Part::Entry(entry));
         sums.add(name, &Sha256::digest(&bytes));
-        sender.try_send(Part::Data(bytes.into())).unwrap();
+        parts.push(Part::Data(bytes.into()));
     }
     if is_sealed {
         let seal = v1::SnapshotSeal {
@@ -59,9 +59,9 @@ fn parts(is_sealed: bool) -> mpsc::Receiver<Part> {
             nonce: "07".repeat(16),
             sums_sha256: sums.sha256(),
         };
-        sender.try_send(Part::Seal(seal)).unwrap();
+        parts.push(Part::Seal(seal));
     }
-    receiver
+    Box::new(parts.into_iter())
 }
 
 /// An object store that reports success but flips one bit in each uploaded part.

@@ -4,7 +4,6 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use proto::identity::Role;
 use tests::skip::{shells, skip};
@@ -121,9 +120,10 @@ async fn shells_complete_commands_flags_paths_clusters_and_backups() {
         let mut asks = command_in_home("strongroom", &home);
         let line = format!("strongroom --operator-dir {directory} restore --cluster ");
         asks.env("STRONGROOM_COMPLETE", "bash").args(["--", &line, ""]);
-        let since = Instant::now();
         let done = Cli::finish(asks).await;
         assert_eq!((done.exit, &*done.stdout, &*done.stderr), (0, "", ""), "{directory}");
-        assert!(since.elapsed() < Duration::from_secs(8), "not as long as a verb waits");
     }
+    mute.set_nonblocking(true).expect("a socket");
+    let attempts = std::iter::from_fn(|| mute.accept().ok()).count();
+    assert!(attempts <= 1, "completion must not retry as commands do: {attempts} connections");
 }

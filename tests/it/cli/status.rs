@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use proto_types::Code;
-use tokio::time::Instant;
 use tests::test_bundles::TestFileContent;
 use tests::{Cli, Fleet, RawCluster};
+use tokio::time::Instant;
 
 /// Time limit for `status`: a client that waits for a leader takes 15 seconds.
 const STATUS_TIME_LIMIT: Duration = Duration::from_secs(4);

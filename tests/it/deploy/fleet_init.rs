@@ -31,7 +31,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
 
 fn file_contains(path: &Path, wanted: &[u8]) -> bool {
     let bytes = std::fs::read(path).expect("readable");
-    bytes.windows(wanted.len()).any(|window| window == wanted)
+    memchr::memmem::find(&bytes, wanted).is_some()
 }
 
 #[tests::simulated]

@@ -13,7 +13,8 @@ type InvalidConfigCase = (&'static str, &'static str, &'static str, &'static [&'
 
 #[tokio::test]
 async fn bad_input_coordinator_config_errors_give_location_and_fix() {
-    let fleet = Fleet::prepare(TestFleetSettings { has_slow_elections: false, ..Default::default() });
+    let fleet =
+        Fleet::prepare(TestFleetSettings { has_slow_elections: false, ..Default::default() });
     let rows: &[InvalidConfigCase] = &[
         (
             "an unknown key",
@@ -82,7 +83,7 @@ async fn bad_input_coordinator_config_errors_give_location_and_fix() {
     done.assert_refused("no key", Code::Unauthenticated, &["node-1.key"]);
 }
 
-#[tests::simulated]
+#[tokio::test]
 async fn bad_input_agent_config_and_key_errors_are_actionable() {
     let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
@@ -154,7 +155,7 @@ async fn bad_input_agent_config_and_key_errors_are_actionable() {
     cli.run(&["status"]).await.assert_refused("an unknown key", Code::InvalidConfig, &parts);
 }
 
-#[tests::simulated]
+#[tokio::test]
 async fn backup_now_waits_while_the_agent_opens_its_session() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");

@@ -106,7 +106,7 @@ impl RandomMessageGenerator<'_> {
 
 #[tests::simulated]
 async fn bad_input_random_requests_cause_no_internal_errors() {
-    let fleet = Fleet::start().await;
+    let fleet = Fleet::start_single().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let schema = FileDescriptorSet::decode(v1::DESCRIPTOR_SET).expect("the schema");
     let all = messages(&schema);
@@ -151,13 +151,10 @@ async fn bad_input_random_requests_cause_no_internal_errors() {
         }
     }
     assert!(codes[&Code::InvalidArgument] > 100 && codes.len() > 5, "{codes:?}");
-    for node in tests::fleet::NODES {
-        assert!(!fleet.node(node).log().text().contains("panicked"), "node {node}");
-    }
-    // The coordinators still work afterward.
+    // A panic would have failed the simulation. The coordinator still works afterward.
     cluster.new_instance();
-    cluster.open_session(&fleet.address(2)).await.expect("a session");
+    cluster.open_session(&fleet.address(1)).await.expect("a session");
     cluster
-        .backup(&fleet.address(2), &[tests::test_bundles::TestFileContent::file("a", b"kept")])
+        .backup(&fleet.address(1), &[tests::test_bundles::TestFileContent::file("a", b"kept")])
         .await;
 }

@@ -9,12 +9,12 @@ use proto::v1::update::What;
 use proto::v1::updates_client::UpdatesClient;
 use proto::{ApiError, v1};
 use proto_types::Code;
-use tokio::time::Instant;
 use tests::client::assert_refused;
 use tests::fleet::{NODES, TestFleetSettings};
 use tests::test_bundles::TestFileContent;
 use tests::wait::{WAIT_TIMEOUT, until, until_true};
 use tests::{Fleet, RawCluster, TestPrincipal};
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt;
 

@@ -81,7 +81,8 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
 
     // B4: the key bundle lacks the key that encrypts the config bundle and manifest.
     let random = &SystemRandom;
-    let other_keys = Keyring::create(0, &cluster.kek, &cluster.signing, tests::env().clock.now(), random);
+    let other_keys =
+        Keyring::create(0, &cluster.kek, &cluster.signing, tests::env().clock.now(), random);
     let foreign = cluster.seal_under(&other_keys, &SAMPLE_CONTENTS());
     for sealed in [&foreign.config, &foreign.manifest] {
         cluster.upload(&address, &lease, sealed).await.expect("taken");
@@ -272,8 +273,7 @@ pub(crate) fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 pub(crate) fn contains(hay: &[u8], needle: &[u8]) -> bool {
-    let first = needle[0];
-    hay.iter().enumerate().any(|(at, byte)| *byte == first && hay[at..].starts_with(needle))
+    memchr::memmem::find(hay, needle).is_some()
 }
 
 /// Extracts the raw keys from a key file: the lines with 64 hexadecimal digits.

@@ -13,8 +13,7 @@ use tests::{Fleet, RawCluster, TestFleetSettings};
 #[tokio::test]
 async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
     let extra = "[findings]\ncoordinator_silent_after_seconds = 2\n".to_owned();
-    let mut fleet =
-        Fleet::prepare(TestFleetSettings { extra, ..TestFleetSettings::default() });
+    let mut fleet = Fleet::prepare(TestFleetSettings { extra, ..TestFleetSettings::default() });
     // Simulate the low file descriptor limits of a shell or an old container, scaled down.
     let program = fleet.scratch("bin").join("few-handles");
     let text = format!(

@@ -9,12 +9,12 @@ use coordinator::telemetry::{METRICS, MetricKind};
 use proto::identity::Role;
 use proto::metric::COMMON;
 use proto::v1;
-use tokio::time::Instant;
 use tests::fleet::NODES;
 use tests::metrics::scrape;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster};
+use tokio::time::Instant;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::v1 as reflection;
 

@@ -5,10 +5,10 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
 use tests::client::assert_refused;
+use tests::fleet::has_active_finding;
 use tests::raw::RawUploadLease;
 use tests::wait::until;
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
-use tests::fleet::has_active_finding;
 
 const SECOND: i64 = 1000;
 const HOUR: i64 = 3600 * SECOND;
@@ -146,7 +146,9 @@ async fn confirming_the_time_clears_a_finding_raised_concurrently() {
     });
     assert!(confirmed.answer().expect("confirmed").was_frozen);
     fleet.log_time(1).await;
-    fleet.status_when("the finding is cleared", |s| !has_active_finding(s, "clock-jumped", 0)).await;
+    fleet
+        .status_when("the finding is cleared", |s| !has_active_finding(s, "clock-jumped", 0))
+        .await;
 }
 
 #[tests::simulated]

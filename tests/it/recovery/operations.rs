@@ -610,16 +610,16 @@ fn operations_every_runbook_has_a_test() {
         std::fs::read_to_string(path).expect("a test's file can be read")
     };
     let tests = [
-        "operations.rs",
-        "all_lost.rs",
-        "authority.rs",
-        "keys.rs",
-        "enroll.rs",
-        "kubernetes_lost.rs",
-        "loss.rs",
-        "neuvector_lost.rs",
-        "rolled_back.rs",
-        "vault_kubevault.rs",
+        "recovery/operations.rs",
+        "recovery/all_lost.rs",
+        "access/ca_rotation.rs",
+        "keys/validation.rs",
+        "access/enroll.rs",
+        "kubernetes/lost.rs",
+        "recovery/loss.rs",
+        "neuvector/lost.rs",
+        "raft/rolled_back.rs",
+        "vault/kubevault.rs",
     ]
     .map(source)
     .concat();

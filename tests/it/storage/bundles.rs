@@ -75,7 +75,7 @@ async fn invariant_b1_commit_requires_bundles_on_quorum() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tests::simulated]
+#[tokio::test]
 async fn invariant_b2_only_abandoned_uploads_are_deleted() {
     let mut fleet = Fleet::start().await;
     let mut kept = RawCluster::register(&fleet, "kept").await;

@@ -114,7 +114,7 @@ fn has_waited_for_source(agent: &Agent) -> bool {
 pub(crate) async fn assert_findings(agent: &Agent, expected: &[&str]) {
     let mut expected: Vec<String> = expected.iter().map(|kind| format!("source-{kind}")).collect();
     expected.sort();
-    let (began, patience) = (std::time::Instant::now(), std::time::Duration::from_secs(30));
+    let (began, patience) = (std::time::Instant::now(), tests::wait::WAIT_TIMEOUT);
     tests::wait::until_true("the findings are told", async || {
         let all = agent.findings().await;
         let kinds =

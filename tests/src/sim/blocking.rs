@@ -19,8 +19,18 @@ use super::telemetry::{self, HostTelemetry};
 use super::trace;
 
 /// Names of the blocking jobs that wait for async tasks.
-const WAITING_JOBS: [&str; 9] =
-    ["write-bundle", "send-snapshot", "receive-snapshot", "fetch-object", "write an export", "verify a bundle", "write a snapshot", "read the snapshot", "read a bundle"];
+const WAITING_JOBS: [&str; 10] = [
+    "write-bundle",
+    "send-snapshot",
+    "receive-snapshot",
+    "fetch-object",
+    "write-scheduled-snapshot",
+    "write an export",
+    "verify a bundle",
+    "write a snapshot",
+    "read the snapshot",
+    "read a bundle",
+];
 
 thread_local! {
     static IS_WORKING: Cell<bool> = const { Cell::new(false) };

@@ -67,7 +67,7 @@ impl FaultyObjectStore {
         let objects = store.list("").expect("it can be listed");
         objects.into_iter().map(|object| object.name).find(|name| {
             let content = store.read_range(name, 0, usize::MAX).expect("it can be read");
-            content.windows(bytes.len()).any(|window| window == bytes)
+            memchr::memmem::find(&content, bytes).is_some()
         })
     }
 }

@@ -292,8 +292,8 @@ fn fields_of(kind: &str, bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     let mut fields = vec![0..512, bytes.len().saturating_sub(512)..bytes.len()];
     if kind == "segment" {
         // Include every frame header and the header of its first record.
-        let frames = bytes.windows(4).enumerate().filter(|(_, window)| window == b"SRWF");
-        fields.extend(frames.map(|(at, _)| at..at + 80));
+        let frames = memchr::memmem::find_iter(bytes, b"SRWF");
+        fields.extend(frames.map(|at| at..at + 80));
     }
     fields
 }

@@ -101,7 +101,8 @@ impl Scenario {
         let server = self.server(name, log);
         let mut state = server.lock();
         let shutdown = CancellationToken::new();
-        (state.shutdown, state.status) = (shutdown.clone(), None);
+        (state.format, state.shutdown, state.status) =
+            (parsed.global.output, shutdown.clone(), None);
         state.host.set_clock_offset(invocation.clock_offset_ms.unwrap_or(0));
         state.host.telemetry().log_to(log);
         state.host.start(self.now.get(), |env| program(config, env, shutdown));
@@ -147,6 +148,8 @@ pub(crate) struct SimServer(Arc<Mutex<SimServerState>>);
 
 struct SimServerState {
     host: SimHost<Result<(), Error>>,
+    /// The format in which the server reports its last error.
+    format: Format,
     shutdown: CancellationToken,
     status: Option<ExitStatus>,
 }
@@ -159,8 +162,8 @@ impl std::fmt::Debug for SimServer {
 
 impl SimServer {
     pub(super) fn new(host: SimHost<Result<(), Error>>) -> Self {
-        let shutdown = CancellationToken::new();
-        Self(Arc::new(Mutex::new(SimServerState { host, shutdown, status: None })))
+        let (format, shutdown) = (Format::Table, CancellationToken::new());
+        Self(Arc::new(Mutex::new(SimServerState { host, format, shutdown, status: None })))
     }
 
     fn lock(&self) -> MutexGuard<'_, SimServerState> {
@@ -172,7 +175,7 @@ impl SimServer {
         let mut state = self.lock();
         let Some(result) = state.host.run(to) else { return };
         let error = result.err();
-        let report = error.as_ref().and_then(|error| error.render(Format::Json));
+        let report = error.as_ref().and_then(|error| error.render(state.format));
         state.host.telemetry().write_log(report.unwrap_or_default().as_bytes());
         state.status = Some(exited(error.map_or(0, |error| error.exit_code())));
     }
