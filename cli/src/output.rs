@@ -40,8 +40,8 @@ tokio::task_local! {
     pub(crate) static WIDE_OUTPUT: bool;
 }
 
-/// Whether the output goes to this process's streams. Captured output ignores their terminal.
-static USES_PROCESS_STREAMS: AtomicBool = AtomicBool::new(false);
+/// Whether this process captures the output of commands, which then ignores its terminal.
+static CAPTURES_OUTPUT: AtomicBool = AtomicBool::new(false);
 
 /// Whether `-o wide` asks for details that tables hide by default.
 pub fn is_wide() -> bool {
@@ -50,7 +50,7 @@ pub fn is_wide() -> bool {
 
 /// Wraps and colors escaped text if `stream` is a terminal.
 fn for_terminal(text: String, stream: &(impl AsFd + IsTerminal)) -> String {
-    if !USES_PROCESS_STREAMS.load(Ordering::Relaxed) {
+    if CAPTURES_OUTPUT.load(Ordering::Relaxed) {
         return text;
     }
     let text = match width_of(stream) {
@@ -89,13 +89,13 @@ impl Screen {
     /// Creates the handle for this process. Progress bars are shown only for table output on a
     /// terminal.
     pub fn for_process(format: Format) -> Self {
-        USES_PROCESS_STREAMS.store(true, Ordering::Relaxed);
         let progress = !format.is_structured() && std::io::stderr().is_terminal();
         Self { format, progress, state: Arc::default() }
     }
 
     /// Creates a handle that collects the output in memory.
     pub(crate) fn capturing(format: Format) -> Self {
+        CAPTURES_OUTPUT.store(true, Ordering::Relaxed);
         let state = ScreenState { captured: Some(Mutex::default()), ..ScreenState::default() };
         Self { format, progress: false, state: Arc::new(state) }
     }
@@ -371,7 +371,7 @@ pub(crate) fn columns() -> Option<u16> {
 }
 
 fn width_of(stream: &impl AsFd) -> Option<u16> {
-    if cfg!(test) || !USES_PROCESS_STREAMS.load(Ordering::Relaxed) {
+    if cfg!(test) || CAPTURES_OUTPUT.load(Ordering::Relaxed) {
         return None;
     }
     let size = rustix::termios::tcgetwinsize(stream).ok()?;

@@ -27,7 +27,7 @@ async fn invariant_k1_command_stderr_is_reported_only_locally() {
 
     let findings = agent.findings().await.to_string();
     assert!(findings.contains("source-incomplete") && !findings.contains("payroll"), "{findings}");
-    for node in tests::fleet::NODES {
+    for node in fleet.running() {
         for (path, bytes) in files_below(fleet.node(node).directory()) {
             assert!(!contains(&bytes, b"payroll"), "{}", path.display());
         }

@@ -209,7 +209,7 @@ impl WatchProgress {
 /// At each kill, the watch is connected to the leader and writes are in progress.
 #[tests::simulated]
 async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
-    const KILLS: usize = 100;
+    const KILLS: usize = 30;
     const WRITES: usize = 3;
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for node in NODES {

@@ -93,8 +93,10 @@ async fn neuvector_files_of_real_controllers_verify_and_decrypt() {
         );
         assert_eq!(actual["advisory"].as_str(), (set == "legacy").then_some("GHSA-h773-7gf7-9m2x"));
         assert_eq!(done.exit, code.map_or(0, |code| code.exit_code().into()), "{set}");
+        // Each field costs a slow key derivation, and `verify` has authenticated those of `large`.
+        let is_compared = verdict == "whole" && set != "large";
         let Some(expected) =
-            plain[format!("{set}/full.conf.gz")].as_object().filter(|_| verdict == "whole")
+            plain[format!("{set}/full.conf.gz")].as_object().filter(|_| is_compared)
         else {
             continue;
         };
