@@ -2,13 +2,14 @@
 //! any work.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use coordinator_core::{Actor, AuditSender, OperatorRole, PrincipalId, Refusal, State};
 use proto::ApiError;
 use proto::authority::CertificateMetadata;
 use proto::identity::{Identity, Principal, Role};
 use proto_types::{ClusterId, Code, FleetId, LogTime, NodeId, Sha256};
+use tonic::transport::CertificateDer;
 use tonic::{Request, Status};
 
 use crate::telemetry;
@@ -106,13 +107,19 @@ impl Caller {
     /// Identifies the caller from the connection's certificate, which [`crate::revocation`] has
     /// already parsed.
     pub(crate) fn of<T>(request: &Request<T>, fleet: FleetId) -> Result<Self, ApiError> {
-        if let Some(ParsedClientCertificate { identity, facts, sha256 }) =
-            request.extensions().get().cloned()
-        {
+        Self::of_connection(request.extensions().get(), &|| request.peer_certs(), fleet)
+    }
+
+    fn of_connection(
+        parsed: Option<&ParsedClientCertificate>,
+        certificates: &dyn Fn() -> Option<Arc<Vec<CertificateDer<'static>>>>,
+        fleet: FleetId,
+    ) -> Result<Self, ApiError> {
+        if let Some(ParsedClientCertificate { identity, facts, sha256 }) = parsed.cloned() {
             return Self::from_identity(identity, sha256, facts, fleet);
         }
         // Parsing failed earlier, so parse again to get the error.
-        let certificates = request.peer_certs().ok_or_else(no_certificate)?;
+        let certificates = certificates().ok_or_else(no_certificate)?;
         let leaf = certificates.first().ok_or_else(|| {
             ApiError::new(Code::Unauthenticated, "the client certificate chain is empty")
         })?;

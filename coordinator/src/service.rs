@@ -55,6 +55,7 @@ use storage::snapshots::SnapshotStore;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::active_agent::AgentHeartbeatRegistry;
@@ -75,6 +76,8 @@ use crate::raft::{RAFT_MESSAGES_VERSION, RaftNode, core_request};
 use crate::streams::ReceiverStreamOf;
 use crate::telemetry;
 use crate::update_feed::UpdateFeed;
+
+use cluster_limit::LimitedUsers;
 
 pub(crate) use access::AccessService;
 pub(crate) use acts::ActsService;
@@ -185,7 +188,11 @@ impl ServiceContext {
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<Caller, ApiError> {
-        let caller = Caller::of(request, self.config.fleet.id)?;
+        self.accept_caller(Caller::of(request, self.config.fleet.id))
+    }
+
+    fn accept_caller(&self, caller: Result<Caller, ApiError>) -> Result<Caller, ApiError> {
+        let caller = caller?;
         AuditContext::set_sender(caller.sender(self.config.node_id));
         caller.require_valid(&self.raft.local().state, self.env.clock.now())?;
         Ok(caller)
@@ -296,14 +303,33 @@ impl ServiceContext {
         method: &'static str,
         work: impl Future<Output = Result<T, ApiError>> + Send + 'a,
     ) -> BoxFuture<'a, Result<Response<T>, Status>> {
-        self.handle_rpc_boxed(method, work.boxed()).boxed()
+        self.handle_rpc_boxed(method, None, work.boxed()).boxed()
     }
 
-    async fn handle_rpc_boxed<T>(
+    async fn handle_rpc_boxed<T: Send>(
         &self,
         method: &'static str,
+        user: Option<(LimitedUsers, Caller)>,
         work: BoxFuture<'_, Result<T, ApiError>>,
     ) -> Result<Response<T>, Status> {
+        let mut answer = None;
+        let work = Box::pin(async {
+            answer = Some(work.await?);
+            Ok(())
+        });
+        let metadata = self.run_rpc(method, self.under_limit(method, user, work)).await?;
+        let mut response = Response::new(answer.expect("the work has succeeded"));
+        *response.metadata_mut() = metadata;
+        Ok(response)
+    }
+
+    /// The part of [`Self::handle_rpc`] that does not depend on the response's type, and is
+    /// therefore compiled once instead of for each method. Returns the response's metadata.
+    async fn run_rpc(
+        &self,
+        method: &'static str,
+        work: BoxFuture<'_, Result<(), ApiError>>,
+    ) -> Result<MetadataMap, Status> {
         let started = self.env.clock.elapsed_millis();
         let (result, asked) = AuditContext::scope(work).await;
         let millis = self.env.clock.elapsed_millis().saturating_sub(started);
@@ -311,12 +337,12 @@ impl ServiceContext {
         telemetry::request(method, code, Duration::from_millis(millis).as_secs_f64());
         let generation = generation::of(&self.raft.local().state);
         match result {
-            Ok(answer) => {
-                let mut response = Response::new(answer);
+            Ok(()) => {
+                let mut metadata = MetadataMap::new();
                 if let Some(generation) = generation {
-                    generation.add_to_metadata(response.metadata_mut());
+                    generation.add_to_metadata(&mut metadata);
                 }
-                Ok(response)
+                Ok(metadata)
             }
             Err(error) => {
                 tracing::debug!(method, code, %error, "request rejected");

@@ -90,17 +90,23 @@ impl ServiceContext {
         user: Option<Caller>,
         work: BoxFuture<'a, Result<T, ApiError>>,
     ) -> BoxFuture<'a, Result<Response<T>, Status>> {
-        let Some((user, Principal::Operator { name, .. })) =
-            user.map(|user| (user.clone(), user.party().clone()))
-        else {
-            return self.handle_rpc_boxed(method, work).boxed();
-        };
+        self.handle_rpc_boxed(method, user.map(|user| (limited_users, user)), work).boxed()
+    }
+
+    /// Returns a future that runs `work` under the user's cluster limit, if the user is admitted.
+    pub(super) fn under_limit<'a>(
+        &'a self,
+        method: &'static str,
+        user: Option<(LimitedUsers, Caller)>,
+        work: BoxFuture<'a, Result<(), ApiError>>,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        let Some((limited_users, user)) = user else { return work };
+        let Principal::Operator { name, .. } = user.party().clone() else { return work };
         let admitted = self.admit_user((method, limited_users), name.clone(), user);
-        let work = async move {
+        Box::pin(USER.scope(name, async move {
             admitted.await?;
             work.await
-        };
-        self.handle_rpc(method, USER.scope(name, work))
+        }))
     }
 
     /// Decides whether the handler may run for this user.
