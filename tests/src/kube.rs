@@ -1,49 +1,49 @@
-//! Runs a real Kubernetes API server and etcd for each test. Nothing is mocked.
+//! Gives a test an empty cluster on a real Kubernetes API server and etcd. Nothing is mocked.
+//!
+//! A start takes seconds of CPU time, so a server is emptied and reused after its test has ended.
+
+mod control_plane;
+mod etcd;
+mod pool;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use ::kube::Client;
 use ::kube::config::{KubeConfigOptions, Kubeconfig};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use serde_json::{Value, json};
 
-use crate::logs::ServerLog;
 use crate::peers;
-use crate::ports::Port;
 use crate::process::Process;
-use crate::wait::until_with_timeout;
+use crate::wait::{until_true, until_with_timeout};
+use control_plane::{ControlPlane, command};
 
 /// A server starts in seconds, but both cores may be busy.
 const START_DEADLINE: Duration = Duration::from_secs(90);
-
-/// An API server with its own etcd, both on loopback.
-pub struct KubeServer {
-    directory: PathBuf,
-    port: Port,
-    etcd_ports: [Port; 2],
-    etcd: Option<Process>,
-    server: Option<Process>,
-    controllers: Option<Process>,
-    client: Option<Client>,
-    arguments: Vec<String>,
-}
-
-/// Returns the command for a program that [`peers::prepare`] has found.
-fn command(name: &'static str) -> Command {
-    let mut command = peers::command(name).unwrap_or_else(|why| panic!("{why}"));
-    // Collecting garbage only near a limit saves a third of the CPU time of a start.
-    command.env("GOGC", "off").env("GOMEMLIMIT", "600MiB");
-    command
-}
-
 /// Name of the user with full permissions.
 const ADMIN: &str = "admin";
+/// The objects that a new API server may create after it reports that it is ready.
+const SYSTEM_OBJECTS: [&str; 6] = [
+    "/api/v1/namespaces/default",
+    "/api/v1/namespaces/default/services/kubernetes",
+    "/api/v1/namespaces/kube-node-lease",
+    "/api/v1/namespaces/kube-public",
+    "/api/v1/namespaces/kube-system",
+    "/api/v1/namespaces/kube-system/configmaps/kube-apiserver-legacy-service-account-token-tracking",
+];
+
+/// A cluster that belongs to one test until it is dropped.
+pub struct KubeServer {
+    directory: PathBuf,
+    /// `None` only while being dropped.
+    plane: Option<ControlPlane>,
+    controllers: Option<Process>,
+    client: Option<Client>,
+}
 
 impl KubeServer {
-    /// Starts a server with its files in `directory`, and waits until it is ready and the system
-    /// namespaces exist.
+    /// Returns a cluster that has only the system objects, and a UID of its own. Its certificates
+    /// and kubeconfigs are written to `directory`.
     ///
     /// If the programs are unavailable, reports the test as skipped and returns `None`, or panics
     /// if skipping is not allowed.
@@ -51,7 +51,7 @@ impl KubeServer {
         Self::start_with(test, directory, &[]).await
     }
 
-    /// Like `start`, with additional API server flags.
+    /// Like `start`, with additional API server flags. Such a server is never shared.
     pub async fn start_with(test: &str, directory: &Path, flags: &[&str]) -> Option<Self> {
         let found = tokio::task::spawn_blocking(peers::prepare).await.expect("it does not panic");
         if let Err(why) = found {
@@ -59,99 +59,97 @@ impl KubeServer {
             return None;
         }
         std::fs::create_dir_all(directory).expect("a directory can be made");
-        make_files(directory);
-        let mut server = Self {
-            directory: directory.to_owned(),
-            port: Port::reserve(),
-            etcd_ports: [Port::reserve(), Port::reserve()],
-            etcd: None,
-            server: None,
-            controllers: None,
-            client: None,
-            arguments: flags.iter().map(|flag| (*flag).to_owned()).collect(),
-        };
-        server.add_account(ADMIN, "system:masters");
-        server.start_etcd();
+        while let Some(plane) = flags.is_empty().then(pool::take).flatten() {
+            let mut server = Self::connect(plane, directory).await;
+            if server.reset().await {
+                return Some(server);
+            }
+            server.kill_server();
+        }
+        let mut server = Self::connect(ControlPlane::new(flags), directory).await;
         server.start_server().await;
+        let (contents, groups) = (server.plane().etcd().save().await, server.api_groups().await);
+        server.plane_mut().initial = flags.is_empty().then_some((contents, groups));
         Some(server)
+    }
+
+    async fn connect(plane: ControlPlane, directory: &Path) -> Self {
+        for name in ["ca.pem", "server.pem", "server.key"] {
+            std::fs::copy(plane.path(name), directory.join(name)).expect("a file can be made");
+        }
+        let directory = directory.to_owned();
+        let mut server = Self { directory, plane: Some(plane), controllers: None, client: None };
+        server.client = Some(server.client_with(&server.kubeconfig(ADMIN)).await);
+        server
+    }
+
+    /// Undoes everything that an earlier test did. Returns false if the server cannot be reused.
+    async fn reset(&mut self) -> bool {
+        let (etcd, initial) = (self.plane().etcd(), self.plane_mut().initial.take());
+        let (mut contents, groups) = initial.expect("only reusable servers are in the pool");
+        if !etcd.restore(&mut contents).await {
+            return false;
+        }
+        // This namespace identifies the cluster. The API server may create it again first.
+        etcd.delete("/registry/namespaces/kube-system").await;
+        let system = json!({"metadata": {"name": "kube-system"}});
+        let created = self.request("POST", "/api/v1/namespaces", Some(&system)).await;
+        assert!(matches!(created, Ok(_) | Err((409, _))), "{created:?}");
+        until_true("the custom API groups are gone", async || self.api_groups().await == groups)
+            .await;
+        self.plane_mut().initial = Some((contents, groups));
+        true
+    }
+
+    /// Returns the names of the API groups in both discovery formats, which change independently.
+    async fn api_groups(&self) -> Vec<Value> {
+        let mut names = Vec::new();
+        for (format, list, name) in [
+            ("", "groups", "/name"),
+            (";g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList", "items", "/metadata/name"),
+        ] {
+            let request =
+                http::Request::get("/apis").header("accept", format!("application/json{format}"));
+            let request = request.body(Vec::new()).expect("a request");
+            let found: Value = self.client().request(request).await.expect("discovery works");
+            let groups = found[list].as_array().expect("a list of groups");
+            names.extend(groups.iter().filter_map(|group| group.pointer(name).cloned()));
+        }
+        names
+    }
+
+    fn plane(&self) -> &ControlPlane {
+        self.plane.as_ref().expect("it is not dropped")
+    }
+
+    fn plane_mut(&mut self) -> &mut ControlPlane {
+        self.plane.as_mut().expect("it is not dropped")
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    fn add_account(&self, name: &str, group: &str) {
-        let path = self.path("tokens.csv");
-        let mut text = std::fs::read_to_string(&path).unwrap_or_default();
-        text.push_str(&format!("token-{name},{name},{name},\"{group}\"\n"));
-        std::fs::write(path, text).expect("a file can be made");
-    }
-
-    fn start_etcd(&mut self) {
-        let [client, peer] = [0, 1].map(|at| format!("http://{}", self.etcd_ports[at].address()));
-        let mut command = command("etcd");
-        command.arg("--data-dir").arg(self.path("etcd")).args([
-            "--name=test".to_owned(),
-            "--log-level=warn".to_owned(),
-            // Tests kill processes and never cut power, so fsync is unnecessary.
-            "--unsafe-no-fsync".to_owned(),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster=test={peer}"),
-        ]);
-        self.etcd = Some(Process::start("etcd", &mut command, &self.path("etcd.log")));
-    }
-
     /// Starts the API server and waits until it is ready. Panics if it exits.
     pub async fn start_server(&mut self) {
-        let file = |name: &str| self.path(name).display().to_string();
-        let mut command = command("kube-apiserver");
-        command.args([
-            format!("--etcd-servers=http://{}", self.etcd_ports[0].address()),
-            format!("--secure-port={}", self.port.number()),
-            "--bind-address=127.0.0.1".to_owned(),
-            "--advertise-address=127.0.0.1".to_owned(),
-            "--endpoint-reconciler-type=none".to_owned(),
-            format!("--token-auth-file={}", file("tokens.csv")),
-            "--authorization-mode=RBAC".to_owned(),
-            format!("--service-account-key-file={}", file("accounts.pub")),
-            format!("--service-account-signing-key-file={}", file("accounts.key")),
-            "--service-account-issuer=https://kubernetes.default.svc".to_owned(),
-            // The API server connects to Service addresses, so use a loopback range.
-            "--service-cluster-ip-range=127.96.0.0/16".to_owned(),
-            format!("--tls-cert-file={}", file("server.pem")),
-            format!("--tls-private-key-file={}", file("server.key")),
-            format!("--cert-dir={}", file("certificates")),
-            "--allow-privileged=true".to_owned(),
-            // No controller creates ServiceAccounts or their tokens here.
-            "--disable-admission-plugins=ServiceAccount".to_owned(),
-        ]);
-        command.args(&self.arguments);
-        let mut process = Process::start("kube-apiserver", &mut command, &self.path("server.log"));
-        let client = self.client_of(ADMIN).await;
+        self.plane_mut().start_server();
+        let client = self.client().clone();
         let ready = until_with_timeout(START_DEADLINE, "the API server is ready", async || {
-            if let Some(status) = process.exit_status() {
-                panic!(
-                    "it ended with {status}: {}",
-                    ServerLog::at(&self.path("server.log")).tail()
-                );
+            self.plane_mut().require_running();
+            for path in ["/readyz"].into_iter().chain(SYSTEM_OBJECTS) {
+                let request = http::Request::get(path).body(Vec::new()).expect("a request");
+                client.request_text(request).await.ok()?;
             }
-            let ready = http::Request::get("/readyz").body(Vec::new()).expect("a request");
-            client.request_text(ready).await.ok()?;
-            let system = http::Request::get("/api/v1/namespaces/kube-system");
-            client.request_text(system.body(Vec::new()).expect("a request")).await.ok()
+            Some(())
         });
         ready.await;
-        self.client = Some(client);
-        self.server = Some(process);
     }
 
     /// Starts the controller manager, which completes namespace deletion, garbage-collects
     /// dependents, binds PVCs to volumes, fills in ServiceAccount token Secrets, and tracks quotas
     /// and Service CIDRs.
     pub fn start_controllers(&mut self) {
+        let key = self.plane().path("accounts.key");
         let mut command = command("kube-controller-manager");
         command.args([
             format!("--kubeconfig={}", self.kubeconfig(ADMIN).display()),
@@ -162,7 +160,7 @@ impl KubeServer {
              persistentvolumeclaim-protection-controller,serviceaccount-token-controller,\
              resourcequota-controller,service-cidr-controller"
                 .to_owned(),
-            format!("--service-account-private-key-file={}", self.path("accounts.key").display()),
+            format!("--service-account-private-key-file={}", key.display()),
             // The default interval for binding PVCs is 15 seconds.
             "--pvclaimbinder-sync-period=1s".to_owned(),
         ]);
@@ -173,7 +171,7 @@ impl KubeServer {
     /// Kills the API server with SIGKILL and leaves etcd running. Panics if the server is not
     /// running.
     pub fn kill_server(&mut self) {
-        self.server.take().expect("the server runs").kill();
+        self.plane_mut().kill_server();
     }
 
     /// Writes a kubeconfig for an account and returns its path.
@@ -187,7 +185,7 @@ impl KubeServer {
         let text = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "test",
             "clusters": [{"name": "test", "cluster": {
-                "server": format!("https://{}", self.port.address()),
+                "server": format!("https://{}", self.plane().address()),
                 "certificate-authority": self.path("ca.pem"),
             }}],
             "users": [{"name": account, "user": {"token": token}}],
@@ -195,10 +193,6 @@ impl KubeServer {
         });
         std::fs::write(&path, text.to_string()).expect("a file can be made");
         path
-    }
-
-    async fn client_of(&self, account: &str) -> Client {
-        self.client_with(&self.kubeconfig(account)).await
     }
 
     /// Creates a client, without retries, from a kubeconfig.
@@ -309,35 +303,10 @@ impl KubeServer {
 }
 
 impl Drop for KubeServer {
-    /// Deletes etcd's data, even if the test keeps the directory. etcd preallocates 128 MB, which
-    /// would exhaust memory over a whole test run on tmpfs.
     fn drop(&mut self) {
-        drop((self.controllers.take(), self.server.take(), self.etcd.take()));
-        // The test may have removed the directory already.
-        let _ = std::fs::remove_dir_all(self.path("etcd"));
+        drop(self.controllers.take());
+        if let Some(plane) = self.plane.take().filter(ControlPlane::is_reusable) {
+            pool::give_back(plane);
+        }
     }
-}
-
-/// Generates the server's certificates and keys.
-fn make_files(directory: &Path) {
-    let write = |name: &str, text: String| {
-        std::fs::write(directory.join(name), text).expect("a file can be made");
-    };
-    let key = KeyPair::generate().expect("a key can be made");
-    let mut authority = CertificateParams::new(Vec::new()).expect("parameters");
-    authority.distinguished_name.push(rcgen::DnType::CommonName, "test CA");
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let ca = authority.self_signed(&key).expect("a certificate can be made");
-    let issuer = Issuer::from_params(&authority, &key);
-    let server_key = KeyPair::generate().expect("a key can be made");
-    let names = vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
-    let server = CertificateParams::new(names).expect("parameters");
-    let server = server.signed_by(&server_key, &issuer).expect("a certificate can be made");
-    write("ca.pem", ca.pem());
-    write("server.pem", server.pem());
-    write("server.key", server_key.serialize_pem());
-    let accounts = KeyPair::generate().expect("a key can be made");
-    write("accounts.key", accounts.serialize_pem());
-    write("accounts.pub", accounts.public_key_pem());
 }
