@@ -14,8 +14,8 @@ pub fn strongroom() -> PathBuf {
     let binary = profile.join("strongroom");
     assert!(
         binary.is_file(),
-        "{} is missing: build it with `cargo build -p strongroom` (and --release, if the tests are), or \
-         run `cargo test --workspace`, which builds it",
+        "{} is missing: run the tests with `--workspace`, or build it with `cargo build` and the same \
+         profile",
         binary.display()
     );
     binary

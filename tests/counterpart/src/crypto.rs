@@ -1,7 +1,7 @@
 //! Encrypts stored fields and computes salted hashes for the fake NeuVector controller.
 
 use std::collections::BTreeMap;
-use std::sync::{LazyLock, Mutex};
+use std::sync::Mutex;
 
 use aes::Aes128;
 use aes::cipher::KeyIvInit;
@@ -19,9 +19,9 @@ const ENCRYPTED_FIELDS: &str = "bind_password x509_cert signing_cert signing_key
     accountID apikey providerId personal_access_token auth_token gitlab_private_token \
     access_key_id secret_access_key json_key secret ca_cert client_key client_cert";
 
-/// The salt of all fields and hashes. A real controller has one per value, which costs a slow key
-/// derivation each. The tests with real exports cover that.
-static SALT: LazyLock<[u8; 16]> = LazyLock::new(random);
+/// The start of every salt that the mock generates. It selects one round of key derivation instead
+/// of 600,000, also in the test build of strongroom. The fixtures and real exports have real salts.
+const SALT_PREFIX: &[u8] = b"counterpart:";
 
 /// Encrypts and decrypts fields as a specific controller version does.
 pub(crate) struct FieldCipher {
@@ -38,10 +38,10 @@ impl FieldCipher {
             return STANDARD.encode([&iv[..], &bytes].concat());
         }
         let (number, key) = self.keys.last_key_value().expect("a current key");
-        let (salt, nonce) = (*SALT, random::<12>());
+        let (salt, nonce) = (new_salt(), random::<12>());
         let payload = Payload { msg: text.as_bytes(), aad: &[&salt[..], &nonce].concat() };
         let sealed = cipher(key, &salt).encrypt(&nonce.into(), payload).expect("a short text");
-        format!("a-{number}-{}-{}-{}", hex::encode(salt), hex::encode(nonce), hex::encode(sealed))
+        format!("a-{number}-{}-{}-{}", hex::encode(&salt), hex::encode(nonce), hex::encode(sealed))
     }
 
     pub(crate) fn open(&self, field: &str) -> Option<String> {
@@ -132,8 +132,8 @@ fn for_each_encrypted_field(value: &mut Value, visit: &mut dyn FnMut(&str, &mut 
 
 /// Hashes a password or API key secret for storage.
 pub(crate) fn hash(secret: &str) -> String {
-    let salt = *SALT;
-    format!("s-{}-{}", hex::encode(salt), hex::encode(derive(secret.as_bytes(), &salt)))
+    let salt = new_salt();
+    format!("s-{}-{}", hex::encode(&salt), hex::encode(derive(secret.as_bytes(), &salt)))
 }
 
 pub(crate) fn matches(secret: &str, stored: &str) -> bool {
@@ -149,13 +149,20 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
     std::array::from_fn(|_| fastrand::u8(..))
 }
 
+fn new_salt() -> Vec<u8> {
+    [SALT_PREFIX, &random::<4>()].concat()
+}
+
 fn cipher(key: &[u8], salt: &[u8]) -> Aes256Gcm {
     Aes256Gcm::new(&derive(&Sha256::digest(key), salt).into())
 }
 
-/// Derives a key with PBKDF2. Results are cached because each takes about 100 ms.
+/// Derives a key with PBKDF2. Results for real salts are cached because each takes about 100 ms.
 fn derive(secret: &[u8], salt: &[u8]) -> [u8; 32] {
     static KNOWN: Mutex<BTreeMap<[Vec<u8>; 2], [u8; 32]>> = Mutex::new(BTreeMap::new());
+    if salt.starts_with(SALT_PREFIX) {
+        return pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(secret, salt, 1);
+    }
     let input = [secret.to_vec(), salt.to_vec()];
     if let Some(known) = KNOWN.lock().expect("the cache").get(&input) {
         return *known;
