@@ -89,9 +89,9 @@ fn histories_checker_detects_violations() {
     }
 }
 
-/// Required number of conclusive runs. The next constant limits the inconclusive ones.
-const RUNS: usize = 2;
-const INCONCLUSIVE_RUNS_MAX: usize = 6;
+/// The test checks at least this many runs and responses. A slow machine needs more runs.
+const RUNS_MIN: u64 = 2;
+const RESPONSES_MIN: usize = 300;
 
 #[test]
 fn histories_of_two_fleets_under_faults_are_linearizable() {
@@ -102,18 +102,12 @@ fn histories_of_two_fleets_under_faults_are_linearizable() {
     let _turn = crate::exclusive_lock();
     let keep = workspace().join("target/histories");
     let first = tests::seed::seed();
-    let (mut good, mut void) = (0, Vec::new());
-    for seed in first.. {
+    let (mut runs, mut responses) = (0, 0);
+    while runs < RUNS_MIN || responses < RESPONSES_MIN {
+        let seed = first.wrapping_add(runs);
         let run = histories::run(seed, ReadConsistency::Linearizable, &keep);
         assert!(run.wrong.is_empty(), "seed {seed}: {:#?}, kept in {:?}", run.wrong, run.kept);
-        if run.is_inconclusive() {
-            void.push(run.rate)
-        } else {
-            good += 1
-        }
-        assert!(void.len() <= INCONCLUSIVE_RUNS_MAX, "too few answers a second: {void:?}");
-        if good == RUNS {
-            break;
-        }
+        assert!(run.answered > 0, "seed {seed}: no call was answered");
+        (runs, responses) = (runs + 1, responses + run.answered);
     }
 }

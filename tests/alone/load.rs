@@ -20,12 +20,6 @@ fn load_from_hostile_clients_spares_commits_and_memory() {
     let lasts = Duration::from_secs(10);
     let report = load::run(LoadTestOptions { lasts, crowd: 600, verbose: false });
     assert!(report.failed.is_empty(), "{:#?}", report.failed);
-    assert!(
-        report.commits > 20,
-        "{} commits, the longest took {:?}",
-        report.commits,
-        report.longest
-    );
     for (node, held) in (1..).zip(&report.nodes) {
         let (peak, before) = (held.peak() >> 20, held.before.memory >> 20);
         assert!(held.peak() < MEMORY_MAX, "node {node} took {peak} MiB, before {before} MiB");

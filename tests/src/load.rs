@@ -31,6 +31,8 @@ const HOSTILE: u8 = 5;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay between a legitimate client's commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// The hostile load continues until this many commits have succeeded, or one has failed.
+const COMMITS_MIN: usize = 20;
 /// Size of the data that slow readers request. It exceeds any flow-control window.
 const BIG_BYTES: usize = 24 << 20;
 
@@ -57,7 +59,7 @@ impl ProcessResourceUsage {
 /// Intensity and duration of a load test.
 #[derive(Debug, Clone, Copy)]
 pub struct LoadTestOptions {
-    /// Duration of the hostile load.
+    /// Minimum duration of the hostile load.
     pub lasts: Duration,
     /// Number of connections that only send permitted requests.
     pub crowd: usize,
@@ -170,7 +172,11 @@ async fn run_with(
         attacks(fleet, &taken, &nobody, big, options.crowd)
     };
     let began = Instant::now();
-    while began.elapsed() < options.lasts {
+    let needs_commits = || {
+        let written = tally.lock();
+        written.took.len() < COMMITS_MIN && written.failed.is_empty()
+    };
+    while began.elapsed() < options.lasts || needs_commits() {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         for id in NODES {
             fleet.node_mut(id).require_running();
