@@ -129,8 +129,6 @@ impl Vault {
 
     /// Waits until all nodes are voters, so that a quorum needs more than the first node.
     pub async fn wait_for_all_voters(&self) {
-        let quick = json!({"server_stabilization_time": "1s"});
-        self.call("POST", "sys/storage/raft/autopilot/configuration", quick).await;
         until_true("all nodes vote", async || {
             let found = self.call("GET", "sys/storage/raft/configuration", Value::Null).await;
             let servers =
@@ -150,8 +148,7 @@ impl Vault {
             |other| format!("retry_join {{ leader_api_addr = {:?} }}\n", self.address(other));
         let join: String = others.map(join).collect();
         let raft = format!(
-            "storage \"raft\" {{\npath = {home:?}\nnode_id = \"n{}\"\nperformance_multiplier = 2\n\
-             autopilot_reconcile_interval = \"1s\"\nautopilot_update_interval = \"1s\"\n{join}}}",
+            "storage \"raft\" {{\npath = {home:?}\nnode_id = \"n{}\"\nperformance_multiplier = 2\n{join}}}",
             own.number()
         );
         let tls = match self.plan.has_tls {
@@ -175,6 +172,9 @@ impl Vault {
         let mut command = peers::tied_to_stdin(&self.program);
         command.args(["server", "-config"]).arg(file).env("GOMAXPROCS", "2");
         command.env("AWS_EC2_METADATA_DISABLED", "true");
+        // Vault deadlocks if it stops autopilot, for a restore or a step-down, while autopilot is
+        // updating its state. Without autopilot, a node votes as soon as it has joined.
+        command.env("VAULT_RAFT_AUTOPILOT_DISABLE", "true");
         self.nodes[node].process =
             Some(Process::start("vault", &mut command, &self.path(&format!("node-{node}.log"))));
         until("Vault answers", async || self.seal_status(node).await).await;
