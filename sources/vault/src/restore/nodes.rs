@@ -16,6 +16,10 @@ use super::super::key_file::KeyFile;
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 /// How long to wait after submitting keys. A joining node accepts them but unseals seconds later.
 const UNSEAL_DELAY: Duration = Duration::from_secs(10);
+/// How long a node may take to join by itself. With `retry_join`, it tries every two seconds. If such
+/// a node is also told to join, it holds two join challenges, and Vault can deadlock when an unsealer
+/// submits the keys a second time.
+const JOIN_DELAY: Duration = Duration::from_secs(6);
 const NO_LEADER: &str = "has no leader";
 /// Health status codes of active, standby and Enterprise performance standby nodes.
 const SERVING: [u16; 3] = [200, 429, 473];
@@ -59,12 +63,17 @@ async fn submit_unseal_keys(node: &VaultNode, keys: &KeyFile) -> Result<bool, Se
     Ok(standing.progress == 0)
 }
 
-/// Checks a node and performs its next step. `leader` is the address at which other nodes reach the
-/// leader.
+/// The active node, as other nodes reach it.
+struct KnownLeader {
+    address: String,
+    found_at: Instant,
+}
+
+/// Checks a node and performs its next step.
 async fn advance(
     node: &mut VaultNode,
     keys: &[&KeyFile],
-    leader: &mut Option<String>,
+    leader: &mut Option<KnownLeader>,
     given: &mut Option<Instant>,
 ) -> Result<(), SnapshotAttemptError> {
     let VaultSealStatus { initialized, sealed, .. } = *node.refresh().await?;
@@ -72,9 +81,8 @@ async fn advance(
         Err(SnapshotAttemptError::NotReady(format!("{} {what}", node.server.address())))
     };
     if !initialized {
-        if let Some(leader) = leader {
-            let join =
-                json!({"leader_api_addr": leader, "leader_ca_cert": node.server.endpoint.ca});
+        if let Some(leader) = leader.as_ref().filter(|it| it.found_at.elapsed() >= JOIN_DELAY) {
+            let join = json!({"leader_api_addr": leader.address, "leader_ca_cert": node.server.endpoint.ca});
             node.server.post("sys/storage/raft/join", None, &join).await?.ok()?;
         }
         return not("has not joined the Raft cluster");
@@ -99,7 +107,9 @@ async fn advance(
     let health = node.server.probe("sys/health").await?.status.as_u16();
     let leader_status: Value = node.server.probe("sys/leader").await?.json()?;
     if leader_status["is_self"] == true {
-        *leader = leader_status["leader_address"].as_str().map(str::to_owned);
+        let found_at = leader.as_ref().map_or_else(Instant::now, |known| known.found_at);
+        let address = leader_status["leader_address"].as_str();
+        *leader = address.map(|address| KnownLeader { address: address.to_owned(), found_at });
     }
     match SERVING.contains(&health)
         && leader_status["leader_address"].as_str().is_some_and(|at| !at.is_empty())
