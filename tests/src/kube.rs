@@ -18,8 +18,9 @@ use crate::process::Process;
 use crate::wait::{until_true, until_with_timeout};
 use control_plane::{ControlPlane, command};
 
-/// A server starts in seconds, but both cores may be busy.
-const START_DEADLINE: Duration = Duration::from_secs(90);
+/// A start takes about five seconds of CPU time, which a busy machine may grant very slowly. A
+/// server that exits fails its test at once.
+const START_DEADLINE: Duration = Duration::from_secs(600);
 /// Name of the user with full permissions.
 const ADMIN: &str = "admin";
 /// The objects that a new API server may create after it reports that it is ready.
