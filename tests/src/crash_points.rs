@@ -301,6 +301,10 @@ pub async fn coordinator(steps: &[(&str, usize)]) -> CrashPointTally {
     let mut tally = CrashPointTally::new("coordinator, of three");
     for (number, (name, count)) in steps.iter().enumerate() {
         fleet.node_mut(3).kill();
+        if name.ends_with("next segment") {
+            // A node preallocates this file only if an earlier process has not.
+            let _ = std::fs::remove_file(fleet.node(3).data().join("log/NEXT.tmp"));
+        }
         let log = fleet.scratch("killed").join(format!("node-3-{number}.log"));
         let traced = TracedProcess::start("coordinator-3", &fleet.node(3).command(), &log);
         let (wanted, mut left) = ((*name).to_owned(), *count);
