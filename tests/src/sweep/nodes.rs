@@ -22,7 +22,8 @@ use crate::{Fleet, GrpcResultExt};
 fn representative_faults(subject: &SweepTarget) -> Vec<(String, Option<Vec<u8>>)> {
     let used = subject.bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     // Pick a nonzero byte, so that the flipped bit affects actual data.
-    let middle = (0..=used / 2).rev().find(|at| subject.bytes[*at] != 0).unwrap_or(0);
+    let is_set = |at: &usize| subject.bytes.get(*at).is_some_and(|byte| *byte != 0);
+    let middle = (0..=used / 2).rev().find(is_set).unwrap_or(0);
     let mut flipped = subject.bytes.clone();
     if let Some(byte) = flipped.get_mut(middle) {
         *byte ^= 0x10;
