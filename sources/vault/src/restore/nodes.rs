@@ -16,9 +16,9 @@ use super::super::key_file::KeyFile;
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 /// How long to wait after submitting keys. A joining node accepts them but unseals seconds later.
 const UNSEAL_DELAY: Duration = Duration::from_secs(10);
-/// How long a node may take to join by itself. With `retry_join`, it tries every two seconds. If such
-/// a node is also told to join, it holds two join challenges, and Vault can deadlock when an unsealer
-/// submits the keys a second time.
+/// How long to wait for a node to join automatically. With `retry_join`, it tries every two
+/// seconds. If such a node also gets a join request, it holds two join challenges, and Vault can
+/// deadlock when an unsealer submits the keys a second time.
 const JOIN_DELAY: Duration = Duration::from_secs(6);
 const NO_LEADER: &str = "has no leader";
 /// Health status codes of active, standby and Enterprise performance standby nodes.
