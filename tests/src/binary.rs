@@ -1,7 +1,9 @@
 //! Locates the `strongroom` binary in the target directory of the profile that the tests were built
-//! with.
+//! with, and writes other programs.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 /// Returns the path of this build's `strongroom` binary. Panics if it has not been built.
 pub fn strongroom() -> PathBuf {
@@ -24,4 +26,24 @@ pub fn strongroom() -> PathBuf {
 /// Returns the workspace root.
 pub fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the workspace").to_owned()
+}
+
+/// Creates or atomically replaces an executable file.
+///
+/// Another process writes the file. Children of concurrent tests would briefly inherit a descriptor
+/// of this one, and a file that is open for writing cannot be executed.
+pub fn write_program(path: &Path, mut contents: impl Read) {
+    let mut writer = Command::new("sh")
+        .args(["-c", r#"cat > "$0.$$" && chmod 755 "$0.$$" && echo "$0.$$""#])
+        .arg(path)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("sh runs");
+    let input = writer.stdin.as_mut().expect("stdin is a pipe");
+    std::io::copy(&mut contents, input).expect("the program can be copied");
+    let written = writer.wait_with_output().expect("sh exits");
+    assert!(written.status.success(), "cannot write {}", path.display());
+    let partial = String::from_utf8(written.stdout).expect("the path is UTF-8");
+    std::fs::rename(partial.trim_end(), path).expect("the program can be renamed");
 }

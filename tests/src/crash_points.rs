@@ -189,7 +189,8 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> CrashPoin
         // the next agent's.
         let (socket, lock) = (agent.directory().join("agent.sock"), agent.directory().join("lock"));
         until_true("the traced agent has exited", async || {
-            let is_unlocked = std::fs::File::open(&lock).is_ok_and(|file| file.try_lock().is_ok());
+            let is_unlocked = std::fs::File::open(&lock)
+                .is_ok_and(|file| file.try_lock().is_ok() && file.unlock().is_ok());
             is_unlocked && std::os::unix::net::UnixStream::connect(&socket).is_err()
         })
         .await;

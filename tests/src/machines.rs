@@ -4,10 +4,10 @@
 //! Commands run as written, except that addresses become loopback ports and paths move under the
 //! machine's directory.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::binary::write_program;
 use crate::cli::{Cli, clear_inherited_env};
 use crate::runbook::{RunbookBlock, blocks, install_tools, kill, units};
 
@@ -51,9 +51,7 @@ impl SimulatedMachines {
         std::fs::create_dir_all(&bin).expect("a directory can be made");
         install_tools(&bin);
         for (name, text) in [("scp", SCP), ("ssh", SSH)] {
-            let path = bin.join(name);
-            std::fs::write(&path, text).expect("a file can be made");
-            std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("a mode");
+            write_program(&bin.join(name), text.as_bytes());
         }
         let blocks: Vec<RunbookBlock> = blocks(&text).into();
         assert!(!blocks.is_empty(), "{page} has no commands");

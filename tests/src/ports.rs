@@ -4,9 +4,9 @@
 //! choose the same one.
 
 use std::fs::File;
-use std::net::TcpListener;
 
 use proto_types::env::{Random, SystemRandom};
+use tokio::net::TcpSocket;
 
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 10_000;
@@ -33,7 +33,11 @@ impl Port {
         std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
         let lock = File::create(directory.join(number.to_string())).ok()?;
         lock.try_lock().ok()?;
-        TcpListener::bind(("127.0.0.1", number)).ok()?;
+        // The probe must not listen. A child process that another thread is starting would inherit
+        // it for a moment, and the server could not bind the port.
+        let probe = TcpSocket::new_v4().ok()?;
+        probe.set_reuseaddr(true).ok()?;
+        probe.bind(([127, 0, 0, 1], number).into()).ok()?;
         Some(Self { number, _lock: lock })
     }
 

@@ -5,13 +5,13 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::LazyLock;
 
 use proto_types::Level;
 use serde_json::Value;
 
-use crate::binary::{strongroom, workspace};
+use crate::binary::{strongroom, workspace, write_program};
 use crate::cli::clear_inherited_env;
 use crate::skip::skip;
 
@@ -107,22 +107,8 @@ fn unpack(packed: &Path, commit: &str) -> PathBuf {
         return program;
     }
     std::fs::create_dir_all(&cache).expect("the target directory is writable");
-    // Another process writes the file. Children of concurrent tests would briefly inherit a
-    // descriptor of this one, and a file that is open for writing cannot be executed.
-    let mut writer = Command::new("sh")
-        .args(["-c", r#"cat > "$0.$$" && chmod +x "$0.$$" && echo "$0.$$""#])
-        .arg(&program)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("sh runs");
     let packed = File::open(packed).expect("the release is readable");
-    let input = writer.stdin.take().expect("stdin is a pipe");
-    zstd::stream::copy_decode(packed, input).expect("the release is intact");
-    let written = writer.wait_with_output().expect("sh exits");
-    assert!(written.status.success(), "cannot write {}", program.display());
-    let partial = String::from_utf8(written.stdout).expect("the path is UTF-8");
-    std::fs::rename(partial.trim_end(), &program).expect("the binary can be renamed");
+    write_program(&program, zstd::Decoder::new(packed).expect("a decoder"));
     program
 }
 

@@ -6,11 +6,11 @@
 //! according to its unit in `deploy/systemd`, with the host's directory as the root.
 
 use std::collections::VecDeque;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::binary::{strongroom, workspace};
+use crate::binary::{strongroom, workspace, write_program};
 use crate::cli::{Cli, clear_inherited_env};
 use crate::fleet::{Fleet, Node};
 use crate::process::wait_for_all_threads;
@@ -261,9 +261,7 @@ impl Drop for Runbook {
 /// Installs the programs that the blocks expect on their `PATH`.
 pub(crate) fn install_tools(bin: &Path) {
     symlink(strongroom(), bin.join("strongroom")).expect("a link");
-    let systemctl = bin.join("systemctl");
-    std::fs::write(&systemctl, SYSTEMCTL).expect("a file can be made");
-    std::fs::set_permissions(&systemctl, PermissionsExt::from_mode(0o755)).expect("a mode");
+    write_program(&bin.join("systemctl"), SYSTEMCTL.as_bytes());
 }
 
 pub(crate) fn units() -> PathBuf {

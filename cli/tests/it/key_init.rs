@@ -6,7 +6,7 @@ use std::process::Stdio;
 use bundle::{RecoveryPublicFile, RecoverySecret, RecoveryShare};
 
 use crate::shares::{json, mode, names};
-use crate::{CliRunOutput, run_in, strongroom};
+use crate::{CliRunOutput, broken_pipe, run_in, strongroom};
 
 #[test]
 fn key_init_writes_share_files_but_no_private_key() {
@@ -97,12 +97,10 @@ fn key_init_without_a_directory_prints_shares_once() {
 #[test]
 fn key_init_creates_no_key_if_printing_fails() {
     let directory = tempfile::tempdir().unwrap();
-    let (reader, writer) = std::io::pipe().unwrap();
-    drop(reader);
     let ran: CliRunOutput = strongroom()
         .current_dir(directory.path())
         .args(["key", "init"])
-        .stdout(Stdio::from(writer))
+        .stdout(broken_pipe())
         .stderr(Stdio::piped())
         .output()
         .unwrap()

@@ -16,6 +16,9 @@ mod usage;
 mod wrong_files;
 
 use std::ffi::OsStr;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -41,6 +44,15 @@ fn strongroom() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_strongroom"));
     command.env_clear().stdin(Stdio::null());
     command
+}
+
+/// Returns an output on which every write fails with `EPIPE`.
+///
+/// A real pipe would not do: children of concurrent tests can briefly keep its read end open.
+fn broken_pipe() -> Stdio {
+    let (writer, _reader) = UnixStream::pair().expect("a socket pair");
+    writer.shutdown(Shutdown::Write).expect("the socket is connected");
+    OwnedFd::from(writer).into()
 }
 
 fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> CliRunOutput {

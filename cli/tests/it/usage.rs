@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use crate::{run, strongroom};
+use crate::{broken_pipe, run, strongroom};
 
 #[test]
 fn help_fits_one_screen_and_names_every_command() {
@@ -102,14 +102,8 @@ fn usage_errors_honor_json_output() {
 
 #[test]
 fn a_broken_pipe_is_not_an_error() {
-    let (reader, writer) = std::io::pipe().unwrap();
-    drop(reader);
-    let ran = strongroom()
-        .arg("--help")
-        .stdout(Stdio::from(writer))
-        .stderr(Stdio::piped())
-        .output()
-        .unwrap();
+    let ran =
+        strongroom().arg("--help").stdout(broken_pipe()).stderr(Stdio::piped()).output().unwrap();
     assert_eq!(ran.status.code(), Some(0));
     assert_eq!(String::from_utf8_lossy(&ran.stderr), "");
 }

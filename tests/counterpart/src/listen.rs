@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -41,9 +41,9 @@ impl ListenerSet {
     ) {
         let listener = TcpListener::bind(at).await;
         let listener = listener.unwrap_or_else(|error| panic!("cannot listen on {at:?}: {error}"));
-        let (tls, ports) = (identity.map(acceptor), self.clone());
+        let (listener, tls, ports) = (Listener(listener), identity.map(acceptor), self.clone());
         self.spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
+            while let Ok(stream) = listener.accept().await {
                 let (tls, handler) = (tls.clone(), handler.clone());
                 let _ = stream.set_nodelay(true);
                 ports.spawn(async move {
@@ -66,6 +66,24 @@ impl ListenerSet {
     /// Runs `work` until the set is closed.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(self.ending.clone().run_until_cancelled_owned(work));
+    }
+}
+
+/// A listener that frees its address when it is dropped.
+///
+/// Closing the descriptor is not enough. A child process that another thread is starting has a copy
+/// of it until the child calls `exec`.
+struct Listener(TcpListener);
+
+impl Listener {
+    async fn accept(&self) -> io::Result<TcpStream> {
+        self.0.accept().await.map(|(stream, _)| stream)
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        let _ = rustix::net::shutdown(&self.0, rustix::net::Shutdown::Both);
     }
 }
 

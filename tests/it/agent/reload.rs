@@ -93,7 +93,7 @@ async fn agent_reloads_valid_configs_and_rejects_others() {
     assert_eq!(newest_sources(&agent).await, 2);
 
     // SIGHUP retries the same file, which also has other coordinator addresses.
-    drop(occupant);
+    rustix::net::shutdown(occupant, rustix::net::Shutdown::Both).expect("the port is freed");
     hang_up();
     wait_for_reloads(3).await;
     wait_for_finding(&agent, false).await;

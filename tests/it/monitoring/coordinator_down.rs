@@ -2,9 +2,8 @@
 //! without flooding the logs.
 
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt;
 
-use tests::binary::strongroom;
+use tests::binary::{strongroom, write_program};
 use tests::metrics::value;
 use tests::test_bundles::TestFileContent;
 use tests::wait::{until, until_true};
@@ -20,8 +19,7 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
         "#!/bin/sh\nulimit -Sn 32\nulimit -Hn 64\nexec {} \"$@\"\n",
         strongroom().display()
     );
-    std::fs::write(&program, text).expect("written");
-    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).expect("made a program");
+    write_program(&program, text.as_bytes());
     fleet.node_mut(3).set_program(&program);
     fleet.start_all();
     fleet.ready().await;

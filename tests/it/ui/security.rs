@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use proto_types::Code;
 use reqwest::Method;
+use tests::binary::write_program;
 use tests::process::Process;
 use tests::ui::{UiSession, send};
 use tests::{Agent, Cli, SharedFleet, until};
@@ -124,8 +125,7 @@ async fn ui_keeps_the_token_off_the_browser_command_line() {
     let fleet = SharedFleet::fleet().await;
     let directory = fleet.scratch("bin");
     let opener = directory.join("xdg-open");
-    std::fs::write(&opener, "#!/bin/sh\necho \"$@\" > \"$0.arguments\"\n").unwrap();
-    std::fs::set_permissions(&opener, PermissionsExt::from_mode(0o755)).unwrap();
+    write_program(&opener, &b"#!/bin/sh\necho \"$@\" > \"$0.arguments\"\n"[..]);
     let mut command = fleet.admin_cli().table_command(&["ui", "--listen", "localhost:0"]);
     let process = Process::start("ui", command.env("PATH", &directory), &directory.join("log"));
     let arguments = async || {

@@ -96,6 +96,22 @@ async fn a_restart_under_a_replaced_secret_loses_the_webhooks() {
 }
 
 #[tokio::test]
+async fn a_restart_reopens_the_ports_while_other_threads_start_programs() {
+    let client = Client::new(start(InitialState::Empty)).await;
+    // A child has copies of all descriptors while it searches `PATH`. A long one prolongs that.
+    let path = "/missing:".repeat(10_000);
+    let starter = std::thread::spawn(move || {
+        for _ in 0..20 {
+            std::process::Command::new("missing").env("PATH", &path).status().unwrap_err();
+        }
+    });
+    while !starter.is_finished() {
+        client.controller.restart().await;
+    }
+    assert!(client.controller.has_all_webhooks().await);
+}
+
+#[tokio::test]
 async fn a_volume_restores_state_unless_empty() {
     let dir = tempfile::tempdir().unwrap();
     let login = async |password: &str| {
