@@ -16,7 +16,7 @@ use proto::identity::{Principal as Who, Role};
 use proto::v1;
 use proto_types::{FleetId, NodeId};
 
-pub use node::Node;
+pub use node::{Node, SLOW_ELECTIONS};
 
 use crate::cli::Cli;
 use crate::client::{GrpcResultExt, TestPrincipal};

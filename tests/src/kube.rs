@@ -103,7 +103,7 @@ impl KubeServer {
     }
 
     /// Returns the names of the API groups in both discovery formats, which change independently.
-    async fn api_groups(&self) -> Vec<Value> {
+    pub async fn api_groups(&self) -> Vec<Value> {
         let mut names = Vec::new();
         for (format, list, name) in [
             ("", "groups", "/name"),
@@ -283,15 +283,17 @@ impl KubeServer {
         found["metadata"]["uid"].as_str().expect("a uid").to_owned()
     }
 
-    /// Returns the number of requests with `verb` that the server has handled, according to its
-    /// metrics.
-    pub async fn requests(&self, verb: &str, agent_only: bool) -> u64 {
+    /// Returns the number of list requests that the server has handled, according to its metrics.
+    /// Resources that the server lists periodically are not counted.
+    pub async fn lists(&self) -> u64 {
+        const OWN: [&str; 2] = ["resource=\"leases\"", "resource=\"services\""];
         let request = http::Request::get("/metrics").body(Vec::new()).expect("a request");
         let text = self.client().request_text(request).await.expect("metrics");
-        let wanted = format!("verb=\"{verb}\"");
         text.lines()
-            .filter(|line| line.starts_with("apiserver_request_total{") && line.contains(&wanted))
-            .filter(|line| !agent_only || !line.contains("resource=\"leases\""))
+            .filter(|line| {
+                line.starts_with("apiserver_request_total{") && line.contains("verb=\"LIST\"")
+            })
+            .filter(|line| !OWN.iter().any(|resource| line.contains(resource)))
             .filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())
             .map(|number| {
                 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // a count

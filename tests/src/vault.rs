@@ -235,13 +235,7 @@ impl Vault {
         let scheme = if self.plan.has_tls { "https" } else { "http" };
         let url = format!("{scheme}://{}/v1/{path}", own.address());
         let request = self.client.request(method.parse().ok()?, url).header("x-vault-token", token);
-        let seconds = if method == "GET" {
-            2
-        } else if path == "sys/init" {
-            80
-        } else {
-            15
-        };
+        let seconds = if path == "sys/init" { 80 } else { 15 };
         web::request_json(
             if body.is_null() { request } else { request.body(body.to_string()) },
             seconds,

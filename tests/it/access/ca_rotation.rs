@@ -102,10 +102,14 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     assert!(shown.contains("used by      agent quay"), "{shown}");
     let refused = fleet.run_as_admin(0, &["fleet", "authority", "end"]).await;
     refused.assert_refused("somebody is left", Code::Conflict, &["authority status"]);
-    // The user renews on the next command, and the agent when it starts.
-    let _ = operate(&ann, &["status"]).await.success();
+    // The agent renews when it starts. The user renews after a command, unless the coordinator
+    // answers too slowly.
     quay.start().await;
-    until_true("everybody has", async || old_ca_users(&status(&fleet).await).is_empty()).await;
+    until_true("everybody has", async || {
+        let _ = operate(&ann, &["status"]).await.success();
+        old_ca_users(&status(&fleet).await).is_empty()
+    })
+    .await;
     until_true("people are told that it may be ended", async || overlaps(&fleet).await).await;
     let ended = page.run_in(&host, &variables).await;
     assert!(ended.contains("no longer trusted"), "{ended}");
@@ -136,8 +140,8 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
         again.extend(["--share", text(share)]);
     }
     assert_eq!(fleet.json(0, &again).await["root_stays"], true);
-    let _ = operate(&ann, &["status"]).await.success();
     until_true("the other one has moved on", async || {
+        let _ = operate(&ann, &["status"]).await.success();
         old_ca_users(&status(&fleet).await) == ["agent quay"]
     })
     .await;

@@ -564,8 +564,8 @@ async fn renewal_of_all_certificates_needs_no_restart() {
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let config_text = std::fs::read_to_string(&config).expect("coordinator.toml");
-    let lives = "\n[certificates]\nagent_seconds = 24\noperator_seconds = 24\n\
-                 coordinator_seconds = 24\n";
+    let lives = "\n[certificates]\nagent_seconds = 36\noperator_seconds = 36\n\
+                 coordinator_seconds = 36\n";
     std::fs::write(&config, config_text + lives).expect("coordinator.toml");
     fleet.hosts[0].start();
     fleet.wait_until_serving().await;

@@ -23,6 +23,14 @@ async fn points(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
     points.map(|p| (p.sequence, p.absent_bundles > 0, p.bucket_seen_ms > 0)).collect()
 }
 
+/// Returns the first answer of [`points`] for which the bucket was listed in time.
+async fn checked_points(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
+    until("the bucket is listed", async || {
+        Some(points(fleet, node).await).filter(|all| all.iter().any(|point| point.2))
+    })
+    .await
+}
+
 /// Returns the message of this node's `bucket-differs` finding, if any.
 async fn mismatch_finding(fleet: &Fleet, node: u64) -> Option<String> {
     let findings = fleet.status(1).await.findings.into_iter();
@@ -77,7 +85,9 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"in the right one")]).await;
     assert!(fleet.node_mut(3).stop().await.success());
-    for name in s3.objects("bundles") {
+    // The running coordinators replace their probes at any time.
+    let is_live_probe = |name: &str| name.contains("/signs/1/") || name.contains("/signs/2/");
+    for name in s3.objects("bundles").into_iter().filter(|name| !is_live_probe(name)) {
         copy.put(&name, &s3.read(&name));
     }
     fleet.node(3).edit_config(&right, &wrong);
@@ -93,12 +103,12 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     harbour.open_session(&fleet.address(1)).await.expect("a session");
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"not in the copy")]).await;
     assert_eq!(points(&fleet, 3).await, [(2, false, false), (1, false, false)]);
-    assert_eq!(points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
+    assert_eq!(checked_points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
     let finding = async || mismatch_finding(&fleet, 3).await;
     let message = until_with_timeout(Duration::from_secs(90), "a finding says so", finding).await;
     assert!(message.contains("coordinator 1 and coordinator 2"), "{message}");
     assert_eq!(mismatch_finding(&fleet, 1).await, None);
-    assert_eq!(points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
+    assert_eq!(checked_points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
 
     assert!(fleet.node_mut(3).stop().await.success());
     fleet.node(3).edit_config(&wrong, &right);
@@ -107,5 +117,5 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     until("the finding goes", async || mismatch_finding(&fleet, 3).await.is_none().then_some(()))
         .await;
     let all = [(3, false, true), (2, false, true), (1, false, true)];
-    assert_eq!(points(&fleet, 3).await, all);
+    assert_eq!(checked_points(&fleet, 3).await, all);
 }

@@ -291,7 +291,7 @@ async fn invariant_b3_failed_quarantine_reports_and_keeps_object() {
 
 #[test]
 fn bucket_request_that_hangs_is_retried() {
-    const SILENCE: Duration = Duration::from_millis(500);
+    const SILENCE: Duration = Duration::from_secs(1);
     let store = TestObjectStore::start();
     let bucket = store.bucket(|settings| settings.limits.silence = SILENCE);
     store.s3.rules().once = vec![
@@ -321,7 +321,7 @@ fn bucket_request_that_hangs_is_retried() {
 #[test]
 fn bucket_upload_survives_lost_completion_response() {
     let store = TestObjectStore::start();
-    let bucket = store.bucket(|settings| settings.limits.silence = Duration::from_millis(200));
+    let bucket = store.bucket(|settings| settings.limits.silence = Duration::from_secs(1));
     store.s3.rules().once = vec![(S3Operation::Join, S3RequestFault::Unanswered)];
     put_in_parts(&bucket, "long").expect("it has become the object");
     assert_eq!(

@@ -317,7 +317,7 @@ async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     let (fleet, mut harbour) = in_bucket(&s3).await;
     let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
 
-    let kept: Vec<_> = s3.objects("bundles").into_iter().map(|n| (s3.read(&n), n)).collect();
+    let kept: Vec<_> = persistent_objects(&s3).into_iter().map(|n| (s3.read(&n), n)).collect();
     kept.iter().for_each(|(_, name)| s3.remove(name));
     let viewer = fleet.operator(Role::Viewer);
     let id = bundles_of(&point)[0];

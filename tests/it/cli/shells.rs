@@ -81,14 +81,20 @@ async fn shells_complete_commands_flags_paths_clusters_and_backups() {
     let typed: Vec<String> = cases.iter().map(|case| format!("strongroom {}", case.0)).collect();
     let wanted: Vec<String> = cases.iter().map(|case| format!("strongroom {}", case.1)).collect();
     for shell in ["bash", "zsh"] {
-        // Retry, because a loaded machine may exceed the completion timeout.
-        let mut got = Vec::new();
-        for _ in 0..5 {
-            if got != wanted {
-                got = completed(shell, &home, &typed).await;
-            }
-        }
-        assert_eq!(got, wanted, "{shell}");
+        // A lookup that takes over a second offers nothing and leaves the line as it was typed.
+        // Any other difference is wrong at once.
+        let mut open: Vec<_> = typed.iter().zip(&wanted).collect();
+        until_true(&format!("{shell} has completed every line"), async || {
+            let lines: Vec<String> = open.iter().map(|(typed, _)| (*typed).clone()).collect();
+            let mut got = completed(shell, &home, &lines).await.into_iter();
+            open.retain(|&(typed, wanted)| {
+                let got = got.next().expect("a line for each");
+                assert!(got == *wanted || got == *typed, "{shell}: {got}, expected {wanted}");
+                got != *wanted
+            });
+            open.is_empty()
+        })
+        .await;
     }
     let asked = format!(
         "strongroom completion fish | source; complete -C 'strongroom backup show {name}@'"

@@ -6,6 +6,7 @@ use std::path::Path;
 use proto::identity::Principal as Who;
 use tests::agent::{SCHEDULE_NEVER, text};
 use tests::cli::{Cli, CliOutput};
+use tests::fleet::SLOW_ELECTIONS;
 use tests::netns::NamespaceNetwork;
 use tests::process::Process;
 use tests::skip::skip;
@@ -142,10 +143,15 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
         skip(WHAT, &why);
         return;
     }
-    let mut fleet = BootstrappedFleet::bootstrap(|root| {
-        (1..=3).map(|number| host(&net, root, number)).collect()
-    })
-    .await;
+    let mut fleet =
+        BootstrappedFleet::prepare(|root| (1..=3).map(|number| host(&net, root, number)).collect())
+            .await;
+    // Only the partition may change the leader.
+    let settings = fleet.directory().join("settings.toml");
+    std::fs::write(&settings, format!("[raft]\n{SLOW_ELECTIONS}")).expect("written");
+    let _ = fleet.init(&["--settings", &settings.display().to_string()]).await.success();
+    fleet.hosts[0].start();
+    fleet.wait_until_serving().await;
     fleet.join_and_promote(1).await;
     fleet.join_and_promote(2).await;
     let source = fleet.directory().join("source");
@@ -168,7 +174,7 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
     let out = fleet.directory().join("cut.snapshot");
     let mut saver = agent.host.command(&["--operator-dir"]);
     saver.arg(operator_at("saver", &[cut, others[0], others[1]]));
-    saver.args(["snapshot", "save", "--include-bundles", "--limit", "6000000"]).arg(&out);
+    saver.args(["snapshot", "save", "--include-bundles", "--limit", "2000000"]).arg(&out);
     let saving = tokio::spawn(Cli::finish(saver));
     wait_for_partial_snapshot(&out).await;
     let both_ways = others.iter().flat_map(|other| [(cut, *other), (*other, cut)]);

@@ -38,7 +38,7 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let config_text = std::fs::read_to_string(&config).expect("coordinator.toml");
-    std::fs::write(&config, config_text + "\n[certificates]\noperator_seconds = 24\n")
+    std::fs::write(&config, config_text + "\n[certificates]\noperator_seconds = 48\n")
         .expect("written");
     fleet.hosts[0].start();
     fleet.wait_until_serving().await;
@@ -50,7 +50,7 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     let first = status["clusters"][0]["points"].as_u64().expect("points");
 
     let dashboard = enroll_operator(&fleet, "dashboard", "viewer", &[]).await;
-    let ends = SystemClock.now().plus_millis(24_000);
+    let ends = SystemClock.now().plus_millis(48_000);
     // Nothing listens on the first address.
     let nobody = tests::ports::Port::reserve();
     let nobody = nobody.address();

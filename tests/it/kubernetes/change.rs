@@ -40,9 +40,9 @@ async fn kubernetes_a_change_triggers_backup_without_polling() {
     .await;
 
     // Without writes, the agent lists nothing and takes no backup.
-    let (lists, before) = (server.requests("LIST", true).await, newest(&agent).await);
+    let (lists, before) = (server.lists().await, newest(&agent).await);
     tokio::time::sleep(Duration::from_secs(6)).await;
-    assert_eq!(server.requests("LIST", true).await, lists, "an unchanged cluster was listed");
+    assert_eq!(server.lists().await, lists, "an unchanged cluster was listed");
     assert_eq!(newest(&agent).await, before);
 
     // A burst of changes produces only a few backups.

@@ -296,6 +296,13 @@ async fn lose_everything(server: &KubeServer, agent: &Agent) {
     .await;
     server.delete(&format!("{MAPS}/rule-1")).await;
     server.delete(&format!("{ACCOUNTS}/robot")).await;
+    // Objects that the agent sees disappear after the controller is ready count as deleted on
+    // purpose.
+    until("the agent has seen both deletions", async || {
+        let is_lost = |path: &str| path.ends_with("rule-1") || path.ends_with("robot");
+        (!items(agent).await.iter().any(|(path, _)| is_lost(path))).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

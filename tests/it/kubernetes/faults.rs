@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tests::wait::{until, until_with_timeout};
+use tests::wait::{until, until_true, until_with_timeout};
 use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet};
 use tokio::sync::Notify;
 
@@ -238,7 +238,13 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
         let deletion = async {
             until("it asks", async || (proxy.seen(request).len() > before).then_some(())).await;
             server.delete(&path).await;
-            until("the kind is gone", async || (!server.has(&path).await).then_some(())).await;
+            // The API server removes the route and the discovery entry after the CRD.
+            until_true("the kind is no longer served", async || {
+                !server.has(&path).await
+                    && !server.has("/apis/example.com/v1/boats").await
+                    && !server.api_groups().await.contains(&json!("example.com"))
+            })
+            .await;
             resume.notify_one();
         };
         tokio::join!(agent.try_backup(), deletion).0

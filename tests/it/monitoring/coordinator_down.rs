@@ -56,12 +56,12 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
     fleet.node_mut(3).kill();
     let silent = async || {
         let findings = fleet.status(1).await.findings;
-        findings.into_iter().find(|finding| finding.kind == "coordinator-silent")
+        findings.into_iter().find(|found| found.kind == "coordinator-silent" && found.node_id == 3)
     };
     let finding = until("people hear of it", silent).await;
     assert!(finding.message.contains("coordinator-3 (ID 3"), "{}", finding.message);
-    let gone = log.wait_for("coordinator_gone", |_| true).await;
-    assert_eq!((gone.field("peer"), gone.field("name")), ("3".into(), "coordinator-3".into()));
+    let gone = log.wait_for("coordinator_gone", |event| event.field("peer") == "3").await;
+    assert_eq!(gone.field("name"), "coordinator-3");
     let lines: Vec<String> = log.events()[before..].iter().map(|event| event.line()).collect();
     assert!(lines.len() < 8, "{}", lines.join("\n"));
 

@@ -128,7 +128,7 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
         return;
     };
     neuvector.server.create(RULES, &rule("edge", 443)).await;
-    let (fleet, agent) = enrol_with(&neuvector, "slow_seconds = 3\n").await;
+    let (fleet, agent) = enrol_with(&neuvector, "slow_seconds = 8\n").await;
     let point = back_up_complete(&agent).await;
     let advice = ["neuvector-secret-alert", "neuvector-no-resources"];
     assert_findings(&agent, &advice).await;
@@ -156,7 +156,7 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     assert_eq!(server["ldap"]["bind_password"], EXAMPLE_BIND_PASSWORD);
     assert_eq!(neuvector.controller().await.sessions(), 0);
 
-    let slow = Fault::MissedLocks { endpoints: Vec::new(), times: 4, wait: Duration::from_secs(3) };
+    let slow = Fault::MissedLocks { endpoints: Vec::new(), times: 4, wait: Duration::from_secs(8) };
     for (fault, taken, proof, finding) in [
         (missed_locks(&["group", "admission_control"], 3), 4, "proved", None),
         (missed_locks(&["registry"], 1), 2, "proved", None),

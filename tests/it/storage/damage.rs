@@ -213,7 +213,8 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
     }
     fleet.start_node(3).await;
     fleet.caught_up(3).await;
-    let status = fleet.status(1).await;
+    let status =
+        fleet.status_when("all nodes answer", |s| s.nodes.iter().all(|node| node.reachable)).await;
     let bundles: Vec<u64> = status.nodes.iter().map(|node| node.bundle_count).collect();
     assert_eq!(bundles, [48, 48, 48]);
     cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"and on")]).await;

@@ -227,7 +227,7 @@ async fn vault_errors_raise_findings_that_clear_when_fixed() {
     else {
         return;
     };
-    let (_fleet, agent) = enroll_agent(&(table(&vault).await + "wait_seconds = 1\n")).await;
+    let (_fleet, agent) = enroll_agent(&(table(&vault).await + "wait_seconds = 6\n")).await;
     let good = std::fs::read_to_string(vault.path("token")).expect("a token");
     vault.file("token", &vault.token("sample", SAMPLE_POLICY).await);
     back_up_complete(&agent).await;

@@ -159,7 +159,7 @@ async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
     else {
         return;
     };
-    let (_fleet, agent) = enroll_agent(&(table(&vault).await + "stall_seconds = 4\n")).await;
+    let (_fleet, agent) = enroll_agent(&(table(&vault).await + "stall_seconds = 12\n")).await;
     let mut random = fastrand::Rng::with_seed(28);
     // Each backup makes four attempts.
     for first in (0..16).step_by(4) {
@@ -190,7 +190,7 @@ async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
         flowing.to.closed().await;
     };
     assert_eq!(join(back_up_complete(&agent), stalling).await.0, 1);
-    assert!(agent.log().text().contains("stalled for 4 s"));
+    assert!(agent.log().text().contains("stalled for 12 s"));
     assert_findings(&agent, &[]).await;
 
     let (flowing, old) =

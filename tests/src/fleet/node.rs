@@ -17,7 +17,7 @@ use crate::ports::Port;
 use crate::process::Process;
 
 /// Raft timers that tolerate a busy machine.
-const SLOW_ELECTIONS: &str =
+pub const SLOW_ELECTIONS: &str =
     "heartbeat_ms = 500\nelection_timeout_min_ms = 2000\nelection_timeout_max_ms = 4000\n";
 
 /// A coordinator, running or stopped.

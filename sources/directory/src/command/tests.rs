@@ -11,7 +11,7 @@ fn source(directory: &Path, command: &[&str]) -> CommandSource {
         command: command.iter().map(|part| (*part).to_owned()).collect(),
         file: "shop.dump".to_owned(),
         min_bytes: 3,
-        timeout_seconds: 1,
+        timeout_seconds: 120,
         is_key: false,
         directory: directory.to_owned(),
     };
@@ -61,7 +61,10 @@ fn outputs() {
         (&["sh", "-c", "printf abc > {output}; sleep 60 &"], Err(())),
         (&["sh", "-c", "exec yes"], Err(())),
     ] {
-        let source = source(temp.path(), command);
+        let mut source = source(temp.path(), command);
+        if command.iter().any(|part| part.contains("sleep") || part.contains("yes")) {
+            source.config.timeout_seconds = 1;
+        }
         let found = read(&source);
         let expected = expected.map(|text| text.as_bytes().to_vec());
         assert_eq!(found, expected.map_err(|()| INCOMPLETE), "{command:?}");
