@@ -593,7 +593,10 @@ async fn operations_all_coordinators_move_to_new_addresses() {
     let status = fleet.status(1).await;
     let known: Vec<String> = status.nodes.iter().map(|node| node.address.clone()).collect();
     assert_eq!(known, expected);
-    fleet.status_when("all nodes answer", |s| s.nodes.iter().all(|node| node.reachable)).await;
+    until_true("all nodes answer", async || {
+        fleet.status(1).await.nodes.iter().all(|node| node.reachable)
+    })
+    .await;
     harbour.backup(&fleet.address(3), &[TestFileContent::file("b", b"and on")]).await;
     let viewer = fleet.operator(Role::Viewer);
     for id in bundles_of(&point) {

@@ -41,7 +41,9 @@ async fn dev_once_restores_unusual_files() {
     file(&root, b"-rf *", b"odd", 0o644);
     file(&root, &[b'n'; 255], b"a long name", 0o644);
     file(&root, b"set-id", b"", 0o6755);
-    file(&root, b"nobody", b"mode 000", 0o000);
+    // Only root can read a file without permissions.
+    let least = if rustix::process::geteuid().is_root() { 0o000 } else { 0o400 };
+    file(&root, b"nobody", b"fewest permissions", least);
     big_file(&root.join("20 mebibytes"), 20 << 20);
     many_files(&root.join("many"), 1000);
     file(&root, b"exactly one piece", &noise(1 << 20, 42), 0o640);
