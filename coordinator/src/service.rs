@@ -213,6 +213,13 @@ impl ServiceContext {
         initialization::wait_until_initialized(&self.raft, self.authority.as_deref()).await
     }
 
+    /// Returns whether the fleet has reached a feature level. A node that is catching up may not
+    /// know that yet, so a quorum must confirm that it has not.
+    async fn has_level(&self, level: Level) -> Result<bool, ApiError> {
+        Ok(self.raft.local().state.level() >= level
+            || self.view(false).await?.state.level() >= level)
+    }
+
     /// Returns the time from which the ages of backups and drills are measured.
     fn now(&self, state: &State) -> LogTime {
         self.env.clock.now().max(state.log_time())
@@ -266,7 +273,7 @@ impl ServiceContext {
     /// action, so that no action goes unrecorded.
     async fn record_act(&self, act: &str, subject: AuditSubject) -> Result<(), ApiError> {
         // The audit log does not exist below this feature level.
-        if self.initialized().await?.state.level() < Level::new(2) {
+        if !self.has_level(Level::new(2)).await? {
             return Ok(());
         }
         let act = RecordAct { act: act.to_owned(), subject, refusal: String::new(), count: 1 };

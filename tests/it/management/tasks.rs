@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use proto::identity::Role;
+use proto::v1;
+use proto::v1::tasks_client::TasksClient;
 use proto_types::Code;
 use serde_json::{Value, json};
+use tests::test_bundles::TestFileContent;
 use tests::wait::{until, until_true, until_with_timeout};
-use tests::{Agent, Cli, Fleet};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster};
 
 use crate::kubernetes::backup::newest;
 
@@ -34,7 +37,7 @@ async fn apply_policy(fleet: &Fleet, policies: &str) {
     fleet.admin_cli().json(&["policy", "apply", file.to_str().unwrap()]).await;
 }
 
-async fn protection(fleet: &Fleet, cluster: &str) -> proto::v1::ClusterProtection {
+async fn protection(fleet: &Fleet, cluster: &str) -> v1::ClusterProtection {
     let status = fleet.status(fleet.running()[0]).await;
     let mut clusters = status.clusters.into_iter().filter_map(|status| status.cluster);
     clusters.find(|row| row.name == cluster).and_then(|row| row.protection).unwrap_or_default()
@@ -109,7 +112,7 @@ async fn task_backs_up_selected_clusters_once_and_names_failures() {
 
 #[tests::simulated]
 async fn invariant_m1_policy_only_adds_to_the_agents_schedule() {
-    use proto::v1::PolicyStatus;
+    use v1::PolicyStatus;
     let mut fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("file"), "text").unwrap();
@@ -191,9 +194,51 @@ async fn task_and_policy_show_released_agents_as_unsupported() {
         let task = create(&cli, &["backup", "now", "--cluster", &cluster]).await;
         assert_eq!(cli.json(&["task", "show", &task]).await["runs"][0]["state"], "unsupported");
         let protection = protection(&fleet, &cluster).await;
-        assert_eq!(protection.status(), proto::v1::PolicyStatus::Unsupported);
+        assert_eq!(protection.status(), v1::PolicyStatus::Unsupported);
         assert!(protection.sources[0].last_complete_ms > 0);
     }
+}
+
+#[tests::simulated]
+async fn task_ends_with_a_backup_through_a_coordinator_that_is_catching_up() {
+    let mut fleet = Fleet::start().await;
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"first")]).await;
+    let (cli, agent) = (fleet.admin_cli(), &harbour.party);
+    // Only an agent that reports its version gets tasks.
+    let open = v1::OpenAgentSessionRequest {
+        write_id: Some(agent.write_id()),
+        instance_id: vec![7; 16].into(),
+        agent: Some(v1::AgentVersion { version: "0.2.0".to_owned(), level: 8 }),
+    };
+    let session = agent.backup(&fleet.address(1)).open_agent_session(open).await.answer();
+    harbour.epoch = session.unwrap().epoch;
+    let task = create(&cli, &["backup", "now", "--cluster", "harbour"]).await;
+    let (id, write_id) = (task.parse().unwrap(), Some(agent.write_id()));
+    let start = v1::UpdateTaskRequest { write_id, epoch: harbour.epoch, id, error: String::new() };
+    let started = TasksClient::new(agent.channel(&fleet.address(1))).update_task(start).await;
+    assert!(started.answer().unwrap().running);
+
+    let joining = fleet.add_node().await;
+    let address = fleet.address(joining);
+    let mut status = fleet.operator(Role::Viewer).fleet(&address);
+    // `until` would poll too slowly to reach the node before it has the log.
+    let level = loop {
+        let request = v1::GetStatusRequest { stale: true, brief: true };
+        match status.get_status(request).await.answer() {
+            Ok(status) => break status.level,
+            Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+        }
+    };
+    assert!(level <= 1, "the node must not know the fleet's level yet");
+    let request = v1::CommitPointRequest {
+        requested: true,
+        tasks: vec![id],
+        ..harbour.unchanged_request(agent.write_id())
+    };
+    until("the backup is committed", async || harbour.commit(&address, request.clone()).await.ok())
+        .await;
+    assert_eq!(states(&cli.json(&["task", "show", &task]).await), json!({"harbour": "succeeded"}));
 }
 
 #[tests::simulated]

@@ -30,7 +30,7 @@ impl BackupService {
             convert::bundle_id(&message.parent_manifest_id, "parent_manifest_id")?
         };
         let command = Command::CommitPoint(Box::new(CommitPoint {
-            origin: self.origin(&message),
+            origin: self.origin(&message).await?,
             cluster,
             epoch: Epoch::new(message.epoch),
             lease,
@@ -74,7 +74,10 @@ impl BackupService {
         })
     }
 
-    fn origin(&self, message: &v1::CommitPointRequest) -> Option<CommitOrigin> {
+    async fn origin(
+        &self,
+        message: &v1::CommitPointRequest,
+    ) -> Result<Option<CommitOrigin>, ApiError> {
         let tasks = message.tasks.iter().take(coordinator_core::limits::OPEN_RUNS_PER_CLUSTER_MAX);
         let sources = message.proofs.iter().map(|proof| &proof.source);
         let origin = CommitOrigin {
@@ -85,8 +88,9 @@ impl BackupService {
                 .cloned()
                 .collect(),
         };
-        let is_recorded = self.0.raft.local().state.level() >= MANAGEMENT_LEVEL;
-        (is_recorded && origin != CommitOrigin::default()).then_some(origin)
+        let is_recorded =
+            origin != CommitOrigin::default() && self.0.has_level(MANAGEMENT_LEVEL).await?;
+        Ok(is_recorded.then_some(origin))
     }
 
     /// Converts `BundleNotDurable` to `StaleHead` if the newest backup has lost bundles. Waiting
