@@ -4,6 +4,7 @@
 use std::process::{Child, Command, Stdio};
 
 use tests::sim::{self, SimReport};
+use tests::skip::{faketime, skip};
 
 /// Simulated duration of the fault phase per seed, in milliseconds. It is short because test builds
 /// are not optimized.
@@ -20,6 +21,9 @@ fn trace(seed: u64) -> Child {
     Command::new(env!("CARGO_BIN_EXE_proofs"))
         .arg("sim")
         .args(["--seed", &seed.to_string(), "--faults", &(FAULTS_MS / 1000).to_string(), "--trace"])
+        // h2 reads the real clock to expire reset streams, so that clock must almost stand still.
+        .env("LD_PRELOAD", faketime().expect("libfaketime is installed"))
+        .envs([("FAKETIME", "+0 x0.001"), ("FAKETIME_DISABLE_SHM", "1")])
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -36,6 +40,9 @@ fn log_of(run: Child) -> Vec<String> {
 
 #[test]
 fn simulation_the_same_seed_gives_the_same_log() {
+    if let Err(why) = faketime() {
+        return skip("simulation_the_same_seed_gives_the_same_log", &why);
+    }
     let (first, second) = (trace(1), trace(1));
     let (first, second) = (log_of(first), log_of(second));
     assert!(first.len() > 100, "{} lines are no log", first.len());

@@ -99,7 +99,9 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
 fn run_here(seed: u64, arguments: &Arguments) -> Summary {
     let report = sim::run(seed, arguments.faults * 1000, arguments.trace);
     let describe = |failure| {
-        format!("seed {seed} failed: {failure}\n  replay: {}", report.reproduce_command())
+        // A replay at another speed can take another path, so keep the log of this run.
+        let log = if arguments.trace { "" } else { &report.tail };
+        format!("{log}seed {seed} failed: {failure}\n  replay: {}", report.reproduce_command())
     };
     Summary {
         seeds: 1,
