@@ -21,7 +21,7 @@ fn trace(seed: u64) -> Child {
     Command::new(env!("CARGO_BIN_EXE_proofs"))
         .arg("sim")
         .args(["--seed", &seed.to_string(), "--faults", &(FAULTS_MS / 1000).to_string(), "--trace"])
-        // h2 reads the real clock to expire reset streams, so that clock must almost stand still.
+        // h2 reads the real clock to expire reset streams, so slow that clock down a thousandfold.
         .env("LD_PRELOAD", faketime().expect("libfaketime is installed"))
         .envs([("FAKETIME", "+0 x0.001"), ("FAKETIME_DISABLE_SHM", "1")])
         .stdout(Stdio::piped())

@@ -1,5 +1,5 @@
 //! The log of a simulation, with lines from the simulator and from the product's tracing events.
-//! The same seed produces the same bytes.
+//! The same seed produces the same bytes, unless the real clock expires a reset HTTP/2 stream.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::{self, Write as _};
