@@ -30,8 +30,8 @@ pub use contents::{contents, read_pieces};
 pub use error::RestoreError;
 pub use item_selection::{RestoreFilter, RestoreItemSelection, qualified_path};
 pub use plan::{
-    ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, PlanTotals, PlannedItemView,
-    RestoreAction,
+    ConflictPolicy, DanglingLink, ExtraItem, ItemDifference, OmissionReason, PlanTotals,
+    PlannedItemView, RestoreAction,
 };
 pub use report::{
     ItemOutcome, ItemReadiness, ItemReport, ReadinessReport, SafetyCopy, TargetReport,

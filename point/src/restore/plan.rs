@@ -94,6 +94,18 @@ pub struct PlannedItemView<'a> {
     pub wave: usize,
 }
 
+/// An item that exists at the target but is not in the backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ExtraItem {
+    /// The item's name at the target.
+    pub path: String,
+    /// Whether the restore saves the item and then deletes it.
+    #[serde(rename = "delete")]
+    pub is_deleted: bool,
+    /// Human-readable reason why the item is deleted or kept.
+    pub reason: String,
+}
+
 /// Item counts per action in a restore plan.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct PlanTotals {

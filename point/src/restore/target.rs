@@ -12,7 +12,7 @@ use proto::env::BoxFuture;
 
 use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, PlannedItemView};
 use super::report::{SafetyCopy, TargetReport};
-use super::{MissingAgent, RestoreError, RestoreItemSelection, TerminatingItem};
+use super::{ExtraItem, MissingAgent, RestoreError, RestoreItemSelection, TerminatingItem};
 use crate::escape;
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedPoint;
@@ -84,6 +84,10 @@ pub trait TargetRestore {
     }
     /// Returns the planned items, sorted by name.
     fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_>;
+    /// Returns the existing items that are not in the backup, sorted by name.
+    fn extras(&self) -> Vec<ExtraItem> {
+        Vec::new()
+    }
     /// Returns the paths of the selected items that are skipped because they were being deleted at
     /// the time of the backup.
     fn skipped_terminating(&self) -> Vec<String> {

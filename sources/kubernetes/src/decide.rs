@@ -51,19 +51,21 @@ const BUILTIN_FINALIZERS: [&str; 4] = [
     "service.kubernetes.io/load-balancer-cleanup",
 ];
 
-/// Returns whether an object may be deleted and recreated. Objects that contain other objects or
-/// data may not.
-pub(crate) fn may_recreate(kind: &KindName, there: &Value) -> bool {
-    let mut finalizers = there["metadata"]["finalizers"].as_array().into_iter().flatten();
+/// Returns why an object must never be deleted, or `None` if it may be. Objects that contain other
+/// objects or data may not.
+pub(crate) fn deletion_obstacle(kind: &KindName, there: &Value) -> Option<String> {
+    if kind.is("", "PersistentVolume") || kind.is("", "PersistentVolumeClaim") {
+        return Some("deleting it could delete the volume's data".to_owned());
+    }
+    if kind.is("", "Namespace") || kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
+        return Some("deleting it would delete the objects that it contains".to_owned());
+    }
     // A third-party finalizer may delete external resources, such as a database, or may never
     // complete.
-    let is_for_others =
-        |finalizer: &Value| !BUILTIN_FINALIZERS.iter().any(|answered| finalizer == answered);
-    !finalizers.any(is_for_others)
-        && !kind.is("", "Namespace")
-        && !kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
-        && !kind.is("", "PersistentVolume")
-        && !kind.is("", "PersistentVolumeClaim")
+    let finalizers = there["metadata"]["finalizers"].as_array().into_iter().flatten();
+    let finalizer =
+        finalizers.filter_map(Value::as_str).find(|name| !BUILTIN_FINALIZERS.contains(name))?;
+    Some(format!("deleting it would trigger the finalizer {finalizer}"))
 }
 
 /// Returns whether the name refers to a Pod.
@@ -248,13 +250,17 @@ mod tests {
             ("", "Secret", true),
             ("batch", "Job", true),
         ] {
-            assert_eq!(may_recreate(&KindName::new(group, kind), &Value::Null), expected, "{kind}");
+            assert_eq!(
+                deletion_obstacle(&KindName::new(group, kind), &Value::Null).is_none(),
+                expected,
+                "{kind}"
+            );
         }
         let kept = |finalizer: &str| json!({"metadata": {"finalizers": [finalizer]}});
         for kind in [KindName::new("example.com", "Table"), KindName::new("", "Service")] {
-            assert!(!may_recreate(&kind, &kept("example.com/database")));
-            assert!(may_recreate(&kind, &json!({"metadata": {}})));
-            assert!(may_recreate(&kind, &kept(BUILTIN_FINALIZERS[3])));
+            assert!(deletion_obstacle(&kind, &kept("example.com/database")).is_some());
+            assert_eq!(deletion_obstacle(&kind, &json!({"metadata": {}})), None);
+            assert_eq!(deletion_obstacle(&kind, &kept(BUILTIN_FINALIZERS[3])), None);
         }
     }
 

@@ -11,6 +11,7 @@ mod compare;
 mod copies;
 mod crd_validation;
 mod create;
+mod deletions;
 mod dependencies;
 mod diff;
 mod field_ownership;
@@ -209,6 +210,10 @@ impl TargetRestore for KubernetesRestore<'_> {
         Box::new(self.plan.planned())
     }
 
+    fn extras(&self) -> Vec<point::restore::ExtraItem> {
+        self.plan.deletions.iter().map(deletions::PlannedDeletion::view).collect()
+    }
+
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(async move { Ok(diff::diff(&self.plan)) })
     }
@@ -264,7 +269,7 @@ impl TargetRestore for KubernetesRestore<'_> {
         run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
-            if self.plan.overwritten().next().is_none() {
+            if safety::objects_to_save(&self.plan).next().is_none() {
                 return Ok(None);
             }
             if let Some(newest) = run.newest.filter(|newest| self.is_saved_in(newest))

@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 
 use super::admission::{self, MissingObjects};
 use super::compare::{self, ObjectObservation, owner_uids};
+use super::deletions::{DeletionResults, DeletionTime};
 use super::plan::{KubePlan, PlannedObject, served};
 use super::recreate::Dependent;
 use super::rejections::{explain, is_immutable};
@@ -46,6 +47,7 @@ pub(super) struct AppliedPlan {
     /// The served kinds, including those of restored CRDs.
     pub(super) kinds: ServedKinds,
     pub(super) started: Instant,
+    pub(super) deletions: DeletionResults,
 }
 
 /// Applies a plan. With `dry_run`, the server validates each object and persists nothing.
@@ -74,6 +76,11 @@ pub(super) async fn apply(
         ProgressEvent { items_changed: total, ..ProgressEvent::begin(Shown::Restoring) };
     let mut missing = None;
     let mut begun = None;
+    let mut deletions = DeletionResults::default();
+    if !plan.deletions.is_empty() {
+        run.check_fence().await?;
+        deletions.run(plan, DeletionTime::BeforeWrites, dry_run).await;
+    }
     for (phase, places) in &plan.waves {
         run.check_fence().await?;
         if begun.is_none() && !dry_run {
@@ -119,7 +126,8 @@ pub(super) async fn apply(
         work.resume_paused(&mut done).await;
     }
     let kinds = work.kinds.read().await.clone();
-    Ok(AppliedPlan { done, kinds, started })
+    deletions.run(plan, DeletionTime::AfterWrites, dry_run).await;
+    Ok(AppliedPlan { done, kinds, started, deletions })
 }
 
 impl AppliedPlan {
@@ -149,6 +157,7 @@ impl AppliedPlan {
             report.bytes_written += expected.map_or(0, |(_, bytes)| bytes.len() as u64);
             report.items.push(ItemReport { path, outcome, note, wave: waves[place] });
         }
+        self.deletions.add_to(&mut report);
         report.advice = advice(&report, &waiting);
         if !waiting.is_empty() {
             report.details.insert("waiting".to_owned(), waiting.into());

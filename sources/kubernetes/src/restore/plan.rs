@@ -109,6 +109,7 @@ pub struct KubePlan {
     pub(super) key_secret: Option<ObjectName>,
     pub(super) own_releases: SkippedReleases,
     pub(super) warnings: Vec<String>,
+    pub(super) deletions: Vec<super::deletions::PlannedDeletion>,
 }
 
 impl KubePlan {
@@ -335,6 +336,7 @@ pub(super) async fn plan(
         key_secret,
         own_releases,
         warnings,
+        deletions: Vec::new(),
     };
     if point.keyring().is_read_only() {
         plan.set_cluster_keys(Some(point.keyring()));

@@ -50,10 +50,9 @@ impl PlanExecutor<'_> {
                 "{message}; use --on-conflict recreate to delete and recreate it"
             )));
         }
-        if !decide::may_recreate(&kind.name, &live.value()) {
+        if let Some(obstacle) = decide::deletion_obstacle(&kind.name, &live.value()) {
             return Err(ObjectResult::failed(format!(
-                "{message}; it is not recreated, because deleting it could delete its contents or trigger \
-                 a finalizer"
+                "{message}; it is not recreated, because {obstacle}"
             )));
         }
         if let Err(refusal) = self.sender.check_recreate(object, kind, value).await {

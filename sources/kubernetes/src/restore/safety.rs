@@ -1,4 +1,4 @@
-//! Saves the objects that a restore is about to overwrite (invariant P1).
+//! Saves the objects that a restore is about to overwrite or delete (invariant P1).
 //!
 //! The newest backup is used if it contains their current state. Otherwise they are written to a
 //! safety file, which is encrypted with the keys of the backup being restored and can be restored
@@ -17,13 +17,26 @@ use point::source::{MemorySource, StorageClass, list_all};
 use serde_json::json;
 
 use super::KubeRestoreError;
+use super::compare::LiveObject;
 use super::plan::{KubePlan, PlannedObject};
+use crate::name::ObjectName;
 use crate::{CLUSTER_ITEM, normalize};
 
-/// Returns whether a backup contains the current state of every object about to be overwritten.
+/// Returns the live objects that the plan overwrites or deletes, and whether each is a key.
+pub(super) fn objects_to_save(
+    plan: &KubePlan,
+) -> impl Iterator<Item = (&ObjectName, &LiveObject, bool)> {
+    let overwritten = plan.overwritten();
+    let overwritten =
+        overwritten.filter_map(|object| Some((&object.name, object.live.as_ref()?, object.key)));
+    overwritten.chain(plan.deletions.iter().map(|deletion| (&deletion.name, &deletion.live, false)))
+}
+
+/// Returns whether a backup contains the current state of every object about to be overwritten or
+/// deleted.
 pub(super) fn contains_overwritten(point: &OpenedPoint, plan: &KubePlan) -> bool {
     let there = PointObjects::of(point, None);
-    plan.overwritten().all(|object| there.has(object))
+    objects_to_save(plan).all(|(name, live, _)| there.contains(name, live))
 }
 
 /// An index of a backup's objects by path and content.
@@ -53,9 +66,12 @@ impl<'a> PointObjects<'a> {
     /// Returns whether the backup contains the live object. Always `false` if the live object does
     /// not differ from the plan.
     fn has(&self, object: &PlannedObject) -> bool {
-        let Some(live) = &object.live else { return false };
+        object.live.as_ref().is_some_and(|live| self.contains(&object.name, live))
+    }
+
+    fn contains(&self, name: &ObjectName, live: &LiveObject) -> bool {
         let id = self.point.keyring().blob_id(live.backup_form());
-        self.contents.contains(&(object.name.path().as_slice(), id))
+        self.contents.contains(&(name.path().as_slice(), id))
     }
 
     /// Returns whether the backup has a version of the object that differs from the live one.
@@ -71,13 +87,11 @@ pub(super) async fn create_safety_file(
     directory: &Path,
     progress: &Arc<dyn Progress>,
 ) -> Result<PathBuf, RestoreError> {
-    let mut contents: BTreeMap<_, _> = plan
-        .overwritten()
-        .filter_map(|object| {
-            let live = object.live.as_ref()?;
-            let secret = object.key || object.name.is_secret();
+    let mut contents: BTreeMap<_, _> = objects_to_save(plan)
+        .map(|(name, live, is_key)| {
+            let secret = is_key || name.is_secret();
             let place = if secret { StorageClass::Secret } else { StorageClass::Config };
-            Some((object.name.path(), (ItemKind::Object, place, live.backup_form().clone())))
+            (name.path(), (ItemKind::Object, place, live.backup_form().clone()))
         })
         .collect();
     // Record the cluster's identity, so that the file is not restored into another cluster by
