@@ -49,29 +49,24 @@ pub(crate) async fn run(
     let (client, purpose) = (service.client().clone(), v1::ReadPurpose::Drill);
     let store = FleetPointStore::open(client, &config.cluster, selector, purpose).await;
     let store = Arc::new(store.map_err(|error| ApiError::new(error.code(), error.to_string()))?);
-    let recorded = async {
-        let checked = match open(service, access.as_ref(), store.clone(), env).await {
-            Ok(point) => check(&point, config).await,
-            Err(error) => Err(error),
-        };
-        let CheckOutcome { depth, items, error } = match checked {
-            Ok(outcome) => outcome,
-            Err(error) if is_backup_defect(error.code) => {
-                tracing::warn!(task = task.id, %error, "the drill cannot read the backup");
-                let error = error_text(error.code, &[]);
-                CheckOutcome { depth: DrillDepth::Decrypt, items: 0, error }
-            }
-            Err(error) => return Err(ApiError::new(error.code, error.message)),
-        };
-        let (sequence, manifest) = (store.point().sequence, store.point().manifest);
-        let duration_ms = env.clock.elapsed_millis().saturating_sub(started);
-        let finished = env.clock.now();
-        let result = DrillResult { sequence, manifest, depth, items, duration_ms, finished, error };
-        record(service, access.as_ref(), &store, task.id, &result).await
-    }
-    .await;
-    store.end().await;
-    recorded
+    let checked = match open(service, access.as_ref(), store.clone(), env).await {
+        Ok(point) => check(&point, config).await,
+        Err(error) => Err(error),
+    };
+    let CheckOutcome { depth, items, error } = match checked {
+        Ok(outcome) => outcome,
+        Err(error) if is_backup_defect(error.code) => {
+            tracing::warn!(task = task.id, %error, "the drill cannot read the backup");
+            let error = error_text(error.code, &[]);
+            CheckOutcome { depth: DrillDepth::Decrypt, items: 0, error }
+        }
+        Err(error) => return Err(ApiError::new(error.code, error.message)),
+    };
+    let (sequence, manifest) = (store.point().sequence, store.point().manifest);
+    let duration_ms = env.clock.elapsed_millis().saturating_sub(started);
+    let finished = env.clock.now();
+    let result = DrillResult { sequence, manifest, depth, items, duration_ms, finished, error };
+    record(service, access.as_ref(), &store, task.id, &result).await
 }
 
 /// Decrypts the backup's keys and manifest with the agent's current keys.

@@ -49,6 +49,7 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
             Err(error) => Err(error_hints::refine_error(error, &given, context).await),
             done => done,
         };
+        observer::release_leases(context.session.read_leases()).await;
         // Renew the user's certificate after use, unless the fleet is unavailable.
         if !done.as_ref().is_err_and(|error| error.code() == proto_types::Code::Unavailable) {
             context.session.renew_if_due(done.is_ok()).await;

@@ -11,7 +11,7 @@ use indicatif::ProgressBar;
 use crate::output::Screen;
 use crate::signals;
 
-/// Maximum time to wait for the coordinators when releasing leases after an interrupt.
+/// Maximum time to wait for the coordinators when releasing leases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the signal handler is installed. Until then, signals have their default effect.
@@ -60,6 +60,11 @@ async fn clean_up(screen: Screen, leases: ReadLeases) {
         screen.note("");
         screen.note(message);
     }
+    release_leases(&leases).await;
+}
+
+/// Releases the read leases before the process exits.
+pub(crate) async fn release_leases(leases: &ReadLeases) {
     if tokio::time::timeout(RELEASE_TIMEOUT, leases.release_all()).await.is_err() {
         tracing::warn!(
             "cannot release the read leases: the coordinators did not respond; the leases expire within minutes"

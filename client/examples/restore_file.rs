@@ -22,5 +22,8 @@ async fn main() -> Result<()> {
     };
     let report = client.restore(&BackupLocation::newest("harbour"), &key, request).await?;
     println!("restored from {}", report.point);
+
+    // Read leases are released in the background, so wait for that before exiting.
+    client.session().read_leases().release_all().await;
     Ok(())
 }

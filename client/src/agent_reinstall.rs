@@ -182,23 +182,18 @@ impl Client {
             PointSelector::Newest
         };
         let opened = self.open_backup_for_agent(cluster, selector, key).await?;
-        let restore = async {
-            let registered = row.cluster.as_ref().map(|it| &it.signing_key[..]);
-            if !row.unapproved && registered != Some(&opened.signer().as_bytes()[..]) {
-                let cause = "no backup has its current signing key";
-                return Err(no_keys(Code::WrongKey, cluster, cause));
-            }
-            self.check_signer(&opened, target).await?;
-            let release = self.find_agent_release(&opened, key).await?;
-            let is_restored = match write_agent_keys(&api, &opened, &release, target).await {
-                Err(error) if row.unapproved && error.code() == Code::AlreadyExists => false,
-                written => written.map(|()| true)?,
-            };
-            Ok(AgentKeysView { release, is_restored })
+        let registered = row.cluster.as_ref().map(|it| &it.signing_key[..]);
+        if !row.unapproved && registered != Some(&opened.signer().as_bytes()[..]) {
+            let cause = "no backup has its current signing key";
+            return Err(no_keys(Code::WrongKey, cluster, cause));
+        }
+        self.check_signer(&opened, target).await?;
+        let release = self.find_agent_release(&opened, key).await?;
+        let is_restored = match write_agent_keys(&api, &opened, &release, target).await {
+            Err(error) if row.unapproved && error.code() == Code::AlreadyExists => false,
+            written => written.map(|()| true)?,
         };
-        let restored = restore.await;
-        opened.store().end().await;
-        restored
+        Ok(AgentKeysView { release, is_restored })
     }
 
     async fn open_backup_for_agent(
@@ -262,7 +257,6 @@ impl Client {
                     continue;
                 };
                 let release = agent_release(&opened).await.ok().flatten();
-                opened.store().end().await;
                 let release = release.filter(|it| {
                     opened.signer() == newest.signer()
                         && it.namespace == namespace

@@ -429,7 +429,6 @@ impl Client {
             let selector = PointSelector::Sequence(backup.sequence);
             let store = self.locate(&cluster.name, selector, v1::ReadPurpose::Read).await?.store;
             let keys = read_small(&*store, backup.key_bundle, BundleKind::Key).await;
-            store.end().await;
             let keys = match keys.map_err(Error::from) {
                 Err(error) if !error.code().is_retryable() => continue,
                 keys => keys?,

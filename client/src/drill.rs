@@ -174,22 +174,15 @@ impl Client {
         let started = clock.elapsed_millis();
         let found = self.locate(&backup.cluster, backup.selector(), ReadPurpose::Drill).await?;
         let store = found.store.clone();
-        let recorded = async {
-            let RestoreDrillOutcome { items, error, objects } =
-                self.open_and_restore(found, key, request, &scratch).await?;
-            let (info, depth) = (store.point(), DrillDepth::Restore);
-            let (sequence, manifest) = (info.sequence, info.manifest);
-            let (duration_ms, finished) =
-                (clock.elapsed_millis().saturating_sub(started), clock.now());
-            let result =
-                DrillResult { sequence, manifest, depth, items, duration_ms, finished, error };
-            self.record_drill(&tls, info, &result).await?;
-            let drill = DrillRecordView::of(&info.cluster_name, &result);
-            Ok(RestoreDrillView { drill, target: plain(&scratch.name), objects })
-        }
-        .await;
-        store.end().await;
-        recorded
+        let RestoreDrillOutcome { items, error, objects } =
+            self.open_and_restore(found, key, request, &scratch).await?;
+        let (info, depth) = (store.point(), DrillDepth::Restore);
+        let (sequence, manifest) = (info.sequence, info.manifest);
+        let (duration_ms, finished) = (clock.elapsed_millis().saturating_sub(started), clock.now());
+        let result = DrillResult { sequence, manifest, depth, items, duration_ms, finished, error };
+        self.record_drill(&tls, info, &result).await?;
+        let drill = DrillRecordView::of(&info.cluster_name, &result);
+        Ok(RestoreDrillView { drill, target: plain(&scratch.name), objects })
     }
 
     /// Turns the errors that show a defect of the backup into a failed outcome.

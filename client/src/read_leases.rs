@@ -1,28 +1,29 @@
-//! Tracks the backups that a session is reading, so that an interrupted process can release their
-//! read leases. A lease makes the coordinators postpone key changes and deletion of that backup.
+//! Tracks the read leases of a session, so that a process can release them before it exits. A lease
+//! makes the coordinators postpone key changes and deletion of that backup.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::join_all;
-use point::point_store::{PointStore, SharedStore};
+use point::point_store::LeaseHandle;
 
-/// The backups that a session is currently reading. Clones share their state.
+/// The read leases that a session has not released yet. Clones share their state.
+///
+/// A workflow's leases are released in the background when it returns or is cancelled. Call
+/// [`Self::release_all`] before the process exits.
 #[derive(Clone, Default)]
-pub struct ReadLeases(Arc<Mutex<Vec<Weak<dyn PointStore>>>>);
+pub struct ReadLeases(Arc<Mutex<Vec<LeaseHandle>>>);
 
 impl ReadLeases {
-    pub(crate) fn add(&self, store: &SharedStore) {
-        let mut stores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        stores.retain(|store| store.strong_count() > 0);
-        stores.push(Arc::downgrade(store));
+    pub(crate) fn add(&self, lease: &LeaseHandle) {
+        let mut leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        leases.retain(|lease| !lease.is_released());
+        leases.push(lease.clone());
     }
 
-    /// Releases all leases. A lease that is not released expires within minutes.
+    /// Releases all leases, and waits for the coordinators. A lease that is not released expires
+    /// within minutes.
     pub async fn release_all(&self) {
-        let stores: Vec<SharedStore> = {
-            let stores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            stores.iter().filter_map(Weak::upgrade).collect()
-        };
-        join_all(stores.iter().map(|store| store.end())).await;
+        let leases = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        join_all(leases.iter().map(LeaseHandle::release_and_wait)).await;
     }
 }

@@ -101,9 +101,11 @@ impl Session {
         &self.time_zone
     }
 
-    /// Registers a backup whose read lease is released on an interrupt.
+    /// Registers a backup whose read lease must be released before the process exits.
     pub(crate) fn track_lease(&self, store: &SharedStore) -> Result<()> {
-        self.leases.add(store);
+        if let Some(lease) = store.lease() {
+            self.leases.add(lease);
+        }
         self.observer.prepare_for_interrupt(&self.leases, None)
     }
 

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use decrypt::EncryptedRange;
 pub use fleet::{FleetPointStore, hold};
+pub use lease::LeaseHandle;
 pub use read::coalesce;
 pub(crate) use read::{ChannelReader, RangeRead, pump, read_all};
 
@@ -317,8 +318,15 @@ pub trait PointStore: Send + Sync + 'static {
         Box::pin(async move { Err(refused.into()) })
     }
 
-    /// Signals that reading has finished. Idempotent.
-    fn end(&self) -> BoxFuture<'_, ()>;
+    /// Returns the store's read lease, if it has one. Dropping the store releases the lease.
+    fn lease(&self) -> Option<&LeaseHandle> {
+        None
+    }
+
+    /// Does nothing. Dropping the store releases its lease.
+    fn end(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// A shared handle to a store.

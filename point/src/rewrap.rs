@@ -27,10 +27,12 @@ impl StoredKeys {
     /// be replaced.
     pub async fn download(store: &dyn PointStore) -> Result<Self, StoreError> {
         let info = store.point().clone();
-        let wraps = read_small(store, info.wraps, BundleKind::Wraps).await;
-        let key_bundle = read_small(store, info.key_bundle, BundleKind::Key).await;
-        store.end().await;
-        Ok(Self { info, wraps: wraps?, key_bundle: key_bundle? })
+        let wraps = read_small(store, info.wraps, BundleKind::Wraps).await?;
+        let key_bundle = read_small(store, info.key_bundle, BundleKind::Key).await?;
+        if let Some(lease) = store.lease() {
+            lease.release_and_wait().await;
+        }
+        Ok(Self { info, wraps, key_bundle })
     }
 
     /// Returns the fleet, cluster and ID that the wrapped keys must have.

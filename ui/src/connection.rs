@@ -74,9 +74,7 @@ impl FleetConnection {
         let mut renew_at = Instant::now();
         loop {
             sleep(EXPIRY_INTERVAL).await;
-            while let Some(backup) = self.take_expired() {
-                tokio::spawn(async move { backup.close().await });
-            }
+            while self.take_expired().is_some() {}
             if renew_at <= Instant::now() && self.session.last_connection().is_some() {
                 self.session.renew_if_due(true).await;
                 // The next request loads the new certificate and CA.

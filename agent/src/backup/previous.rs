@@ -7,14 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bundle::{BundleExpectation, Keyring, Manifest, OpenedManifest};
-use point::encrypt::EncryptError;
 use point::pin_store::SeenHead;
-use point::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
+use point::point_store::{FleetPointStore, PointSelector, read_small};
 use point::source::EntryVersion;
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequence};
-use tokio::sync::oneshot;
 
 use super::base::BaseManifest;
 use super::{BackupError, opening};
@@ -95,23 +93,9 @@ impl BundleLoader<'_> {
             return Ok(bytes);
         }
         let selector = PointSelector::Sequence(head.sequence);
-        let (client, cluster) = (self.client.clone(), self.cluster_name.to_owned());
-        let (fetched, bytes) = oneshot::channel();
-        let fetching = async move {
-            let store =
-                FleetPointStore::open(client, &cluster, selector, ReadPurpose::Restore).await?;
-            let bytes = read_small(&store, id, kind).await;
-            store.end().await;
-            Ok::<_, BackupError>(bytes?)
-        };
-        // Use a separate task, so that the read lease is released even if the caller is canceled.
-        env.spawn.task(
-            "fetch-bundle",
-            Box::pin(async move {
-                let _ = fetched.send(fetching.await);
-            }),
-        );
-        let bytes = bytes.await.map_err(|_| EncryptError::Lost)??;
+        let (client, cluster) = (self.client.clone(), self.cluster_name);
+        let store = FleetPointStore::open(client, cluster, selector, ReadPurpose::Restore).await?;
+        let bytes = read_small(&store, id, kind).await?;
         let path = self.home.bundle(id);
         let copy = bytes.clone();
         // Decryption verifies the bytes. A copy that could not be cached is fetched again next

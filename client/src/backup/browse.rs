@@ -26,7 +26,7 @@ use crate::{Client, Observer, Result};
 const SEARCH_BATCH_BYTES: u64 = 16 << 20;
 const SEARCH_BYTES_MAX: u64 = 256 << 20;
 
-/// A decrypted backup. It holds a read lease until [`Self::close`] is called.
+/// A decrypted backup. It holds a read lease until it is dropped or closed.
 pub struct BackupBrowser {
     client: Client,
     opened: OpenedPoint,
@@ -75,16 +75,13 @@ impl Client {
             return Ok(BTreeSet::new());
         }
         match self.open_backup((&backup.cluster, PointSelector::Newest), keys).await {
-            Ok(newest) => {
-                newest.store().end().await;
-                Ok(newest
-                    .manifest()
-                    .items
-                    .iter()
-                    .filter(|it| is_key(it))
-                    .map(|it| it.key.clone())
-                    .collect())
-            }
+            Ok(newest) => Ok(newest
+                .manifest()
+                .items
+                .iter()
+                .filter(|it| is_key(it))
+                .map(|it| it.key.clone())
+                .collect()),
             Err(error) if error.code().is_retryable() => Err(error),
             // An older backup must stay readable if the newest is damaged or has other keys.
             Err(_) => Ok(BTreeSet::new()),
@@ -124,7 +121,9 @@ impl BackupBrowser {
 
     /// Releases the read lease.
     pub async fn close(&self) {
-        self.opened.store().end().await;
+        if let Some(lease) = self.opened.store().lease() {
+            lease.release_and_wait().await;
+        }
     }
 
     /// Returns an item's content. `reveal` includes its secret values, and fails unless that is audited.

@@ -63,8 +63,4 @@ impl PointStore for BucketPointStore {
         // There is no other copy.
         Box::pin(std::future::ready(()))
     }
-
-    fn end(&self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
-    }
 }

@@ -201,9 +201,7 @@ impl ChangesQuery<'_> {
             .repository
             .open_history(&cluster.name, Some(self.since), self.keys, &self.heads)
             .await?;
-        let answer = self.read(&past).await;
-        past.opened.store().end().await;
-        let mut answer = answer?;
+        let mut answer = self.read(&past).await?;
         answer.removed = self.repository.take_removed(&cluster.name, &mut answer.unread).await?;
         Ok(Some(answer))
     }

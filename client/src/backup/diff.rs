@@ -65,16 +65,8 @@ impl Repository {
                 }),
             }
         };
-        let old = open(&options.old).await?;
-        let compared = async {
-            let new = open(&options.new).await?;
-            let view = compare(options, labels, [&old, &new], session).await;
-            new.store().end().await;
-            view
-        };
-        let view = compared.await;
-        old.store().end().await;
-        view
+        let (old, new) = (open(&options.old).await?, open(&options.new).await?);
+        compare(options, labels, [&old, &new], session).await
     }
 }
 

@@ -57,7 +57,6 @@ impl Repository {
         }
         let (bar, progress) = session.byte_progress();
         let written = write_export(&found.store, out, session.env(), progress).await;
-        found.store.end().await;
         bar.finish();
         let written = written?;
         Ok(ExportView { point, file: written.path, bytes: written.bytes, bundles: written.bundles })

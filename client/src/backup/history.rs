@@ -264,12 +264,7 @@ async fn search_repository(
     };
     let mut heads = Mutex::new(repository.heads()?);
     let past = repository.open_history(&cluster, None, keys, &heads).await?;
-    if let Err(error) =
-        repository.save_heads(heads.get_mut().unwrap_or_else(PoisonError::into_inner))
-    {
-        past.opened.store().end().await;
-        return Err(error);
-    }
+    repository.save_heads(heads.get_mut().unwrap_or_else(PoisonError::into_inner))?;
     let (reader, (bar, listener)) = (past.reader(keys), session.manifest_progress());
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
@@ -296,7 +291,6 @@ async fn search_repository(
     };
     let read = read.await;
     bar.finish();
-    past.opened.store().end().await;
     let (timeline, rendered, mut unread, kinds) = read?;
     let removed = repository.take_removed(&cluster, &mut unread).await?.into_iter();
     let removed = removed.map(|sequence| (sequence, "it was pruned during the search".to_owned()));

@@ -80,8 +80,4 @@ impl PointStore for OfflinePointStore {
         // There is no other copy.
         Box::pin(std::future::ready(()))
     }
-
-    fn end(&self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
-    }
 }

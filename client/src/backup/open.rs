@@ -143,9 +143,7 @@ impl Client {
         // The key of the newest backup also decrypts the earlier ones.
         for selector in [selector, PointSelector::Newest].into_iter().filter(|_| keys.len() > 1) {
             let found = self.locate(cluster, selector, ReadPurpose::Read).await?;
-            let index = found.matching_key(keys).await;
-            found.store.end().await;
-            if let Some(index) = index? {
+            if let Some(index) = found.matching_key(keys).await? {
                 return Ok(index);
             }
         }
@@ -164,7 +162,7 @@ impl Client {
 }
 
 impl Repository {
-    /// Locates a backup. The caller must release its read lease.
+    /// Locates a backup, and takes a read lease on it.
     pub(crate) async fn locate(
         &self,
         cluster: &str,
@@ -192,12 +190,7 @@ impl Repository {
             .subset(cluster, store.point().cluster);
         let mut located = LocatedPoint { store, heads, repository: Some(self.clone()) };
         let opened = located.unlock_any(keys, self.session()).await;
-        let merged =
-            shared.lock().unwrap_or_else(PoisonError::into_inner).merge(located.heads.clone());
-        if opened.is_err() || merged.is_err() {
-            located.store.end().await;
-        }
-        merged?;
+        shared.lock().unwrap_or_else(PoisonError::into_inner).merge(located.heads.clone())?;
         Ok((opened?, located.heads))
     }
 }
@@ -241,8 +234,8 @@ impl BackupLocation {
     }
 }
 
-/// Takes a read lease on a backup. The caller must release it. It is also released if the process
-/// is interrupted.
+/// Takes a read lease on a backup. It is released when the store is dropped, or if the process is
+/// interrupted.
 pub(crate) async fn lease_point(
     session: &Session,
     client: Client,
@@ -367,8 +360,7 @@ impl LocatedPoint {
         let name = &self.store.point().cluster_name;
         let store =
             repository.open_store(name, PointSelector::Newest, ReadPurpose::Restore).await?;
-        let opened = OpenedPoint::open(store.clone(), opener, heads, session.env()).await;
-        store.end().await;
+        let opened = OpenedPoint::open(store, opener, heads, session.env()).await;
         // The key does not decrypt the latest backup either, so report the original error.
         let Ok(newest) = opened else { return Err(key.explain(error)) };
         let opener = DecryptionKey::Keyring(newest.keyring().clone());
@@ -475,10 +467,6 @@ impl LocatedPoint {
     ) -> Result<OpenedPoint> {
         let opened = self.unlock_any(keys, session).await;
         let saved = self.heads.save();
-        let failed = opened.is_err() || (saved.is_err() && self.client().is_some());
-        if failed {
-            self.store.end().await;
-        }
         let opened = opened?;
         match saved {
             // A failure to save the pins must not block a restore from a file or a bucket.

@@ -162,7 +162,7 @@ impl Repository {
         }
     }
 
-    /// Opens a backup's encrypted bundles. The caller must end the store, to release its read lease.
+    /// Opens a backup's encrypted bundles. Dropping the store releases its read lease.
     pub(super) async fn open_store(
         &self,
         cluster: &str,

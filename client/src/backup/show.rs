@@ -51,9 +51,7 @@ pub async fn show(
     if let Some(key) = options.key {
         let opened = backup.find(session).await?.open(key, session).await?;
         let labels = ObjectSelection::new(&options.labels);
-        let wanted = options.items.choose(labels, &[&opened], session).await;
-        opened.store().end().await;
-        let wanted = wanted?;
+        let wanted = options.items.choose(labels, &[&opened], session).await?;
         let items = opened.manifest().items.iter().zip(inspect::show(&opened));
         contents = Some(items.filter(|(item, _)| wanted(item)).map(|(_, shown)| shown).collect());
         (trust, damage) = (Some(TrustView::of(&opened)), require_intact(&opened).err());
@@ -86,7 +84,6 @@ impl Client {
     ) -> Result<(PointView, usize)> {
         let index = self.choose_key(cluster, selector, keys).await?;
         let opened = self.open_backup((cluster, selector), &keys[index..=index]).await?;
-        opened.store().end().await;
         TrustView::of(&opened).warn(self.observer());
         Ok((PointView::from(opened.info()), index))
     }

@@ -143,19 +143,14 @@ async fn verify_located(
     session: &Session,
 ) -> Result<VerifyView> {
     let store = found.store.clone();
-    let checked = async {
-        let mut report =
-            inspect::verify_sealed(&store, &found.heads, session.env(), progress.clone()).await?;
-        if !keys.is_empty() {
-            let opened = found.open_with_any(keys, session).await?;
-            inspect::verify_opened(&opened, &mut report, progress).await?;
-        }
-        Ok::<_, Error>(report)
+    let mut report =
+        inspect::verify_sealed(&store, &found.heads, session.env(), progress.clone()).await?;
+    if !keys.is_empty() {
+        let opened = found.open_with_any(keys, session).await?;
+        inspect::verify_opened(&opened, &mut report, progress).await?;
     }
-    .await;
-    store.end().await;
     let PointView { point, proved, .. } = PointView::from(store.point());
-    Ok(VerifyView { point, decrypted: !keys.is_empty(), proved, report: checked? })
+    Ok(VerifyView { point, decrypted: !keys.is_empty(), proved, report })
 }
 
 /// Adds the lost items to the error for a damaged file. Their names need a key.

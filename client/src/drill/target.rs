@@ -84,13 +84,8 @@ impl Client {
         scratch: &ScratchCluster,
     ) -> Result<bool> {
         let found = self.locate(cluster, PointSelector::Newest, ReadPurpose::Read).await?;
-        let store = found.store.clone();
-        let is_origin = match found.open(key, &self.session).await {
-            Ok(opened) => scratch.is_origin_of(&opened).await.map_err(Error::from),
-            Err(error) => Err(error),
-        };
-        store.end().await;
-        is_origin
+        let opened = found.open(key, &self.session).await?;
+        Ok(scratch.is_origin_of(&opened).await?)
     }
 }
 

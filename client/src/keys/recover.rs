@@ -74,7 +74,6 @@ pub async fn recover_keys(
             .await
             .map_err(|e| e.during(&escape::path(file)))?;
         let keys = keys_of(&opened, out)?;
-        opened.store().end().await;
         keys.view.trust.warn(session.observer());
         if recovered.iter().all(|other| other.view.directory != keys.view.directory) {
             recovered.push(keys);

@@ -80,7 +80,6 @@ async fn open_export(
         keks: opened.keyring().keks().count(),
         deks: opened.keyring().dek_ids().len(),
     };
-    opened.store().end().await;
     Ok(view)
 }
 

@@ -456,8 +456,4 @@ impl PointStore for ExportPointStore {
         // There is no other copy.
         Box::pin(std::future::ready(()))
     }
-
-    fn end(&self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
-    }
 }

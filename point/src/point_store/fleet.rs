@@ -16,7 +16,7 @@ use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
 use tonic::Streaming;
 
-use super::lease::ReadLease;
+use super::lease::{LeaseHandle, ReadLease};
 use super::{PointInfo, PointSelector, PointStore, RecencyClaim, StoreError};
 
 /// Time without data after which a coordinator is abandoned.
@@ -25,7 +25,7 @@ const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRIES_WITHOUT_DATA_MAX: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// A backup stored on the coordinators.
+/// A backup stored on the coordinators. It holds a read lease until it is dropped.
 pub struct FleetPointStore {
     client: Arc<FleetClient>,
     info: PointInfo,
@@ -199,8 +199,8 @@ impl PointStore for FleetPointStore {
         })
     }
 
-    fn end(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.lease.end())
+    fn lease(&self) -> Option<&LeaseHandle> {
+        Some(self.lease.handle())
     }
 }
 

@@ -1,10 +1,10 @@
 //! Read leases. While a backup is leased, the coordinators retain its bundles and postpone
 //! rewrapping its keys.
 //!
-//! A background task renews the lease, regardless of what the reader is doing. The lease of a
-//! killed reader expires within minutes.
+//! One background task acquires, renews and releases each lease, so cancelling the reader cannot
+//! interrupt any of these steps. The lease of a killed reader expires within minutes.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
 use proto_types::Code;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Lease duration after the last renewal. It tolerates failed renewals without waiting long for a
 /// reader that has gone.
@@ -22,11 +23,32 @@ const TTL_MS: u64 = 5 * 60 * 1000;
 /// unanswered.
 const IDLE_MS_MAX: u64 = 4 * 60 * 60 * 1000;
 
-/// A lease on one backup, which is renewed until it is ended or dropped.
+/// The guard of a lease on one backup. Dropping it releases the lease.
 pub(super) struct ReadLease {
-    held: Arc<ReadLeaseState>,
-    renewals: CancellationToken,
-    is_given_back: AtomicBool,
+    state: Arc<ReadLeaseState>,
+    handle: LeaseHandle,
+    _release_on_drop: DropGuard,
+}
+
+/// Refers to a read lease without keeping it.
+#[derive(Clone, Default)]
+pub struct LeaseHandle {
+    release_requested: CancellationToken,
+    task_finished: CancellationToken,
+}
+
+impl LeaseHandle {
+    /// Releases the lease, and waits for the coordinators. Use this only if the next step depends
+    /// on the release, such as exiting the process. Otherwise, drop the store.
+    pub async fn release_and_wait(&self) {
+        self.release_requested.cancel();
+        self.task_finished.cancelled().await;
+    }
+
+    /// Returns whether the lease was released, or was left to expire after a failed release.
+    pub fn is_released(&self) -> bool {
+        self.task_finished.is_cancelled()
+    }
 }
 
 struct ReadLeaseState {
@@ -45,54 +67,41 @@ impl ReadLease {
         request: v1::OpenReadLeaseRequest,
     ) -> Result<Self, ApiError> {
         let request = v1::OpenReadLeaseRequest { ttl_ms: TTL_MS, ..request };
-        let opened = open(&client, &request).await?;
-        let read_millis = AtomicU64::new(client.env().clock.elapsed_millis());
-        let id = Mutex::new(opened.lease_id.clone());
-        let held = Arc::new(ReadLeaseState { client, request, id, read_millis });
-        let renewals = CancellationToken::new();
-        let (kept, ended, ttl_ms) = (held.clone(), renewals.clone(), opened.ttl_ms);
+        let handle = LeaseHandle::default();
+        let release_on_drop = handle.release_requested.clone().drop_guard();
+        let (release_requested, finished) =
+            (handle.release_requested.clone(), handle.task_finished.clone().drop_guard());
+        let (sender, acquired) = oneshot::channel();
+        let spawner = client.env().spawn.clone();
         let task = async move {
-            ended.run_until_cancelled(kept.renew_loop(ttl_ms)).await;
+            let _finished = finished;
+            // Sending fails only if the reader was cancelled, which also requests the release.
+            match open(&client, &request).await {
+                Err(error) => drop(sender.send(Err(error))),
+                Ok(opened) => {
+                    let read_millis = AtomicU64::new(client.env().clock.elapsed_millis());
+                    let id = Mutex::new(opened.lease_id);
+                    let state = Arc::new(ReadLeaseState { client, request, id, read_millis });
+                    drop(sender.send(Ok(state.clone())));
+                    release_requested.run_until_cancelled(state.renew_loop(opened.ttl_ms)).await;
+                    state.release().await;
+                }
+            }
         };
-        held.client.env().spawn.task("read-lease", Box::pin(task));
-        Ok(Self { held, renewals, is_given_back: AtomicBool::new(false) })
+        spawner.task("read-lease", Box::pin(task));
+        let state = acquired.await.map_err(|_| {
+            ApiError::new(Code::Internal, "cannot acquire a read lease: its task was stopped")
+        })??;
+        Ok(Self { state, handle, _release_on_drop: release_on_drop })
     }
 
     /// Records that the backup is being read.
     pub(super) fn record_use(&self) {
-        self.held.read_millis.store(self.held.now(), Ordering::Relaxed);
+        self.state.read_millis.store(self.state.now(), Ordering::Relaxed);
     }
 
-    /// Releases the lease. If that fails, the lease expires.
-    pub(super) async fn end(&self) {
-        self.renewals.cancel();
-        if self.is_given_back.load(Ordering::Relaxed) {
-            return;
-        }
-        let client = &self.held.client;
-        let request = v1::EndReadLeaseRequest {
-            write_id: Some(client.next_write_id()),
-            lease_id: self.held.id(),
-        };
-        let ended = client
-            .call("releasing the read lease", |channel| {
-                let request = request.clone();
-                async move { CatalogClient::new(channel).end_read_lease(request).await }
-            })
-            .await;
-        match ended {
-            // Set this only on success, so that a caller who is interrupted during the call
-            // releases the lease again.
-            Ok(_) => self.is_given_back.store(true, Ordering::Relaxed),
-            // The data that was read is unaffected.
-            Err(error) => tracing::warn!(%error, "cannot release the read lease"),
-        }
-    }
-}
-
-impl Drop for ReadLease {
-    fn drop(&mut self) {
-        self.renewals.cancel();
+    pub(super) const fn handle(&self) -> &LeaseHandle {
+        &self.handle
     }
 }
 
@@ -137,6 +146,22 @@ impl ReadLeaseState {
             })
             .await?;
         Ok(())
+    }
+
+    /// Releases the lease. If that fails, the lease expires.
+    async fn release(&self) {
+        let request = v1::EndReadLeaseRequest {
+            write_id: Some(self.client.next_write_id()),
+            lease_id: self.id(),
+        };
+        let released = self.client.call("releasing the read lease", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).end_read_lease(request).await }
+        });
+        if let Err(error) = released.await {
+            // The data that was read is unaffected.
+            tracing::warn!(%error, "cannot release the read lease");
+        }
     }
 
     async fn reacquire(&self) -> Result<(), ApiError> {

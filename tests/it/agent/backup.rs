@@ -350,7 +350,7 @@ async fn backup_and_restore_renew_their_leases_while_they_work() {
 }
 
 #[tests::simulated]
-async fn a_reader_renews_its_lease_until_it_ends() {
+async fn a_reader_renews_its_lease_until_it_is_dropped() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "file", b"content");
     story.backup().await;
@@ -366,7 +366,10 @@ async fn a_reader_renews_its_lease_until_it_ends() {
     let calls = story.take_calls();
     assert!(calls.get("RenewReadLease") >= Some(&3), "{calls:?}");
     assert_eq!(calls["OpenReadLease"], 1, "the lease is reopened");
-    store.end().await;
+    let lease = store.lease().unwrap().clone();
+    drop(store);
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!(lease.is_released());
     assert!(story.take_calls().contains_key("EndReadLease"));
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(story.take_calls().is_empty(), "it asks for nothing more");

@@ -18,7 +18,6 @@ async fn exported(story: &AgentFixture, out: &Path) {
     let store = story.store(PointSelector::Newest).await;
     let report = write_export(&store, out, &story.env, Arc::new(NoProgress)).await.unwrap();
     assert_eq!(report.bytes, std::fs::metadata(out).unwrap().len());
-    store.end().await;
 }
 
 /// Creates a small backup whose export has few tar blocks.

@@ -430,7 +430,7 @@ impl SimAdmin {
         let store = FleetPointStore::open(client.clone(), cluster, selector, purpose).await;
         let store: SharedStore = Arc::new(store.map_err(|e| shown(&e))?);
         let (opener, mut heads) = (DecryptionKey::Recovery(recovery), KnownHeads::in_memory());
-        let point = OpenedPoint::open(store.clone(), &opener, &mut heads, env).await;
+        let point = OpenedPoint::open(store, &opener, &mut heads, env).await;
         let point = point.map_err(|e| shown(&e))?;
         let to = self.directory.join(format!("{cluster}-{sequence}"));
         let (directory, request) = (DirectoryTarget { to: to.clone() }, RestoreOptions::default());
@@ -438,7 +438,6 @@ impl SimAdmin {
         let run = RestoreRun::with_progress(Arc::new(NoProgress));
         files.write(&run).await.map_err(|e| shown(&e))?;
         let report = files.verify(&run).await.map_err(|e| shown(&e))?;
-        store.end().await;
         for (name, content) in &*expected.files {
             let found = std::fs::read(to.join(name)).map_err(|e| format!("{name}: {e}"))?;
             if found != *content {

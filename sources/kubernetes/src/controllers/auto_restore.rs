@@ -171,26 +171,13 @@ impl AutoRestoreJob {
         safety: Sequence,
     ) -> Result<AutoRestoreSummary, AutoRestoreError> {
         let first = self.unfinished.as_ref().map_or(safety, |unfinished| unfinished.safety);
-        let mut points = Vec::new();
-        let mut done = Ok(());
-        let other = (first != safety).then_some(first);
-        for sequence in [self.point, safety].into_iter().chain(other) {
-            match open(&guarded.access, sequence, &self.env).await {
-                Ok(point) => points.push(point),
-                Err(error) => {
-                    done = Err(error);
-                    break;
-                }
-            }
+        let point = open(&guarded.access, self.point, &self.env).await?;
+        let newest = open(&guarded.access, safety, &self.env).await?;
+        if first == safety {
+            return self.write(guarded, &point, &newest, &newest).await;
         }
-        let done = match (done, points.as_slice()) {
-            (Ok(()), [point, newest]) => self.write(guarded, point, newest, newest).await,
-            (Ok(()), [point, newest, first]) => self.write(guarded, point, newest, first).await,
-            (Ok(()), _) => Err(missing_backup().into()),
-            (Err(error), _) => Err(error),
-        };
-        futures::future::join_all(points.iter().map(|point| point.store().end())).await;
-        done
+        let first = open(&guarded.access, first, &self.env).await?;
+        self.write(guarded, &point, &newest, &first).await
     }
 
     /// Restores the objects. `newest` contains the current state, and `first` the state before the
@@ -350,13 +337,7 @@ pub(super) async fn open(
     let store: SharedStore = Arc::new(store);
     let opener = DecryptionKey::Keyring(access.keyring.clone());
     let mut heads = access.heads.clone();
-    match OpenedPoint::open(store.clone(), &opener, &mut heads, env).await {
-        Ok(opened) => Ok(opened),
-        Err(error) => {
-            store.end().await;
-            Err(error.into())
-        }
-    }
+    Ok(OpenedPoint::open(store, &opener, &mut heads, env).await?)
 }
 
 /// A fence that checks the Lease and the agent's epoch before each phase.

@@ -146,9 +146,7 @@ pub(super) async fn search_history(
     let work = move || {
         runtime.block_on(async {
             let through = open(&access, newest, &inner).await?;
-            let read = read_back(&access, &through, &record, &mut search).await;
-            through.store().end().await;
-            read.map(|()| search.verdict())
+            read_back(&access, &through, &record, &mut search).await.map(|()| search.verdict())
         })
     };
     env.blocking("load a controller's history", work).await.map_err(GuardError::from)?

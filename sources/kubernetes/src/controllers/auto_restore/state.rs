@@ -36,7 +36,6 @@ impl AutoRestoreJob {
             done = self.write_state(guarded, own, &point) => done,
             error = fenced => Err(error.into()),
         };
-        point.store().end().await;
         // Do not retry after success, or after a conflict with existing state.
         if done.as_ref().map_or_else(|error| error.code() == Code::Conflict, |_| true) {
             self.unfinished = None;
