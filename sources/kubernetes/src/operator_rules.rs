@@ -41,6 +41,8 @@ pub(crate) struct OperatorRule {
     pub keep_paused: bool,
     pub ready: Vec<String>,
     pub namespace_references: Vec<String>,
+    pub images: Vec<String>,
+    pub storage_classes: Vec<String>,
     #[serde(skip)]
     pub is_from_user: bool,
 }
@@ -62,6 +64,7 @@ impl OperatorRule {
             return Err(format!("{kind:?} is not in the form GROUP/KIND or GROUP/*"));
         }
         let conditions = self.when.keys().chain(self.unless.keys());
+        let conditions = conditions.chain(&self.images).chain(&self.storage_classes);
         if let Some(path) =
             conditions.chain(&self.drop).chain(&self.volatile).find(|it| !it.starts_with('/'))
         {

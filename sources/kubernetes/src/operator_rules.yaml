@@ -182,3 +182,30 @@ rules:
     only_copies: true
     when: {/metadata/name: [default]}
     skip: Traefik ignores all default TLS options if several namespaces have one
+
+  # Fields for --map-image and --map-storage-class, from each project's CRDs. These rules have no other effect.
+  - name: prometheus-operator-fields
+    kinds:
+      - monitoring.coreos.com/Prometheus
+      - monitoring.coreos.com/PrometheusAgent
+      - monitoring.coreos.com/Alertmanager
+      - monitoring.coreos.com/ThanosRuler
+    images: [/spec/image, /spec/thanos/image, /spec/containers/*/image, /spec/initContainers/*/image]
+  - name: cloudnative-pg-fields
+    kinds: [postgresql.cnpg.io/Cluster, postgresql.cnpg.io/ImageCatalog, postgresql.cnpg.io/ClusterImageCatalog]
+    images: [/spec/imageName, /spec/images/*/image]
+  - name: strimzi-fields
+    kinds: [kafka.strimzi.io/Kafka, kafka.strimzi.io/KafkaNodePool]
+    images: [/spec/kafka/image, /spec/zookeeper/image]
+    storage_classes:
+      - /spec/storage/class
+      - /spec/storage/volumes/*/class
+      - /spec/kafka/storage/class
+      - /spec/kafka/storage/overrides/*/class
+      - /spec/kafka/storage/volumes/*/class
+      - /spec/kafka/storage/volumes/*/overrides/*/class
+      - /spec/zookeeper/storage/class
+      - /spec/zookeeper/storage/overrides/*/class
+  - name: pod-template-fields
+    kinds: [argoproj.io/Rollout, serving.knative.dev/Service]
+    images: [/spec/template/spec/containers/*/image, /spec/template/spec/initContainers/*/image]
