@@ -10,8 +10,8 @@ use point::escape::plain;
 use point::point_store::PointInfo;
 use point::restore::{
     ConflictPolicy, ItemOutcome, ItemReport, ReadinessReport, RestoreAction, RestoreError,
-    RestoreItemSelection, RestoreMode, RestoreOptions, RestorePlan, RestoreRun, RestoreScope,
-    RestoreTarget, incomplete_sources,
+    RestoreItemSelection, RestoreMode, RestoreOptions, RestorePlan, RestoreRun, RestoreTarget,
+    incomplete_sources,
 };
 use proto::identity::{Principal, Role};
 use proto::tls::TlsMaterial;
@@ -249,8 +249,7 @@ impl Client {
         );
         audit.record_start(&plan).await;
         let (bar, progress) = self.session.byte_progress();
-        let (scope, mut run) = (RestoreScope::Planned(plan), RestoreRun::with_progress(progress));
-        let restored = point::restore::restore(opened, scope, RestoreMode::Apply, &mut run).await;
+        let restored = plan.apply(opened, None, &RestoreRun::with_progress(progress)).await;
         bar.finish();
         let code = match &restored {
             Ok(restored) => {

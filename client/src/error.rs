@@ -7,7 +7,7 @@ use std::{fmt, io};
 use point::escape;
 use point::opened::PointError;
 use point::point_store::StoreError;
-use point::restore::RestoreError;
+use point::restore::{RestoreError, RestoreWrites};
 use proto::{ApiError, input_file};
 use proto_types::Code;
 use source_neuvector::FileError;
@@ -24,12 +24,13 @@ pub struct Error {
     message: String,
     remedy: Option<String>,
     cancelled: bool,
+    writes: Option<Box<RestoreWrites>>,
 }
 
 impl Error {
     /// Creates an error with the default remedy for `code`.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), remedy: None, cancelled: false }
+        Self { code, message: message.into(), remedy: None, cancelled: false, writes: None }
     }
 
     /// Creates an `INVALID_ARGUMENT` error.
@@ -66,6 +67,19 @@ impl Error {
             None => more.to_owned(),
         });
         self
+    }
+
+    /// Adds the items that a restore changed before it failed.
+    #[must_use]
+    pub fn with_writes(mut self, writes: RestoreWrites) -> Self {
+        self.writes = Some(Box::new(writes));
+        self
+    }
+
+    /// Returns the items that a failed restore changed. It is `None` if the restore failed before
+    /// its plan was shown, in which case nothing was changed.
+    pub fn writes(&self) -> Option<&RestoreWrites> {
+        self.writes.as_deref()
     }
 
     /// Prefixes the message with the operation that failed.

@@ -1,9 +1,10 @@
 //! Restores all or part of a backup, from the coordinators, a bucket or an export file, to any
 //! number of targets. The plan is built and passed to the observer before anything is modified
-//! (invariant P1).
+//! (invariant P1). `RestoreContext::run` has all the steps, in order.
 
 mod absent;
 mod audit;
+mod caveats;
 mod cluster_keys;
 mod held_backups;
 mod intact_backup;
@@ -26,37 +27,35 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use point::OpenedPoint;
-use point::progress::{NoProgress, Progress};
-pub use point::restore::{ConflictPolicy, RestoreMode};
+use point::progress::ProgressEvent;
+pub use point::restore::{ConflictPolicy, RestoreMode, RestoreWrites, WriteLog, WrittenItem};
 use point::restore::{
-    DanglingLink, PlanTotals, RestoreError, RestoreHooks, RestoreOptions, RestoreOutcome,
-    RestorePlan, RestoreRun, RestoreScope, RestoreVerdict, incomplete_sources,
+    PlanReview, RestoreError, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun,
 };
 use proto_types::KeyFingerprint;
 pub use source_kubernetes::{KubeContext, list_contexts};
 
 pub(crate) use self::audit::RestoreAudit;
+use self::caveats::PlanCaveats;
 use self::held_backups::BackupBeforeLoss;
 pub use self::held_backups::HeldBackup;
 pub use self::last_complete::CompleteBackup;
-use self::last_complete::EarlierCompleteBackup;
 pub use self::manifest_target::ManifestTarget;
 pub use self::objects::ObjectQuery;
 pub use self::report::{
-    DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ItemView, ReportView,
-    RestoreOutputOptions, RestoreReport, TargetView, TargetsView, UnequalView,
+    DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ExtraView, ItemView,
+    ReportView, RestoreOutputOptions, RestoreReport, TargetView, TargetsView, UnequalView,
 };
 pub use self::request::RestoreRequest;
+use self::reviewed::SummaryRecorder;
 pub use self::reviewed::{RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize};
-use crate::agent_reinstall::{AgentInstallView, RepeatedArgs};
-use crate::backup::reader::backup_id;
-use crate::backup::targets::has_directory;
+use crate::agent_reinstall::RepeatedArgs;
 use crate::backup::{BackupLocation, PointKey, TrustView, require_intact};
-use crate::{Client, Error, ProgressIndicator, Result, Session, datetime};
+use crate::{Client, Error, ProgressUnit, Result, Session};
 
 /// Follows the stages of a restore. Every method has a default, and `()` uses all of them.
 pub trait RestoreObserver {
-    /// Shows the plan before anything is changed. `notes` qualify the backup. An error cancels the
+    /// Shows the validated plan before anything is changed. `notes` qualify the backup. An error cancels the
     /// restore.
     fn planned(
         &self,
@@ -66,6 +65,13 @@ pub trait RestoreObserver {
     ) -> Result<()> {
         Ok(())
     }
+
+    /// Receives the log of the restore's writes before the first one, to report them after an
+    /// interruption.
+    fn writing(&self, _log: &WriteLog) {}
+
+    /// Shows the writes of a restore that failed before its end. [`Error::writes`] has them too.
+    fn stopped(&self, _writes: &RestoreWrites) {}
 
     /// Shows the result of a restore that ran to its end, even if it then fails because of
     /// individual items.
@@ -128,40 +134,10 @@ pub async fn restore(
     request: RestoreRequest,
     observer: &dyn RestoreObserver,
 ) -> Result<RestoreReport> {
-    let options = request.options()?;
-    let mut context = RestoreContext {
-        session,
-        backup,
-        key,
-        request,
-        options,
-        observer,
-        before_loss: Vec::new(),
-        has_recommended: Cell::new(false),
-    };
-    let found = locate::find(&context).await?;
-    let store = found.store.clone();
-    let connection = session.last_connection().filter(|_| context.has_coordinators());
-    let RestoreRequest { targets, mode, .. } = &context.request;
-    let audit = RestoreAudit::new(session, connection, store.point(), targets, *mode);
-    let done = match found.open(key, session).await {
-        Ok(mut opened) => match origin::confirm(&context, &mut opened) {
-            Ok(()) => context.select_and_run(&opened, &audit).await,
-            Err(error) => Err(error),
-        },
-        Err(error) => Err(error),
-    };
-    audit.record_result(done.as_ref().err().map(Error::code)).await;
-    store.end().await;
-    match done {
-        Err(error) if !backup.is_file() => {
-            Err(absent::explain(error, store.point(), &context).await)
-        }
-        done => done,
-    }
+    RestoreContext::new(session, backup, key, request, observer)?.run(None).await
 }
 
-/// The inputs that all stages of a restore share.
+/// The inputs that all steps of a restore share.
 struct RestoreContext<'a> {
     session: &'a Session,
     backup: &'a BackupLocation,
@@ -175,186 +151,130 @@ struct RestoreContext<'a> {
     has_recommended: Cell<bool>,
 }
 
-/// The reason why a restore failed.
-enum Failure {
-    /// The error already says why nothing was restored.
-    Explained(Error),
-    /// A search for the requested items may add to the error.
-    Other(Error),
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        Self::Other(error)
+impl<'a> RestoreContext<'a> {
+    fn new(
+        session: &'a Session,
+        backup: &'a BackupLocation,
+        key: &'a PointKey,
+        request: RestoreRequest,
+        observer: &'a dyn RestoreObserver,
+    ) -> Result<Self> {
+        let options = request.options()?;
+        let (before_loss, has_recommended) = (Vec::new(), Cell::new(false));
+        Ok(Self { session, backup, key, request, options, observer, before_loss, has_recommended })
     }
-}
 
-impl From<RestoreError> for Failure {
-    fn from(error: RestoreError) -> Self {
-        match error {
-            RestoreError::NothingFor { .. } => Self::Explained(error.into()),
-            _ => Self::Other(error.into()),
+    /// Runs the whole restore. `recorder` holds the user's review, if there is one.
+    async fn run(mut self, recorder: Option<&SummaryRecorder<'_>>) -> Result<RestoreReport> {
+        let (session, mode) = (self.session, self.request.mode);
+        let found = locate::find(&self).await?;
+        let store = found.store.clone();
+        let connection = session.last_connection().filter(|_| self.has_coordinators());
+        let audit =
+            RestoreAudit::new(session, connection, store.point(), &self.request.targets, mode);
+        // Set once the plan has been shown, so that every later error reports what was written.
+        let mut log: Option<WriteLog> = None;
+        let steps = async {
+            // Open the backup, and resolve the selection against it.
+            let mut opened = found.open(self.key, session).await?;
+            origin::confirm(&self, &mut opened)?;
+            self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
+            self.before_loss = held_backups::find(&opened, &self).await;
+            self.before_loss.iter().for_each(|backup| session.observer().warn(&backup.warning()));
+            objects::select(&mut self, &opened).await?;
+
+            // Build, validate and show the plan. These steps are the same in every mode.
+            let plan = self.plan(&opened).await?;
+            let caveats = PlanCaveats::find(&self, &opened, &plan).await?;
+            if let Some(recorder) = recorder {
+                recorder.check_review(PlanReview::of(&plan).await?)?;
+            }
+            self.observer.planned(&opened, &plan, &caveats.notes(&self))?;
+
+            // Write the targets, unless this is a preview.
+            let outcome = match mode {
+                RestoreMode::DryRun | RestoreMode::Diff => {
+                    plan.preview(mode == RestoreMode::Diff).await?
+                }
+                RestoreMode::Apply => {
+                    self.write_targets(&opened, plan, &audit, log.insert(WriteLog::default()))
+                        .await?
+                }
+            };
+            audit.set_outcome(&outcome);
+
+            // Report the result, and fail if the restore is incomplete.
+            missing::note_if_unchanged(&opened, outcome.plan.matches_targets(), session);
+            let has_written = log.as_ref().is_some_and(|log| !log.snapshot().is_empty());
+            let advice = caveats.complete_backup_advice(&self);
+            let report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
+            self.observer.finished(&report, &outcome)?;
+            verdict::check(&self, &opened, &outcome, advice).await?;
+            require_intact(&opened).map(|()| report)
+        };
+        let done: Result<RestoreReport> = steps.await;
+        audit.record_result(done.as_ref().err().map(Error::code)).await;
+        let mut error = match done {
+            Ok(report) => return Ok(report),
+            Err(error) => held_backups::advise(error, &self),
+        };
+        if !self.backup.is_file() {
+            error = absent::explain(error, store.point(), &self).await;
         }
+        Err(match log {
+            Some(log) => error.with_writes(log.snapshot()),
+            None => error,
+        })
     }
-}
 
-impl RestoreContext<'_> {
     /// Returns whether the backup comes from the coordinators.
     fn has_coordinators(&self) -> bool {
         !self.backup.is_file() && self.session.bucket().is_none()
     }
 
-    /// Resolves the selection against the backup, then restores it.
-    async fn select_and_run(
-        &mut self,
+    /// Builds the plan, and asks the targets to validate it. Changes nothing.
+    async fn plan<'p>(&'p self, opened: &'p OpenedPoint) -> Result<RestorePlan<'p>> {
+        TrustView::of(opened).warn_of_problems(self.session.observer());
+        if let Err(error) = missing::check_source(opened, self.request.source.as_deref()) {
+            return Err(missing::explain_no_match(error, self, opened).await);
+        }
+        let mut plan = match RestorePlan::make(opened, &self.options, &self.request.targets).await {
+            Ok(plan) => plan,
+            Err(error @ RestoreError::NothingFor { .. }) => return Err(error.into()),
+            Err(error) => return Err(missing::explain_no_match(error.into(), self, opened).await),
+        };
+        later_backups::attach_later_backups(self, opened, &mut plan).await?;
+        cluster_keys::attach_current_keys(self, opened, &mut plan).await;
+        let bar = self.session.observer().start_progress(ProgressUnit::Items);
+        let progress = {
+            let bar = bar.clone();
+            move |event: ProgressEvent| bar.update("validating", event.items, event.items_changed)
+        };
+        let validated = plan.validate(&RestoreRun::with_progress(Arc::new(progress))).await;
+        bar.finish();
+        validated?;
+        Ok(plan)
+    }
+
+    /// Saves the data that the plan replaces, writes the targets, and compares them with the backup.
+    async fn write_targets<'p>(
+        &self,
         opened: &OpenedPoint,
+        plan: RestorePlan<'p>,
         audit: &RestoreAudit<'_>,
-    ) -> Result<RestoreReport> {
-        self.request.objects.resolve_kinds(&mut self.options.choice, opened).await?;
-        self.before_loss = held_backups::find(opened, self).await;
-        self.before_loss.iter().for_each(|backup| self.session.observer().warn(&backup.warning()));
-        let done = match objects::select(self, opened).await {
-            Ok(()) => self.run(opened, audit).await,
-            Err(error) => Err(error),
-        };
-        done.map_err(|error| held_backups::advise(error, self))
-    }
-
-    /// Restores, and releases the read leases of any other backups that it opened.
-    async fn run(&self, opened: &OpenedPoint, audit: &RestoreAudit<'_>) -> Result<RestoreReport> {
-        let mut stages = RestoreStages {
-            context: self,
-            opened,
-            audit,
-            trust: TrustView::of(opened),
-            later: Vec::new(),
-            unmet: Vec::new(),
-            dangling: Vec::new(),
-            complete: None,
-            newest: None,
-            progress: (Arc::new(()), Arc::new(NoProgress)),
-        };
-        let done = stages.run().await;
-        futures::future::join_all(stages.later.iter().map(|point| point.store().end())).await;
-        match done {
-            Ok(report) => require_intact(opened).map(|()| report),
-            Err(Failure::Explained(error)) => Err(error),
-            Err(Failure::Other(error)) => Err(missing::explain_no_match(error, self, opened).await),
-        }
-    }
-}
-
-/// The state that a restore collects between planning and reporting.
-struct RestoreStages<'a> {
-    context: &'a RestoreContext<'a>,
-    opened: &'a OpenedPoint,
-    audit: &'a RestoreAudit<'a>,
-    trust: TrustView,
-    /// Later backups that provide additional items.
-    later: Vec<Arc<OpenedPoint>>,
-    unmet: Vec<String>,
-    dangling: Vec<DanglingLink>,
-    complete: Option<EarlierCompleteBackup>,
-    /// The backup that contains the data about to be overwritten.
-    newest: Option<OpenedPoint>,
-    progress: (Arc<dyn ProgressIndicator>, Arc<dyn Progress>),
-}
-
-impl RestoreStages<'_> {
-    async fn run(&mut self) -> std::result::Result<RestoreReport, Failure> {
-        let (context, opened) = (self.context, self.opened);
-        self.trust.warn_of_problems(context.session.observer());
-        missing::check_source(opened, context.request.source.as_deref())?;
-        let scope = RestoreScope::Targets(&context.options, &context.request.targets);
-        let outcome = point::restore::restore(opened, scope, context.request.mode, self).await;
-        self.progress.0.finish();
-        if let Some(newest) = &self.newest {
-            newest.store().end().await;
-        }
-        let outcome = outcome?;
-        self.audit.set_outcome(&outcome);
-        let totals = PlanTotals::of(outcome.plan.parts().flat_map(|part| part.planned()));
-        missing::note_if_unchanged(opened, totals.is_same(), context.session);
-        let is_dry_run = context.request.mode != RestoreMode::Apply;
-        let asked = RestoreOutputOptions { is_dry_run, on_conflict: context.request.on_conflict };
-        let agent = outcome.plan.parts().find_map(|part| part.missing_agent());
-        let agent = agent.filter(|_| !is_dry_run).map(|agent| {
-            let args = context.observer.repeated_args();
-            AgentInstallView::new(&opened.info().cluster_name, agent, &args)
-        });
-        let report = RestoreReport {
-            point: backup_id(opened.info()),
-            at: locate::asked_at(opened),
-            committed: datetime::rfc3339(opened.info().committed_ms),
-            taken: datetime::rfc3339(opened.info().taken_ms),
-            changed: !is_dry_run && !totals.changes_nothing(),
-            trust: self.trust.clone(),
-            not_proved: incomplete_sources(opened),
-            newest_proved: self.complete.as_ref().and_then(EarlierCompleteBackup::backup),
-            held_backups: context.before_loss.iter().map(BackupBeforeLoss::view).collect(),
-            terminating: terminating::skipped(&outcome.plan),
-            unmet: std::mem::take(&mut self.unmet),
-            dangling: std::mem::take(&mut self.dangling),
-            agent,
-            targets: TargetsView::of(
-                &outcome.plan,
-                &outcome.outputs,
-                asked,
-                has_directory(&context.request.targets),
-            ),
-        };
-        context.observer.finished(&report, &outcome)?;
-        let error = match outcome.verdict {
-            RestoreVerdict::SkippedTerminating { is_everything } => {
-                Some(terminating::error(context, opened, &report.terminating, is_everything).await)
-            }
-            _ => verdict::error(opened, &outcome, self.advice()),
-        };
-        match error {
-            Some(error) => Err(Failure::Explained(error)),
-            None => Ok(report),
-        }
-    }
-
-    /// Names a complete backup, if a restored source is not complete in this one.
-    fn advice(&self) -> Option<String> {
-        self.complete.as_ref().map(|complete| complete.advice(self.context))
-    }
-}
-
-impl RestoreHooks for RestoreStages<'_> {
-    type Error = Failure;
-
-    async fn review(&mut self, plan: &mut RestorePlan<'_>) -> std::result::Result<(), Failure> {
-        let (context, opened) = (self.context, self.opened);
-        let (session, observer) = (context.session, context.session.observer());
-        later_backups::attach_later_backups(context, opened, plan, &mut self.later).await?;
-        cluster_keys::attach_current_keys(context, opened, plan).await;
-        self.unmet =
-            missing::warn_unmatched(opened, &context.options.choice, plan, observer).await?;
-        self.dangling = missing::warn_dangling(plan, observer);
-        if !context.backup.is_file() {
-            self.complete = EarlierCompleteBackup::find(opened, plan.sources(), session).await;
-        }
-        let notes: Vec<String> = self.advice().into_iter().chain(self.trust.summary()).collect();
-        context.observer.planned(opened, plan, &notes)?;
-        if context.request.mode == RestoreMode::Apply {
-            session.set_interrupt_message(
-                "the restore was interrupted; run the same command again to resume",
-            )?;
-            self.audit.record_start(plan).await;
-            self.newest = safety_backup::find_or_take(context, opened, plan).await;
-        }
-        if context.request.mode != RestoreMode::Diff {
-            self.progress = session.byte_progress();
-        }
-        Ok(())
-    }
-
-    fn context(&self) -> RestoreRun<'_> {
-        RestoreRun {
-            newest: self.newest.as_ref(),
-            ..RestoreRun::with_progress(self.progress.1.clone())
-        }
+        log: &WriteLog,
+    ) -> Result<RestoreOutcome<'p>> {
+        self.observer.writing(log);
+        self.session.set_interrupt_message(
+            "the restore was interrupted; run the same command again to resume",
+        )?;
+        audit.record_start(&plan).await;
+        let newest = safety_backup::find_or_take(self, opened, &plan).await;
+        let (bar, progress) = self.session.byte_progress();
+        let run =
+            RestoreRun { progress, newest: newest.as_ref(), fence: None, writes: log.clone() };
+        let outcome = plan.apply(opened, Some(&self.options.choice), &run).await;
+        bar.finish();
+        Ok(outcome.inspect_err(|_| self.observer.stopped(&log.snapshot()))?)
     }
 }

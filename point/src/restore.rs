@@ -1,6 +1,6 @@
 //! Restores a backup to its original location or into a directory.
 //!
-//! A restore first builds one plan for all targets, which is printed and checked. It then saves any
+//! A restore first builds one plan for all targets, which is validated and shown. It then saves any
 //! data that it would overwrite, writes each target in turn, and compares the result with the
 //! backup. An interrupted restore can be rerun, because items that are already equal are skipped.
 //!
@@ -13,12 +13,15 @@ mod error;
 mod item_selection;
 mod plan;
 mod report;
+mod review;
 mod run;
 mod safety;
 mod source_assignment;
 mod survey;
 mod target;
+mod validation;
 mod verdict;
+mod write_log;
 
 use std::collections::BTreeSet;
 
@@ -36,19 +39,22 @@ pub use plan::{
 pub use report::{
     ItemOutcome, ItemReadiness, ItemReport, ReadinessReport, SafetyCopy, TargetReport,
 };
-pub use run::{
-    RestoreHooks, RestoreMode, RestoreOutcome, RestoreScope, RestoreTargetOutput, restore,
-};
+pub use review::{PlanReview, ReviewedState, TargetReview};
+pub use run::{RestoreMode, RestoreOutcome, RestoreTargetOutput};
 pub use safety::{SafetyFile, hold};
 pub use survey::{SelectionSurvey, TerminatingItem};
 pub use target::{
     Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
+pub use validation::PlanValidation;
 pub use verdict::{RestoreVerdict, incomplete_sources, is_empty_backup};
+pub use write_log::{RestoreWrites, WriteLog, WriteResult, WrittenItem};
 
 /// The plan of a restore across all of its targets.
 pub struct RestorePlan<'p> {
     parts: Vec<Box<dyn TargetRestore + 'p>>,
+    /// One entry for each part. They are empty until the plan is validated.
+    validations: Vec<PlanValidation>,
     sources: BTreeSet<String>,
 }
 
@@ -84,7 +90,7 @@ impl<'p> RestorePlan<'p> {
             }
         }
         match empty {
-            None => Ok(Self { parts, sources }),
+            None => Ok(Self { sources, ..Self::of(parts) }),
             Some(_) if parts.is_empty() => Err(RestoreError::NothingMatches),
             Some(target) => Err(RestoreError::NothingFor { target }),
         }
@@ -92,7 +98,8 @@ impl<'p> RestorePlan<'p> {
 
     /// Builds a plan from separately planned parts.
     pub fn of(parts: Vec<Box<dyn TargetRestore + 'p>>) -> Self {
-        Self { parts, sources: BTreeSet::new() }
+        let validations = vec![PlanValidation::default(); parts.len()];
+        Self { parts, validations, sources: BTreeSet::new() }
     }
 
     /// Returns each target's part of the plan, in restore order.
@@ -125,16 +132,37 @@ impl<'p> RestorePlan<'p> {
         self.parts().filter(|part| part.is_live() && overwrites(*part))
     }
 
-    /// Performs a dry run on each target that supports one.
-    pub async fn dry_run(
-        &mut self,
-        run: &RestoreRun<'_>,
-    ) -> Result<Vec<Option<TargetReport>>, RestoreError> {
-        let mut reports = Vec::with_capacity(self.parts.len());
-        for part in &mut self.parts {
-            reports.push(part.dry_run(run).await?);
+    /// Asks each target to predict the result of its part. Changes nothing.
+    pub async fn validate(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
+        for (part, validation) in self.parts.iter_mut().zip(&mut self.validations) {
+            let report = part.dry_run(run).await?;
+            *validation = PlanValidation::of(&**part, report);
         }
-        Ok(reports)
+        Ok(())
+    }
+
+    /// Returns each part with the result of its validation.
+    pub fn validated_parts(
+        &self,
+    ) -> impl Iterator<Item = (&(dyn TargetRestore + 'p), &PlanValidation)> {
+        self.parts().zip(&self.validations)
+    }
+
+    /// Returns whether the targets already match the backup, and have no additional items.
+    pub fn matches_targets(&self) -> bool {
+        self.parts()
+            .all(|part| PlanTotals::of(part.planned()).is_same() && part.extras().is_empty())
+    }
+
+    /// Returns the number of conflicts, which prevent the restore from starting.
+    pub fn conflicts(&self) -> u64 {
+        self.parts().map(|part| PlanTotals::of(part.planned()).conflict).sum()
+    }
+
+    /// Returns the number of items that are known to fail, apart from conflicts.
+    pub fn predicted_failures(&self) -> u64 {
+        let refused: u64 = self.parts().map(|part| PlanTotals::of(part.planned()).refused).sum();
+        refused + self.validations.iter().map(|it| it.failures.len() as u64).sum::<u64>()
     }
 
     /// Executes the plan and returns a report for each part.
@@ -154,9 +182,17 @@ impl<'p> RestorePlan<'p> {
         for part in &mut self.parts {
             kept.push(part.save_existing(run).await?);
         }
+        let run_of = |part: &dyn TargetRestore| RestoreRun {
+            writes: run.writes.for_target(&part.destination()),
+            ..run.clone()
+        };
         let (mut applied, mut failure) = (0, None);
         for part in &mut self.parts {
-            if let Err(error) = part.apply(run).await {
+            let run = run_of(&**part);
+            unlogged_writes(&**part).for_each(|path| run.writes.begin(path));
+            if let Err(error) = part.apply(&run).await {
+                let unchanged = unlogged_writes(&**part).filter(|_| part.is_untouched());
+                unchanged.for_each(|path| run.writes.finish(path, WriteResult::Unchanged));
                 failure = Some(error);
                 break;
             }
@@ -164,12 +200,14 @@ impl<'p> RestorePlan<'p> {
         }
         let mut reports = Vec::with_capacity(applied);
         for (part, kept) in self.parts.iter_mut().take(applied).zip(&kept) {
-            match part.compare(run).await {
-                // A target that did not exist yet could save its data only after it was created.
-                Ok(report) => reports.push((
-                    part.destination(),
-                    TargetReport { kept: kept.clone().or(report.kept), ..report },
-                )),
+            let run = run_of(&**part);
+            match part.compare(&run).await {
+                Ok(report) => {
+                    confirm_unlogged_writes(&**part, &report, &run.writes);
+                    // A target that did not exist yet could save its data only after it was created.
+                    let kept = kept.clone().or(report.kept);
+                    reports.push((part.destination(), TargetReport { kept, ..report }));
+                }
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
@@ -227,8 +265,33 @@ pub fn check_policy(
     }
 }
 
+/// Returns whether applying a part would change its target.
+fn changes(part: &dyn TargetRestore) -> bool {
+    !PlanTotals::of(part.planned()).changes_nothing() || deletes(part)
+}
+
+/// Returns the planned writes of a part that does not log them itself.
+fn unlogged_writes(part: &dyn TargetRestore) -> impl Iterator<Item = &[u8]> {
+    let planned = part.planned().filter(move |_| !part.logs_writes());
+    let is_write = |action: RestoreAction| action.writes() || action == RestoreAction::Adjust;
+    planned.filter(move |item| is_write(item.action)).map(|item| item.path)
+}
+
+/// Logs those writes as done, except for the items that failed, whose state remains unknown.
+fn confirm_unlogged_writes(part: &dyn TargetRestore, report: &TargetReport, log: &WriteLog) {
+    let failed = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);
+    let failed: BTreeSet<&[u8]> = failed.map(|item| item.path.as_bytes()).collect();
+    let written = unlogged_writes(part).filter(|path| !failed.contains(path));
+    written.for_each(|path| log.finish(path, WriteResult::Written));
+}
+
+fn deletes(part: &dyn TargetRestore) -> bool {
+    part.extras().iter().any(|extra| extra.is_deleted)
+}
+
+/// Returns whether a part overwrites or deletes existing data.
 fn overwrites(part: &dyn TargetRestore) -> bool {
-    part.planned().any(|planned| planned.action == RestoreAction::Overwrite)
+    part.planned().any(|planned| planned.action == RestoreAction::Overwrite) || deletes(part)
 }
 
 #[cfg(test)]

@@ -48,7 +48,6 @@ async fn newest_keyring(
     let found =
         find_backup(context.session, cluster, PointSelector::Newest, ReadPurpose::Restore).await?;
     let newest = found.open(context.key, context.session).await?;
-    newest.store().end().await;
     // A coordinator could encrypt keys of its choice for the recovery key, but it cannot include a
     // key of the restored backup.
     let is_successor =

@@ -16,13 +16,11 @@ use super::{RestoreContext, origin};
 use crate::Result;
 use crate::backup::find_backup;
 
-/// Provides each part of a plan with the later backup that it requests. The caller must release the
-/// read leases of the backups in `given`.
+/// Provides each part of a plan with the later backup that it requests.
 pub(super) async fn attach_later_backups(
     context: &RestoreContext<'_>,
     opened: &OpenedPoint,
     plan: &mut RestorePlan<'_>,
-    given: &mut Vec<Arc<OpenedPoint>>,
 ) -> Result<()> {
     // An export file contains only one backup.
     for part in plan.parts_mut().filter(|_| !context.backup.is_file()) {
@@ -32,9 +30,7 @@ pub(super) async fn attach_later_backups(
             chosen => chosen,
         };
         if let Some(sequence) = sequence {
-            let later = open(context, opened, sequence).await?;
-            given.push(later.clone());
-            part.add_from_later_point(later).await?;
+            part.add_from_later_point(open(context, opened, sequence).await?).await?;
         }
     }
     Ok(())
@@ -62,15 +58,9 @@ async fn open(
 ) -> Result<Arc<OpenedPoint>> {
     let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));
     let found = find_backup(context.session, cluster, selector, ReadPurpose::Restore).await?;
-    let store = found.store.clone();
-    let later = found.open(context.key, context.session).await.and_then(|mut later| {
-        if later.signer() != opened.signer() && later.origin() != BundleOrigin::Proven {
-            origin::confirm(context, &mut later)?;
-        }
-        Ok(later)
-    });
-    if later.is_err() {
-        store.end().await;
+    let mut later = found.open(context.key, context.session).await?;
+    if later.signer() != opened.signer() && later.origin() != BundleOrigin::Proven {
+        origin::confirm(context, &mut later)?;
     }
-    Ok(Arc::new(later?))
+    Ok(Arc::new(later))
 }

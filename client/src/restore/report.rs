@@ -2,18 +2,25 @@
 
 use std::path::{Path, PathBuf};
 
+use point::OpenedPoint;
 use point::point_store::ProofInfo;
 use point::restore::{
-    ConflictPolicy, DanglingLink, ItemDifference, ItemReport, PlanTotals, PlannedItemView,
-    ReadinessReport, RestoreAction, RestorePlan, RestoreTargetOutput, SafetyCopy, TargetReport,
-    TargetRestore,
+    ConflictPolicy, DanglingLink, ExtraItem, ItemDifference, ItemReport, PlanTotals,
+    PlanValidation, PlannedItemView, ReadinessReport, RestoreAction, RestoreMode, RestoreOutcome,
+    RestorePlan, RestoreTargetOutput, SafetyCopy, TargetReport, TargetRestore, incomplete_sources,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::{CompleteBackup, HeldBackup};
+use super::caveats::PlanCaveats;
+use super::held_backups::BackupBeforeLoss;
+use super::last_complete::EarlierCompleteBackup;
+use super::{CompleteBackup, HeldBackup, RestoreContext, locate, terminating};
 use crate::agent_reinstall::AgentInstallView;
 use crate::backup::TrustView;
+use crate::backup::reader::backup_id;
+use crate::backup::targets::has_directory;
+use crate::datetime;
 
 /// The result of a restore or of its preview.
 #[derive(Debug, Serialize)]
@@ -27,6 +34,9 @@ pub struct RestoreReport {
     pub taken: String,
     /// Whether the restore changed anything. Always `false` for a dry run or diff.
     pub changed: bool,
+    /// Whether the plan has conflicts, or items that are known to fail. Only a preview has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub would_fail: Option<bool>,
     pub trust: TrustView,
     /// Sources that are not complete according to the signed manifest.
     pub not_proved: Vec<ProofInfo>,
@@ -52,6 +62,46 @@ pub struct RestoreReport {
     pub agent: Option<AgentInstallView>,
     #[serde(flatten)]
     pub targets: TargetsView,
+}
+
+impl RestoreReport {
+    pub(super) fn of(
+        context: &RestoreContext<'_>,
+        opened: &OpenedPoint,
+        outcome: &RestoreOutcome<'_>,
+        caveats: PlanCaveats,
+        has_written: bool,
+    ) -> Self {
+        let (info, request, plan) = (opened.info(), &context.request, &outcome.plan);
+        let is_dry_run = request.mode != RestoreMode::Apply;
+        let asked = RestoreOutputOptions { is_dry_run, on_conflict: request.on_conflict };
+        let agent = plan.parts().find_map(|part| part.missing_agent()).filter(|_| !is_dry_run);
+        let agent = agent.map(|agent| {
+            AgentInstallView::new(&info.cluster_name, agent, &context.observer.repeated_args())
+        });
+        Self {
+            point: backup_id(info),
+            at: locate::asked_at(opened),
+            committed: datetime::rfc3339(info.committed_ms),
+            taken: datetime::rfc3339(info.taken_ms),
+            changed: has_written,
+            would_fail: is_dry_run.then(|| plan.conflicts() + plan.predicted_failures() > 0),
+            trust: caveats.trust,
+            not_proved: incomplete_sources(opened),
+            newest_proved: caveats.complete.as_ref().and_then(EarlierCompleteBackup::backup),
+            held_backups: context.before_loss.iter().map(BackupBeforeLoss::view).collect(),
+            terminating: terminating::skipped(plan),
+            unmet: caveats.unmet,
+            dangling: caveats.dangling,
+            agent,
+            targets: TargetsView::of(
+                plan,
+                &outcome.outputs,
+                asked,
+                has_directory(&request.targets),
+            ),
+        }
+    }
 }
 
 /// The restore options that affect the output.
@@ -93,6 +143,12 @@ pub struct TargetView {
     /// The operator rules and transforms that apply.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<String>,
+    /// The reason why a preview could not validate some or all writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_validated: Option<String>,
+    /// The items that exist at the target, but are not in the backup.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub extras: Vec<ExtraView>,
     /// All planned items, for previews only. A real restore may have thousands of items, so it
     /// reports only totals.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,6 +171,28 @@ pub struct ItemView {
     pub bytes: u64,
     /// Whether the item is included only because another item needs it, such as a parent directory.
     pub parent_only: bool,
+    /// Whether the item is deleted and created again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub recreate: bool,
+    /// The reason why the target would reject the write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+/// An item that exists at the target, but is not in the backup.
+#[derive(Debug, Serialize)]
+pub struct ExtraView {
+    #[serde(flatten)]
+    pub item: ExtraItem,
+    /// The reason why the target would reject the deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+impl ExtraView {
+    fn of(item: ExtraItem, validation: &PlanValidation) -> Self {
+        Self { failure: validation.failures.get(&item.path).cloned(), item }
+    }
 }
 
 /// The difference between an item in the backup and at the target.
@@ -192,10 +270,10 @@ impl TargetsView {
         has_directory: bool,
     ) -> Self {
         let is_directory = has_directory && plan.parts().len() == 1;
-        let view = |(part, output): (&dyn TargetRestore, &RestoreTargetOutput)| {
-            TargetView::of(part, output, asked, is_directory)
-        };
-        let mut targets: Vec<TargetView> = plan.parts().zip(output).map(view).collect();
+        let mut targets = Vec::new();
+        for ((part, validation), output) in plan.validated_parts().zip(output) {
+            targets.push(TargetView::of(part, validation, output, asked, is_directory));
+        }
         match (targets.pop(), targets.is_empty(), output.first()) {
             (Some(one), true, Some(output)) if is_directory => {
                 Self::Directory(one.into_directory_view(output))
@@ -213,6 +291,7 @@ impl TargetView {
     /// Builds the view. If `by_word` is set, reasons use the target's machine-readable identifiers.
     fn of(
         part: &dyn TargetRestore,
+        validation: &PlanValidation,
         output: &RestoreTargetOutput,
         asked: RestoreOutputOptions,
         by_word: bool,
@@ -221,14 +300,19 @@ impl TargetView {
             Some(cause) if by_word => cause.to_owned(),
             _ => text.to_owned(),
         };
-        let item = |planned: PlannedItemView<'_>| ItemView {
-            path: String::from_utf8_lossy(planned.path).into_owned(),
-            kind: planned.kind,
-            action: planned.action,
-            reason: reason(planned.reason, planned.cause),
-            changes: planned.changes.to_vec(),
-            bytes: planned.bytes,
-            parent_only: planned.is_companion,
+        let item = |planned: PlannedItemView<'_>| {
+            let path = String::from_utf8_lossy(planned.path).into_owned();
+            ItemView {
+                kind: planned.kind,
+                action: planned.action,
+                reason: reason(planned.reason, planned.cause),
+                changes: planned.changes.to_vec(),
+                bytes: planned.bytes,
+                parent_only: planned.is_companion,
+                recreate: validation.recreated.contains(&path),
+                failure: validation.failures.get(&path).cloned(),
+                path,
+            }
         };
         let difference = |difference: &ItemDifference| DifferenceView {
             path: difference.path.clone(),
@@ -244,6 +328,12 @@ impl TargetView {
             totals: PlanTotals::of(part.planned()),
             warnings: part.warnings(),
             rules: part.applied_rules(),
+            not_validated: validation.unvalidated_reason.clone().filter(|_| asked.is_dry_run),
+            extras: part
+                .extras()
+                .into_iter()
+                .map(|extra| ExtraView::of(extra, validation))
+                .collect(),
             plan: asked.is_dry_run.then(|| part.planned().map(item).collect()),
             diff: output.differences.as_ref().map(|all| all.iter().map(difference).collect()),
             report: output.report.as_ref().map(ReportView::of),

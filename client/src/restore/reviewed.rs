@@ -1,16 +1,14 @@
 //! A restore in two steps: a preview, and later a run that writes only the previewed items.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
 
 use point::OpenedPoint;
 use point::restore::{
-    ItemDifference, PlanTotals, RestoreAction, RestoreMode, RestoreOutcome, RestorePlan,
-    TargetReport, TargetRestore, incomplete_sources,
+    ExtraItem, ItemDifference, PlanReview, PlanTotals, PlanValidation, RestoreMode, RestoreOutcome,
+    RestorePlan, TargetReport, TargetReview, incomplete_sources,
 };
-use proto_types::Code;
 
-use super::{RestoreObserver, RestoreReport, RestoreRequest, restore};
+use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest};
 use crate::backup::{BackupLocation, PointKey, status_word};
 use crate::{Error, Result, Session, shell};
 
@@ -36,7 +34,11 @@ pub struct TargetSummary {
     pub differences: Vec<ItemDifference>,
     /// Set if a restore ran to its end.
     pub report: Option<TargetReport>,
-    writes: HashMap<Vec<u8>, RestoreAction>,
+    /// The target's prediction of the result.
+    pub validation: PlanValidation,
+    /// The items that exist at the target, but are not in the backup.
+    pub extras: Vec<ExtraItem>,
+    review: TargetReview,
 }
 
 impl RestoreSummary {
@@ -44,33 +46,28 @@ impl RestoreSummary {
     pub fn is_actionable(&self) -> bool {
         self.error.is_none()
             && self.targets.iter().all(|target| target.totals.conflict == 0)
-            && self.targets.iter().any(|target| !target.totals.changes_nothing())
+            && self.targets.iter().any(|target| target.has_changes())
     }
 }
 
 impl TargetSummary {
-    fn of(part: &dyn TargetRestore) -> Self {
-        let writes = part.planned().filter(|item| item.action.writes());
-        Self {
-            kind: part.target(),
-            destination: part.destination(),
-            context: part.context().map(str::to_owned),
-            totals: PlanTotals::of(part.planned()),
-            differences: Vec::new(),
-            report: None,
-            writes: writes.map(|item| (item.path.to_vec(), item.action)).collect(),
-        }
+    /// Returns whether the plan writes or deletes anything.
+    pub fn has_changes(&self) -> bool {
+        !self.totals.changes_nothing() || self.deletions() > 0
     }
 
-    /// Returns whether `later` has the same destination, and no write that this plan lacks.
-    fn covers(&self, later: &Self) -> bool {
-        (self.kind, &self.destination, &self.context)
-            == (later.kind, &later.destination, &later.context)
-            && later.writes.iter().all(|(path, action)| self.writes.get(path) == Some(action))
+    /// Returns the number of items that the plan deletes.
+    pub fn deletions(&self) -> u64 {
+        self.extras.iter().filter(|extra| extra.is_deleted).count() as u64
+    }
+
+    /// Returns the number of items that are known to fail, apart from conflicts.
+    pub fn predicted_failures(&self) -> u64 {
+        self.totals.refused + self.validation.failures.len() as u64
     }
 }
 
-/// Compares the targets with a backup, and changes nothing.
+/// Plans and validates a restore, and changes nothing.
 pub async fn preview(
     session: &Session,
     backup: &BackupLocation,
@@ -80,7 +77,8 @@ pub async fn preview(
     summarize(session, backup, key, request, None, &[]).await
 }
 
-/// Restores a backup, unless that would create or overwrite an item that `preview` did not.
+/// Restores a backup, unless that would make a write that `preview` did not list, or would overwrite
+/// or delete an item that has changed since.
 pub async fn restore_as_previewed(
     session: &Session,
     backup: &BackupLocation,
@@ -101,17 +99,35 @@ pub async fn summarize(
     preview: Option<&RestoreSummary>,
     args: &[String],
 ) -> RestoreSummary {
-    let recorder = SummaryRecorder { preview, args, summary: RefCell::default() };
+    let recorder =
+        SummaryRecorder { preview, args, review: RefCell::default(), summary: RefCell::default() };
     let mode = if preview.is_some() { RestoreMode::Apply } else { RestoreMode::Diff };
     let request = RestoreRequest { mode, ..request };
-    let error = restore(session, backup, key, request, &recorder).await.err();
+    let error = match RestoreContext::new(session, backup, key, request, &recorder) {
+        Ok(context) => context.run(Some(&recorder)).await.err(),
+        Err(error) => Some(error),
+    };
     RestoreSummary { error, ..recorder.summary.take() }
 }
 
-struct SummaryRecorder<'a> {
+/// Builds a [`RestoreSummary`].
+pub(super) struct SummaryRecorder<'a> {
     preview: Option<&'a RestoreSummary>,
     args: &'a [String],
+    review: RefCell<PlanReview>,
     summary: RefCell<RestoreSummary>,
+}
+
+impl SummaryRecorder<'_> {
+    /// Fails if the preview does not cover `review`. Otherwise, keeps it for the summary.
+    pub(super) fn check_review(&self, review: PlanReview) -> Result<()> {
+        if let Some(preview) = self.preview {
+            let targets = preview.targets.iter().map(|target| target.review.clone()).collect();
+            PlanReview { targets }.check(&review)?;
+        }
+        self.review.replace(review);
+        Ok(())
+    }
 }
 
 impl RestoreObserver for SummaryRecorder<'_> {
@@ -121,12 +137,19 @@ impl RestoreObserver for SummaryRecorder<'_> {
         plan: &RestorePlan<'_>,
         notes: &[String],
     ) -> Result<()> {
-        let targets: Vec<_> = plan.parts().map(TargetSummary::of).collect();
-        if let Some(preview) = self.preview
-            && !targets.iter().all(|now| preview.targets.iter().any(|then| then.covers(now)))
-        {
-            return Err(Error::new(Code::Conflict, "the target has changed since the preview")
-                .with_remedy("preview the restore again, and review the new plan"));
+        let mut targets = Vec::new();
+        for ((part, validation), review) in plan.validated_parts().zip(self.review.take().targets) {
+            targets.push(TargetSummary {
+                kind: part.target(),
+                destination: part.destination(),
+                context: part.context().map(str::to_owned),
+                totals: PlanTotals::of(part.planned()),
+                differences: Vec::new(),
+                report: None,
+                validation: validation.clone(),
+                extras: part.extras(),
+                review,
+            });
         }
         let incomplete = incomplete_sources(backup).into_iter().map(|it| {
             format!("source {} has the status {}: {}", it.source, status_word(&it.state), it.reason)

@@ -37,7 +37,6 @@ pub(super) async fn find_or_take(
         if plan.is_kept_in(&newest) {
             return Some(newest);
         }
-        newest.store().end().await;
     }
     None
 }
@@ -46,13 +45,5 @@ async fn newest(context: &RestoreContext<'_>, opened: &OpenedPoint) -> Option<Op
     let cluster = &opened.info().cluster_name;
     let found =
         find_backup(context.session, cluster, PointSelector::Newest, ReadPurpose::Restore).await;
-    let found = found.ok()?;
-    let store = found.store.clone();
-    match found.open(context.key, context.session).await {
-        Ok(newest) => Some(newest),
-        Err(_) => {
-            store.end().await;
-            None
-        }
-    }
+    found.ok()?.open(context.key, context.session).await.ok()
 }

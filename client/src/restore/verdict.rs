@@ -5,20 +5,24 @@ use point::escape::plain;
 use point::restore::{ItemOutcome, RestoreOutcome, RestoreVerdict, TargetReport};
 use proto_types::{Code, count};
 
-use crate::Error;
+use super::{RestoreContext, terminating};
 use crate::backup::status_word;
+use crate::{Error, Result};
 
-/// Returns `None` if the restore succeeded, or if [`super::terminating`] has the error. `advice` names a complete backup.
-pub(super) fn error(
+/// Fails unless the restore or the preview succeeded. `advice` names a complete backup.
+pub(super) async fn check(
+    context: &RestoreContext<'_>,
     opened: &OpenedPoint,
     outcome: &RestoreOutcome<'_>,
     advice: Option<String>,
-) -> Option<Error> {
+) -> Result<()> {
     let (cluster, sequence) = (plain(&opened.info().cluster_name), opened.info().sequence.get());
-    Some(match &outcome.verdict {
-        RestoreVerdict::Restored
-        | RestoreVerdict::Previewed
-        | RestoreVerdict::SkippedTerminating { .. } => return None,
+    Err(match &outcome.verdict {
+        RestoreVerdict::Restored | RestoreVerdict::Previewed => return Ok(()),
+        RestoreVerdict::SkippedTerminating { is_everything } => {
+            let paths = terminating::skipped(&outcome.plan);
+            terminating::error(context, opened, &paths, *is_everything).await
+        }
         RestoreVerdict::AllSkipped { path, reason, .. } => {
             let (path, reason) = (plain(path), plain(reason));
             let message = format!(
@@ -34,9 +38,10 @@ pub(super) fn error(
             );
             Error::new(Code::NothingMatches, message).with_remedy(remedy)
         }
-        RestoreVerdict::ItemsFailed { target, code } => {
-            problem(outcome.outputs[*target].report.as_ref()?, *code)
-        }
+        RestoreVerdict::ItemsFailed { target, code } => problem(
+            outcome.outputs[*target].report.as_ref().unwrap_or(&TargetReport::default()),
+            *code,
+        ),
         RestoreVerdict::IncompleteSource(proof) => {
             let (source, reason) = (plain(&proof.source), plain(&proof.reason));
             let state = status_word(&proof.state);

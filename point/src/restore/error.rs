@@ -51,6 +51,9 @@ pub enum RestoreError {
         /// Whether no conflict policy can overwrite that item.
         is_fixed: bool,
     },
+    /// The items at these paths are no longer as the user reviewed them.
+    #[error("the target has changed since the preview: {}; nothing was changed", examples(.0))]
+    ChangedSinceReview(Vec<String>),
     /// A target-specific error.
     #[error("{source}")]
     Target {
@@ -61,7 +64,7 @@ pub enum RestoreError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Another instance took over the restore.
-    #[error("{0}; the items restored so far remain, and running the restore again resumes it")]
+    #[error("{0}; running the restore again resumes it")]
     Fenced(String),
     /// The restore failed after it was partly applied.
     #[error("{source}{}", describe_progress(kept, equal))]
@@ -106,13 +109,23 @@ const fn advice(is_fixed: bool) -> &'static str {
     }
 }
 
+/// Lists the first few paths.
+fn examples(paths: &[String]) -> String {
+    const LISTED_MAX: usize = 5;
+    let listed = escape::plain(&paths[..paths.len().min(LISTED_MAX)].join(", "));
+    match paths.len().saturating_sub(LISTED_MAX) {
+        0 => listed,
+        more => format!("{listed} and {more} more"),
+    }
+}
+
 fn describe_progress(kept: &[SafetyCopy], equal: &[String]) -> String {
     let kept = kept.iter().map(|kept| match kept {
         SafetyCopy::File(file) => {
-            format!("; the data overwritten so far is saved in {}", escape::path(file))
+            format!("; the previous data is saved in {}", escape::path(file))
         }
         SafetyCopy::Point(point) => {
-            format!("; the data overwritten so far is saved in backup {}", escape::plain(point))
+            format!("; the previous data is saved in backup {}", escape::plain(point))
         }
     });
     let equal = equal.iter().map(|to| format!("; {} was restored", escape::plain(to)));
@@ -126,7 +139,7 @@ impl RestoreError {
             Self::Point(error) => error.code(),
             Self::UnknownPolicy { .. } => Code::InvalidArgument,
             Self::NothingMatches | Self::NothingFor { .. } => Code::NothingMatches,
-            Self::Conflicts { .. } => Code::Conflict,
+            Self::Conflicts { .. } | Self::ChangedSinceReview(_) => Code::Conflict,
             Self::Target { code, .. } => *code,
             Self::Fenced(_) => Code::StaleEpoch,
             Self::Unfinished { source, .. } => source.code(),
@@ -144,6 +157,9 @@ impl RestoreError {
             }
             Self::NothingMatches => {
                 Some("list the backup's contents with `strongroom backup show BACKUP --kek FILE`")
+            }
+            Self::ChangedSinceReview(_) => {
+                Some("preview the restore again, and review the new plan")
             }
             Self::Target { remedy, .. } => *remedy,
             Self::Unfinished { source, .. } => source.remedy(),

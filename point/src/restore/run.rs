@@ -1,10 +1,8 @@
-//! Runs a restore from start to end, for both users and the agent: builds the plan, executes or
-//! previews it, and evaluates the result.
+//! Previews or executes a plan, for both users and the agent, and evaluates the result.
 
 use super::verdict::{self, RestoreVerdict};
 use super::{
-    ItemDifference, RestoreError, RestoreOptions, RestorePlan, RestoreRun, RestoreTarget,
-    TargetReport,
+    ItemDifference, RestoreError, RestoreItemSelection, RestorePlan, RestoreRun, TargetReport,
 };
 use crate::opened::OpenedPoint;
 
@@ -14,46 +12,10 @@ pub enum RestoreMode {
     /// Writes to the targets.
     #[default]
     Apply,
-    /// Asks each target to predict the result.
+    /// Stops after the plan is validated.
     DryRun,
-    /// Lists the differences between the backup and each target.
+    /// Like `DryRun`, and lists the differences between the backup and each target.
     Diff,
-}
-
-/// The items and targets of a restore.
-pub enum RestoreScope<'p> {
-    /// Plans the selected items for these targets, in restore order.
-    Targets(&'p RestoreOptions, &'p [Box<dyn RestoreTarget>]),
-    /// Uses a plan that the caller has built.
-    Planned(RestorePlan<'p>),
-}
-
-/// The caller's part in [`restore`].
-pub trait RestoreHooks {
-    /// The error with which the restore stops.
-    type Error: From<RestoreError>;
-
-    /// Shows or extends the plan before anything is changed. An error cancels the restore.
-    fn review(
-        &mut self,
-        plan: &mut RestorePlan<'_>,
-    ) -> impl Future<Output = Result<(), Self::Error>>;
-
-    /// Returns the context in which the reviewed plan runs.
-    fn context(&self) -> RestoreRun<'_>;
-}
-
-/// Runs the plan without a review.
-impl RestoreHooks for RestoreRun<'_> {
-    type Error = RestoreError;
-
-    async fn review(&mut self, _: &mut RestorePlan<'_>) -> Result<(), RestoreError> {
-        Ok(())
-    }
-
-    fn context(&self) -> RestoreRun<'_> {
-        self.clone()
-    }
 }
 
 /// The output for one target, in addition to its plan.
@@ -73,47 +35,36 @@ pub struct RestoreOutcome<'p> {
     pub verdict: RestoreVerdict,
 }
 
-/// Plans a restore from `point`, executes or previews it, and decides whether it succeeded.
-///
-/// An error means that the restore did not run to its end. Problems with individual items are in
-/// the outcome's verdict.
-pub async fn restore<'p, H: RestoreHooks>(
-    point: &'p OpenedPoint,
-    scope: RestoreScope<'p>,
-    mode: RestoreMode,
-    hooks: &mut H,
-) -> Result<RestoreOutcome<'p>, H::Error> {
-    let (mut plan, selection) = match scope {
-        RestoreScope::Targets(options, targets) => {
-            (RestorePlan::make(point, options, targets).await?, Some(&options.choice))
+impl<'p> RestorePlan<'p> {
+    /// Ends a restore without changing anything. The outputs have either the differences or the
+    /// reports of the dry runs.
+    pub async fn preview(self, with_differences: bool) -> Result<RestoreOutcome<'p>, RestoreError> {
+        let mut outputs = Vec::new();
+        for (part, validation) in self.validated_parts() {
+            let (differences, report) = match with_differences {
+                true => (Some(part.differences().await?), None),
+                false => (None, validation.report.clone()),
+            };
+            outputs.push(RestoreTargetOutput { differences, report });
         }
-        RestoreScope::Planned(plan) => (plan, None),
-    };
-    hooks.review(&mut plan).await?;
-    let outputs = execute(&mut plan, mode, &hooks.context()).await?;
-    let verdict = match mode {
-        RestoreMode::Apply => verdict::evaluate(point, selection, &plan, &outputs),
-        RestoreMode::DryRun | RestoreMode::Diff => verdict::evaluate_preview(&plan),
-    };
-    Ok(RestoreOutcome { plan, outputs, verdict })
-}
+        let verdict = verdict::evaluate_preview(&self);
+        Ok(RestoreOutcome { plan: self, outputs, verdict })
+    }
 
-async fn execute(
-    plan: &mut RestorePlan<'_>,
-    mode: RestoreMode,
-    run: &RestoreRun<'_>,
-) -> Result<Vec<RestoreTargetOutput>, RestoreError> {
-    let output = |report| RestoreTargetOutput { differences: None, report };
-    Ok(match mode {
-        RestoreMode::Apply => plan.execute(run).await?.into_iter().map(Some).map(output).collect(),
-        RestoreMode::DryRun => plan.dry_run(run).await?.into_iter().map(output).collect(),
-        RestoreMode::Diff => {
-            let mut outputs = Vec::new();
-            for part in plan.parts() {
-                let differences = Some(part.differences().await?);
-                outputs.push(RestoreTargetOutput { differences, report: None });
-            }
-            outputs
-        }
-    })
+    /// Executes the plan and decides whether the restore succeeded. With the user's `selection`, the
+    /// verdict also covers the completeness of `point`.
+    ///
+    /// An error means that the restore did not run to its end. Problems with individual items are in
+    /// the outcome's verdict.
+    pub async fn apply(
+        mut self,
+        point: &OpenedPoint,
+        selection: Option<&RestoreItemSelection>,
+        run: &RestoreRun<'_>,
+    ) -> Result<RestoreOutcome<'p>, RestoreError> {
+        let output = |report| RestoreTargetOutput { differences: None, report: Some(report) };
+        let outputs: Vec<_> = self.execute(run).await?.into_iter().map(output).collect();
+        let verdict = verdict::evaluate(point, selection, &self, &outputs);
+        Ok(RestoreOutcome { plan: self, outputs, verdict })
+    }
 }

@@ -1,7 +1,7 @@
 //! Traits that restore targets implement.
 //!
-//! A target plans its part of a restore. [`super::Plan`] then drives that part through the save,
-//! apply and compare steps.
+//! A target plans its part of a restore. [`super::RestorePlan`] then drives that part through the
+//! validate, save, apply and compare steps.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,10 @@ use proto::env::BoxFuture;
 
 use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, PlannedItemView};
 use super::report::{SafetyCopy, TargetReport};
-use super::{ExtraItem, MissingAgent, RestoreError, RestoreItemSelection, TerminatingItem};
+use super::{
+    ExtraItem, MissingAgent, RestoreError, RestoreItemSelection, ReviewedState, TerminatingItem,
+    WriteLog,
+};
 use crate::escape;
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedPoint;
@@ -145,12 +148,26 @@ pub trait TargetRestore {
     fn is_untouched(&self) -> bool {
         false
     }
-    /// Performs a dry run at the target, if the target supports one.
+    /// Returns whether `apply` records all of its writes in [`RestoreRun::writes`]. Otherwise, the
+    /// state of every planned write is unknown after a failure.
+    fn logs_writes(&self) -> bool {
+        false
+    }
+    /// Validates the plan without changing anything, and returns the predicted report. It may refine
+    /// the planned items and the warnings. Drills and automatic restores skip this step.
     fn dry_run<'a>(
         &'a mut self,
         _run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<TargetReport>> {
         Box::pin(async move { Ok(None) })
+    }
+    /// Returns the reason why the dry run did not validate some or all writes.
+    fn unvalidated_reason(&self) -> Option<String> {
+        Some("the server has no dry run, so it may still reject a write".to_owned())
+    }
+    /// Returns the current state of each item that the plan overwrites or deletes.
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        Box::pin(async { Ok(ReviewedState::default()) })
     }
     /// Saves the data about to be overwritten and returns its location (invariant P1). No target
     /// has been changed at this stage.
@@ -173,12 +190,14 @@ pub struct RestoreRun<'a> {
     pub newest: Option<&'a OpenedPoint>,
     /// Checked repeatedly to confirm that the restore may continue.
     pub fence: Option<&'a dyn Fence>,
+    /// Receives each write as it happens.
+    pub writes: WriteLog,
 }
 
 impl RestoreRun<'_> {
     /// Creates the context for a user-run restore, which has no fence.
     pub fn with_progress(progress: Arc<dyn Progress>) -> Self {
-        Self { progress, newest: None, fence: None }
+        Self { progress, newest: None, fence: None, writes: WriteLog::default() }
     }
 
     /// Fails if another instance has taken over.

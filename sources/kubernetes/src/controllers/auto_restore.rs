@@ -16,8 +16,8 @@ use point::point_store::{FleetPointStore, PointSelector, SharedStore, StoreError
 use point::progress::NoProgress;
 use point::restore::{
     ConflictPolicy, Fence, ItemOutcome, ItemReport, RestoreAction, RestoreError,
-    RestoreItemSelection, RestoreMode, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun,
-    RestoreScope, RestoreVerdict, TargetReport, restore,
+    RestoreItemSelection, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun, RestoreVerdict,
+    TargetReport,
 };
 use point::source::{AgentBackupAccess, GuardError, GuardHost};
 use proto::ApiError;
@@ -264,14 +264,13 @@ impl AutoRestoreJob {
         begun.record(&self.label, Some(&unfinished))?;
         self.service.persist_state().await?;
         let unfinished = self.unfinished.insert(unfinished);
-        let mut run = RestoreRun {
-            progress: Arc::new(NoProgress),
+        let run = RestoreRun {
             newest: Some(newest),
             fence: Some(guarded),
+            ..RestoreRun::with_progress(Arc::new(NoProgress))
         };
-        let scope = RestoreScope::Planned(RestorePlan::of(vec![Box::new(objects)]));
         let RestoreOutcome { outputs, verdict, .. } =
-            restore(opened, scope, RestoreMode::Apply, &mut run).await?;
+            RestorePlan::of(vec![Box::new(objects)]).apply(opened, None, &run).await?;
         let report = outputs.into_iter().find_map(|output| output.report).unwrap_or_default();
         let count = |outcomes: &[ItemOutcome]| {
             outcomes.iter().map(|outcome| report.count(*outcome)).sum::<usize>()

@@ -80,7 +80,8 @@ impl AutoRestoreJob {
             begun_ms,
         };
         let unfinished = self.unfinished.get_or_insert(first);
-        let run = RestoreRun { progress: Arc::new(NoProgress), newest: None, fence: Some(guarded) };
+        let run =
+            RestoreRun { fence: Some(guarded), ..RestoreRun::with_progress(Arc::new(NoProgress)) };
         begun.record(&self.label, Some(unfinished))?;
         run.check_fence().await?;
         part.save_existing(&run).await?;

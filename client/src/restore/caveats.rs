@@ -1,0 +1,48 @@
+//! Collects the caveats about a restore that concern the backup and the selection, not one target.
+
+use point::OpenedPoint;
+use point::restore::{DanglingLink, RestorePlan};
+
+use super::last_complete::EarlierCompleteBackup;
+use super::{RestoreContext, missing};
+use crate::Result;
+use crate::backup::TrustView;
+
+/// The caveats that both the plan and the report show.
+pub(super) struct PlanCaveats {
+    pub(super) trust: TrustView,
+    /// Flags that match nothing in the backup.
+    pub(super) unmet: Vec<String>,
+    pub(super) dangling: Vec<DanglingLink>,
+    /// Set if a restored source is not complete in the backup.
+    pub(super) complete: Option<EarlierCompleteBackup>,
+}
+
+impl PlanCaveats {
+    /// Finds the caveats, and warns about unmatched flags and dangling links.
+    pub(super) async fn find(
+        context: &RestoreContext<'_>,
+        opened: &OpenedPoint,
+        plan: &RestorePlan<'_>,
+    ) -> Result<Self> {
+        let observer = context.session.observer();
+        let unmet =
+            missing::warn_unmatched(opened, &context.options.choice, plan, observer).await?;
+        let dangling = missing::warn_dangling(plan, observer);
+        let complete = match context.backup.is_file() {
+            true => None,
+            false => EarlierCompleteBackup::find(opened, plan.sources(), context.session).await,
+        };
+        Ok(Self { trust: TrustView::of(opened), unmet, dangling, complete })
+    }
+
+    /// Returns the notes that precede the plan.
+    pub(super) fn notes(&self, context: &RestoreContext<'_>) -> Vec<String> {
+        self.complete_backup_advice(context).into_iter().chain(self.trust.summary()).collect()
+    }
+
+    /// Names a complete backup, if a restored source is not complete in this one.
+    pub(super) fn complete_backup_advice(&self, context: &RestoreContext<'_>) -> Option<String> {
+        self.complete.as_ref().map(|complete| complete.advice(context))
+    }
+}

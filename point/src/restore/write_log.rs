@@ -1,0 +1,175 @@
+//! Records each write of a restore as it happens, so that a restore that fails or is interrupted can
+//! report which items it changed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use proto_types::count;
+use serde::Serialize;
+
+/// The known result of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteResult {
+    Written,
+    Deleted,
+    /// The target rejected the write, or it was not sent.
+    Unchanged,
+}
+
+#[derive(Default)]
+struct LoggedItem {
+    /// The last write that changed the item.
+    change: Option<WriteResult>,
+    is_in_flight: bool,
+}
+
+/// Items by target and path.
+type LoggedItems = BTreeMap<(Arc<str>, Vec<u8>), LoggedItem>;
+
+/// The writes of one restore. Clones share their entries.
+#[derive(Clone, Default)]
+pub struct WriteLog {
+    items: Arc<Mutex<LoggedItems>>,
+    is_frozen: Arc<AtomicBool>,
+    target: Arc<str>,
+}
+
+impl WriteLog {
+    /// Returns a handle that attributes its entries to `destination`.
+    pub(super) fn for_target(&self, destination: &str) -> Self {
+        Self { target: destination.into(), ..self.clone() }
+    }
+
+    /// Records that an item is about to be changed. Its state is unknown until [`Self::finish`].
+    pub fn begin(&self, path: &[u8]) {
+        self.update(path, |item| item.is_in_flight = true);
+        while self.is_frozen.load(Ordering::SeqCst) {
+            std::thread::park();
+        }
+    }
+
+    /// Records the result of a write. Do not call it if the result is unknown, as after a timeout.
+    pub fn finish(&self, path: &[u8], result: WriteResult) {
+        self.update(path, |item| {
+            item.is_in_flight = false;
+            if result != WriteResult::Unchanged {
+                item.change = Some(result);
+            }
+        });
+    }
+
+    fn update(&self, path: &[u8], change: impl FnOnce(&mut LoggedItem)) {
+        let mut items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
+        change(items.entry((self.target.clone(), path.to_vec())).or_default());
+    }
+
+    /// Returns the final writes of a process that is about to exit. Any thread that begins another
+    /// write blocks forever.
+    pub fn freeze(&self) -> RestoreWrites {
+        self.is_frozen.store(true, Ordering::SeqCst);
+        self.snapshot()
+    }
+
+    /// Returns the writes to all targets so far.
+    pub fn snapshot(&self) -> RestoreWrites {
+        let mut writes = RestoreWrites::default();
+        let items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
+        for ((target, path), item) in &*items {
+            let list = match (item.change, item.is_in_flight) {
+                (Some(WriteResult::Written), _) => &mut writes.written,
+                (_, true) => &mut writes.unknown,
+                (Some(WriteResult::Deleted), false) => &mut writes.deleted,
+                (Some(WriteResult::Unchanged) | None, false) => continue,
+            };
+            let path = if path.is_empty() { ".".into() } else { String::from_utf8_lossy(path) };
+            list.push(WrittenItem { to: target.to_string(), path: path.into_owned() });
+        }
+        writes
+    }
+}
+
+/// The items that a restore changed before it stopped. It changed no other item.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct RestoreWrites {
+    pub written: Vec<WrittenItem>,
+    pub deleted: Vec<WrittenItem>,
+    /// Items whose write had started, but was not confirmed.
+    pub unknown: Vec<WrittenItem>,
+}
+
+/// An entry of [`RestoreWrites`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct WrittenItem {
+    /// The target's destination.
+    pub to: String,
+    pub path: String,
+}
+
+impl RestoreWrites {
+    /// Returns whether nothing was changed.
+    pub fn is_empty(&self) -> bool {
+        self.items().next().is_none()
+    }
+
+    /// Returns every item with its state: `written`, `deleted` or `unknown`.
+    pub fn items(&self) -> impl Iterator<Item = (&'static str, &WrittenItem)> {
+        [("unknown", &self.unknown), ("deleted", &self.deleted), ("written", &self.written)]
+            .into_iter()
+            .flat_map(|(state, items)| items.iter().map(move |item| (state, item)))
+    }
+
+    /// Summarizes the writes in one clause.
+    pub fn summary(&self) -> String {
+        let lists = [
+            ("wrote", &self.written),
+            ("deleted", &self.deleted),
+            ("may have changed", &self.unknown),
+        ];
+        let clauses = lists.into_iter().filter(|(_, items)| !items.is_empty());
+        let clauses: Vec<String> = clauses
+            .map(|(verb, items)| format!("{verb} {}", count(items.len() as u64, "item")))
+            .collect();
+        match clauses.is_empty() {
+            true => "nothing was changed".to_owned(),
+            false => format!("the restore {}", clauses.join(" and ")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_confirmed_writes_count_as_written() {
+        let log = WriteLog::default();
+        assert_eq!(log.snapshot().summary(), "nothing was changed");
+        let target = log.for_target("harbour");
+        let write = |path: &str, results: &[Option<WriteResult>]| {
+            for result in results {
+                target.begin(path.as_bytes());
+                result.inspect(|result| target.finish(path.as_bytes(), *result));
+            }
+        };
+        let [written, deleted, rejected] =
+            [WriteResult::Written, WriteResult::Deleted, WriteResult::Unchanged].map(Some);
+        write("rejected", &[rejected]);
+        write("timed-out", &[None]);
+        write("recreated", &[deleted, written]);
+        write("lost", &[deleted, rejected]);
+        write("recreating", &[deleted, None]);
+        write("updated-twice", &[written, None]);
+        let writes = log.snapshot();
+        let items: Vec<_> = writes.items().map(|(state, it)| (state, it.path.as_str())).collect();
+        let expected = [
+            ("unknown", "recreating"),
+            ("unknown", "timed-out"),
+            ("deleted", "lost"),
+            ("written", "recreated"),
+            ("written", "updated-twice"),
+        ];
+        assert_eq!(items, expected);
+        assert_eq!(writes.written[0].to, "harbour");
+    }
+}
