@@ -3,5 +3,6 @@
 mod cluster_lost;
 pub(crate) mod installation;
 mod kubectl;
+mod operators;
 mod outage;
 mod ransomware;

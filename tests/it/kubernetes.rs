@@ -22,7 +22,7 @@ mod owned;
 pub(crate) mod restore;
 mod restore_operands;
 mod runs;
-mod shell;
+pub(crate) mod shell;
 mod storage_version;
 mod store_secret;
 mod subset;

@@ -1,5 +1,8 @@
 //! Declarative rules that describe how to back up and restore the objects of Kubernetes operators.
 
+pub(crate) mod status_fields;
+
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -17,7 +20,7 @@ pub(crate) static BUILT_IN: LazyLock<OperatorRules> = LazyLock::new(|| {
 });
 
 /// Accepted values by JSON pointer. An empty list accepts any value.
-type FieldConditions = std::collections::BTreeMap<String, Vec<Value>>;
+type FieldConditions = BTreeMap<String, Vec<Value>>;
 
 /// One rule. `docs/operator-rules.md` describes the fields.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -32,6 +35,7 @@ pub(crate) struct OperatorRule {
     pub skip: Option<String>,
     pub warn: Option<String>,
     pub keep_status: Vec<String>,
+    pub status_generation: Option<String>,
     pub without_status: Option<String>,
     pub drop: Vec<String>,
     pub volatile: Vec<String>,
@@ -39,12 +43,63 @@ pub(crate) struct OperatorRule {
     pub before_owners: bool,
     pub pause: Map<String, Value>,
     pub keep_paused: bool,
+    pub always_resume: bool,
+    pub related: Vec<RelatedObjects>,
     pub ready: Vec<String>,
     pub namespace_references: Vec<String>,
     pub images: Vec<String>,
     pub storage_classes: Vec<String>,
     #[serde(skip)]
     pub is_from_user: bool,
+}
+
+/// Live objects in the same namespace that are paused or deleted before an object is written.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RelatedObjects {
+    kind: String,
+    /// Pointers into a related object, each with the pointer to the same value in the restored object.
+    #[serde(rename = "match")]
+    equal_fields: BTreeMap<String, String>,
+    #[serde(default)]
+    pub delete: bool,
+    #[serde(default)]
+    pub pause_status: Map<String, Value>,
+    /// The consequence of leaving the objects as they are.
+    pub reason: String,
+}
+
+impl RelatedObjects {
+    pub(crate) fn kind_name(&self) -> KindName {
+        let (group, kind) = self.kind.split_once('/').unwrap_or_default();
+        KindName::new(group, kind)
+    }
+
+    pub(crate) fn selects(&self, restored: &Value, live: &Value) -> bool {
+        self.equal_fields.iter().all(|(in_live, in_restored)| {
+            let values = json_fields::select(restored, in_restored);
+            json_fields::select(live, in_live).iter().any(|value| values.contains(value))
+        })
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        let mut pointers = self.equal_fields.keys().chain(self.equal_fields.values());
+        if self.kind.split('/').count() != 2 || self.kind.ends_with('*') {
+            Err(format!("{:?} is not in the form GROUP/KIND", self.kind))
+        } else if self.equal_fields.is_empty() || pointers.any(|it| !it.starts_with('/')) {
+            Err("match needs JSON pointers, as in {/spec/secretName: /metadata/name}".to_owned())
+        } else if self.delete != self.pause_status.is_empty() {
+            Err("a related entry needs either delete or pause_status".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Returns whether two values are equal. Durations such as `0s` and `0h0m0s` are compared by length.
+fn is_same_value(left: &Value, right: &Value) -> bool {
+    let duration = |value: &Value| value.as_str()?.parse::<jiff::SignedDuration>().ok();
+    left == right || duration(left).is_some_and(|length| duration(right) == Some(length))
 }
 
 impl OperatorRule {
@@ -63,6 +118,10 @@ impl OperatorRule {
         if let Some(kind) = self.kinds.iter().find(|kind| kind.split('/').count() != 2) {
             return Err(format!("{kind:?} is not in the form GROUP/KIND or GROUP/*"));
         }
+        for field in self.keep_status.iter().chain(&self.status_generation) {
+            status_fields::validate(field)?;
+        }
+        self.related.iter().try_for_each(RelatedObjects::validate)?;
         let conditions = self.when.keys().chain(self.unless.keys());
         let conditions = conditions.chain(&self.images).chain(&self.storage_classes);
         if let Some(path) =
@@ -138,9 +197,9 @@ impl OperatorRules {
         is_copy: bool,
     ) -> Vec<&OperatorRule> {
         let holds = |(pointer, accepted): (&String, &Vec<Value>)| {
-            json_fields::select(object, pointer)
-                .into_iter()
-                .any(|value| accepted.is_empty() || accepted.contains(value))
+            json_fields::select(object, pointer).into_iter().any(|value| {
+                accepted.is_empty() || accepted.iter().any(|it| is_same_value(it, value))
+            })
         };
         let applies = |rule: &&OperatorRule| {
             (is_copy || !rule.only_copies)
@@ -158,13 +217,18 @@ impl OperatorRules {
     }
 }
 
-/// Returns the status fields of an object that the rules keep, if it has any.
+/// Returns the status fields of an object that the rules keep, if it has any. Backups omit an object's
+/// generation, so a status that lags behind it is marked as outdated.
 pub(crate) fn kept_status(rules: &[&OperatorRule], object: &Value) -> Option<Value> {
     let fields = rules.iter().flat_map(|rule| &rule.keep_status);
-    let kept: Map<String, Value> = fields
-        .filter_map(|field| Some((field.clone(), object["status"].get(field)?.clone())))
-        .collect();
-    (!kept.is_empty()).then(|| kept.into())
+    let mut kept = status_fields::select(&object["status"], fields)?;
+    let current = object["metadata"]["generation"].as_u64();
+    for field in rules.iter().filter_map(|rule| rule.status_generation.as_deref()) {
+        if current.is_some() && status_fields::generation(&kept, field) != current {
+            status_fields::set_generation(&mut kept, field, status_fields::OUTDATED);
+        }
+    }
+    Some(kept)
 }
 
 /// Returns the part of a status that is backed up even if the whole status is not.
@@ -186,12 +250,33 @@ mod tests {
     }
 
     #[test]
-    fn periodic_refreshes_are_not_backed_up() {
-        let kept = |interval: &str| {
-            let object = json!({"spec": {"refreshInterval": interval}, "status": {"refreshTime": "t", "conditions": []}});
-            essential_status(&KindName::new("external-secrets.io", "ExternalSecret"), &object)
+    fn external_secrets_keep_status_unless_polling_a_provider() {
+        let kind = KindName::new("external-secrets.io", "ExternalSecret");
+        let generator = json!([{"sourceRef": {"generatorRef": {"name": "g"}}}]);
+        for (spec, generation, expected) in [
+            (json!({"refreshInterval": "0"}), 4, Some("4-a")),
+            (json!({"refreshInterval": "0h0m0s"}), 4, Some("4-a")),
+            (json!({"refreshPolicy": "CreatedOnce"}), 5, Some("4-a")),
+            (json!({"refreshPolicy": "OnChange"}), 4, Some("4-a")),
+            (json!({"refreshPolicy": "OnChange"}), 5, Some("0-a")),
+            (json!({"refreshInterval": "8760h", "dataFrom": generator}), 4, Some("4-a")),
+            (json!({"refreshInterval": "1h"}), 4, None),
+        ] {
+            let object = json!({"metadata": {"generation": generation}, "spec": spec,
+                "status": {"syncedResourceVersion": "4-a", "binding": {}}});
+            let expected = expected.map(|version| json!({"syncedResourceVersion": version}));
+            assert_eq!(essential_status(&kind, &object), expected, "{object}");
+        }
+    }
+
+    #[test]
+    fn flux_history_is_kept_only_for_helm_releases() {
+        let status = json!({"history": [1], "observedPostRenderersDigest": "a", "observedCommonMetadataDigest": "b"});
+        let kept = |group: &str, kind: &str| {
+            essential_status(&KindName::new(group, kind), &json!({"status": status}))
         };
-        assert_eq!((kept("0s"), kept("1h")), (Some(json!({"refreshTime": "t"})), None));
+        assert_eq!(kept("helm.toolkit.fluxcd.io", "HelmRelease").as_ref(), Some(&status));
+        assert_eq!(kept("kustomize.toolkit.fluxcd.io", "Kustomization"), None);
     }
 
     #[test]
@@ -202,6 +287,10 @@ mod tests {
             "{name: b, kinds: [App]}",
             "{name: b, drop: [spec.a]}",
             "{name: b, skp: x}",
+            "{name: b, keep_status: [/spec/id]}",
+            "{name: b, keep_status: [/status/list/*/id]}",
+            "{name: b, related: [{kind: a/B, match: {}, delete: true, reason: x}]}",
+            "{name: b, related: [{kind: a/B, match: {/a: /b}, reason: x}]}",
             "{name: b, namespace_references: [x]}",
         ] {
             let error =

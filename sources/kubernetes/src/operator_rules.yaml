@@ -1,6 +1,7 @@
 # The built-in operator rules. docs/operator-rules.md describes the format.
 rules:
-  # cert-manager: the "Backup and Restore Resources" guide, and the CA injector's documentation.
+  # cert-manager: the "Backup and Restore Resources" guide, the trigger controller, and the CA injector's
+  # documentation.
   - name: cert-manager-requests
     kinds: [cert-manager.io/CertificateRequest, acme.cert-manager.io/Order, acme.cert-manager.io/Challenge]
     skip: it is a one-time request, and a restored one can block renewals
@@ -13,6 +14,20 @@ rules:
     keep_status: [revision]
     order: 1
     ready: [Ready]
+  - name: cert-manager-secrets
+    kinds: [core/Secret]
+    when: {/metadata/annotations/cert-manager.io~1certificate-name: []}
+    related:
+      # cert-manager has no pause setting, but it starts no issuance for an hour after a failure. Removing
+      # the conditions cancels an issuance in progress.
+      - kind: cert-manager.io/Certificate
+        match: {/spec/secretName: /metadata/name}
+        pause_status: {lastFailureTime: "{now}", conditions: null}
+        reason: cert-manager may reissue the certificate while its Secret is restored
+      - kind: cert-manager.io/CertificateRequest
+        match: {/metadata/annotations/cert-manager.io~1certificate-name: /metadata/annotations/cert-manager.io~1certificate-name}
+        delete: true
+        reason: cert-manager reissues a certificate whose restored key does not match its CertificateRequest
   - name: cert-manager-issuers
     kinds: [cert-manager.io/Issuer, cert-manager.io/ClusterIssuer]
     ready: [Ready]
@@ -26,19 +41,48 @@ rules:
 
   # external-secrets: the refresh logic in externalsecret_controller.go, and the GeneratorState finalizer.
   - name: external-secrets-created-once
-    kinds: [external-secrets.io/ExternalSecret]
-    when: &created-once
+    kinds: &external-secret [external-secrets.io/ExternalSecret]
+    when:
       /spec/refreshPolicy: [CreatedOnce]
-      /spec/refreshInterval: ["0", 0s, 0m, 0h]
-    keep_status: [refreshTime, syncedResourceVersion]
-    without_status: the operator will replace the values in its Secret
-    # Keeps the controller from writing the Secret before the status is restored.
-    pause: {spec: {target: {creationPolicy: None, deletionPolicy: Retain}}}
-  - name: external-secrets-refreshed
-    kinds: [external-secrets.io/ExternalSecret]
-    unless: *created-once
-    warn: the operator will refresh its Secret from the provider or generator
+      /spec/refreshInterval: &never ["0", 0s]
+    keep_status: &last-refresh [refreshTime, syncedResourceVersion, conditions]
+    without_status: &replaced the operator will replace the values in its Secret
+    # Keeps the controller from writing the Secret before the status is restored, and the status afterward.
+    pause: &no-refresh {spec: {refreshPolicy: CreatedOnce, target: {creationPolicy: None, deletionPolicy: Retain}}}
+    always_resume: true
+  # These also refresh if their generation differs from that of the last refresh. Periodic reads from a
+  # provider are left out, because each would be backed up as a change.
+  - name: external-secrets-not-due
+    kinds: *external-secret
+    when:
+      /spec/refreshPolicy: [OnChange]
+      /spec/dataFrom/*/sourceRef/generatorRef: []
+    unless: {/spec/refreshPolicy: [CreatedOnce]}
+    keep_status: *last-refresh
+    status_generation: syncedResourceVersion
+    without_status: *replaced
+    pause: *no-refresh
+    always_resume: true
     ready: [Ready]
+  - name: external-secrets-rotated
+    kinds: *external-secret
+    when: {/spec/dataFrom/*/sourceRef/generatorRef: []}
+    unless:
+      /spec/refreshPolicy: [CreatedOnce, OnChange]
+      /spec/refreshInterval: *never
+    warn: the operator generates new values at once if refreshInterval has passed since the last refresh in the backup
+  - name: external-secrets-refreshed
+    kinds: *external-secret
+    unless:
+      /spec/refreshPolicy: [CreatedOnce, OnChange]
+      /spec/refreshInterval: *never
+      /spec/dataFrom/*/sourceRef/generatorRef: []
+    warn: the operator will refresh its Secret from the provider
+    ready: [Ready]
+  - name: external-secrets-orphans
+    kinds: *external-secret
+    when: {/spec/target/creationPolicy: [Orphan]}
+    warn: the operator creates a missing Secret only at its next refresh, so also restore the Secret
   - name: external-secrets-stores
     kinds: [external-secrets.io/SecretStore, external-secrets.io/ClusterSecretStore]
     ready: [Ready]
@@ -51,6 +95,12 @@ rules:
   - name: sealed-secrets
     kinds: [bitnami.com/SealedSecret]
     ready: [Synced]
+  - name: sealed-secrets-keys
+    kinds: [core/Secret]
+    when: {/metadata/labels/sealedsecrets.bitnami.com~1sealed-secrets-key: []}
+    warn: >-
+      a running Sealed Secrets controller reads its keys only at startup; after the restore, restart it with
+      `kubectl rollout restart deployment/NAME -n NAMESPACE`
   - name: sealed-secrets-owned
     kinds: [core/Secret]
     when: {/metadata/ownerReferences/*/kind: [SealedSecret]}
@@ -88,7 +138,7 @@ rules:
   # gets no status, with which the controllers would uninstall or prune the original.
   - name: flux-reconcilers
     kinds: &flux-reconcilers [helm.toolkit.fluxcd.io/HelmRelease, kustomize.toolkit.fluxcd.io/Kustomization]
-    keep_status: [history, inventory, storageNamespace]
+    keep_status: [inventory]
     drop: [/metadata/annotations/reconcile.fluxcd.io~1forceAt, /metadata/annotations/reconcile.fluxcd.io~1resetAt]
     volatile: &flux-requests
       - /metadata/annotations/reconcile.fluxcd.io~1requestedAt
@@ -97,6 +147,10 @@ rules:
     pause: {spec: {suspend: true}}
     order: 2
     ready: [Ready]
+  # A Kustomization also has a history, but it changes with every reconcile and is only informational.
+  - name: flux-helm-releases
+    kinds: [helm.toolkit.fluxcd.io/HelmRelease]
+    keep_status: [history, storageNamespace, observedPostRenderersDigest, observedCommonMetadataDigest]
   - name: flux-sources
     kinds: [source.toolkit.fluxcd.io/*]
     volatile: *flux-requests
@@ -150,10 +204,32 @@ rules:
     keep_paused: true
     warn: it refers to the same external resource as the original
 
+  # VolSync: the state machine starts a sync as soon as it sees an object without a status, whatever its
+  # trigger. Pausing stops only the mover's pods.
+  - name: volsync-sources
+    kinds: [volsync.backube/ReplicationSource]
+    pause: {spec: {paused: true}}
+    keep_paused: true
+    warn: >-
+      VolSync would back up the volume at once, even if it is empty. When the volume has its data, set spec.paused to
+      false. If it had none yet and copyMethod is not Direct, first delete this object and restore it again, because
+      VolSync copies the volume even while paused
+  - name: volsync-destinations
+    kinds: [volsync.backube/ReplicationDestination]
+    pause: {spec: {paused: true}}
+    keep_paused: true
+    warn: >-
+      VolSync would overwrite the destination volume at once. To restore the volume's data, stop its workloads and set
+      spec.paused to false
+  - name: volsync-movers
+    kinds: [batch/Job]
+    when: {/metadata/ownerReferences/*/kind: [ReplicationSource, ReplicationDestination]}
+    skip: it would run a VolSync sync, even if its owner is paused
+
   # Istio: istiod's namespace controller, and the VirtualService reference.
   - name: istio-root-certificates
     kinds: [core/ConfigMap]
-    when: {/metadata/name: [istio-ca-root-cert]}
+    when: {/metadata/name: [istio-ca-root-cert, istio-ca-crl]}
     skip: istiod writes it into every namespace
   - name: istio-routes
     kinds: [networking.istio.io/VirtualService]
@@ -178,10 +254,10 @@ rules:
     only_copies: true
     namespace_references: *traefik-references
   - name: traefik-defaults
-    kinds: [traefik.io/TLSOption, traefik.containo.us/TLSOption]
+    kinds: [traefik.io/TLSOption, traefik.containo.us/TLSOption, traefik.io/TLSStore, traefik.containo.us/TLSStore]
     only_copies: true
     when: {/metadata/name: [default]}
-    skip: Traefik ignores all default TLS options if several namespaces have one
+    skip: Traefik ignores the default TLS option or store if several namespaces have one
 
   # Fields for --map-image and --map-storage-class, from each project's CRDs. These rules have no other effect.
   - name: prometheus-operator-fields

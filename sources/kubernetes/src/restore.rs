@@ -28,6 +28,7 @@ mod recreate;
 mod recreate_journal;
 mod reference;
 mod rejections;
+mod related;
 mod rollouts;
 mod safety;
 mod scratch;

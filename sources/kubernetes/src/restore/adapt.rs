@@ -19,7 +19,7 @@ use crate::catalog::KindCatalog;
 use crate::helm_record::{self, HelmRecord};
 use crate::kinds::{ServedKind, ServedKinds};
 use crate::name::{KindName, ObjectName};
-use crate::operator_rules::{self, OperatorRule, OperatorRules};
+use crate::operator_rules::{self, OperatorRule, OperatorRules, RelatedObjects, status_fields};
 use crate::{decide, json_fields, normalize, transform};
 
 /// The effects of transforms and rules on one object.
@@ -40,7 +40,17 @@ pub(super) struct ObjectAdaptation {
     pub order: u8,
     pub before_owners: bool,
     pub pause: Option<TemporaryPatch>,
+    /// Whether the pause is reverted even if other objects were not restored.
+    pub always_resume: bool,
     pub stays_paused: bool,
+    /// For a pause that remains, a merge patch that removes its fields. Comparisons ignore them, because
+    /// the live object may never have been paused or may have been resumed.
+    pub without_pause: Option<Value>,
+    /// The status fields that are restored even if a controller has already written others.
+    pub kept_status: Vec<String>,
+    /// The status field that records the generation that the operator has processed.
+    pub status_generation: Option<String>,
+    pub related: Vec<RelatedObjects>,
     /// Whether the backup was taken while the object had a temporary patch.
     pub is_backed_up_paused: bool,
     pub ready_conditions: Vec<String>,
@@ -219,6 +229,11 @@ impl<'a> ObjectAdapter<'a> {
         adapted.ready_conditions.extend_from_slice(&rule.ready);
         adapted.order = adapted.order.max(rule.order);
         adapted.before_owners |= rule.before_owners;
+        adapted.always_resume |= rule.always_resume;
+        adapted.kept_status.extend_from_slice(&rule.keep_status);
+        adapted.status_generation =
+            adapted.status_generation.take().or_else(|| rule.status_generation.clone());
+        adapted.related.extend_from_slice(&rule.related);
         for pointer in &rule.drop {
             if transform::IDENTITY_FIELDS.iter().any(|field| field.starts_with(pointer)) {
                 return Err(KubeRestoreError::Transform(format!(
@@ -286,16 +301,36 @@ fn restored_status(
     is_copy: bool,
     adapted: &mut ObjectAdaptation,
 ) -> Option<Value> {
+    if let Some(field) = &adapted.status_generation
+        && adapted.untransformed.is_some()
+        && let Some(status) = object.get_mut("status")
+    {
+        status_fields::set_generation(status, field, status_fields::OUTDATED);
+        adapted.warnings.push("its operator will process the transform as a change".to_owned());
+    }
     let kept = operator_rules::kept_status(rules, object);
     let whole = object.as_object_mut()?.remove("status");
-    let is_narrowed = rules.iter().any(|rule| rule.is_from_user && !rule.keep_status.is_empty());
+    let of_user = || rules.iter().filter(|rule| rule.is_from_user);
+    let is_narrowed = of_user().any(|rule| !rule.keep_status.is_empty());
     let consequence = rules.iter().find_map(|rule| rule.without_status.as_deref());
-    match consequence.or(is_narrowed.then_some("keep_status has no effect")) {
-        Some(consequence) if is_copy => adapted.creation_warnings.push(format!("a copy gets no status, so {consequence}")),
-        Some(consequence) if kept.is_none() => adapted.creation_warnings.push(format!(
+    let warnings = &mut adapted.creation_warnings;
+    match (consequence.or(is_narrowed.then_some("keep_status has no effect")), &whole) {
+        (None, _) => {}
+        (Some(consequence), _) if is_copy => warnings.push(format!("a copy gets no status, so {consequence}")),
+        (Some(consequence), None) => warnings.push(format!(
             "its status is not in the backup, so {consequence}; to back it up, set `status = [\"{kind}\"]` in the agent's source"
         )),
-        _ => {}
+        (Some(consequence), Some(status)) => {
+            for rule in of_user() {
+                let missing = rule.keep_status.iter().filter(|it| status_fields::get(status, it).is_none());
+                warnings.extend(missing.map(|field| {
+                    format!("its status in the backup has no field {field}, which rule {} keeps", rule.name)
+                }));
+            }
+            if kept.is_none() {
+                warnings.push(format!("its status in the backup has none of the fields to keep, so {consequence}"));
+            }
+        }
     }
     if is_narrowed { kept } else { whole }
 }
@@ -313,9 +348,19 @@ fn plan_pause(rules: &[&OperatorRule], object: &mut Value, adapted: &mut ObjectA
             "it stays paused by {}",
             json_fields::merge_patch_between(object, &paused)
         ));
+        let mut fields = json_fields::merge_patch_between(object, &paused);
+        set_leaves_to_null(&mut fields);
+        adapted.without_pause = Some(fields);
         (*object, adapted.stays_paused) = (paused, true);
     } else {
         adapted.pause = Some(TemporaryPatch::between(object, &paused, false));
+    }
+}
+
+fn set_leaves_to_null(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(set_leaves_to_null),
+        _ => *value = Value::Null,
     }
 }
 
@@ -343,6 +388,12 @@ pub(super) fn finish(objects: &mut [PlannedObject], options: &KubeOptions) {
             adapted.warnings.append(&mut adapted.creation_warnings);
         } else if !object.action.writes() {
             adapted.warnings.clear();
+        } else if adapted.status_generation.is_some() {
+            adapted.warnings.append(&mut adapted.creation_warnings);
+            if object.status.is_some() && adapted.untransformed.is_none() {
+                let text = "its operator will treat it as already processed, so also restore the objects that it generates";
+                adapted.warnings.push(text.to_owned());
+            }
         } else if adapted.pause.as_ref().is_some_and(|pause| pause.is_rollout) {
             adapted.warnings.push(rollouts::EXISTING_PODS_WARNING.to_owned());
         }

@@ -77,9 +77,12 @@ pub(super) async fn apply(
     let mut missing = None;
     let mut begun = None;
     let mut deletions = DeletionResults::default();
-    if !plan.deletions.is_empty() {
+    let mut pause_failures = Vec::new();
+    if !plan.deletions.is_empty() || !plan.status_pauses.is_empty() {
         run.check_fence().await?;
+        pause_failures = work.pause_related().await;
         deletions.run(plan, DeletionTime::BeforeWrites, dry_run).await;
+        work.wait_for_operators().await;
     }
     for (phase, places) in &plan.waves {
         run.check_fence().await?;
@@ -125,6 +128,7 @@ pub(super) async fn apply(
     if !dry_run {
         work.resume_paused(&mut done).await;
     }
+    work.resume_related(pause_failures, &mut done).await;
     let kinds = work.kinds.read().await.clone();
     deletions.run(plan, DeletionTime::AfterWrites, dry_run).await;
     Ok(AppliedPlan { done, kinds, started, deletions })
@@ -455,7 +459,7 @@ impl PlanExecutor<'_> {
         else {
             return false;
         };
-        let written = self.sender.write_status(&object.name, kind, status, metadata).await;
+        let written = self.sender.write_status(object, kind, status, metadata).await;
         if let Err(failure) = written {
             done.outcome = ItemOutcome::NotEqual;
             done.note = format!("its status could not be restored: {failure}");

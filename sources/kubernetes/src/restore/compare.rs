@@ -58,12 +58,14 @@ impl LiveObject {
     /// Compares with `bytes`, ignoring the planned object's volatile fields and temporary patch.
     pub(super) fn matches(&self, planned: &PlannedObject, bytes: &[u8]) -> bool {
         let (kind, adapted) = (&planned.name.kind, &planned.adapted);
-        if adapted.volatile.is_empty() && adapted.pause.is_none() {
+        if adapted.volatile.is_empty() && adapted.pause.is_none() && adapted.without_pause.is_none()
+        {
             return assigned_fields::is_same(kind, &self.bytes, bytes);
         }
         let [live, wanted] = [&self.bytes[..], bytes].map(|bytes| {
             let mut object = serde_json::from_slice(bytes).unwrap_or_default();
             adapted.pause.iter().for_each(|patch| patch.revert(&mut object));
+            adapted.without_pause.iter().for_each(|patch| json_patch::merge(&mut object, patch));
             for pointer in &adapted.volatile {
                 json_fields::remove(&mut object, pointer);
             }

@@ -8,14 +8,17 @@ use std::time::{Duration, Instant};
 
 use ::kube::api::{Patch, PatchParams, Request};
 use futures::{StreamExt, stream};
-use point::restore::ItemOutcome;
+use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::{Value, json};
 
 use super::apply::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use super::plan::{PlannedObject, served};
+use super::writer::CONFLICTS_MAX;
 use crate::api::ApiFailure;
 use crate::json_fields::{merge_patch_between, remove_empty_metadata};
+use crate::kinds::ServedKind;
 use crate::managed_fields::RESTORE_MANAGER;
+use crate::operator_rules::status_fields;
 
 const MARKER: &str = "strongroom.internal/restoring";
 /// Timeout for a controller to process a new workload, which normally takes under a second.
@@ -80,7 +83,13 @@ impl PlanExecutor<'_> {
                 (result.outcome, result.is_resumed) = (ItemOutcome::Failed, true);
                 result.lacks.push("it is still paused, because this backup was taken during an unfinished restore; to resume it, restore the backup that was used then".to_owned());
             }
-            if let Some(patch) = object.adapted.pause.as_ref().filter(|_| is_pending) {
+            // A write can fail after its first request has paused the object.
+            let may_be_paused = object.adapted.always_resume
+                && object.action == RestoreAction::Overwrite
+                && !result.is_resumed;
+            if let Some(patch) =
+                object.adapted.pause.as_ref().filter(|_| is_pending || may_be_paused)
+            {
                 result.is_resumed = true;
                 batches
                     .entry((object.owners.is_empty(), object.adapted.order))
@@ -93,7 +102,7 @@ impl PlanExecutor<'_> {
                 MAX_CONCURRENT_WRITES,
                 |(object, patch, result)| {
                     let is_blocked =
-                        !patch.is_rollout && incomplete.contains(&object.name.namespace);
+                        !patch.is_rollout && !object.adapted.always_resume && incomplete.contains(&object.name.namespace);
                     async move {
                         if let Err(cause) = self.resume(object, patch, is_blocked, result).await {
                             (result.outcome, result.expected) = (ItemOutcome::Failed, None);
@@ -134,19 +143,19 @@ impl PlanExecutor<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
             live = kind.read(self.api, &object.name).await?;
         }
-        let namespace = object.name.namespace.as_deref();
-        let parameters = PatchParams {
-            field_manager: Some(RESTORE_MANAGER.to_owned()),
-            ..PatchParams::default()
+        let resumed = match self.resume_as_processed(object, &kind, patch).await {
+            Ok(Some(resumed)) => resumed,
+            Ok(None) => self.send_patch(object, &kind, &patch.inverse).await?,
+            Err(failure) => {
+                if result.outcome != ItemOutcome::Failed {
+                    result.outcome = ItemOutcome::NotEqual;
+                }
+                result.lacks.push(format!(
+                    "its operator will process it as changed, because its status could not be restored: {failure}"
+                ));
+                self.send_patch(object, &kind, &patch.inverse).await?
+            }
         };
-        let request = || {
-            Request::new(kind.url(namespace)).patch(
-                &object.name.in_url(),
-                &parameters,
-                &Patch::Merge(&patch.inverse),
-            )
-        };
-        let resumed = self.api.request(&kind.describe_request("patch", namespace), request).await?;
         if result.outcome == ItemOutcome::Unchanged {
             result
                 .lacks
@@ -154,5 +163,64 @@ impl PlanExecutor<'_> {
         }
         self.restore_field_managers(object, &kind, Some(resumed), result).await;
         Ok(())
+    }
+
+    /// Resumes an object so that its operator sees no change: the backed-up status first gets the
+    /// generation that resuming will produce. Returns `None` if no rule asks for this.
+    async fn resume_as_processed(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        patch: &TemporaryPatch,
+    ) -> Result<Option<Value>, ApiFailure> {
+        let (Some(field), Some(status), true) =
+            (&object.adapted.status_generation, &object.status, kind.has_status)
+        else {
+            return Ok(None);
+        };
+        let backed_up: Value = serde_json::from_slice(status).unwrap_or_default();
+        let changes_spec =
+            patch.inverse.as_object().is_some_and(|it| it.keys().any(|key| key != "metadata"));
+        let attempt = async || {
+            let mut live = kind.read(self.api, &object.name).await?;
+            let mut status = live["status"].take();
+            json_patch::merge(&mut status, &backed_up);
+            let generation = live["metadata"]["generation"].as_u64().unwrap_or_default();
+            status_fields::set_generation(&mut status, field, generation + u64::from(changes_spec));
+            let written =
+                self.sender.put_status(&object.name, kind, &live["metadata"], &status).await?;
+            // The resource version ensures that the operator has not replaced the status since.
+            let mut inverse = patch.inverse.clone();
+            inverse["metadata"]["resourceVersion"] = written["metadata"]["resourceVersion"].clone();
+            self.send_patch(object, kind, &inverse).await
+        };
+        let mut tries = 0;
+        loop {
+            tries += 1;
+            match attempt().await {
+                Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                resumed => return resumed.map(Some),
+            }
+        }
+    }
+
+    async fn send_patch(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        patch: &Value,
+    ) -> Result<Value, ApiFailure> {
+        let namespace = object.name.namespace.as_deref();
+        let parameters = PatchParams {
+            field_manager: Some(RESTORE_MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
+        let request = || {
+            let name = object.name.in_url();
+            Request::new(kind.url(namespace)).patch(&name, &parameters, &Patch::Merge(patch))
+        };
+        self.api.request(&kind.describe_request("patch", namespace), request).await
     }
 }

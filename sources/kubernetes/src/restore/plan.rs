@@ -110,6 +110,7 @@ pub struct KubePlan {
     pub(super) own_releases: SkippedReleases,
     pub(super) warnings: Vec<String>,
     pub(super) deletions: Vec<super::deletions::PlannedDeletion>,
+    pub(super) status_pauses: Vec<super::related::StatusPause>,
 }
 
 impl KubePlan {
@@ -337,7 +338,9 @@ pub(super) async fn plan(
         own_releases,
         warnings,
         deletions: Vec::new(),
+        status_pauses: Vec::new(),
     };
+    super::related::add_to_plan(&mut plan, options.is_automatic).await;
     if point.keyring().is_read_only() {
         plan.set_cluster_keys(Some(point.keyring()));
     }

@@ -18,6 +18,7 @@ use crate::crds::CrdTracker;
 use crate::kinds::ServedKind;
 use crate::name::{KindName, ObjectName};
 use crate::normalize;
+use crate::operator_rules::status_fields;
 
 /// Returns whether an object has no status, or is paused by a restore and so has at most a default one.
 pub(super) fn is_missing(object: &Value) -> bool {
@@ -63,55 +64,95 @@ fn kind_without_subresource(definition: &Value) -> Option<KindName> {
     (!has_door).then_some(kind)
 }
 
+/// Returns the status to write over a live object's, or `None` if nothing is missing. A controller's
+/// values are newer, so once it has written a status, only the `kept` fields that it lacks are added.
+fn merged_status(backed_up: &Value, live: &Value, kept: &[String]) -> Option<Value> {
+    let mut status = match is_missing(live) {
+        true => backed_up.clone(),
+        false => {
+            let missing =
+                kept.iter().filter(|it| status_fields::get(&live["status"], it).is_none());
+            status_fields::select(backed_up, missing)?
+        }
+    };
+    if live["status"].is_object() {
+        json_patch::merge(&mut status, &live["status"]);
+    }
+    Some(status)
+}
+
 impl KubeObjectWriter<'_> {
-    /// Writes a status through the subresource, unless a controller has already set a newer one.
+    /// Writes a status through the subresource, without replacing values that a controller has set.
     /// `metadata` is that of a newly created object. If it is `None`, the object is fetched first.
     pub(super) async fn write_status(
         &self,
-        name: &ObjectName,
+        object: &PlannedObject,
         kind: &ServedKind,
         status: &[u8],
         mut metadata: Option<Value>,
     ) -> Result<(), ApiFailure> {
-        let namespace = name.namespace.as_deref();
-        let url = kind.url(namespace);
-        let asked =
-            RequestDescription { verb: "update", resource: format!("{}/status", kind.resource()) };
-        let mut status: Value = serde_json::from_slice(status).unwrap_or_default();
+        let backed_up: Value = serde_json::from_slice(status).unwrap_or_default();
         let mut tries = 0;
         loop {
-            // Send the full metadata, because some servers would also apply its omissions.
-            let metadata = match metadata.take() {
-                Some(metadata) => metadata,
-                None => {
-                    let mut there = kind.read(self.api, name).await?;
-                    if !is_missing(&there) {
-                        return Ok(());
-                    }
-                    if there["status"].is_object() {
-                        json_patch::merge(&mut status, &there["status"]);
-                    }
-                    there["metadata"].take()
-                }
+            let live = match metadata.take() {
+                Some(metadata) => json!({ "metadata": metadata }),
+                None => kind.read(self.api, &object.name).await?,
             };
-            let body = normalize::encode(&json!({ "apiVersion": kind.api_version(),
-                "kind": kind.name.kind, "metadata": metadata, "status": status }));
-            let request = || {
-                let (request, parameters) = (Request::new(url.clone()), self.parameters());
-                request.replace_subresource("status", &name.in_url(), &parameters, body.to_vec())
+            let mut wanted = backed_up.clone();
+            if let Some(field) = &object.adapted.status_generation
+                && let Some(generation) = live["metadata"]["generation"].as_u64()
+            {
+                status_fields::set_generation(&mut wanted, field, generation);
+            }
+            let Some(status) = merged_status(&wanted, &live, &object.adapted.kept_status) else {
+                return Ok(());
             };
             tries += 1;
-            match self.api.request::<Value>(&asked, request).await {
+            match self.put_status(&object.name, kind, &live["metadata"], &status).await {
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {}
                 written => return written.map(drop),
             }
         }
+    }
+
+    /// Replaces a status if the object still has the resource version in `metadata`. Returns the object.
+    pub(super) async fn put_status(
+        &self,
+        name: &ObjectName,
+        kind: &ServedKind,
+        metadata: &Value,
+        status: &Value,
+    ) -> Result<Value, ApiFailure> {
+        let url = kind.url(name.namespace.as_deref());
+        let asked =
+            RequestDescription { verb: "update", resource: format!("{}/status", kind.resource()) };
+        // Send the full metadata, because some servers would also apply its omissions.
+        let body = normalize::encode(&json!({ "apiVersion": kind.api_version(),
+            "kind": kind.name.kind, "metadata": metadata, "status": status }));
+        let request = || {
+            let (request, parameters) = (Request::new(url.clone()), self.parameters());
+            request.replace_subresource("status", &name.in_url(), &parameters, body.to_vec())
+        };
+        self.api.request(&asked, request).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kept_fields_are_added_to_a_controllers_status() {
+        let backed_up = json!({"revision": 3, "phase": "old"});
+        let merged = |live: Value, kept: &[String]| {
+            merged_status(&backed_up, &json!({"status": live}), kept)
+        };
+        let kept = ["revision".to_owned()];
+        assert_eq!(merged(Value::Null, &kept).as_ref(), Some(&backed_up));
+        assert_eq!(merged(json!({"ready": 1}), &kept), Some(json!({"ready": 1, "revision": 3})));
+        assert_eq!(merged(json!({"revision": 1}), &kept), None);
+        assert_eq!(merged(json!({"ready": 1}), &[]), None);
+    }
 
     #[test]
     fn kubernetes_definitions_without_status_subresource_are_detected() {
