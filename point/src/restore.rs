@@ -203,7 +203,7 @@ impl<'p> RestorePlan<'p> {
             let run = run_of(&**part);
             match part.compare(&run).await {
                 Ok(report) => {
-                    confirm_unlogged_writes(&**part, &report, &run.writes);
+                    run.writes.finish_batch(unlogged_writes(&**part), &report);
                     // A target that did not exist yet could save its data only after it was created.
                     let kept = kept.clone().or(report.kept);
                     reports.push((part.destination(), TargetReport { kept, ..report }));
@@ -275,14 +275,6 @@ fn unlogged_writes(part: &dyn TargetRestore) -> impl Iterator<Item = &[u8]> {
     let planned = part.planned().filter(move |_| !part.logs_writes());
     let is_write = |action: RestoreAction| action.writes() || action == RestoreAction::Adjust;
     planned.filter(move |item| is_write(item.action)).map(|item| item.path)
-}
-
-/// Logs those writes as done, except for the items that failed, whose state remains unknown.
-fn confirm_unlogged_writes(part: &dyn TargetRestore, report: &TargetReport, log: &WriteLog) {
-    let failed = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);
-    let failed: BTreeSet<&[u8]> = failed.map(|item| item.path.as_bytes()).collect();
-    let written = unlogged_writes(part).filter(|path| !failed.contains(path));
-    written.for_each(|path| log.finish(path, WriteResult::Written));
 }
 
 fn deletes(part: &dyn TargetRestore) -> bool {

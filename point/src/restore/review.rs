@@ -14,6 +14,11 @@ impl ReviewedState {
     pub fn insert(&mut self, path: &[u8], content: &[u8]) {
         self.0.insert(path.to_vec(), blake3::hash(content));
     }
+
+    /// Adds the items of another state.
+    pub fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
 }
 
 /// The writes that a user approves by confirming a plan, and the data that they replace.

@@ -1,12 +1,14 @@
 //! Records each write of a restore as it happens, so that a restore that fails or is interrupted can
 //! report which items it changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use proto_types::count;
 use serde::Serialize;
+
+use super::{ItemOutcome, TargetReport};
 
 /// The known result of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,18 @@ impl WriteLog {
                 item.change = Some(result);
             }
         });
+    }
+
+    /// Records a batch of writes as done, except for the items that failed, whose state remains
+    /// unknown.
+    pub fn finish_batch<'a>(&self, paths: impl Iterator<Item = &'a [u8]>, report: &TargetReport) {
+        let failed = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);
+        let failed: BTreeSet<&[u8]> = failed.map(|item| item.path.as_bytes()).collect();
+        for path in paths {
+            if !failed.contains(path) {
+                self.finish(path, WriteResult::Written);
+            }
+        }
     }
 
     fn update(&self, path: &[u8], change: impl FnOnce(&mut LoggedItem)) {

@@ -11,6 +11,7 @@ mod observe;
 mod plan;
 mod privileges;
 mod report;
+mod reviewed_state;
 mod safety;
 mod tree;
 mod write_records;
@@ -30,8 +31,8 @@ use point::opened::OpenedPoint;
 use point::progress::{Phase, ProgressEvent};
 use point::restore::{
     ConflictPolicy, DanglingLink, ItemDifference, PlannedItemView, RestoreAction, RestoreError,
-    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, SafetyCopy,
-    TargetFit, TargetReport, TargetRestore,
+    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, ReviewedState,
+    SafetyCopy, TargetFit, TargetReport, TargetRestore,
 };
 
 use observe::{ObservedState, TargetObserver};
@@ -215,7 +216,7 @@ impl DirectoryRestore<'_> {
         };
         // On failure, dropping the tree removes partially written files.
         let tree = Arc::new(tree);
-        self.bytes_written = apply::apply(self.point, &self.plan, &tree, &run.progress).await?;
+        self.bytes_written = apply::apply(self.point, &self.plan, &tree, run).await?;
         self.written = Some(tree);
         Ok(())
     }
@@ -336,6 +337,20 @@ impl TargetRestore for DirectoryRestore<'_> {
             (!needs.is_empty()).then(|| DanglingLink { link: shown(&link.path), needs })
         });
         left.collect()
+    }
+
+    fn logs_writes(&self) -> bool {
+        true
+    }
+
+    fn unvalidated_reason(&self) -> Option<String> {
+        None
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let (plan, to) = (self.plan.clone(), self.to.clone());
+        let read = move || reviewed_state::read(&plan, &to);
+        Box::pin(async move { Ok(self.point.env().blocking("read the target", read).await?) })
     }
 
     fn save_existing<'a>(

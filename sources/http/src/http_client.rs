@@ -96,6 +96,11 @@ pub enum ServerError {
 }
 
 impl ServerError {
+    /// Returns whether the server rejected the request, so that it had no effect.
+    pub fn is_rejection(&self) -> bool {
+        matches!(self, Self::Refused { status, .. } if status.is_client_error())
+    }
+
     /// Returns the stable error code.
     pub fn code(&self) -> Code {
         match self {

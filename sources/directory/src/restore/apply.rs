@@ -16,7 +16,7 @@ use bundle::{BlobLocation, BlobRef, Item, ItemKind, KeyBundleSecrets, Keyring, M
 use point::opened::{OpenedPoint, PointError};
 use point::point_store::coalesce;
 use point::progress::{Phase, Progress, ProgressEvent};
-use point::restore::{RestoreAction, RestoreError};
+use point::restore::{RestoreAction, RestoreError, RestoreRun, WriteLog, WriteResult};
 use proto_types::BundleId;
 
 use super::DirectoryError;
@@ -28,7 +28,7 @@ pub(super) async fn apply(
     point: &OpenedPoint,
     plan: &Arc<TreePlan>,
     target: &Arc<TargetTree>,
-    progress: &Arc<dyn Progress>,
+    run: &RestoreRun<'_>,
 ) -> Result<u64, RestoreError> {
     let env = point.env();
     let work = Arc::new(TreeRestoreJob {
@@ -37,7 +37,8 @@ pub(super) async fn apply(
         secrets: point.secrets().clone(),
         plan: plan.clone(),
         leaders: hard_link_leaders(plan, point.manifest()),
-        progress: progress.clone(),
+        progress: run.progress.clone(),
+        writes: run.writes.clone(),
         bytes_done: AtomicU64::new(0),
         items_done: AtomicU64::new(0),
     });
@@ -99,6 +100,7 @@ struct TreeRestoreJob {
     plan: Arc<TreePlan>,
     leaders: HashMap<(String, u64), usize>,
     progress: Arc<dyn Progress>,
+    writes: WriteLog,
     bytes_done: AtomicU64,
     items_done: AtomicU64,
 }
@@ -137,22 +139,43 @@ impl TreeRestoreJob {
         })
     }
 
+    /// Runs the step that changes an item, and records it in the restore's log.
+    fn logged(
+        &self,
+        path: &[u8],
+        change: impl FnOnce() -> Result<(), DirectoryError>,
+    ) -> Result<(), DirectoryError> {
+        self.writes.begin(path);
+        let result = change();
+        match result {
+            Ok(()) => self.writes.finish(path, WriteResult::Written),
+            Err(DirectoryError::TargetChanged { .. }) => {
+                self.writes.finish(path, WriteResult::Unchanged);
+            }
+            Err(_) => {}
+        }
+        result
+    }
+
     fn make_directories(&self, target: &TargetTree) -> Result<(), DirectoryError> {
         for planned in &self.plan.items {
             let item = &self.manifest.items[planned.index];
             if item.kind != ItemKind::Directory {
                 continue;
             }
+            let make = |replace| {
+                self.logged(&planned.path, || {
+                    target.make_directory(&planned.path, Some(item), replace)
+                })
+            };
             match planned.action {
-                RestoreAction::Create => target.make_directory(&planned.path, Some(item), false)?,
+                RestoreAction::Create => make(false)?,
                 RestoreAction::Overwrite if planned.reason != ActionReason::AttributesDiffer => {
-                    target.make_directory(&planned.path, Some(item), true)?;
+                    make(true)?;
                 }
                 // Set the root's attributes immediately, so that restored files are never more
                 // exposed than in the backup, and a restarted restore recognizes the directory.
-                RestoreAction::Adjust if planned.path.is_empty() => {
-                    target.make_directory(&planned.path, Some(item), false)?;
-                }
+                RestoreAction::Adjust if planned.path.is_empty() => make(false)?,
                 RestoreAction::Overwrite | RestoreAction::Adjust => {
                     target.make_accessible(&planned.path)?
                 }
@@ -264,7 +287,9 @@ impl TreeRestoreJob {
     ) -> Result<(), DirectoryError> {
         let (planned, item) = self.planned(at);
         let replace = planned.action == RestoreAction::Overwrite;
-        target.finish_file(file, &planned.path, item, &self.keyring, replace)?;
+        self.logged(&planned.path, || {
+            target.finish_file(file, &planned.path, item, &self.keyring, replace)
+        })?;
         self.report_progress(bytes);
         Ok(())
     }
@@ -287,7 +312,7 @@ impl TreeRestoreJob {
         for (at, planned) in self.plan.items.iter().enumerate() {
             let item = &self.manifest.items[planned.index];
             if planned.action == RestoreAction::Adjust && item.kind != ItemKind::Directory {
-                target.set_times(&planned.path, item)?;
+                self.logged(&planned.path, || target.set_times(&planned.path, item))?;
             }
             if !matches!(planned.action, RestoreAction::Create | RestoreAction::Overwrite) {
                 continue;
@@ -296,19 +321,25 @@ impl TreeRestoreJob {
             match (item.kind, self.leader(item)) {
                 (ItemKind::File | ItemKind::Object, Some(leader)) if leader != at => {
                     let leader = &self.plan.items[leader].path;
-                    target.hard_link(leader, &planned.path, item, &self.keyring, replace)?;
+                    self.logged(&planned.path, || {
+                        target.hard_link(leader, &planned.path, item, &self.keyring, replace)
+                    })?;
                     self.report_progress(0);
                 }
                 (ItemKind::File | ItemKind::Object, _) if !writes_content(planned) => {
-                    target.adjust(&planned.path, item, &self.keyring)?;
+                    self.logged(&planned.path, || {
+                        target.adjust(&planned.path, item, &self.keyring)
+                    })?;
                     self.report_progress(0);
                 }
                 (ItemKind::Symlink, _) if writes_content(planned) => {
-                    target.symlink(&planned.path, item, replace)?;
+                    self.logged(&planned.path, || target.symlink(&planned.path, item, replace))?;
                     self.report_progress(0);
                 }
                 (ItemKind::Symlink, _) => {
-                    target.adjust(&planned.path, item, &self.keyring)?;
+                    self.logged(&planned.path, || {
+                        target.adjust(&planned.path, item, &self.keyring)
+                    })?;
                     self.report_progress(0);
                 }
                 (
@@ -334,7 +365,11 @@ impl TreeRestoreJob {
                 RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => false,
             };
             if item.kind == ItemKind::Directory && ours {
-                target.adjust(&planned.path, item, &self.keyring)?;
+                let adjust = || target.adjust(&planned.path, item, &self.keyring);
+                match planned.action {
+                    RestoreAction::Unchanged => adjust()?,
+                    _ => self.logged(&planned.path, adjust)?,
+                }
             }
         }
         Ok(())

@@ -70,6 +70,14 @@ pub fn changes(
     changes_after(key, [old, new], opener, |_| {})
 }
 
+/// Returns a key's decrypted value without the parts that the controller changes automatically.
+pub fn configured_value(key: &str, text: &str, opener: &mut FieldDecryptor) -> Value {
+    let (mut value, _) = opener.decrypt_value(key, text);
+    remove_volatile_fields(key, &mut value);
+    remove_generated_entries(&mut value, order::is_list(key));
+    value
+}
+
 fn changes_after(
     key: &str,
     texts: [&str; 2],

@@ -24,7 +24,9 @@ mod version;
 mod volatile;
 
 pub use access::{ApiKey, ApiKeyStatus, has_password};
-pub use compare::{ExportPair, KeyComparison, NeuVectorFieldChange, OF_RESOURCE, changes};
+pub use compare::{
+    ExportPair, KeyComparison, NeuVectorFieldChange, OF_RESOURCE, changes, configured_value,
+};
 pub use encrypted_field::{EncryptedField, FieldDecryptError, FieldDecryptor, FieldEncryption};
 pub use error::{BYTES_MAX, NeuVectorFileError};
 pub use export::{Export, Header, VERSION_FILE};

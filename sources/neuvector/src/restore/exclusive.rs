@@ -7,8 +7,8 @@ use std::time::Duration;
 use point::history::HistoryItemFilter;
 use point::opened::OpenedPoint;
 use point::restore::{
-    Fence, ItemDifference, PlannedItemView, RestoreError, RestoreRun, RestoreStep, SafetyCopy,
-    TargetReport, TargetRestore,
+    Fence, ItemDifference, PlannedItemView, RestoreError, RestoreRun, RestoreStep, ReviewedState,
+    SafetyCopy, TargetReport, TargetRestore,
 };
 use proto::env::{BoxFuture, Env};
 use proto_types::Code;
@@ -166,6 +166,14 @@ impl TargetRestore for ExclusiveRestore<'_> {
 
     fn add_from_later_point(&mut self, later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {
         self.inner.add_from_later_point(later)
+    }
+
+    fn logs_writes(&self) -> bool {
+        self.inner.logs_writes()
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        self.inner.reviewed_state()
     }
 
     fn save_existing<'a>(

@@ -12,7 +12,8 @@ use point::history::HistoryItemFilter;
 use point::opened::OpenedPoint;
 use point::restore::{
     ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
+    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
+    WriteResult,
 };
 use proto_types::{Code, Sequence, count};
 use source_http::{ServerPlanEntry, refusal};
@@ -73,6 +74,11 @@ impl FullNeuVectorRestore<'_> {
             is_resumed: self.pending.is_some(),
             safety_directory: self.past.request.safety_directory.clone(),
         }
+    }
+
+    /// Returns the paths of the planned writes of one kind: `secret` or `key`.
+    fn written_paths(&self, kind: &'static str) -> impl Iterator<Item = &[u8]> {
+        lines::written_paths(self.lines.iter().filter(move |line| line.kind == kind))
     }
 
     /// Inspects controllers that the plan could not inspect and assumed to be empty.
@@ -148,6 +154,7 @@ impl FullNeuVectorRestore<'_> {
             }
             let controller_session = self.reach.open_session(login_state).await?;
             run.check_fence().await?;
+            self.written_paths("key").for_each(|path| run.writes.begin(path));
             let ending = import(
                 &controller_session.controller,
                 &controller_session.by,
@@ -227,6 +234,7 @@ impl FullNeuVectorRestore<'_> {
         run.check_fence().await?;
         let objects = self.begin_resources(run).await?;
         let keys = self.past.backup.secret.clone();
+        self.written_paths("secret").for_each(|path| run.writes.begin(path));
         if matches!(self.found, LiveControllerState::Away) {
             self.reach.await_start(keys.as_ref(), run).await?;
             self.inspect_controllers().await?;
@@ -248,6 +256,7 @@ impl FullNeuVectorRestore<'_> {
             }
             _ => {}
         }
+        self.written_paths("secret").for_each(|path| run.writes.finish(path, WriteResult::Written));
         let equal = match &self.found {
             _ if self.resets_resource_policy() => None,
             LiveControllerState::State(live) => {
@@ -261,7 +270,11 @@ impl FullNeuVectorRestore<'_> {
             _ => {
                 let bytes_written =
                     self.past.backup.export.pairs.values().map(|value| value.len() as u64).sum();
-                TargetReport { bytes_written, ..self.import(run).await? }
+                let report = self.import(run).await?;
+                if report.count(ItemOutcome::Failed) == 0 {
+                    run.writes.finish_batch(self.written_paths("key"), &report);
+                }
+                TargetReport { bytes_written, ..report }
             }
         };
         report.items.extend(objects.items);
@@ -341,6 +354,26 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
             self.objects.extend(lines);
             self.later = Some(later);
             Ok(())
+        })
+    }
+
+    fn logs_writes(&self) -> bool {
+        true
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        Box::pin(async move {
+            let mut state =
+                self.resources(self.past.point, ResourcePhase::Before).reviewed_state().await?;
+            if let Some(later) = &self.later {
+                state.merge(self.resources(later, ResourcePhase::Later).reviewed_state().await?);
+            }
+            if let LiveControllerState::Empty(live) | LiveControllerState::State(live) = &self.found
+            {
+                let mut opener = self.past.opener.borrow_mut();
+                state.merge(lines::reviewed_state(&self.lines, live, &mut opener));
+            }
+            Ok(state)
         })
     }
 

@@ -1,8 +1,11 @@
 //! Converts NeuVector keys to lines of a restore plan and report. Performs no I/O.
 
-use neuvector_format::{Export, FieldDecryptor, KeyComparison, changes, endpoint, is_public_field};
-use point::restore::{ItemDifference, ItemOutcome, ItemReport, RestoreAction};
+use neuvector_format::{
+    Export, FieldDecryptor, KeyComparison, changes, configured_value, endpoint, is_public_field,
+};
+use point::restore::{ItemDifference, ItemOutcome, ItemReport, RestoreAction, ReviewedState};
 use source_http::ServerPlanEntry;
+use zeroize::Zeroizing;
 
 use super::super::items::SECRET;
 
@@ -40,6 +43,31 @@ pub(super) fn key_line(
 
 pub(super) fn secret_line(action: RestoreAction, reason: &str) -> ServerPlanEntry {
     ServerPlanEntry { is_companion: true, ..ServerPlanEntry::new(SECRET, "secret", action, reason) }
+}
+
+/// Returns the paths of the lines that change something.
+pub(super) fn written_paths<'a>(
+    lines: impl IntoIterator<Item = &'a ServerPlanEntry>,
+) -> impl Iterator<Item = &'a [u8]> {
+    let is_write = |action: RestoreAction| action.writes() || action == RestoreAction::Adjust;
+    lines.into_iter().filter(move |line| is_write(line.action)).map(|line| line.path.as_bytes())
+}
+
+/// Returns the live values of the keys that `lines` overwrite or remove.
+pub(super) fn reviewed_state(
+    lines: &[ServerPlanEntry],
+    live: &Export,
+    opener: &mut FieldDecryptor,
+) -> ReviewedState {
+    let mut state = ReviewedState::default();
+    for line in lines.iter().filter(|line| line.action == RestoreAction::Overwrite) {
+        let key = endpoint::key_of(&line.path).unwrap_or_default();
+        if let Some(text) = live.pairs.get(&key) {
+            let value = Zeroizing::new(configured_value(&key, text, opener).to_string());
+            state.insert(line.path.as_bytes(), value.as_bytes());
+        }
+    }
+    state
 }
 
 /// Returns the report for a line that the verification export did not confirm, or `None` if it did.

@@ -9,7 +9,7 @@ use neuvector_format::{
 };
 use point::restore::{
     ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
-    RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
+    RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
 };
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
@@ -270,19 +270,25 @@ impl PartialNeuVectorRestore<'_> {
                 .is_empty()
         };
         if let Some((key, _)) = now.iter().find(is_changed) {
-            let words =
-                format!("{key} was modified after the restore was planned; nothing was changed");
+            let words = format!(
+                "{key} was modified after the restore was planned; NeuVector was not changed"
+            );
             return Err(refusal(Code::Conflict, words, "run the command again"));
         }
-        if !self.reach.target.keeps_sessions {
-            return self.by_import(live, run).await;
-        }
-        let controller_session = authenticate(&self.reach, RequiredAccess::Write).await?;
-        let report = RestApiRestore { past: &self.past, part: &self.part }
-            .send(&self.reach, &controller_session, &live, &self.lines)
-            .await;
-        controller_session.close().await;
-        report
+        let paths = || lines::written_paths(self.lines.iter().chain(&self.others));
+        paths().for_each(|path| run.writes.begin(path));
+        let report = if self.reach.target.keeps_sessions {
+            let controller_session = authenticate(&self.reach, RequiredAccess::Write).await?;
+            let report = RestApiRestore { past: &self.past, part: &self.part }
+                .send(&self.reach, &controller_session, &live, &self.lines)
+                .await;
+            controller_session.close().await;
+            report?
+        } else {
+            self.by_import(live, run).await?
+        };
+        run.writes.finish_batch(paths(), &report);
+        Ok(report)
     }
 }
 
@@ -312,6 +318,16 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
 
     fn warnings(&self) -> Vec<String> {
         self.warnings.clone()
+    }
+
+    fn logs_writes(&self) -> bool {
+        true
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let state =
+            lines::reviewed_state(&self.lines, &self.live, &mut self.past.opener.borrow_mut());
+        Box::pin(async { Ok(state) })
     }
 
     fn save_existing<'a>(

@@ -13,7 +13,7 @@ use point::opened::OpenedPoint;
 use point::patterns::Patterns;
 use point::restore::{
     ConflictPolicy, ItemOutcome, RestoreAction, RestoreError, RestoreItemSelection, RestoreOptions,
-    RestoreRun, SafetyCopy, TargetReport, TargetRestore,
+    RestoreRun, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
 };
 use source_http::ServerPlanEntry;
 use source_kubernetes::restore::{KubernetesRestore, KubernetesTarget};
@@ -167,6 +167,12 @@ impl NeuVectorResources<'_> {
             }
         };
         Ok(planned.map(line).collect())
+    }
+
+    /// Returns the current state of the objects that will be overwritten.
+    pub(super) async fn reviewed_state(&self) -> Result<ReviewedState, RestoreError> {
+        let Some(objects) = self.plan().await? else { return Ok(ReviewedState::default()) };
+        objects.reviewed_state().await
     }
 
     /// Restores the objects, and adds those that were written or failed to `report`. Plans again

@@ -1,5 +1,9 @@
 //! Compares the live state of a Vault with the backup. Performs no I/O.
 
+use std::collections::BTreeMap;
+
+use point::restore::ReviewedState;
+
 use super::super::records;
 use super::preflight::InspectedSnapshot;
 
@@ -19,7 +23,7 @@ pub(super) fn compare(
     now: &InspectedSnapshot,
 ) -> Option<SnapshotComparison> {
     let (past, now) = (&past.opened.as_ref()?.catalog, &now.opened.as_ref()?.catalog);
-    let mut there: std::collections::BTreeMap<_, _> = records::all(now).collect();
+    let mut there: BTreeMap<_, _> = records::all(now).collect();
     let mut verdict = SnapshotComparison::default();
     let is_kv =
         |path: &str| past.mounts.iter().any(|of| of.path == path && of.kv_version.is_some());
@@ -43,6 +47,34 @@ pub(super) fn compare(
     verdict.differing.extend(more.map(|path| (path.to_owned(), "not in the backup")));
     verdict.differing.sort();
     Some(verdict)
+}
+
+/// Returns the data in `now` that restoring `past` replaces, except the data that logins and
+/// secrets engines change automatically. Without the unseal keys, it has one entry for `snapshot_path`.
+pub(super) fn replaced_state(
+    past: &InspectedSnapshot,
+    now: &InspectedSnapshot,
+    snapshot_path: &str,
+) -> ReviewedState {
+    let mut state = ReviewedState::default();
+    let Some(live) = now.opened.as_ref().map(|opened| &opened.catalog) else {
+        state.insert(snapshot_path.as_bytes(), &now.outline.versioned);
+        return state;
+    };
+    let backed_up = past.opened.iter().flat_map(|opened| records::all(&opened.catalog));
+    let backed_up: BTreeMap<_, _> = backed_up.map(|(path, record)| (path, record.mark)).collect();
+    for (path, record) in records::all(live) {
+        let item = live.config_items.get(path);
+        if live.secrets.contains_key(path) || item.is_some_and(|item| item.id.is_empty()) {
+            if backed_up.get(path) != Some(&record.mark) {
+                state.insert(path.as_bytes(), &record.mark);
+            }
+        } else if item.is_none() && !backed_up.contains_key(path) {
+            // Only the existence of a mount counts.
+            state.insert(path.as_bytes(), &[]);
+        }
+    }
+    state
 }
 
 /// Returns whether two snapshots have the same encrypted secret versions. Unlike other engines,

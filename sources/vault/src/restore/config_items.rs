@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::restore::{ConflictPolicy, ItemOutcome, ItemReport, RestoreAction};
+use point::restore::{
+    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, WriteLog, WriteResult,
+};
 use serde_json::{Value, json};
 use source_http::{BackedUpSource, ServerError, ServerPlanEntry};
 use vault_format::vault::{
@@ -362,7 +364,7 @@ impl PlannedConfigItem {
 }
 
 /// Writes all items, and then their aliases and memberships, which may refer to any of them.
-pub(super) async fn apply(vault: &KvClient, all: &mut [PlannedConfigItem]) {
+pub(super) async fn apply(vault: &KvClient, all: &mut [PlannedConfigItem], log: &WriteLog) {
     for one in all.iter_mut().filter(|one| one.line.action.writes()) {
         let client = one.client(vault);
         // These endpoints have no check-and-set. Reading again narrows the race window.
@@ -371,7 +373,17 @@ pub(super) async fn apply(vault: &KvClient, all: &mut [PlannedConfigItem]) {
         };
         one.failure = match client.read().await {
             Ok(now) if !is_as_planned(&now) => Some(MODIFIED.to_owned()),
-            Ok(now) => client.write(now.as_ref()).await.err().map(|error| error.to_string()),
+            Ok(now) => {
+                let path = one.line.path.as_bytes();
+                log.begin(path);
+                let result = client.write(now.as_ref()).await;
+                match &result {
+                    Ok(()) => log.finish(path, WriteResult::Written),
+                    Err(error) if error.is_rejection() => log.finish(path, WriteResult::Unchanged),
+                    Err(_) => {}
+                }
+                result.err().map(|error| error.to_string())
+            }
             Err(error) => Some(error.to_string()),
         };
     }

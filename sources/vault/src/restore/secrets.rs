@@ -8,7 +8,8 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use point::escape::plain;
 use point::restore::{
     ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
+    TargetRestore, WriteLog, WriteResult,
 };
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
@@ -268,7 +269,7 @@ impl VaultSecretsRestore<'_> {
             .chain(self.config_items.iter().map(|one| &one.line))
     }
 
-    async fn write(&self, one: &PlannedSecret) -> Result<(), String> {
+    async fn write(&self, one: &PlannedSecret, log: &WriteLog) -> Result<(), String> {
         let PlannedSecret { secret, place, live, decision, .. } = one;
         let mut mounts = self.lines.iter().filter(|(line, _)| line.path == secret.mount);
         if mounts.any(|(_, failure)| failure.is_some()) {
@@ -283,8 +284,16 @@ impl VaultSecretsRestore<'_> {
             }
         }
         let is_replay = decision.oldest.is_some();
+        let path = decision.line.path.as_bytes();
         for write in &decision.writes {
-            match (self.kv.write(place, secret, write).await, write) {
+            log.begin(path);
+            let result = self.kv.write(place, secret, write).await;
+            match &result {
+                Ok(()) => log.finish(path, WriteResult::Written),
+                Err(KvWriteError::Server(error)) if !error.is_rejection() => {}
+                Err(_) => log.finish(path, WriteResult::Unchanged),
+            }
+            match (result, write) {
                 (Ok(()), _) => {}
                 // A write whose response was lost may have succeeded.
                 (Err(KvWriteError::Server(error)), KvWrite::Data { version, .. })
@@ -388,6 +397,28 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         )
     }
 
+    fn logs_writes(&self) -> bool {
+        true
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let mut state = ReviewedState::default();
+        for PlannedSecret { live, decision, .. } in &self.secrets {
+            if decision.line.action == RestoreAction::Overwrite {
+                let content = (&live.data, &live.custom_metadata, live.keeping);
+                let content = Zeroizing::new(serde_json::to_vec(&content).unwrap_or_default());
+                state.insert(decision.line.path.as_bytes(), &content);
+            }
+        }
+        for one in &self.config_items {
+            if let Some(live) = one.overwritten() {
+                let content = serde_json::to_vec(&live.fields).unwrap_or_default();
+                state.insert(one.line.path.as_bytes(), &content);
+            }
+        }
+        Box::pin(async { Ok(state) })
+    }
+
     fn save_existing<'a>(
         &'a mut self,
         run: &'a RestoreRun<'_>,
@@ -448,21 +479,25 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         })
     }
 
-    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             for (line, failure) in self.lines.iter_mut().filter(|(line, _)| line.action.writes()) {
                 for mount in self.mounts.iter().filter(|mount| mount.path == line.path) {
+                    run.writes.begin(line.path.as_bytes());
                     *failure = self.kv.mount(mount).await.err().map(|error| error.to_string());
+                    if failure.is_none() {
+                        run.writes.finish(line.path.as_bytes(), WriteResult::Written);
+                    }
                 }
             }
             let write = async |one: &PlannedSecret| match one.decision.writes.is_empty() {
                 true => None,
-                false => self.write(one).await.err(),
+                false => self.write(one, &run.writes).await.err(),
             };
             let failures: Vec<_> =
                 stream::iter(&self.secrets).map(write).buffered(CALLS_AT_ONCE).collect().await;
             self.secrets.iter_mut().zip(failures).for_each(|(one, failure)| one.failure = failure);
-            config_items::apply(&self.kv, &mut self.config_items).await;
+            config_items::apply(&self.kv, &mut self.config_items, &run.writes).await;
             Ok(())
         })
     }

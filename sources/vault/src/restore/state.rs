@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use point::restore::{
-    ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep, SafetyCopy,
-    SafetyFile, TargetReport, TargetRestore,
+    ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep, ReviewedState,
+    SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 use source_http::{BackedUpSource, KEYS, ServerPlanEntry, SnapshotSource};
 
@@ -120,6 +120,21 @@ impl TargetRestore for FullVaultRestore<'_> {
             }
             Ok(all)
         })
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let mut state = match &self.start {
+            InitialVaultState::Serving(serving) if self.line.action.writes() => {
+                comparison::replaced_state(&self.past, &serving.now, &self.line.path)
+            }
+            _ => ReviewedState::default(),
+        };
+        if let (Some(secret), Some(keys)) = (&self.secret, self.keys_before())
+            && secret.action == RestoreAction::Overwrite
+        {
+            state.insert(secret.path.as_bytes(), &keys.bytes());
+        }
+        Box::pin(async { Ok(state) })
     }
 
     fn save_existing<'a>(

@@ -8,7 +8,8 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Method;
 use point::restore::{
     ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
-    RestoreRun, RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    WriteLog, WriteResult,
 };
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
@@ -215,7 +216,10 @@ impl ConsulKeysRestore<'_> {
     async fn write(
         &self,
         PlannedConsulKey { key, live, line, .. }: &PlannedConsulKey,
+        log: &WriteLog,
     ) -> Result<(), String> {
+        let path = line.path.as_bytes();
+        log.begin(path);
         let request =
             self.consul.server.request(Method::PUT, &line.path, self.consul.token.as_ref());
         let seen = live.as_ref().map_or(0, |live| live.modify_index);
@@ -225,7 +229,13 @@ impl ConsulKeysRestore<'_> {
             .bytes(key.value.to_vec())
             .send()
             .await;
-        match answer.and_then(source_http::ServerResponse::json) {
+        let answer: Result<bool, ServerError> = answer.and_then(source_http::ServerResponse::json);
+        match &answer {
+            Ok(true) => log.finish(path, WriteResult::Written),
+            Err(error) if !error.is_rejection() => {}
+            Ok(false) | Err(_) => log.finish(path, WriteResult::Unchanged),
+        }
+        match answer {
             Ok(true) => Ok(()),
             Ok(false) => Err("modified after the restore was planned; not overwritten".to_owned()),
             Err(error) => Err(error.to_string()),
@@ -273,6 +283,20 @@ impl TargetRestore for ConsulKeysRestore<'_> {
         )
     }
 
+    fn logs_writes(&self) -> bool {
+        true
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let mut state = ReviewedState::default();
+        for PlannedConsulKey { live, line, .. } in &self.keys {
+            if let (RestoreAction::Overwrite, Some(live)) = (line.action, live) {
+                state.insert(line.path.as_bytes(), &live.fingerprint());
+            }
+        }
+        Box::pin(async { Ok(state) })
+    }
+
     fn save_existing<'a>(
         &'a mut self,
         run: &'a RestoreRun<'_>,
@@ -314,10 +338,10 @@ impl TargetRestore for ConsulKeysRestore<'_> {
         })
     }
 
-    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             let write = async |one: &PlannedConsulKey| match one.line.action.writes() {
-                true => self.write(one).await.err(),
+                true => self.write(one, &run.writes).await.err(),
                 false => None,
             };
             let failures: Vec<_> = stream::iter(&self.keys)

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use http::Method;
 use point::restore::{
     ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError, RestoreRun,
-    RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 use proto_types::Code;
 use source_http::{
@@ -137,6 +137,16 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             }
             Ok(difference.into_iter().collect())
         })
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let mut state = ReviewedState::default();
+        for (path, mark) in &self.before.marks {
+            if self.line.action.writes() && self.past.marks.get(path) != Some(mark) {
+                state.insert(path, mark);
+            }
+        }
+        Box::pin(async { Ok(state) })
     }
 
     fn save_existing<'a>(
