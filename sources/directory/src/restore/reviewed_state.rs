@@ -1,10 +1,11 @@
 //! Records the state of the entries that a plan overwrites, to detect changes after a review.
 
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 
 use point::restore::{RestoreAction, ReviewedState};
 use rustix::fs::{AtFlags, FileType};
+use zeroize::Zeroizing;
 
 use super::plan::TreePlan;
 use crate::beneath::{ConfinedRoot, file_in, split};
@@ -31,7 +32,10 @@ fn describe(root: &ConfinedRoot, path: &[u8]) -> io::Result<String> {
     let attributes = match kind {
         FileType::RegularFile => {
             let mut file = file_in(&parent, name)?;
-            io::copy(&mut file, &mut content)?;
+            let mut buffer = Zeroizing::new(vec![0; 64 << 10]);
+            while let read @ 1.. = file.read(&mut buffer)? {
+                content.update(&buffer[..read]);
+            }
             attributes_of(&file).ok()
         }
         FileType::Symlink => {
