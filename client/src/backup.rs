@@ -28,7 +28,7 @@ mod tree;
 mod trust;
 mod verify;
 
-pub use self::browse::{BackupBrowser, ItemText, SearchResult};
+pub use self::browse::{BackupBrowser, ItemDiff, ItemText, SearchResult};
 pub use self::changes::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
 };

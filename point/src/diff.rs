@@ -1,8 +1,10 @@
-//! Renders the difference between two versions of a backed-up item: the line diff for plain files,
-//! and the interface through which source kinds render their own items. Performs no I/O.
+//! Renders the difference between two versions of an item, for restore previews, history and
+//! changes: the line diff for plain files, and the interface through which source kinds render
+//! their own items. Performs no I/O.
 
 pub mod field_managers;
 pub mod fields;
+pub mod long_lines;
 
 use std::time::Duration;
 
@@ -14,11 +16,8 @@ use zeroize::Zeroizing;
 
 use self::field_managers::ChangeAttribution;
 
-/// Maximum lines per change and characters per line, unless full output is requested.
+/// Maximum lines per change, unless full output is requested.
 const LINES_MAX: usize = 40;
-const CHARS_MAX: usize = 200;
-/// Characters kept from the start of a long line, and before its first difference.
-const CHARS_KEPT: usize = 60;
 const CONTEXT_LINES: usize = 2;
 /// Time limit for a diff. Very different texts are slow to diff, and get a less precise result
 /// after this.
@@ -110,8 +109,8 @@ impl RenderedChange {
         self.mark = fingerprint_lines(&[], self.lines.iter().filter(is_changed_line));
         if !is_full {
             self.more_lines = self.lines.len().saturating_sub(LINES_MAX);
-            self.lines.truncate(LINES_MAX);
-            self.lines = (0..self.lines.len()).map(|place| shortened(&self.lines, place)).collect();
+            let shown = 0..self.lines.len().min(LINES_MAX);
+            self.lines = shown.map(|at| long_lines::collapse_in_diff(&self.lines, at)).collect();
         }
         self
     }
@@ -130,32 +129,6 @@ fn fingerprint_lines<'l>(before: &[u8], lines: impl Iterator<Item = &'l String>)
     // This byte never occurs in UTF-8, so it separates the lines.
     lines.for_each(|line| _ = hasher.update(line.as_bytes()).update(&[0xff]));
     hasher.finalize().into()
-}
-
-/// Shortens a line to about 200 characters. If it replaces another line, keeps the part where they
-/// start to differ.
-fn shortened(lines: &[String], place: usize) -> String {
-    let line = &lines[place];
-    let length = line.chars().count();
-    if length <= CHARS_MAX {
-        return line.clone();
-    }
-    let other = match line.chars().next() {
-        Some('-') => lines.get(place + 1).filter(|next| next.starts_with('+')),
-        Some('+') => lines[..place].last().filter(|before| before.starts_with('-')),
-        _ => None,
-    };
-    let both = line.chars().zip(other.map_or("", String::as_str).chars()).skip(1);
-    let from = both.take_while(|(one, other)| one == other).count().saturating_sub(CHARS_KEPT);
-    let part = |from: usize, most: usize| line.chars().skip(from).take(most).collect::<String>();
-    let (text, end) = match from > CHARS_KEPT {
-        true => {
-            let rest = CHARS_MAX - CHARS_KEPT;
-            (format!("{}[...]{}", part(0, CHARS_KEPT), part(from, rest)), from + rest)
-        }
-        false => (part(0, CHARS_MAX), CHARS_MAX),
-    };
-    if end < length { text + "[...]" } else { text }
 }
 
 /// The plaintext of an item.
@@ -224,18 +197,34 @@ pub fn in_folder(item: &Item, depth: usize) -> ItemGrouping {
 }
 
 fn render_file_diff(file: &DifferingItem) -> RenderedChange {
-    let [old, new] = file.contents.each_ref().map(|bytes| text_of(bytes));
-    match old.zip(new) {
-        _ if file.is_key => RenderedChange::with_note(ContentComparison::Differs, HIDDEN),
+    match file.is_key {
+        true => RenderedChange::with_note(ContentComparison::Differs, HIDDEN),
+        false => diff_contents(&file.contents[0], &file.contents[1]),
+    }
+}
+
+/// Compares two versions of unstructured content that is not secret.
+pub fn diff_contents(old: &[u8], new: &[u8]) -> RenderedChange {
+    match text_of(old).zip(text_of(new)) {
         Some((old, new)) => RenderedChange::of(line_diff(old, new)),
         None => {
-            let sizes = sizes(file.contents.each_ref().map(|bytes| bytes.len() as u64));
-            RenderedChange::with_note(
-                ContentComparison::Differs,
-                format!("binary content differs, {sizes}"),
-            )
+            let sizes = sizes([old.len() as u64, new.len() as u64]);
+            let note = format!("binary content differs, {sizes}");
+            RenderedChange::with_note(ContentComparison::Differs, note)
         }
     }
+}
+
+/// Returns a complete unified diff for programs, or `None` unless both versions are text. With a
+/// `path`, it has the header that `patch` needs.
+pub fn unified(path: Option<&str>, old: &[u8], new: &[u8]) -> Option<String> {
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(text_of(old)?, text_of(new)?);
+    let mut unified = diff.unified_diff();
+    // A newline in the path would inject lines into the diff.
+    if let Some(path) = path.map(crate::escape::plain) {
+        unified.header(&format!("a/{path}"), &format!("b/{path}"));
+    }
+    Some(unified.to_string())
 }
 
 /// Formats an old and a new size.
@@ -319,7 +308,7 @@ mod tests {
         let lines = render_change(long("soup").as_bytes(), long("stew").as_bytes(), false).lines;
         for (line, word) in lines[1..].iter().zip(["soup", "stew"]) {
             assert!(line[2..].starts_with("name") && line.contains(word), "{line}");
-            assert!(line.chars().count() <= CHARS_MAX + 10, "{line}");
+            assert!(line.chars().count() <= long_lines::CHARS_MAX + 70, "{line}");
         }
     }
 

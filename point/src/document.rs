@@ -8,7 +8,8 @@ use bundle::Item;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::diff::{DiffContext, ItemPlaintext, text_of};
+use crate::diff::fields::diff_values;
+use crate::diff::{DiffContext, ItemPlaintext, RenderedChange, diff_contents, text_of};
 
 /// How secret values are displayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +63,36 @@ pub enum DocumentBody {
     Description(String),
     /// The reason why the content was not read.
     Unavailable(String),
+}
+
+impl DocumentBody {
+    /// Compares two versions, each `None` if the item is absent. The note of the result is set if a
+    /// version was not read.
+    pub fn diff(versions: [Option<&Self>; 2]) -> RenderedChange {
+        let [old, new] = versions.map(|body| match body {
+            Some(Self::Fields(fields)) => Some(Some(fields)),
+            Some(_) => None,
+            None => Some(None),
+        });
+        if let (Some(old), Some(new)) = (old, new) {
+            let mut lines = Vec::new();
+            diff_values("", [old, new], &mut lines);
+            return RenderedChange::of(lines);
+        }
+        let texts = versions.map(|body| match body {
+            Some(Self::Fields(fields)) => Ok(format!("{fields:#}")),
+            Some(Self::Text(text)) => Ok(text.clone()),
+            Some(Self::Description(text)) => Ok(format!("[{text}]")),
+            Some(Self::Unavailable(reason)) => Err(reason),
+            None => Ok(String::new()),
+        });
+        match texts {
+            [Ok(old), Ok(new)] => diff_contents(old.as_bytes(), new.as_bytes()),
+            [Err(reason), _] | [_, Err(reason)] => {
+                RenderedChange { note: Some(reason.clone()), ..RenderedChange::default() }
+            }
+        }
+    }
 }
 
 /// An item's content for display.

@@ -87,11 +87,11 @@ await scenario(async () => {
   await tab.see("by deployer");
   await tab.field("Old version").selectOption(backups[0]);
   await tab.press("Compare");
-  await tab.see("password: (hidden", "td.add");
+  await tab.see('+ data.password: "(hidden', ".add");
   await tab.lacks(SECRET);
   await tab.audit("history");
   await tab.press("Reveal values");
-  await tab.see(/password: hunter-teal\s*password: hunter-gold/, "tr");
+  await tab.see(/password: "hunter-teal"\s*\+ stringData.password: "hunter-gold"/, ".unified");
   await tab.press("Hide values");
   await tab.lacks(SECRET);
 

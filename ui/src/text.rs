@@ -93,7 +93,7 @@ pub(crate) const fn change(kind: &ItemChangeKind) -> &'static str {
     }
 }
 
-/// Returns the style of a line in a unified diff.
+/// Returns the style of a line in a diff.
 pub(crate) fn diff_class(line: &str) -> &'static str {
     match line.chars().next() {
         Some('+') => "add",

@@ -9,6 +9,7 @@ use point::restore::{
 };
 use proto_types::ByteCount;
 
+use crate::commands::item_args::diff_text;
 use crate::output::count;
 
 /// Maximum number of plan lines printed. `--dry-run` prints all lines.
@@ -182,10 +183,9 @@ fn is_left_different(planned: &PlannedItemView<'_>) -> bool {
 
 fn difference_lines(difference: &ItemDifference) -> String {
     let (action, path) = (action_word(difference.action), plain(&difference.path));
-    let changes = difference.changes.iter().map(String::as_str);
-    let lines = changes.chain(difference.text.iter().flat_map(|text| text.lines()));
-    let lines: String = lines.map(|line| format!("  {}\n", plain(line))).collect();
-    format!("{action} {path}\n{lines}")
+    let changes: String = difference.changes.iter().map(|it| format!("  {}\n", plain(it))).collect();
+    let rendered = difference.rendered.clone().finished(crate::output::is_wide());
+    format!("{action} {path}\n{changes}{}", diff_text(&rendered, 2, "-o wide"))
 }
 
 /// Renders item outcomes. A preview shows only problems that the plan has not already reported.

@@ -153,6 +153,7 @@ fn json_of_a_restore_keeps_its_form() {
             cause: Some("absent"),
             changes: vec!["file is made".to_owned()],
             text: None,
+            rendered: point::diff::RenderedChange::default(),
         };
         let report =
             TargetReport { items: vec![item], compared: 1, details, ..TargetReport::default() };

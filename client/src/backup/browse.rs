@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use bundle::{Item, ItemKey};
 use point::OpenedPoint;
+use point::diff::RenderedChange;
 use point::document::{DocumentBody, ItemDocument, SecretDisplay};
 use point::history::items::find;
 use point::history::pair::is_key;
@@ -45,6 +46,32 @@ pub struct ItemText {
     pub has_secrets: bool,
     /// The reason why the content was not read. The text is then empty.
     pub unavailable: Option<String>,
+}
+
+impl ItemText {
+    fn of(ItemDocument { body, has_secrets }: ItemDocument, key: &ItemKey) -> Self {
+        let path = String::from_utf8_lossy(&key.path);
+        let (text, extension, unavailable) = match body {
+            DocumentBody::Fields(fields) => (
+                serde_saphyr::to_string(&fields).unwrap_or_else(|_| format!("{fields:#}")),
+                "yaml",
+                None,
+            ),
+            DocumentBody::Text(text) => (text, path.rsplit(['.', '/']).next().unwrap_or(""), None),
+            DocumentBody::Description(text) => (format!("[{text}]"), "", None),
+            DocumentBody::Unavailable(reason) => (String::new(), "", Some(reason)),
+        };
+        Self { text, extension: extension.to_owned(), has_secrets, unavailable }
+    }
+}
+
+/// The difference between two versions of an item.
+#[derive(Debug)]
+pub struct ItemDiff {
+    /// The complete diff. It has a note instead of lines if the versions cannot be compared.
+    pub rendered: RenderedChange,
+    /// Whether either version has secret values, hidden or not.
+    pub has_secrets: bool,
 }
 
 /// The items that match a search.
@@ -129,7 +156,7 @@ impl BackupBrowser {
     /// Returns an item's content. `reveal` includes its secret values, and fails unless that is audited.
     pub async fn read(&self, id: &ItemId, reveal: bool) -> Result<ItemText> {
         let secrets = if reveal { SecretDisplay::Revealed } else { SecretDisplay::Masked };
-        self.text(self.item(id)?, false, secrets).await
+        Ok(ItemText::of(self.document(self.item(id)?, false, secrets).await?, id.key()))
     }
 
     /// Returns an item's content in two backups for a diff. It is empty where the item is absent.
@@ -139,12 +166,30 @@ impl BackupBrowser {
         id: &ItemId,
         reveal: bool,
     ) -> Result<[ItemText; 2]> {
+        let documents = Self::document_pair(backups, id, reveal).await?;
+        Ok(documents.map(|it| it.map(|it| ItemText::of(it, id.key())).unwrap_or_default()))
+    }
+
+    /// Compares an item in two backups. `reveal` is as for [`Self::read`].
+    pub async fn diff_pair(backups: [&Self; 2], id: &ItemId, reveal: bool) -> Result<ItemDiff> {
+        let documents = Self::document_pair(backups, id, reveal).await?;
+        Ok(ItemDiff {
+            rendered: DocumentBody::diff(documents.each_ref().map(|it| Some(&it.as_ref()?.body))),
+            has_secrets: documents.iter().flatten().any(|it| it.has_secrets),
+        })
+    }
+
+    async fn document_pair(
+        backups: [&Self; 2],
+        id: &ItemId,
+        reveal: bool,
+    ) -> Result<[Option<ItemDocument>; 2]> {
         let secrets = if reveal { SecretDisplay::Revealed } else { SecretDisplay::Fingerprinted };
         let items = backups.map(|backup| backup.item(id).ok());
         let is_key = items.into_iter().flatten().any(is_key);
         let read = async |side: usize| match items[side] {
-            Some(item) => backups[side].text(item, is_key, secrets).await,
-            None => Ok(ItemText::default()),
+            Some(item) => backups[side].document(item, is_key, secrets).await.map(Some),
+            None => Ok(None),
         };
         Ok(futures::try_join!(read(0), read(1))?.into())
     }
@@ -208,25 +253,18 @@ impl BackupBrowser {
         find(&self.opened.manifest().items, id.key()).ok_or_else(|| id.not_found(&self.id()))
     }
 
-    async fn text(&self, item: &Item, is_key: bool, secrets: SecretDisplay) -> Result<ItemText> {
+    async fn document(
+        &self,
+        item: &Item,
+        is_key: bool,
+        secrets: SecretDisplay,
+    ) -> Result<ItemDocument> {
         let is_key = |item: &Item| is_key || self.newest_keys.contains(&item.key);
-        let ItemDocument { body, has_secrets } =
-            documents::read(&self.opened, &[item], &is_key, secrets).await?.remove(0);
-        if has_secrets && secrets == SecretDisplay::Revealed {
+        let document = documents::read(&self.opened, &[item], &is_key, secrets).await?.remove(0);
+        if document.has_secrets && secrets == SecretDisplay::Revealed {
             self.record_reveal().await?;
         }
-        let path = String::from_utf8_lossy(&item.key.path);
-        let (text, extension, unavailable) = match body {
-            DocumentBody::Fields(fields) => (
-                serde_saphyr::to_string(&fields).unwrap_or_else(|_| format!("{fields:#}")),
-                "yaml",
-                None,
-            ),
-            DocumentBody::Text(text) => (text, path.rsplit(['.', '/']).next().unwrap_or(""), None),
-            DocumentBody::Description(text) => (format!("[{text}]"), "", None),
-            DocumentBody::Unavailable(reason) => (String::new(), "", Some(reason)),
-        };
-        Ok(ItemText { text, extension: extension.to_owned(), has_secrets, unavailable })
+        Ok(document)
     }
 
     async fn record_reveal(&self) -> Result<()> {

@@ -3,6 +3,8 @@
 
 use serde::Serialize;
 
+use crate::diff::RenderedChange;
+
 /// How to handle an item that already exists at the target with different content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ConflictPolicy {
@@ -170,8 +172,10 @@ pub struct ItemDifference {
     pub cause: Option<&'static str>,
     /// One sentence for each change that has no line diff.
     pub changes: Vec<String>,
-    /// A unified diff from the current content to the restored content.
+    /// A unified diff from the current content to the restored content, for programs.
     pub text: Option<String>,
+    /// The same change for display. Call [`RenderedChange::finished`] to collapse it.
+    pub rendered: RenderedChange,
 }
 
 /// A link that is restored without its target, although the backup contains the target.

@@ -1,6 +1,7 @@
 //! Restore plan entries, report entries and error conversions that the Vault, Consul and NeuVector
 //! restore targets share.
 
+use point::diff::RenderedChange;
 use point::restore::{
     ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView,
     RestoreAction, RestoreError,
@@ -64,6 +65,7 @@ impl ServerPlanEntry {
             cause: None,
             changes: self.changes.clone(),
             text: None,
+            rendered: RenderedChange::default(),
         })
     }
 

@@ -57,15 +57,7 @@ fn render_diff(differing: &DifferingItem) -> RenderedChange {
     let has_other_status = old["status"] != new["status"];
     rollout::remove_recorded(&mut old);
     rollout::remove_recorded(&mut new);
-    let mut lines = Vec::new();
-    for (field, values) in fields_of([Some(&old), Some(&new)]).unwrap_or_default() {
-        let path = child_path("", field);
-        match open {
-            _ if field == "metadata" => diff_metadata(values, open.is_some(), &mut lines),
-            Some(open) if !open.contains(&field) => hide(&path, values, &mut lines),
-            _ => diff_values(&path, values, &mut lines),
-        }
-    }
+    let lines = diff_fields([&old, &new], open);
     match lines.is_empty() {
         false => {
             let records = [&**old_field_managers, &*item.field_managers];
@@ -87,6 +79,20 @@ fn render_diff(differing: &DifferingItem) -> RenderedChange {
             "same fields, different serialization",
         ),
     }
+}
+
+/// Returns the diff lines of two versions of an object. `public` is the result of [`public_fields`].
+pub(super) fn diff_fields(objects: [&Value; 2], public: Option<&[&str]>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (field, values) in fields_of(objects.map(Some)).unwrap_or_default() {
+        let path = child_path("", field);
+        match public {
+            _ if field == "metadata" => diff_metadata(values, public.is_some(), &mut lines),
+            Some(public) if !public.contains(&field) => hide(&path, values, &mut lines),
+            _ => diff_values(&path, values, &mut lines),
+        }
+    }
+    lines
 }
 
 /// Removes the fields that controllers change without any user action.

@@ -3,6 +3,7 @@
 use askama::Template;
 use client::backup::{BackupBrowser, BackupRef, ItemId, ItemText, PointView, TreeEntry};
 use client::{Error, Observer, Result};
+use point::diff::long_lines::collapse;
 use point::point_store::PointSelector;
 use proto_types::Code;
 
@@ -15,6 +16,8 @@ use crate::{restore_form, text};
 
 const ROWS_PER_PAGE: usize = 100;
 const LINES_PER_PAGE: usize = 1000;
+/// Longer lines, such as base64 data, are collapsed.
+const LINE_BYTES_MAX: usize = 1000;
 /// Maximum number of a folder's children in the tree. The folder's own page lists all of them.
 const TREE_CHILDREN_MAX: usize = 40;
 /// Limits recursion. Deeper folders are reached through their parent's page.
@@ -46,6 +49,8 @@ struct Contents {
 struct ItemPane {
     content: ItemText,
     lines: Vec<CodeLine>,
+    /// The URL that shows the long lines in full, if any is collapsed.
+    full_url: Option<String>,
     history_url: String,
 }
 
@@ -203,8 +208,15 @@ async fn contents(
         let content = browser.read(&id, request.is_post).await?;
         let lines: Vec<&str> = content.text.lines().collect();
         let (lines, pager) = request.paginate(&lines, LINES_PER_PAGE);
-        let lines = highlight(lines, pager.first, &content.extension);
-        let item = Some(ItemPane { content, lines, history_url: history::url(cluster, &id) });
+        let is_long = |line: &str| line.len() > LINE_BYTES_MAX && !query.has("full");
+        let full_url = lines.iter().any(|line| is_long(line));
+        let full_url = full_url.then(|| query.clone().with("full", 1).url(page));
+        let shown = |line: &&str| if is_long(line) { collapse(line) } else { (*line).to_owned() };
+        let lines: Vec<String> = lines.iter().map(shown).collect();
+        let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
+        let lines = highlight(&lines, pager.first, &content.extension);
+        let history_url = history::url(cluster, &id);
+        let item = Some(ItemPane { content, lines, full_url, history_url });
         let restore_url = Some(restore_url(browser.item_restore_args(&id)?));
         return Ok(Contents { heading: name, item, pager, restore_url, ..contents });
     }

@@ -1,17 +1,16 @@
-//! The versions of one item, and a side-by-side diff of any two.
+//! The versions of one item, and a diff of any two.
 
 use askama::Template;
-use client::backup::{BackupBrowser, ItemId, ItemText, ItemVersionView, gaps_note};
+use client::backup::{BackupBrowser, ItemDiff, ItemId, ItemVersionView, gaps_note};
 use client::{Error, Observer, Result};
+use point::diff::RenderedChange;
 
-use crate::code_view::{DiffRow, side_by_side};
 use crate::layout::Reply;
 use crate::params::{Pager, Params};
 use crate::request::PageRequest;
 use crate::{restore_form, text};
 
 const VERSIONS_PER_PAGE: usize = 25;
-const DIFF_ROWS_MAX: usize = 2000;
 
 #[derive(Template)]
 #[template(path = "history.html")]
@@ -31,20 +30,14 @@ struct HistoryPage<'a> {
 struct Comparison<'a> {
     old: &'a str,
     new: &'a str,
-    texts: [ItemText; 2],
-    rows: Vec<DiffRow>,
+    diff: RenderedChange,
+    has_secrets: bool,
+    is_collapsed: bool,
 }
 
 /// Returns the URL of an item's history.
 pub(super) fn url(cluster: &str, id: &ItemId) -> String {
     Params::default().with("item", id).url(&format!("/clusters/{cluster}/history"))
-}
-
-impl Comparison<'_> {
-    /// Returns the reason why one of the versions was not read.
-    fn unavailable(&self) -> Option<&str> {
-        self.texts.iter().find_map(|text| text.unavailable.as_deref())
-    }
 }
 
 impl HistoryPage<'_> {
@@ -74,9 +67,11 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let comparison = match request.query.text("old").or(previous.map(|it| &*it.first_point)) {
         Some(old) => {
             let backups = futures::join!(request.browse(old), request.browse(new));
-            let texts =
-                BackupBrowser::read_pair([&*backups.0?, &*backups.1?], id, request.is_post).await?;
-            Some(Comparison { old, new, rows: side_by_side(&texts[0].text, &texts[1].text), texts })
+            let ItemDiff { rendered, has_secrets } =
+                BackupBrowser::diff_pair([&*backups.0?, &*backups.1?], id, request.is_post).await?;
+            let diff = rendered.clone().finished(request.query.has("full"));
+            let is_collapsed = diff.lines != rendered.lines;
+            Some(Comparison { old, new, diff, has_secrets, is_collapsed })
         }
         None => None,
     };

@@ -3,6 +3,7 @@
 use askama::Template;
 use client::restore::{RestoreSummary, TargetSummary};
 use client::{Result, shell};
+use point::diff::RenderedChange;
 use point::restore::{ItemOutcome, RestoreAction, SafetyCopy};
 
 use crate::activity::ActivitySnapshot;
@@ -13,7 +14,6 @@ use crate::restore_jobs::RestoreJob;
 use crate::text;
 
 const ITEMS_PER_PAGE: usize = 50;
-const DIFF_LINES_MAX: usize = 200;
 
 #[derive(Template)]
 #[template(path = "restore_job.html")]
@@ -38,7 +38,7 @@ struct ItemRow<'a> {
     status: &'static str,
     path: &'a str,
     note: String,
-    diff: &'a str,
+    diff: RenderedChange,
 }
 
 /// Returns the items of a plan or a result, those that need attention first.
@@ -55,10 +55,8 @@ fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
         };
         let mut notes = [std::slice::from_ref(&item.reason), &item.changes].concat();
         notes.dedup();
-        let (note, diff) = (notes.join("; "), item.text.as_deref().unwrap_or(""));
-        // The row already names the file.
-        let diff =
-            diff.strip_prefix("--- ").and_then(|it| it.splitn(3, '\n').nth(2)).unwrap_or(diff);
+        notes.extend(item.rendered.note.clone());
+        let (note, diff) = (notes.join("; "), item.rendered.clone().finished(false));
         ItemRow { tone: text::tone(status), status, path: &item.path, note, diff }
     });
     let reported = target.report.iter().flat_map(|report| &report.items).map(|item| {
@@ -72,7 +70,7 @@ fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
             ItemOutcome::NotEqual => ("bad", "not equal"),
             ItemOutcome::NotCompared => ("bad", "unchecked"),
         };
-        ItemRow { tone, status, path: &item.path, note: item.note.clone(), diff: "" }
+        ItemRow { tone, status, path: &item.path, note: item.note.clone(), diff: RenderedChange::default() }
     });
     let mut rows: Vec<_> = planned.chain(reported).collect();
     rows.sort_by_key(|row| {

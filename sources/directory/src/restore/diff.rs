@@ -5,15 +5,14 @@ use std::collections::HashMap;
 use std::io::Read;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use bundle::{Item, ItemKind};
+use point::diff::{RenderedChange, diff_contents, unified};
 use point::history::pair::is_key;
 use point::opened::OpenedPoint;
 use point::point_store::coalesce;
 use point::restore::{ItemDifference, RestoreAction, RestoreError};
 use point::secret_objects::is_secret_object;
-use similar::TextDiff;
 use zeroize::Zeroizing;
 
 use super::DirectoryError;
@@ -25,9 +24,6 @@ use crate::beneath::ConfinedRoot;
 
 /// Maximum size of a file that is shown as a line diff.
 const TEXT_BYTES_MAX: u64 = 256 << 10;
-/// Time limit for one diff. Very dissimilar texts are slow to diff, so the result is approximated
-/// after this time.
-const DIFF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum total size of all files shown as line diffs.
 const TOTAL_TEXT_BYTES_MAX: u64 = 32 << 20;
 
@@ -166,12 +162,20 @@ fn describe(
             .map_err(|error| error.source)?;
         changes.extend(found);
     }
+    let is_changed = planned.reason == ActionReason::ContentDiffers;
+    let mut rendered = RenderedChange::default();
+    if is_changed && item.kind.is_bytes() && !is_secret(item) {
+        rendered.note = Some("no line diff: the content is too large, or may be secret".to_owned());
+    }
     if let Some(new) = new {
         let old = match (planned.reason, root) {
             (ActionReason::ContentDiffers, Some(root)) => read_small(root, &planned.path)?,
             _ => Some(Zeroizing::new(Vec::new())),
         };
-        text = old.and_then(|old| unified(&path, &old, new));
+        text = old.as_ref().and_then(|old| unified(Some(&path), old, new));
+        if let Some(old) = old.filter(|_| is_changed || text.is_some()) {
+            rendered = diff_contents(&old, new);
+        }
     }
     Ok(ItemDifference {
         path,
@@ -180,6 +184,7 @@ fn describe(
         cause: Some(planned.reason.machine_name()),
         changes,
         text,
+        rendered,
     })
 }
 
@@ -189,14 +194,4 @@ fn read_small(root: &ConfinedRoot, path: &[u8]) -> std::io::Result<Option<Zeroiz
     let mut bytes = Zeroizing::new(Vec::new());
     file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     Ok((bytes.len() as u64 <= TEXT_BYTES_MAX).then_some(bytes))
-}
-
-/// Returns a unified diff if both inputs are text.
-fn unified(path: &str, old: &[u8], new: &[u8]) -> Option<String> {
-    let text = |bytes| std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let (old, new) = (text(old)?, text(new)?);
-    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
-    // A newline in the path would inject lines into the diff.
-    let path = point::escape::plain(path);
-    Some(diff.unified_diff().header(&format!("a/{path}"), &format!("b/{path}")).to_string())
 }

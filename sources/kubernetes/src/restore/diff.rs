@@ -1,14 +1,14 @@
-//! Renders line diffs of the objects that a restore would change. The values of Secrets, and of
+//! Describes the objects that a restore would change. The values of Secrets, and of
 //! objects stored in the key bundle, are never shown.
 
+use point::diff::{RenderedChange, unified};
 use point::document::SecretDisplay::Fingerprinted;
 use point::restore::{ItemDifference, RestoreAction};
 use serde_json::Value;
-use similar::TextDiff;
 
 use super::plan::{KubePlan, PlannedObject};
 use crate::document::hide_values;
-use crate::object_diff::public_fields;
+use crate::object_diff::{diff_fields, public_fields};
 
 /// Describes every planned object that differs from the backup.
 pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
@@ -17,19 +17,21 @@ pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
 }
 
 fn describe(object: &PlannedObject) -> ItemDifference {
-    let shown = |bytes: &[u8]| {
-        let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
-        if let Some(public) = public_fields(&object.name, object.key) {
-            hide_values(&mut value, public, Fingerprinted);
-        }
-        serde_json::to_string_pretty(&value).unwrap_or_default() + "\n"
-    };
+    let public = public_fields(&object.name, object.key);
+    let parsed = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     // For an object that does not exist, show the effect of the transforms.
     let before =
         object.live.as_ref().map(|live| &live.bytes).or(object.adapted.untransformed.as_deref());
-    let text = before.map(|before| {
-        let (there, wanted) = (shown(before), shown(&object.bytes));
-        TextDiff::from_lines(&there, &wanted).unified_diff().context_radius(3).to_string()
+    let versions = before.map(|before| [parsed(before), parsed(&object.bytes)]);
+    let lines = versions.as_ref().map(|versions| diff_fields(versions.each_ref(), public));
+    let text = versions.and_then(|versions| {
+        let [live, wanted] = versions.map(|mut value| {
+            if let Some(public) = public {
+                hide_values(&mut value, public, Fingerprinted);
+            }
+            format!("{value:#}\n")
+        });
+        unified(None, live.as_bytes(), wanted.as_bytes())
     });
     ItemDifference {
         path: object.path.clone(),
@@ -38,6 +40,7 @@ fn describe(object: &PlannedObject) -> ItemDifference {
         cause: None,
         changes: Vec::new(),
         text: text.filter(|text| !text.is_empty()),
+        rendered: RenderedChange::of(lines.unwrap_or_default()),
     }
 }
 
