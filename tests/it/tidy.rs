@@ -301,6 +301,22 @@ fn tidy_source_kinds_stay_in_their_modules() {
     );
 }
 
+/// Dropping a store releases its read lease on every path. A release by hand misses some.
+#[test]
+fn tidy_read_leases_are_not_released_by_hand() {
+    let allowed = [
+        "point/src/point_store/lease.rs",
+        // These must wait for the release: before a rewrap, before an exit, and for the SDK.
+        "point/src/rewrap.rs",
+        "client/src/read_leases.rs",
+        "client/src/backup/browse.rs",
+    ];
+    for (shown, text) in workspace_sources() {
+        let is_manual = text.contains(concat!("release_and", "_wait"));
+        assert!(!is_manual || allowed.contains(&shown.as_str()), "{shown}: drop the store instead");
+    }
+}
+
 #[test]
 fn tidy_no_banned_macros_in_product_code() {
     let banned = [

@@ -376,6 +376,24 @@ async fn a_reader_renews_its_lease_until_it_is_dropped() {
 }
 
 #[tests::simulated]
+async fn a_cancelled_reader_releases_its_lease() {
+    let mut story = AgentFixture::with_keys(&[]).await;
+    tree::write(&story.source(), "file", b"content");
+    story.backup().await;
+    // Cancel the reader when its request for the lease is on the way.
+    let requested = Arc::new(tokio::sync::Notify::new());
+    let notify = requested.clone();
+    story.proxy.rewrite("OpenReadLease", move |_: &mut v1::OpenReadLeaseResponse| notify.notify_one());
+    tokio::select! {
+        biased;
+        () = requested.notified() => {}
+        _ = story.store(PointSelector::Newest) => panic!("the reader was not cancelled"),
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(story.take_calls().contains_key("EndReadLease"));
+}
+
+#[tests::simulated]
 async fn invariant_k3_agent_detects_lost_acknowledged_backups() {
     let mut story = AgentFixture::with_keys(&[]).await;
     let (data, old_data) =
