@@ -112,7 +112,7 @@ pub struct RestoreArgs {
     /// Restore into this directory, creating it if needed
     #[arg(long, value_name = "DIR", help_heading = "Directory")]
     pub to: Option<PathBuf>,
-    /// Write only Kubernetes objects, as manifests for `kubectl apply -R -f`
+    /// Write only Kubernetes objects, as manifests, and print the kubectl command that applies them
     #[arg(long, value_parser = ["yaml"], ignore_case = true, requires = "to", conflicts_with_all = ["diff", "to_kubernetes"], help_heading = "Directory")]
     format: Option<String>,
     /// Also write Secrets as manifests. They are not encrypted

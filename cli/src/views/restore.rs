@@ -183,7 +183,8 @@ fn is_left_different(planned: &PlannedItemView<'_>) -> bool {
 
 fn difference_lines(difference: &ItemDifference) -> String {
     let (action, path) = (action_word(difference.action), plain(&difference.path));
-    let changes: String = difference.changes.iter().map(|it| format!("  {}\n", plain(it))).collect();
+    let changes: String =
+        difference.changes.iter().map(|it| format!("  {}\n", plain(it))).collect();
     let rendered = difference.rendered.clone().finished(crate::output::is_wide());
     format!("{action} {path}\n{changes}{}", diff_text(&rendered, 2, "-o wide"))
 }

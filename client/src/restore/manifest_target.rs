@@ -1,6 +1,6 @@
 //! A restore target that writes Kubernetes objects to a directory as YAML manifests.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use bundle::Item;
@@ -10,9 +10,10 @@ use point::restore::{
     TargetRestore, TerminatingItem,
 };
 use source_directory::restore::DirectoryTarget;
-use source_kubernetes::ManifestFiles;
+use source_kubernetes::{KubectlStep, ManifestFiles};
 
 use crate::backup::targets::object_name;
+use crate::shell;
 
 /// A directory of manifests. A value can plan only one restore.
 pub struct ManifestTarget {
@@ -46,7 +47,7 @@ impl RestoreTarget for ManifestTarget {
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let ManifestFiles { files: manifests, warnings, terminating } =
+            let ManifestFiles { files: manifests, warnings, terminating, commands } =
                 source_kubernetes::to_manifests(point, &request.choice, self.include_secrets)
                     .await?;
             let request = RestoreOptions { choice: RestoreItemSelection::default(), ..request };
@@ -55,6 +56,8 @@ impl RestoreTarget for ManifestTarget {
                 .plan_files(self.manifests.get_or_init(|| manifests), &request)
                 .await?;
             (files.warnings, files.skipped_terminating) = (warnings, terminating);
+            files.next_commands =
+                commands.iter().map(|steps| command_line(&self.directory.to, steps)).collect();
             Ok(Box::new(files) as Box<dyn TargetRestore>)
         })
     }
@@ -66,4 +69,22 @@ impl RestoreTarget for ManifestTarget {
     ) -> RestoreStep<'a, Vec<TerminatingItem>> {
         Box::pin(source_kubernetes::restore::terminating_items(point, selected))
     }
+}
+
+/// Returns one shell command that runs the steps on the manifests in `root`, and stops if one fails.
+fn command_line(root: &Path, steps: &[KubectlStep]) -> String {
+    let file_flag = |directory: &String| {
+        let path = if directory.is_empty() { root.to_owned() } else { root.join(directory) };
+        let path = match path.to_string_lossy() {
+            // kubectl parses the flag's value as CSV.
+            path if path.contains([',', '"']) => format!("\"{}\"", path.replace('"', "\"\"")),
+            path => path.into_owned(),
+        };
+        format!(" -f {}", shell::quoted(&path))
+    };
+    let command = |step: &KubectlStep| {
+        let files: String = step.directories.iter().map(file_flag).collect();
+        format!("kubectl {} -R{files}", step.arguments)
+    };
+    steps.iter().map(command).collect::<Vec<_>>().join(" && ")
 }

@@ -71,7 +71,8 @@ mod tests {
         let line = |sign: char, at: usize, word: &str| {
             format!("{sign} {}{word}{}", "x".repeat(at), "x".repeat(900))
         };
-        let cases = [('-', 300, "soup"), ('-', 700, "fish"), ('+', 300, "STEW"), ('+', 700, "MEAT")];
+        let cases =
+            [('-', 300, "soup"), ('-', 700, "fish"), ('+', 300, "STEW"), ('+', 700, "MEAT")];
         let lines = cases.map(|(sign, at, word)| line(sign, at, word));
         for (index, (.., word)) in cases.into_iter().enumerate() {
             let shown = collapse_in_diff(&lines, index);

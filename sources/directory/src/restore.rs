@@ -138,6 +138,7 @@ impl DirectoryTarget {
             bytes_written: 0,
             warnings: Vec::new(),
             skipped_terminating: Vec::new(),
+            next_commands: Vec::new(),
         })
     }
 }
@@ -174,6 +175,8 @@ pub struct DirectoryRestore<'p> {
     pub warnings: Vec<String>,
     /// The selected items that the caller omitted because they were being deleted.
     pub skipped_terminating: Vec<String>,
+    /// The shell commands that put the restored files to use.
+    pub next_commands: Vec<String>,
 }
 
 impl DirectoryRestore<'_> {
@@ -273,6 +276,7 @@ impl DirectoryRestore<'_> {
         });
         (report.compared, report.items) = compared.await??;
         report.bytes_written = self.bytes_written;
+        report::add_next_commands(&mut report, &self.next_commands);
         Ok(report)
     }
 }

@@ -158,12 +158,7 @@ impl HelmRecord {
 }
 
 fn parse_manifest(manifest: &str) -> Option<Vec<Value>> {
-    let options = serde_saphyr::options! {
-        legacy_octal_numbers: true,
-        // Charts often emit a label twice, which Helm accepts.
-        duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
-    };
-    let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(manifest, options).ok()?;
+    let documents = yaml_file::parse_documents(manifest)?;
     let objects = documents.into_iter().flat_map(|document| match document.get("items") {
         Some(items) if text(&document["kind"]).ends_with("List") => elements(items).to_vec(),
         _ => vec![document],

@@ -79,7 +79,7 @@ pub use config::{KubernetesConfig, connection_of};
 pub use filter::ObjectFilter;
 pub use kinds::{ServedKind, ServedKinds};
 pub use kubeconfig::{KubeContext, list_contexts};
-pub use manifests::{ManifestFiles, to_manifests};
+pub use manifests::{KubectlStep, ManifestFiles, to_manifests};
 pub use monitored_controller::{AutoRestore, MonitoredController, ObjectPresence};
 pub use name::{KindName, ObjectName};
 pub use name_matching::is_category;

@@ -56,6 +56,8 @@ use point::restore::{
 use proto_types::Code;
 use serde_json::Value;
 
+pub(crate) use self::dependencies::collect_references;
+pub(crate) use self::tokens::remove_generated_keys;
 use super::CLUSTER_ITEM;
 use super::api::ApiFailure;
 use crate::{KubeConnection, OperatorRules, RestoreTransforms};

@@ -1,12 +1,17 @@
 //! Reads and writes YAML in the dialect of Kubernetes tools, with line numbers in errors.
 
+mod documents;
+mod writer;
+
 use std::fmt::Display;
 use std::path::Path;
 
 use proto::input_file::InputLimit;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use serde_saphyr::Spanned;
+
+pub(crate) use self::documents::parse_documents;
+pub(crate) use self::writer::{format, needs_escape};
 
 /// A YAML file cannot be read or is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -30,11 +35,4 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, YamlFileError>
     let options = serde_saphyr::options! { legacy_octal_numbers: true, with_snippet: false };
     serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| YamlFileError(error.to_string()))
-}
-
-/// Formats an object as YAML. Falls back to JSON syntax if the text would not parse to the same value.
-pub(crate) fn format(object: &Value) -> String {
-    let text = serde_saphyr::to_string(object).ok();
-    let text = text.filter(|text| parse::<Value>(text).is_ok_and(|parsed| parsed == *object));
-    text.unwrap_or_else(|| format!("{object:#}\n"))
 }

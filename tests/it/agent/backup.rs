@@ -383,7 +383,9 @@ async fn a_cancelled_reader_releases_its_lease() {
     // Cancel the reader when its request for the lease is on the way.
     let requested = Arc::new(tokio::sync::Notify::new());
     let notify = requested.clone();
-    story.proxy.rewrite("OpenReadLease", move |_: &mut v1::OpenReadLeaseResponse| notify.notify_one());
+    story
+        .proxy
+        .rewrite("OpenReadLease", move |_: &mut v1::OpenReadLeaseResponse| notify.notify_one());
     tokio::select! {
         biased;
         () = requested.notified() => {}

@@ -50,5 +50,9 @@ async fn kubernetes_large_values_are_collapsed_in_every_diff() {
     }
     // The JSON keeps the complete unified diff.
     let json = agent.cli.json(&preview).await;
-    assert!(json["diff"][0]["text"].as_str().is_some_and(|it| it.starts_with("@@ -") && it.len() > 800_000));
+    assert!(
+        json["diff"][0]["text"]
+            .as_str()
+            .is_some_and(|it| it.starts_with("@@ -") && it.len() > 800_000)
+    );
 }

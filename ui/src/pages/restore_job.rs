@@ -70,7 +70,13 @@ fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
             ItemOutcome::NotEqual => ("bad", "not equal"),
             ItemOutcome::NotCompared => ("bad", "unchecked"),
         };
-        ItemRow { tone, status, path: &item.path, note: item.note.clone(), diff: RenderedChange::default() }
+        ItemRow {
+            tone,
+            status,
+            path: &item.path,
+            note: item.note.clone(),
+            diff: RenderedChange::default(),
+        }
     });
     let mut rows: Vec<_> = planned.chain(reported).collect();
     rows.sort_by_key(|row| {

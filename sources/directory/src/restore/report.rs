@@ -62,6 +62,14 @@ pub(super) fn initial_report(unapplied_by_path: &UnappliedByPath, owners: bool) 
     TargetReport { details, notes, ..TargetReport::default() }
 }
 
+/// Adds the commands that the user runs on the restored files, if there are any.
+pub(super) fn add_next_commands(report: &mut TargetReport, commands: &[String]) {
+    if !commands.is_empty() {
+        report.notes.extend(commands.iter().map(|it| format!("to apply the files, run `{it}`")));
+        report.details.insert("next_commands".to_owned(), json!(commands));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::write_records::UnappliedAttributes;

@@ -57,7 +57,7 @@ pub(super) fn cluster_dependencies(
 
 /// Collects the classes and ClusterRoles that an object references at any depth, because custom
 /// resources can embed Pod templates.
-fn collect_references(value: &Value, found: &mut HashSet<ObjectName>) {
+pub(crate) fn collect_references(value: &Value, found: &mut HashSet<ObjectName>) {
     let mut add = |group: &str, kind: &str, name: &Value| {
         let name = name.as_str().filter(|name| !name.is_empty());
         found.extend(name.map(|name| ObjectName {

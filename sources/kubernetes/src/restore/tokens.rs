@@ -70,7 +70,7 @@ async fn is_token_invalid(
 }
 
 /// Removes the cluster-generated data keys.
-pub(super) fn remove_generated_keys(secret: &mut Value) {
+pub(crate) fn remove_generated_keys(secret: &mut Value) {
     let Some(object) = secret.as_object_mut() else { return };
     let Some(data) = object.get_mut("data").and_then(Value::as_object_mut) else { return };
     GENERATED_KEYS.iter().for_each(|field| drop(data.remove(*field)));
