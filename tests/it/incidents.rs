@@ -3,6 +3,7 @@
 mod cluster_lost;
 pub(crate) mod installation;
 mod kubectl;
+mod migration;
 mod operators;
 mod outage;
 mod ransomware;

@@ -27,6 +27,7 @@ mod runs;
 pub(crate) mod shell;
 mod storage_version;
 mod store_secret;
+mod strategic_patches;
 mod subset;
 mod transforms;
 mod volume_changes;

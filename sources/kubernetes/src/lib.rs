@@ -92,7 +92,7 @@ pub use secret::{AgentSecret, Data as SecretData};
 pub use select::KubeSelectionPolicy;
 pub use source::KubernetesSource;
 pub use source_kind::KIND;
-pub use transform::RestoreTransforms;
+pub use transform::{RestoreTransforms, strategic_merge_patch};
 pub use yaml_file::YamlFileError;
 
 /// Path of the item that identifies the source's cluster. All other items are Kubernetes objects.

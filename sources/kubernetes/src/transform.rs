@@ -1,6 +1,9 @@
 //! Changes objects during a restore: storage classes, image registries and resource modifiers.
 
+mod image_reference;
+mod mappings;
 mod modifiers;
+mod schema;
 mod strategic_merge;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,13 +12,14 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 
+use self::mappings::NameMappings;
 use self::modifiers::ResourceModifier;
-use crate::json_fields;
-use crate::name::ObjectName;
+pub(crate) use self::schema::Schema;
+use crate::name::{KindName, ObjectName};
+use crate::operator_rules::OperatorRule;
 use crate::yaml_file::{self, YamlFileError};
+use crate::{decide, json_fields};
 
-const STORAGE_CLASS_FIELDS: [&str; 3] =
-    ["storageClassName", "storageClass", "volume.beta.kubernetes.io/storage-class"];
 /// The fields that identify an object.
 pub(crate) const IDENTITY_FIELDS: [&str; 4] =
     ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace"];
@@ -23,9 +27,16 @@ pub(crate) const IDENTITY_FIELDS: [&str; 4] =
 /// The changes that the user requested for a restore.
 #[derive(Debug, Clone, Default)]
 pub struct RestoreTransforms {
-    storage_classes: BTreeMap<String, String>,
-    image_prefixes: BTreeMap<String, String>,
+    mappings: NameMappings,
     modifiers: Vec<ResourceModifier>,
+}
+
+/// The effects of the transforms on one object.
+#[derive(Default)]
+pub(crate) struct TransformOutcome {
+    /// The names of the transforms that matched it.
+    pub applied: BTreeSet<String>,
+    pub warnings: BTreeSet<String>,
 }
 
 impl RestoreTransforms {
@@ -34,7 +45,7 @@ impl RestoreTransforms {
         storage_classes: BTreeMap<String, String>,
         image_prefixes: BTreeMap<String, String>,
     ) -> Self {
-        Self { storage_classes, image_prefixes, modifiers: Vec::new() }
+        Self { mappings: NameMappings { storage_classes, image_prefixes }, modifiers: Vec::new() }
     }
 
     /// Adds the rules of a file in Velero's resource modifier format.
@@ -45,46 +56,50 @@ impl RestoreTransforms {
 
     /// Returns the display names of all transforms.
     pub(crate) fn names(&self) -> impl Iterator<Item = String> {
-        let mappings = self
-            .storage_classes
-            .iter()
-            .map(class_flag)
-            .chain(self.image_prefixes.iter().map(image_flag));
-        mappings.chain(self.modifiers.iter().map(|it| it.name.clone()))
+        self.mappings.names().chain(self.modifiers.iter().map(|it| it.name.clone()))
     }
 
-    /// Returns whether [`Self::apply`] may need the OpenAPI document of this resource.
+    pub(crate) fn maps_storage_classes(&self) -> bool {
+        !self.mappings.storage_classes.is_empty()
+    }
+
+    /// Returns the classes that an object was mapped to, given the transforms that matched it.
+    pub(crate) fn new_classes(&self, applied: &BTreeSet<String>) -> Vec<&String> {
+        let classes = self.mappings.storage_classes.iter();
+        classes.filter(|it| applied.contains(&mappings::class_flag(*it))).map(|it| it.1).collect()
+    }
+
+    /// Returns whether [`Self::apply`] may need the schema of this resource.
     pub(crate) fn needs_schema(&self, resource: &str) -> bool {
-        self.modifiers.iter().any(|it| it.is_strategic() && it.matches_resource(resource))
+        self.modifiers.iter().any(|it| it.matches_resource(resource))
     }
 
-    /// Transforms an object, and returns the names of the transforms that matched it. `resource` has
-    /// the form `deployments.apps`.
+    /// Transforms an object. `resource` has the form `deployments.apps`, and `rules` are the
+    /// operator rules that match the object.
     pub(crate) fn apply(
         &self,
         name: &ObjectName,
         resource: &str,
-        openapi: &Value,
+        schema: Option<Schema<'_>>,
+        rules: &[&OperatorRule],
         object: &mut Value,
-    ) -> Result<BTreeSet<String>, String> {
-        let mut applied = BTreeSet::new();
-        let has_free_keys =
-            ["ConfigMap", "Secret", "CustomResourceDefinition"].contains(&&*name.kind.kind);
-        if !has_free_keys {
-            self.map_names(object, &mut applied);
-        }
+    ) -> Result<TransformOutcome, String> {
+        let mut outcome = TransformOutcome::default();
+        let unmapped = self.mappings.apply(&name.kind, rules, object, &mut outcome);
         // As in Velero, conditions do not see the results of earlier modifiers.
         let matching: Vec<_> =
             self.modifiers.iter().filter(|it| it.matches(name, resource, object)).collect();
         let identity = |object: &Value| IDENTITY_FIELDS.map(|it| object.pointer(it).cloned());
+        let strategies = schema.filter(|_| !decide::is_extension_kind(&name.kind));
         for modifier in matching {
             let failed =
                 |problem: &str| format!("cannot apply {} to {name}: {problem}", modifier.name);
-            let (before, has_spec) = (identity(object), object["spec"].is_object());
-            if modifier.apply(object, openapi).map_err(|problem| failed(&problem))? {
-                applied.insert(modifier.name.clone());
+            let (before, has_spec) = (object.clone(), object["spec"].is_object());
+            if !modifier.apply(object, strategies).map_err(|problem| failed(&problem))? {
+                continue;
             }
-            if identity(object) != before {
+            outcome.applied.insert(modifier.name.clone());
+            if identity(object) != identity(&before) {
                 return Err(failed(
                     "a patch cannot change the apiVersion, kind, name or namespace",
                 ));
@@ -92,63 +107,53 @@ impl RestoreTransforms {
             if has_spec && object.get("spec").is_some_and(|it| !it.is_object()) {
                 return Err(failed("the spec must remain an object"));
             }
+            if let Some(schema) = schema {
+                check_fields(&before, object, schema).map_err(|problem| failed(&problem))?;
+            } else {
+                outcome.warnings.insert(format!(
+                    "the fields that {} sets are not checked, because the schema of this kind is unavailable",
+                    modifier.name
+                ));
+            }
             json_fields::remove_empty_metadata(object);
         }
         if name.kind.is("", "Secret") {
             encode_string_data(object);
         }
-        Ok(applied)
-    }
-
-    fn map_names(&self, object: &mut Value, applied: &mut BTreeSet<String>) {
-        json_fields::for_each_string(object, "", &mut |key, text| {
-            let mapped = match key {
-                // Reverse order finds the longest prefix first.
-                "image" | "imageName" => self
-                    .image_prefixes
-                    .iter()
-                    .rev()
-                    .find_map(|it| Some((image_flag(it), map_image(text, it.0, it.1)?))),
-                _ if STORAGE_CLASS_FIELDS.contains(&key) => self
-                    .storage_classes
-                    .get_key_value(text)
-                    .map(|it| (class_flag(it), it.1.clone())),
-                _ => None,
-            };
-            if let Some((flag, mapped)) = mapped {
-                applied.insert(flag);
-                *text = mapped;
-            }
-        });
+        outcome.warnings.extend(mappings::unmapped_warnings(&unmapped, object));
+        Ok(outcome)
     }
 }
 
-fn class_flag((from, to): (&String, &String)) -> String {
-    format!("--map-storage-class {from}={to}")
+/// Returns an object with a strategic merge patch applied, as the API server would with strict
+/// field validation. `openapi` is the server's OpenAPI v3 document of the object's `apiVersion`.
+pub fn strategic_merge_patch(
+    object: &Value,
+    patch: &Value,
+    openapi: &Value,
+) -> Result<Value, String> {
+    let (group, _) = json_fields::text(&object["apiVersion"]).split_once('/').unwrap_or_default();
+    let kind = KindName::new(group, json_fields::text(&object["kind"]));
+    let schema = Schema::in_openapi(openapi, &kind).ok_or("the kind has no schema")?;
+    let mut patched = object.clone();
+    strategic_merge::apply(&mut patched, patch, schema)?;
+    check_fields(object, &patched, schema)?;
+    Ok(patched)
 }
 
-fn image_flag((from, to): (&String, &String)) -> String {
-    format!("--map-image {from}={to}")
-}
-
-/// Replaces whole leading components of an image reference. Docker Hub's short names also match in
-/// their long form.
-fn map_image(image: &str, from: &str, to: &str) -> Option<String> {
-    let qualified = match image.split_once('/') {
-        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => image.to_owned(),
-        Some(_) => format!("docker.io/{image}"),
-        None if image.is_empty() => return None,
-        None => format!("docker.io/library/{image}"),
+/// Rejects the unknown fields that a patch added. The backup may have others, from a newer server.
+fn check_fields(before: &Value, after: &Value, schema: Schema<'_>) -> Result<(), String> {
+    let added = Vec::from_iter(&schema.unknown_fields(after) - &schema.unknown_fields(before));
+    if added.is_empty() {
+        return Ok(());
+    }
+    let hint = match added.iter().any(|it| it.contains('$')) {
+        true => {
+            "a directive is valid only in a strategic patch, in a field that is merged with an existing one"
+        }
+        false => "check the spelling with `kubectl explain`",
     };
-    let is_boundary = |rest: &&str| {
-        rest.is_empty()
-            || rest.starts_with(['/', '@'])
-            || rest.starts_with(':') && !rest.contains('/')
-    };
-    let rest = [image, &qualified]
-        .into_iter()
-        .find_map(|it| it.strip_prefix(from.trim_end_matches('/')).filter(is_boundary))?;
-    Some(format!("{}{rest}", to.trim_end_matches('/')))
+    Err(format!("unknown field {} ({hint})", added.join(", ")))
 }
 
 /// Moves a Secret's `stringData` to `data`, as the API server would.
@@ -159,22 +164,5 @@ fn encode_string_data(secret: &mut Value) {
     };
     if let Some(data) = fields.iter().map(encode).collect::<Option<Value>>() {
         json_patch::merge(secret, &serde_json::json!({"data": data, "stringData": null}));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn image_prefixes_match_whole_components() {
-        for (image, from, expected) in [
-            ("old.io/team/web:1", "old.io/", Some("new/team/web:1")),
-            ("old.io/web@sha256:0", "old.io/web", Some("new@sha256:0")),
-            ("nginx:1", "docker.io", Some("new/library/nginx:1")),
-            ("old.io/teams/web", "old.io/team", None),
-            ("old.io:5000/web", "old.io", None),
-            ("localhost/web", "docker.io", None),
-        ] {
-            assert_eq!(super::map_image(image, from, "new").as_deref(), expected, "{image}");
-        }
     }
 }

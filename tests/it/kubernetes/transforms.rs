@@ -38,6 +38,7 @@ async fn kubernetes_transforms_are_previewed_applied_and_compared() {
         return;
     };
     shell.create(OBJECTS).await;
+    shell.create("- {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: fast}, provisioner: example.com/a}").await;
     shell.agent.backup().await;
     let rules = format!(
         "version: v1\nresourceModifierRules:
@@ -55,6 +56,9 @@ async fn kubernetes_transforms_are_previewed_applied_and_compared() {
         ("replace", "swap", "rules.yaml: line 6"),
         ("/spec/replicas", "/spec/absent", "rules.yaml:5"),
         ("/spec/replicas", "/metadata/name", "cannot change"),
+        ("replace, path: /spec/replicas", "add, path: /spec/replica", "field spec.replica "),
+        ("args: [b]", "arg: [b]", "field spec.template.spec.containers[].arg "),
+        ("stringData", "stringdata", "field stringdata "),
     ] {
         shell.write("rules.yaml", &rules.replace(from, to));
         shell.restore(flags).await.assert_refused(to, Code::InvalidArgument, &[message]);

@@ -1,7 +1,7 @@
 //! Converts a backed-up object to its form in the target: applies transforms, the namespace mapping
 //! and operator rules, in that order.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use point::opened::OpenedPoint;
@@ -11,13 +11,14 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::copies::NamespaceMapper;
+use super::patch_schemas::PatchSchemas;
 use super::pause::{TemporaryPatch, is_patched};
 use super::plan::PlannedObject;
 use super::{KubeOptions, KubeRestoreError, rollouts};
-use crate::api::{ApiFailure, KubeApi, RequestDescription};
+use crate::api::KubeApi;
 use crate::catalog::KindCatalog;
 use crate::helm_record::{self, HelmRecord};
-use crate::kinds::{ServedKind, ServedKinds};
+use crate::kinds::ServedKinds;
 use crate::name::{KindName, ObjectName};
 use crate::operator_rules::{self, OperatorRule, OperatorRules, RelatedObjects, status_fields};
 use crate::{decide, json_fields, normalize, transform};
@@ -67,8 +68,7 @@ pub(super) struct ObjectAdapter<'a> {
     mapper: &'a NamespaceMapper<'a>,
     rules: OperatorRules,
     catalog: KindCatalog,
-    /// OpenAPI documents by `apiVersion`.
-    schemas: HashMap<String, Value>,
+    schemas: PatchSchemas,
     /// All namespaces of the backup, if any is mapped.
     namespaces: BTreeSet<String>,
 }
@@ -86,7 +86,7 @@ impl<'a> ObjectAdapter<'a> {
         let items = point.manifest().items.iter().filter(|_| !options.namespaces.is_empty());
         let namespaces =
             items.filter_map(|item| ObjectName::parse(&item.key.path)?.namespace).collect();
-        let (rules, schemas) = (options.rules.with_built_in(), HashMap::new());
+        let (rules, schemas) = (options.rules.with_built_in(), PatchSchemas::default());
         Ok(Self { point, options, api, kinds, mapper, rules, catalog, schemas, namespaces })
     }
 
@@ -112,13 +112,13 @@ impl<'a> ObjectAdapter<'a> {
         .await?;
         if self.options.transforms.names().next().is_some() {
             let mut before = object.clone();
-            adapted.transforms = self.transform(original, object).await?;
+            self.transform(source, original, object, &mut adapted).await?;
             if before != *object {
                 self.mapper.apply(original, &mut before);
                 adapted.untransformed = Some(Arc::new(normalize::encode(&before)));
             }
             if let Some(initial) = &mut initial {
-                adapted.transforms.extend(self.transform(original, initial).await?);
+                self.transform(source, original, initial, &mut adapted).await?;
             }
         }
         let (name, mut notes) = self.mapper.apply(original, object);
@@ -157,31 +157,32 @@ impl<'a> ObjectAdapter<'a> {
 
     async fn transform(
         &mut self,
+        source: &str,
         name: &ObjectName,
         object: &mut Value,
-    ) -> Result<BTreeSet<String>, KubeRestoreError> {
-        let plural = self.catalog.get(&name.kind).map_or("", |it| &it.plural);
-        let resource = format!("{plural}.{}", name.kind.group);
+        adapted: &mut ObjectAdaptation,
+    ) -> Result<(), KubeRestoreError> {
+        let known = self.catalog.get(&name.kind);
+        let resource = format!("{}.{}", known.map_or("", |it| &it.plural), name.kind.group);
         let (resource, transforms) = (resource.trim_end_matches('.'), &self.options.transforms);
-        let mut openapi = &Value::Null;
-        if let Some(kind) = self
-            .kinds
-            .in_version(&name.kind, json_fields::text(&object["apiVersion"]))
-            .or(self.kinds.get(&name.kind))
-            && !decide::is_extension_kind(&name.kind)
-            && transforms.needs_schema(resource)
-        {
-            let version = kind.api_version();
-            if !self.schemas.contains_key(&version) {
-                self.schemas.insert(version.clone(), fetch_openapi(self.api, kind).await?);
-            }
-            openapi = &self.schemas[&version];
+        let version = json_fields::text(&object["apiVersion"]);
+        let served = self.kinds.in_version(&name.kind, version).or(self.kinds.get(&name.kind));
+        let mut schema = None;
+        if transforms.needs_schema(resource) {
+            self.schemas.load(self.api, self.point, source, served, resource).await?;
+            schema = self.schemas.get(&name.kind, served, resource, version);
         }
-        let applied = transforms
-            .apply(name, resource, openapi, object)
+        let categories = known.map_or(&[][..], |it| &it.categories);
+        let is_copy = decide::mapped(name, &self.options.namespaces) != *name;
+        let rules = self.rules.matching(&name.kind, categories, object, is_copy);
+        let mut outcome = transforms
+            .apply(name, resource, schema, &rules, object)
             .map_err(KubeRestoreError::Transform)?;
         normalize::normalize(&name.kind, object, false);
-        Ok(applied)
+        outcome.warnings.retain(|it| !adapted.warnings.contains(it));
+        adapted.warnings.extend(outcome.warnings);
+        adapted.transforms.extend(outcome.applied);
+        Ok(())
     }
 
     fn copy_helm_record(
@@ -219,7 +220,10 @@ impl<'a> ObjectAdapter<'a> {
         adapted: &mut ObjectAdaptation,
         notes: &mut Vec<String>,
     ) -> Result<(), KubeRestoreError> {
-        adapted.rules.push(rule.name.clone());
+        // A built-in rule that names images or classes counts only where a mapping uses it.
+        if rule.is_from_user || rule.images.is_empty() && rule.storage_classes.is_empty() {
+            adapted.rules.push(rule.name.clone());
+        }
         adapted.skip = adapted
             .skip
             .take()
@@ -277,20 +281,6 @@ impl<'a> ObjectAdapter<'a> {
         }
         Some(format!("{prefix}{to}{separator}{name}{suffix}"))
     }
-}
-
-async fn fetch_openapi(api: &KubeApi, kind: &ServedKind) -> Result<Value, ApiFailure> {
-    let root = if kind.name.group.is_empty() { "api" } else { "apis" };
-    let asked = RequestDescription {
-        verb: "get",
-        resource: format!("/openapi/v3/{root}/{}", kind.api_version()),
-    };
-    api.request(&asked, || {
-        http::Request::get(&asked.resource)
-            .body(Vec::new())
-            .map_err(::kube::core::request::Error::BuildRequest)
-    })
-    .await
 }
 
 /// Removes the status from an object, and returns the part of it to restore.

@@ -197,6 +197,7 @@ pub(super) async fn plan(
         }
     }
     tokens::remove_invalid_tokens(&api, &kinds, &mut objects).await;
+    let classes = super::storage_classes::adapt(&api, options, &mut objects).await;
     volumes::free_claims(&api, &kinds, &mut objects).await;
     let left = volume_snapshots::plan_snapshots(&api, &kinds, &mut objects).await;
     let items = point.manifest().items.iter();
@@ -307,6 +308,7 @@ pub(super) async fn plan(
     agent_secrets::skip_agent_secrets(&mut objects);
     agent_secrets::report_missing_key_secret(&mut objects, key_secret.as_ref());
     adapt::finish(&mut objects, options);
+    warnings.extend(classes.warnings(&objects, options));
     let is_as_kept = |object: &&PlannedObject| {
         object.for_others
             && object.action == RestoreAction::Unchanged

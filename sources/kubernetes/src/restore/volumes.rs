@@ -22,7 +22,7 @@ const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
 impl PlannedObject {
     /// Returns a PVC's `volumeName`.
-    fn volume(&self) -> Option<String> {
+    pub(super) fn volume(&self) -> Option<String> {
         if !self.name.kind.is("", "PersistentVolumeClaim") {
             return None;
         }

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use serde_saphyr::Spanned;
 
+use super::schema::Schema;
 use super::strategic_merge;
 use crate::json_fields::text;
 use crate::label_query::StructuredSelector;
@@ -165,10 +166,6 @@ impl ResourceModifier {
         })
     }
 
-    pub(super) fn is_strategic(&self) -> bool {
-        !self.strategic_patches.is_empty()
-    }
-
     pub(super) fn matches_resource(&self, resource: &str) -> bool {
         self.resource.is_match(resource.replace('.', "/"))
     }
@@ -185,7 +182,12 @@ impl ResourceModifier {
     }
 
     /// Patches an object. Returns `false`, and changes nothing, if a `test` operation fails.
-    pub(super) fn apply(&self, object: &mut Value, openapi: &Value) -> Result<bool, String> {
+    /// `schema` is that of a built-in kind.
+    pub(super) fn apply(
+        &self,
+        object: &mut Value,
+        schema: Option<Schema<'_>>,
+    ) -> Result<bool, String> {
         let mut patched = object.clone();
         for operation in &self.operations {
             if operation["op"] != "test" {
@@ -196,7 +198,10 @@ impl ResourceModifier {
         }
         self.merge_patches.iter().for_each(|patch| json_patch::merge(&mut patched, patch));
         for patch in &self.strategic_patches {
-            strategic_merge::apply(&mut patched, patch, openapi)?;
+            let schema = schema.ok_or(
+                "strategic merge patches need the schema of a built-in kind; use mergePatches",
+            )?;
+            strategic_merge::apply(&mut patched, patch, schema)?;
         }
         *object = patched;
         Ok(true)
@@ -299,7 +304,7 @@ mod tests {
         ] {
             let mut object = json!({"a": [1, 2]});
             parse(&file("groupResource: pods", patches), "f").unwrap()[0]
-                .apply(&mut object, &Value::Null)
+                .apply(&mut object, None)
                 .unwrap();
             assert_eq!(object["a"], expected, "{patches}");
         }
@@ -322,7 +327,7 @@ mod tests {
                 let original = json!({"a": [1, 2]});
                 let mut object = original.clone();
                 accepted += usize::from(rule.matches(&name, "pods", &object));
-                assert!(rule.apply(&mut object, &Value::Null) == Ok(true) || object == original);
+                assert!(rule.apply(&mut object, None) == Ok(true) || object == original);
             }
         }
         assert!(accepted > 0);
