@@ -4,8 +4,10 @@
 
 mod absent;
 mod audit;
+mod before_deletion;
 mod caveats;
 mod cluster_keys;
+mod deletion_timeline;
 mod held_backups;
 mod intact_backup;
 mod last_complete;
@@ -20,10 +22,10 @@ mod request;
 mod reviewed;
 mod safety_backup;
 mod search;
+mod selection_history;
 mod terminating;
 mod verdict;
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use point::OpenedPoint;
@@ -36,6 +38,7 @@ use proto_types::KeyFingerprint;
 pub use source_kubernetes::{KubeContext, list_contexts};
 
 pub(crate) use self::audit::RestoreAudit;
+pub use self::before_deletion::{BackupBeforeDeletion, before_deletion};
 use self::caveats::PlanCaveats;
 use self::held_backups::BackupBeforeLoss;
 pub use self::held_backups::HeldBackup;
@@ -101,6 +104,13 @@ pub trait RestoreObserver {
         format!("strongroom restore {id}")
     }
 
+    /// Returns the command that repeats this restore with the backup that [`before_deletion()`]
+    /// finds, which is currently `id`. It is called only for the error of a restore that found
+    /// nothing to restore in the newest backup.
+    fn before_deletion_command(&self, id: &str) -> String {
+        self.restore_command(id)
+    }
+
     /// Returns the arguments to repeat in the commands that install the agent.
     fn repeated_args(&self) -> RepeatedArgs {
         RepeatedArgs::default()
@@ -147,8 +157,6 @@ struct RestoreContext<'a> {
     observer: &'a dyn RestoreObserver,
     /// Earlier backups with the selection, if the chosen one is empty or follows a loss.
     before_loss: Vec<BackupBeforeLoss>,
-    /// Whether the error has already considered those. It names only one backup.
-    has_recommended: Cell<bool>,
 }
 
 impl<'a> RestoreContext<'a> {
@@ -160,8 +168,7 @@ impl<'a> RestoreContext<'a> {
         observer: &'a dyn RestoreObserver,
     ) -> Result<Self> {
         let options = request.options()?;
-        let (before_loss, has_recommended) = (Vec::new(), Cell::new(false));
-        Ok(Self { session, backup, key, request, options, observer, before_loss, has_recommended })
+        Ok(Self { session, backup, key, request, options, observer, before_loss: Vec::new() })
     }
 
     /// Runs the whole restore. `recorder` holds the user's review, if there is one.
@@ -209,7 +216,9 @@ impl<'a> RestoreContext<'a> {
             let advice = caveats.complete_backup_advice(&self);
             let report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
             self.observer.finished(&report, &outcome)?;
-            verdict::check(&self, &opened, &outcome, advice).await?;
+            if let Err(error) = verdict::check(&self, &opened, &outcome, advice).await {
+                return Err(missing::explain_remains(error, &self, &opened).await);
+            }
             require_intact(&opened).map(|()| report)
         };
         let done: Result<RestoreReport> = steps.await;

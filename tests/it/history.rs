@@ -1,5 +1,6 @@
 //! Tests of change tracking across backups.
 
+mod before_deletion;
 pub(crate) mod changes;
 mod changes_sources;
 mod deleted_files;

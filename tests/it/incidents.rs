@@ -1,5 +1,6 @@
 //! Whole incidents: a loss in the documented installation, and the recovery that the product recommends.
 
+mod before_deletion;
 mod cluster_lost;
 pub(crate) mod installation;
 mod kubectl;

@@ -12,12 +12,14 @@ mod server_env;
 pub(crate) mod targets;
 mod vault;
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use ::point::OpenedPoint;
 use ::point::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
 use clap::{Args, FromArgMatches, ValueEnum};
 use client::agent_reinstall::RepeatedArgs;
+use client::datetime::BEFORE_DELETION;
 use client::restore::{
     ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport, RestoreRequest,
 };
@@ -45,6 +47,8 @@ const GENERAL: &str = "Items and conflicts";
 #[command(after_help = "Examples:
   # Restore a Secret, as it was at 14:05, into the current kubeconfig context
   strongroom restore secret/db -n shop --cluster harbour --at 14:05 --kek harbour.key
+  # Restore a deleted namespace
+  strongroom restore harbour --to-kubernetes -n shop --at before-deletion --kek harbour.key
   # Preview restoring objects by label from the newest backup
   strongroom restore harbour --to-kubernetes -n shop -l app=web --kek harbour.key --diff
   # Write everything in backup 12 to a directory
@@ -60,7 +64,8 @@ pub struct RestoreArgs {
     /// Cluster to restore from. Its newest backup is used, unless you pass --at or --point
     #[arg(long, value_name = "NAME", help_heading = BACKUP)]
     pub cluster: Option<String>,
-    /// Use the newest backup at or before this time: 14:05, "2h ago", "2026-11-21 14:05"
+    /// Use the newest backup at or before this time: 14:05, "2h ago", "2026-11-21 14:05".
+    /// `before-deletion` uses the last backup before the selected items were deleted
     #[arg(long, value_name = "TIME", conflicts_with = "point", help_heading = BACKUP)]
     pub at: Option<String>,
     /// Backup ID, or its number if you name the cluster
@@ -173,10 +178,16 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
     // Detect local errors before contacting the coordinators.
     let key = arguments.key.read(context)?;
-    let request = request(&arguments, names)?;
-    let backup = point::selection(&arguments, context)?;
-    let printer = RestorePrinter { arguments: &arguments, context };
-    client::restore::restore(&context.session, &backup, &key, request, &printer).await.map(drop)
+    loop {
+        let request = request(&arguments, names.clone())?;
+        let backup = point::selection(&arguments, &key, &request, context).await?;
+        let printer = RestorePrinter { arguments: &arguments, context, has_offer: Cell::new(false) };
+        match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
+            Err(error) if printer.has_offer.get() => point::offer_before_deletion(error, context)?,
+            done => return done.map(drop),
+        }
+        arguments.at = Some(BEFORE_DELETION.to_owned());
+    }
 }
 
 /// Parses the items and targets in the arguments of `restore`.
@@ -233,6 +244,8 @@ fn request(arguments: &RestoreArgs, names: Vec<ObjectReference>) -> Result<Resto
 struct RestorePrinter<'a> {
     arguments: &'a RestoreArgs,
     context: &'a Context,
+    /// Whether the error recommends `--at before-deletion`.
+    has_offer: Cell<bool>,
 }
 
 impl RestoreObserver for RestorePrinter<'_> {
@@ -295,13 +308,24 @@ impl RestoreObserver for RestorePrinter<'_> {
     }
 
     fn restore_command(&self, id: &str) -> String {
-        let words = client::shell::without_default_policy(&self.arguments.words);
-        let words = command_line::without_operand(words, self.backup_operand());
-        command_line::command(words.into_iter(), id)
+        self.command_with(&format!("--point {id}"))
+    }
+
+    fn before_deletion_command(&self, id: &str) -> String {
+        self.has_offer.set(true);
+        let cluster = id.split('@').next().unwrap_or(id);
+        self.command_with(&format!("--cluster {cluster} --at {BEFORE_DELETION}"))
     }
 }
 
 impl RestorePrinter<'_> {
+    /// Returns the user's command line with other flags that select the backup.
+    fn command_with(&self, selector: &str) -> String {
+        let words = client::shell::without_default_policy(&self.arguments.words);
+        let words = command_line::without_operand(words, self.backup_operand());
+        command_line::command(words.into_iter(), selector)
+    }
+
     /// Returns the positional cluster name or backup ID.
     fn backup_operand(&self) -> Option<&String> {
         self.arguments.operands.first().filter(|it| !operands::is_object(it))

@@ -6,7 +6,7 @@ use point::escape::plain;
 use point::point_store::PointInfo;
 use point::restore::RestoreTarget;
 use source_http::is_record_of;
-use source_kubernetes::ObjectName;
+use source_kubernetes::{ObjectName, is_marked_terminating};
 use source_neuvector::is_key;
 use source_vault::{RestorableVersion, version_to_restore};
 use vault_format::Product;
@@ -126,6 +126,18 @@ pub(crate) fn has_server(targets: &[Box<dyn RestoreTarget>]) -> bool {
 
 fn has_target(targets: &[Box<dyn RestoreTarget>], kind: &str) -> bool {
     targets.iter().any(|target| target.kind() == kind)
+}
+
+/// Returns whether a backup lists an item although it was deleted: a terminating Kubernetes object,
+/// or a Vault secret whose newest version has no value.
+pub(crate) fn is_deleted(item: &Item) -> bool {
+    is_marked_terminating(item) || version_to_restore(item) != RestorableVersion::Whole
+}
+
+/// Returns the name of an item that is a Kubernetes Namespace.
+pub(crate) fn defined_namespace(item: &Item) -> Option<String> {
+    let name = item.key.path.starts_with(b"core/Namespace/").then(|| object_name(item))??;
+    Some(name.name)
 }
 
 /// Returns the name of an item that is a Kubernetes object.

@@ -10,6 +10,8 @@ use proto_types::LogTime;
 
 use super::time_parser::{self, DaySpec, TimeComponents, TimeOfDaySpec};
 
+/// The word that a restore accepts instead of a time. See [`crate::restore::before_deletion()`].
+pub const BEFORE_DELETION: &str = "before-deletion";
 /// The accepted formats, for error messages.
 const EXPECTED: &str = "use a time such as 2026-12-24 14:05 (optionally with a UTC offset), \
                         24.12.2026, 14:05, yesterday 14:05 or 2h ago";
@@ -50,6 +52,12 @@ pub fn parse_time(
 ) -> Result<TimeArgument, String> {
     let wrong = |what: String| format!("invalid time {text:?}: {what}; {EXPECTED}");
     let trimmed = text.trim();
+    if trimmed == BEFORE_DELETION {
+        return Err(format!(
+            "only `strongroom restore` accepts {BEFORE_DELETION}, and its --dry-run prints the \
+             backup ID. Here, {EXPECTED}"
+        ));
+    }
     let (first, last, has_clock) = match relative(trimmed, time_usage, now).map_err(wrong)? {
         Some(time) => (time, time, false),
         None => {

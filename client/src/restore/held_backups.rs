@@ -10,7 +10,7 @@ use proto_types::Code;
 use serde::Serialize;
 
 use super::RestoreContext;
-use super::intact_backup::{self, Recommendation, SearchStart};
+use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
 use crate::{Error, Result};
 
 /// Maximum time spent listing the held backups.
@@ -31,6 +31,8 @@ pub struct HeldBackup {
 pub(super) struct BackupBeforeLoss {
     backup: Recommendation,
     finding: Option<v1::Finding>,
+    command: String,
+    advice: String,
 }
 
 impl BackupBeforeLoss {
@@ -39,7 +41,7 @@ impl BackupBeforeLoss {
             point: self.backup.point.clone(),
             finding: self.finding.as_ref().map(|finding| finding.kind.clone()),
             source: self.finding.as_ref().map(|finding| finding.subject.clone()),
-            command: self.backup.command.clone(),
+            command: self.command.clone(),
         }
     }
 
@@ -50,7 +52,7 @@ impl BackupBeforeLoss {
             }
             None => "this backup is empty".to_owned(),
         };
-        format!("{cause}; {}", self.backup.advice())
+        format!("{cause}; {}", self.advice)
     }
 }
 
@@ -83,12 +85,28 @@ async fn check(
 ) -> Result<Vec<BackupBeforeLoss>> {
     let mut checked = Vec::new();
     for (sequence, finding) in held {
-        let backup = intact_backup::find(context, opened, SearchStart::Held(sequence)).await?;
-        checked.extend(backup.map(|backup| BackupBeforeLoss { backup, finding }));
+        let start = SearchStart::Held(sequence);
+        if let Some(backup) = intact_backup::find(BackupSearch::of(context), opened, start).await? {
+            let (command, advice) =
+                (backup.command(context.observer), backup.advice(context.observer));
+            checked.push(BackupBeforeLoss { backup, finding, command, advice });
+        }
     }
     checked.sort_by_key(|it| it.backup.sequence);
     checked.dedup_by_key(|it| it.backup.sequence);
     Ok(checked)
+}
+
+/// Returns the findings for data that the restored sources have lost.
+pub(super) async fn open_losses(search: BackupSearch<'_>, cluster: &str) -> Result<Vec<v1::Finding>> {
+    let mut findings = search.session.repository()?.findings(cluster).await?;
+    // A loss concerns a source. Its finding becomes informational when the data is back.
+    findings.retain(|it| {
+        !it.subject.is_empty()
+            && it.severity() != v1::Severity::Info
+            && search.request.source.as_ref().is_none_or(|source| *source == it.subject)
+    });
+    Ok(findings)
 }
 
 async fn look_up(
@@ -97,13 +115,8 @@ async fn look_up(
 ) -> Result<Vec<(u64, Option<v1::Finding>)>> {
     let (info, repository) = (opened.info(), context.session.repository()?);
     let (cluster, chosen) = (&info.cluster_name, info.sequence.get());
-    let findings = repository.findings(cluster).await?;
-    // A loss concerns a source. Its finding becomes informational when the data is back.
-    let is_loss = |it: &&v1::Finding| !it.subject.is_empty() && it.severity() != v1::Severity::Info;
-    let relevant = findings.iter().filter(is_loss).filter(|finding| {
-        context.request.source.as_ref().is_none_or(|source| *source == finding.subject)
-            && !finding.held_points.contains(&chosen)
-    });
+    let findings = open_losses(BackupSearch::of(context), cluster).await?;
+    let relevant = findings.iter().filter(|finding| !finding.held_points.contains(&chosen));
     let held = relevant.flat_map(|it| it.held_points.iter().map(move |held| (*held, it)));
     let mut held: Vec<_> = held.filter(|(held, _)| *held < chosen).collect();
     held.sort_by_key(|(held, _)| *held);
@@ -116,35 +129,16 @@ async fn look_up(
     Ok(held.into_iter().map(|(held, finding)| (held, Some(finding.clone()))).collect())
 }
 
-/// Returns the backup that an error recommends: the result of a search from `start`, unless a backup
-/// from before a loss has more of the selection.
-pub(super) async fn recommend(
-    context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
-    start: SearchStart,
-) -> Option<Recommendation> {
-    if context.backup.is_file() {
-        return None;
-    }
-    let found = intact_backup::find(context, opened, start).await.unwrap_or_else(|error| {
-        context.session.observer().warn(&format!("could not check the other backups: {error}"));
-        None
-    });
-    context.has_recommended.set(true);
-    best(context, found)
-}
-
-fn best(context: &RestoreContext<'_>, found: Option<Recommendation>) -> Option<Recommendation> {
-    // On a tie, the last one wins: `found`, or else the backup from before the first loss.
-    let held = context.before_loss.iter().rev().map(|it| it.backup.clone());
-    held.chain(found).max_by_key(|it| (it.is_intact(), it.items))
-}
-
-/// Adds the command that restores a backup from before a loss to an error about finding nothing.
+/// Adds the command that restores a backup from before a loss to an error about finding nothing, unless the
+/// error has one.
 pub(super) fn advise(error: Error, context: &RestoreContext<'_>) -> Error {
-    let needs_advice = error.code() == Code::NothingMatches && !context.has_recommended.get();
-    match best(context, None).filter(|_| needs_advice) {
-        Some(backup) => error.and_remedy(&backup.advice()),
+    if error.code() != Code::NothingMatches || Recommendation::is_in(&error) {
+        return error;
+    }
+    // On a tie, the backup from before the first loss wins.
+    let held = context.before_loss.iter().rev();
+    match held.max_by_key(|it| (it.backup.is_intact(), it.backup.items)) {
+        Some(held) => error.and_remedy(&held.advice),
         None => error,
     }
 }

@@ -1,4 +1,4 @@
-//! Finds a backup from which a restore's selection can be restored, for recommending it.
+//! Checks that a restore's selection can be restored from a backup, and goes further back if not.
 //!
 //! Neither a hold nor a manifest shows that: a backup that was taken during a deletion still lists
 //! the objects, but a restore skips them. Each candidate is therefore decrypted and checked.
@@ -11,13 +11,14 @@ use point::point_store::PointSelector;
 use point::restore::{SelectionSurvey, TerminatingItem};
 use proto::v1::{self, ReadPurpose};
 use proto_types::{LogTime, Sequence, count};
+use source_kubernetes::restore::terminating_items;
 
-use super::{RestoreContext, objects};
+use super::{RestoreContext, RestoreObserver, RestoreRequest, objects};
 use crate::backup::filter::path_of;
-use crate::backup::find_backup;
-use crate::backup::targets::pattern;
+use crate::backup::targets::{has_directory, pattern};
+use crate::backup::{PointKey, find_backup};
 use crate::shell::quoted;
-use crate::{Result, datetime};
+use crate::{Error, Result, Session, datetime};
 
 /// Maximum number of backups that one search decrypts.
 const OPENED_MAX: usize = 20;
@@ -26,6 +27,22 @@ const OPENED_MAX: usize = 20;
 const STUCK_MILLIS: u64 = 24 * 3_600_000;
 /// Allows for a difference between the clocks of the agent and the API server.
 const CLOCK_SKEW_MILLIS: u64 = 60_000;
+/// Precedes the command at the end of an instruction.
+const RUN: &str = "run: ";
+
+/// The inputs of a search among a cluster's backups.
+#[derive(Clone, Copy)]
+pub(super) struct BackupSearch<'a> {
+    pub(super) session: &'a Session,
+    pub(super) key: &'a PointKey,
+    pub(super) request: &'a RestoreRequest,
+}
+
+impl<'a> BackupSearch<'a> {
+    pub(super) const fn of(context: &'a RestoreContext<'_>) -> Self {
+        Self { session: context.session, key: context.key, request: &context.request }
+    }
+}
 
 /// The state of the selected items in one backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +79,7 @@ impl SelectionState {
     }
 }
 
-/// A backup with the selection, and the command that restores it.
+/// A backup with the selection.
 #[derive(Debug, Clone)]
 pub(super) struct Recommendation {
     pub(super) sequence: u64,
@@ -73,7 +90,10 @@ pub(super) struct Recommendation {
     pub(super) items: usize,
     /// The path of one of them.
     pub(super) example: String,
-    pub(super) command: String,
+    /// The flags that the restore needs in addition, each with a leading space.
+    pub(super) flags: String,
+    /// Whether `--at before-deletion` selects this backup.
+    pub(super) is_before_deletion: bool,
     state: SelectionState,
 }
 
@@ -84,21 +104,34 @@ impl Recommendation {
         matches!(self.state, SelectionState::Intact { .. })
     }
 
+    /// Returns the command that repeats the restore with this backup.
+    pub(super) fn command(&self, observer: &dyn RestoreObserver) -> String {
+        match self.is_before_deletion && self.is_intact() && self.flags.is_empty() {
+            true => observer.before_deletion_command(&self.point),
+            false => observer.restore_command(&self.point) + &self.flags,
+        }
+    }
+
+    /// Returns whether an error already ends with an instruction from [`Self::advice`].
+    pub(super) fn is_in(error: &Error) -> bool {
+        error.remedy().is_some_and(|remedy| remedy.contains(RUN))
+    }
+
     /// Returns the instruction, which ends with the command.
-    pub(super) fn advice(&self) -> String {
-        let Self { point, committed, command, .. } = self;
+    pub(super) fn advice(&self, observer: &dyn RestoreObserver) -> String {
+        let (Self { point, committed, .. }, command) = (self, self.command(observer));
         plain(&match self.state {
             SelectionState::Intact { stuck: 0 } | SelectionState::Absent => {
-                format!("to restore from {point}, committed {committed}, run: {command}")
+                format!("to restore from {point}, committed {committed}, {RUN}{command}")
             }
             SelectionState::Intact { stuck } => format!(
                 "to restore from {point}, committed {committed}, without {} that had been \
-                 terminating for more than a day, run: {command}",
+                 terminating for more than a day, {RUN}{command}",
                 count(stuck as u64, "object")
             ),
             SelectionState::Terminating { .. } => format!(
                 "no backup from before the deletion was found. To recreate the objects that were \
-                 terminating in {point}, committed {committed}, run: {command}"
+                 terminating in {point}, committed {committed}, {RUN}{command}"
             ),
         })
     }
@@ -116,12 +149,12 @@ pub(super) enum SearchStart {
 /// Returns the newest backup up to `start` that has the selection intact. Without one, returns the
 /// backup with the most selected items. `chosen` is the backup that the user chose.
 pub(super) async fn find(
-    context: &RestoreContext<'_>,
+    search: BackupSearch<'_>,
     chosen: &OpenedPoint,
     start: SearchStart,
 ) -> Result<Option<Recommendation>> {
     let (SearchStart::Listed(newest) | SearchStart::Held(newest)) = start;
-    let mut backups = context.session.repository()?.points(&chosen.info().cluster_name).await?;
+    let mut backups = search.session.repository()?.points(&chosen.info().cluster_name).await?;
     backups.retain(|backup| backup.sequence <= newest && backup.absent_bundles == 0);
     let (mut fullest, mut deleted, mut opened) = (None::<Recommendation>, None::<LogTime>, 0);
     for (index, backup) in backups.iter().enumerate() {
@@ -136,7 +169,7 @@ pub(super) async fn find(
             break;
         }
         opened += 1;
-        let found = match check(context, chosen, backup.sequence).await {
+        let found = match check(search, chosen, backup.sequence).await {
             Ok(found) => found,
             Err(error) if error.code().is_retryable() => return Err(error),
             // The backup is damaged, was just pruned, or needs another key.
@@ -161,65 +194,65 @@ pub(super) async fn find(
 }
 
 async fn check(
-    context: &RestoreContext<'_>,
+    search: BackupSearch<'_>,
     chosen: &OpenedPoint,
     sequence: u64,
 ) -> Result<Recommendation> {
     if sequence == chosen.info().sequence.get() {
-        return describe(context, chosen, chosen).await;
+        return describe(search, chosen, chosen).await;
     }
-    let (cluster, session) = (&chosen.info().cluster_name, context.session);
+    let (cluster, session) = (&chosen.info().cluster_name, search.session);
     let selector = PointSelector::Sequence(Sequence::new(sequence));
     let located = find_backup(session, cluster, selector, ReadPurpose::Read).await?;
-    let candidate = located.open(context.key, session).await?;
-    let described = describe(context, chosen, &candidate).await;
-    candidate.store().end().await;
-    described
+    let candidate = located.open(search.key, session).await?;
+    describe(search, chosen, &candidate).await
 }
 
 async fn describe(
-    context: &RestoreContext<'_>,
+    search: BackupSearch<'_>,
     chosen: &OpenedPoint,
     candidate: &OpenedPoint,
 ) -> Result<Recommendation> {
     let (info, items) = (candidate.info(), &candidate.manifest().items);
-    let survey = survey(context, candidate).await?;
+    let survey = survey(search.request, candidate).await?;
     let kept: HashSet<_> = chosen.manifest().items.iter().map(|item| &item.key).collect();
     let mut state =
         SelectionState::of(&survey, info.taken_ms, |index| !kept.contains(&items[index].key));
     let point = format!("{}@{}", info.cluster_name, info.sequence);
-    let mut command = context.observer.restore_command(&point);
-    let request = &context.request;
+    let (request, mut more) = (search.request, String::new());
     // Patterns and names restore terminating objects too.
     let is_named = !request.include.is_empty() || !request.objects.names.is_empty();
     match (&mut state, is_named) {
         (SelectionState::Intact { stuck }, true) => *stuck = 0,
         (SelectionState::Intact { .. }, false) => {
-            command += &flags("--exclude", &patterns(candidate, &survey.terminating));
+            more = flags("--exclude", &patterns(candidate, &survey.terminating));
         }
-        (SelectionState::Terminating { .. }, false) => command += " --include '**'",
+        (SelectionState::Terminating { .. }, false) => more += " --include '**'",
         (SelectionState::Terminating { .. }, true) | (SelectionState::Absent, _) => {}
     }
     Ok(Recommendation {
         sequence: info.sequence.get(),
         point,
-        committed: datetime::local(info.committed_ms, context.session.time_zone()),
+        committed: datetime::local(info.committed_ms, search.session.time_zone()),
         items: survey.selected.len(),
         example: survey.selected.first().map(|index| path_of(&items[*index])).unwrap_or_default(),
-        command,
+        flags: more,
+        is_before_deletion: false,
         state,
     })
 }
 
 /// Applies the restore's selection to any backup.
-pub(super) async fn survey(
-    context: &RestoreContext<'_>,
-    backup: &OpenedPoint,
-) -> Result<SelectionSurvey> {
-    match objects::selection_in(&context.request, backup).await? {
-        Some(choice) => Ok(SelectionSurvey::of(backup, &choice, &context.request.targets).await?),
-        None => Ok(SelectionSurvey::default()),
+pub(super) async fn survey(request: &RestoreRequest, backup: &OpenedPoint) -> Result<SelectionSurvey> {
+    let Some(choice) = objects::selection_in(request, backup).await? else {
+        return Ok(SelectionSurvey::default());
+    };
+    let mut survey = SelectionSurvey::of(backup, &choice, &request.targets).await?;
+    // A directory accepts terminating objects, but their deletion has begun all the same.
+    if has_directory(&request.targets) && survey.terminating.is_empty() {
+        survey.terminating = terminating_items(backup, &survey.selected).await?;
     }
+    Ok(survey)
 }
 
 /// Returns patterns that match exactly these items.

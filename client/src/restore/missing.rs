@@ -14,9 +14,10 @@ use point::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
 use proto_types::{Code, LogTime};
 use sources::history::ItemNameMatcher;
 
-use super::RestoreContext;
+use super::intact_backup::{self, Recommendation};
+use super::{RestoreContext, before_deletion};
 use super::search::UnmatchedRestore;
-use crate::backup::targets;
+use crate::backup::targets::{self, is_deleted};
 use crate::{Error, Observer, Result, Session, datetime};
 
 /// Maximum number of dangling symlinks reported individually.
@@ -98,11 +99,11 @@ pub(super) async fn explain_no_match(
     };
     let is_of_several = opened.manifest().proofs.len() > 1;
     let mut items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
-    let is_hidden = |item: &&Item| is_asked_for(item) && is_excluded(item, &exclude, is_of_several);
+    let is_hidden = |item: &&Item| is_asked_for(item) && matches_item(item, &exclude, is_of_several);
     if let Some(item) = items.find(is_hidden).filter(|_| !is_by_label) {
         let path = escape::path(OsStr::from_bytes(&item.key.path));
         let mut each = exclude.each().zip(exclude.globs());
-        let by = each.find(|(pattern, _)| is_excluded(item, pattern, is_of_several));
+        let by = each.find(|(pattern, _)| matches_item(item, pattern, is_of_several));
         let by = by.map(|(_, glob)| plain(glob)).unwrap_or_default();
         let words =
             format!("{}; the backup has {path}, but --exclude {by} excludes it", error.message());
@@ -117,7 +118,7 @@ pub(super) async fn explain_no_match(
         return error.with_remedy(plain(&words));
     }
     let wanted =
-        move |item: &Item| is_asked_for(item) && !is_excluded(item, &exclude, is_of_several);
+        move |item: &Item| is_asked_for(item) && !matches_item(item, &exclude, is_of_several);
     let lost = UnmatchedRestore {
         opened,
         wanted: Arc::new(wanted),
@@ -134,12 +135,33 @@ pub(super) async fn explain_no_match(
     lost.explain(error).await
 }
 
-/// Returns whether `exclude` matches an item. With several sources, a directory restore prefixes
+/// Adds the command for a backup from before the deletion, if a restore did nothing because the
+/// backup has only the remains of the selection: an emptied source, or deleted Vault secrets.
+pub(super) async fn explain_remains(
+    error: Error,
+    context: &RestoreContext<'_>,
+    opened: &OpenedPoint,
+) -> Error {
+    if error.code() != Code::NothingMatches || Recommendation::is_in(&error) {
+        return error;
+    }
+    let survey = intact_backup::survey(&context.request, opened).await.unwrap_or_default();
+    if survey.selected.iter().all(|index| is_deleted(&opened.manifest().items[*index]))
+        && before_deletion::has_selection(&context.request)
+        && let Some(found) = before_deletion::search_instead_of(context, opened, true).await
+        && let Some(backup) = found.backup
+    {
+        return error.and_remedy(&backup.advice(context.observer));
+    }
+    error
+}
+
+/// Returns whether a pattern matches an item. With several sources, a directory restore prefixes
 /// each path with the source name, so that form also matches.
-fn is_excluded(item: &Item, exclude: &Patterns, is_of_several: bool) -> bool {
+pub(super) fn matches_item(item: &Item, patterns: &Patterns, is_of_several: bool) -> bool {
     let (path, kind) = (&item.key.path, item.kind);
     let in_source = || [item.key.source.as_bytes(), b"/", path].concat();
-    exclude.matches_item(path, kind) || is_of_several && exclude.matches_item(&in_source(), kind)
+    patterns.matches_item(path, kind) || is_of_several && patterns.matches_item(&in_source(), kind)
 }
 
 /// Reports a hint if a restore from the latest backup changed nothing.
@@ -156,8 +178,9 @@ pub(super) fn note_if_unchanged(opened: &OpenedPoint, is_idle: bool, session: &S
 fn unchanged_hint(offered: RecencyClaim, is_idle: bool, age: &str) -> Option<String> {
     (is_idle && offered == RecencyClaim::Newest).then(|| {
         format!(
-            "nothing to restore: the target already matches the newest backup, made {age} ago. To find an \
-             item that was deleted before then, run `strongroom backup history NAME`"
+            "nothing to restore: the target already matches the newest backup, made {age} ago. To restore an \
+             item that was deleted before then, select it and pass --at before-deletion, or run \
+             `strongroom backup history NAME`"
         )
     })
 }

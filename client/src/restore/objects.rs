@@ -54,10 +54,20 @@ impl ObjectQuery {
         }
         let mut catalog = KindCatalog::default();
         catalog.add_backup(point).await?;
+        self.apply_catalog(choice, point, catalog)
+    }
+
+    /// Like [`Self::resolve_kinds`], with the kinds in `catalog`.
+    pub(super) fn apply_catalog(
+        &self,
+        choice: &mut RestoreItemSelection,
+        point: &OpenedPoint,
+        catalog: KindCatalog,
+    ) -> Result<()> {
         if !catalog.is_empty() {
             choice.add_aliases(point.manifest(), |glob| catalog.aliases(glob));
-            choice.filter = self.filter_with(catalog)?;
         }
+        choice.filter = self.filter_with(catalog)?;
         Ok(())
     }
 
@@ -120,25 +130,13 @@ async fn locate_names(
     request: &RestoreRequest,
     opened: &OpenedPoint,
 ) -> Result<std::result::Result<Vec<String>, ObjectSearch>> {
-    let query = &request.objects;
     let mut catalog = KindCatalog::default();
     catalog.add_backup(opened).await?;
-    // A directory has no default namespace, so the name alone must be unique in the backup.
-    let namespace = match (query.namespaces.first(), &query.default_namespace_from) {
-        (None, Some(connection)) => Some(default_namespace(connection)?),
-        (namespace, _) => namespace.cloned(),
-    };
     let mut include = Vec::new();
-    for reference in &query.names {
-        let search = ObjectSearch {
-            reference: reference.clone(),
-            namespace: namespace.clone(),
-            source: request.source.clone(),
-            catalog: catalog.clone(),
-        };
+    for search in ObjectSearch::all(request, &catalog)? {
         let found = search.find(opened);
         let Some(item) = found.first() else { return Ok(Err(search)) };
-        check_unique(reference, &found)?;
+        check_unique(&search.reference, &found)?;
         include.push(pattern(item, opened.info()));
     }
     Ok(Ok(include))
@@ -165,8 +163,8 @@ fn check_unique(reference: &ObjectReference, found: &[&Item]) -> Result<()> {
 
 /// Looks for one named object in backups.
 #[derive(Clone)]
-struct ObjectSearch {
-    reference: ObjectReference,
+pub(super) struct ObjectSearch {
+    pub(super) reference: ObjectReference,
     /// `None` searches every namespace.
     namespace: Option<String>,
     source: Option<String>,
@@ -174,7 +172,24 @@ struct ObjectSearch {
 }
 
 impl ObjectSearch {
-    fn matches(&self, item: &Item) -> bool {
+    /// Returns a search for each object that the request names.
+    pub(super) fn all(request: &RestoreRequest, catalog: &KindCatalog) -> Result<Vec<Self>> {
+        let query = &request.objects;
+        // A directory has no default namespace, so the name alone must be unique in the backup.
+        let namespace = match (query.namespaces.first(), &query.default_namespace_from) {
+            (None, Some(connection)) => Some(default_namespace(connection)?),
+            (namespace, _) => namespace.cloned(),
+        };
+        let search = |reference: &ObjectReference| Self {
+            reference: reference.clone(),
+            namespace: namespace.clone(),
+            source: request.source.clone(),
+            catalog: catalog.clone(),
+        };
+        Ok(query.names.iter().map(search).collect())
+    }
+
+    pub(super) fn matches(&self, item: &Item) -> bool {
         let is_in_scope = |name: &ObjectName| {
             self.namespace.is_none() || name.namespace.is_none() || name.namespace == self.namespace
         };

@@ -1,5 +1,4 @@
-//! Searches a cluster's other backups for items that a restore did not find, and checks what later
-//! backups contain.
+//! Explains why a restore did not find the requested items, and checks what later backups contain.
 
 use bundle::Item;
 use point::OpenedPoint;
@@ -7,32 +6,14 @@ use point::escape::plain;
 use point::history::{self, BackupView, History, HistoryItemFilter, HistoryReader, SearchDepth};
 use sources::history::ItemNameMatcher;
 
-use super::intact_backup::SearchStart;
-use super::{RestoreContext, held_backups};
+use super::deletion_timeline::TimelineChoice;
+use super::intact_backup::Recommendation;
+use super::{RestoreContext, before_deletion};
 use crate::backup::PointKey;
 use crate::backup::filter::path_of;
 use crate::backup::targets::pattern;
 use crate::shell::quoted;
 use crate::{Error, Result, Session};
-
-/// Searches the cluster's backups with a sequence number above `after`.
-async fn search(
-    opened: &OpenedPoint,
-    key: &PointKey,
-    after: u64,
-    what: (&HistoryItemFilter, SearchDepth),
-    session: &Session,
-) -> Result<History> {
-    let repository = session.repository()?;
-    let mut points = repository.point_infos(&opened.info().cluster_name, None).await?;
-    points.retain(|point| point.sequence.get() > after);
-    let heads = repository.heads()?;
-    let reader = HistoryReader::with(opened, vec![key.opener()], &heads);
-    let (bar, listener) = session.manifest_progress();
-    let found = history::search(&reader, &points, what, &listener).await;
-    bar.finish();
-    Ok(found?)
-}
 
 /// Searches the backups that are newer than `opened`.
 pub(crate) async fn search_newer(
@@ -41,8 +22,15 @@ pub(crate) async fn search_newer(
     wanted: &HistoryItemFilter,
     session: &Session,
 ) -> Result<History> {
-    search(opened, key, opened.info().sequence.get(), (wanted, SearchDepth::Beginning), session)
-        .await
+    let repository = session.repository()?;
+    let mut points = repository.point_infos(&opened.info().cluster_name, None).await?;
+    points.retain(|point| point.sequence > opened.info().sequence);
+    let heads = repository.heads()?;
+    let reader = HistoryReader::with(opened, vec![key.opener()], &heads);
+    let (bar, listener) = session.manifest_progress();
+    let found = history::search(&reader, &points, (wanted, SearchDepth::Beginning), &listener).await;
+    bar.finish();
+    Ok(found?)
 }
 
 /// The selection of a restore that matched nothing.
@@ -61,7 +49,10 @@ pub(super) struct UnmatchedRestore<'a> {
 impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
     pub(crate) async fn explain(&self, error: Error) -> Error {
-        let session = self.context.session;
+        let found = before_deletion::search_instead_of(self.context, self.opened, true).await;
+        if let Some(backup) = found.as_ref().and_then(|found| found.backup.as_ref()) {
+            return self.recommend(&error, backup);
+        }
         let info = self.opened.info();
         let cluster = &info.cluster_name;
         let here = BackupView::of(self.opened, &self.wanted);
@@ -94,22 +85,7 @@ impl UnmatchedRestore<'_> {
                  to search several files, repeat --from",
             );
         }
-        let found =
-            search(self.opened, self.context.key, 0, (&self.wanted, SearchDepth::Found), session);
-        let history = match found.await {
-            Ok(history) => history,
-            Err(failed) => {
-                session.observer().warn(&format!("could not search the other backups: {failed}"));
-                return error;
-            }
-        };
-        let newest = history.seen.last().filter(|seen| !seen.items.is_empty());
-        let Some((seen, item)) = newest.and_then(|seen| Some((seen, seen.items.iter().next()?)))
-        else {
-            let unread = match history.unread.len() {
-                0 => String::new(),
-                more => format!("; {more} more could not be read with this key"),
-            };
+        let Some(found) = found else { return error };
             let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
             if let Some(item) = items.iter().find(is_here) {
                 let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
@@ -128,37 +104,26 @@ impl UnmatchedRestore<'_> {
                     quoted(&plain(kind))
                 ));
             }
-            let others = match (history.unread.len(), history.seen.len()) {
-                (0, _) => format!("no other backup of {cluster} contains it either"),
-                (_, seen) => format!("it is in none of the {seen} backups that were read"),
-            };
-            let words = format!("{}; {others}{unread}", error.message());
-            return Error::new(error.code(), words);
-        };
-        let start = SearchStart::Listed(seen.info.sequence.get());
-        let Some(found) = held_backups::recommend(self.context, self.opened, start).await else {
-            let path = path_of(item);
-            let words = format!(
-                "{}; other backups list {}, but none that was read matches the whole selection",
-                error.message(),
-                plain(&path)
-            );
-            return Error::new(error.code(), words).with_remedy(format!(
-                "to list its versions and the command that restores each, run \
-                 `strongroom backup history {} --cluster {cluster} -o wide` with the same key",
-                quoted(&path)
-            ));
-        };
+        let words = format!("{}; {}", error.message(), found.describe_absence(cluster, "no other backup"));
+        let error = Error::new(error.code(), plain(&words));
+        match found.choice {
+            TimelineChoice::NeverExisted => error,
+            _ => error.with_remedy(plain(&found.remedy(cluster))),
+        }
+    }
+
+    /// Extends the error with the backup that has the selection, and the command that restores it.
+    fn recommend(&self, error: &Error, found: &Recommendation) -> Error {
         let more = match found.items {
             1 => String::new(),
             number => format!(" (and {} more)", number - 1),
         };
         let (path, point) = (plain(&found.example), plain(&found.point));
         let place = match found.is_intact() {
-            true => format!("is in {point}: {}", self.context.observer.how_to_select(&point)),
+            true => format!("is in {point}"),
             false => "was already being deleted in the backups that have it".to_owned(),
         };
         let words = format!("{}; {path}{more} {place}", error.message());
-        Error::new(error.code(), words).with_remedy(found.advice())
+        Error::new(error.code(), words).with_remedy(found.advice(self.context.observer))
     }
 }

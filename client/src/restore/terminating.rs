@@ -6,8 +6,8 @@ use point::escape::plain;
 use point::restore::{ConflictPolicy, RestorePlan};
 use proto_types::{Code, count};
 
-use super::intact_backup::{self, SearchStart, flags};
-use super::{RestoreContext, RestoreMode, held_backups};
+use super::intact_backup::{self, flags};
+use super::{RestoreContext, RestoreMode, before_deletion};
 use crate::Error;
 
 /// Maximum number of patterns that the error spells out.
@@ -41,7 +41,7 @@ pub(super) async fn error(
         info.sequence,
         paths.first().map_or("", String::as_str),
     );
-    let survey = intact_backup::survey(context, opened).await.unwrap_or_default();
+    let survey = intact_backup::survey(request, opened).await.unwrap_or_default();
     let patterns = intact_backup::patterns(opened, &survey.terminating);
     let flag = |flag: &str| match patterns.len() {
         1..=PATTERNS_SHOWN_MAX => flags(flag, &patterns),
@@ -52,15 +52,11 @@ pub(super) async fn error(
         remedy += &format!("; to restore without them, add{}", flag("--exclude"));
     }
     let error = Error::new(code, plain(&message)).with_remedy(plain(&remedy));
-    let sequence = info.sequence.get();
-    match held_backups::recommend(context, opened, SearchStart::Listed(sequence)).await {
-        Some(mut earlier) if earlier.sequence != sequence => {
-            // The other objects exist in the target, in versions that may be newer.
-            if !is_everything && request.on_conflict == ConflictPolicy::Fail {
-                earlier.command += " --on-conflict skip";
-            }
-            error.and_remedy(&earlier.advice())
-        }
-        _ => error,
+    let found = before_deletion::search_instead_of(context, opened, is_everything).await;
+    let Some(mut earlier) = found.and_then(|found| found.backup) else { return error };
+    // The other objects exist in the target, in versions that may be newer.
+    if !is_everything && request.on_conflict == ConflictPolicy::Fail {
+        earlier.flags += " --on-conflict skip";
     }
+    error.and_remedy(&earlier.advice(context.observer))
 }

@@ -44,8 +44,8 @@ pub(crate) fn marker(object: &[u8]) -> Option<Xattr> {
     Some(Xattr { name: MARKER.to_vec(), value: since.into_bytes() })
 }
 
-/// Returns whether an item has the attribute from [`marker`].
-pub(crate) fn is_marked(item: &Item) -> bool {
+/// Returns whether the manifest marks an object as terminating. Older agents mark none.
+pub fn is_marked(item: &Item) -> bool {
     item.xattrs.iter().any(|attribute| attribute.name == MARKER)
 }
 

@@ -37,8 +37,8 @@ async fn history_finds_deleted_file() {
     // The newest backup lacks the file, so the error names the last one that has it.
     let out = fleet.scratch("out").join("restored");
     let lost = agent.restore(&["--include", "menu*"], &out).await;
-    let how = format!("--point {}", point(stew));
-    lost.assert_refused("what is gone", Code::NothingMatches, &["menu[1].txt", &how]);
+    let parts = ["menu[1].txt", &point(stew), "--at before-deletion"];
+    lost.assert_refused("what is gone", Code::NothingMatches, &parts);
     let never = agent.restore(&["--include", "desserts"], &out).await;
     never.assert_refused(
         "what never was",
@@ -52,7 +52,7 @@ async fn history_finds_deleted_file() {
     let ask = ["backup", "history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
     let (given, to) = (point(gone), out.to_str().expect("UTF-8"));
     let by_id = ["restore", &given, "--include", "menu*", "--to", to, "--kek", kek];
-    let how = format!("pass {} instead of {given}", point(stew));
+    let how = format!("--point {}", point(stew));
     agent.cli.run(&by_id).await.assert_refused("a positional ID", Code::NothingMatches, &[&how]);
     let history = agent.cli.json(&ask).await;
     let state = |change: &str, first, last| (change.to_owned(), point(first), point(last));

@@ -3,11 +3,11 @@
 use super::installation::{Installation, recommended};
 
 /// Prints the contents of the namespace `shop`.
-const CONTENTS: &str = "kubectl get configmaps,secrets,deployments -n shop \
+pub(super) const CONTENTS: &str = "kubectl get configmaps,secrets,deployments -n shop \
     -o jsonpath='{range .items[*]}{.kind} {.metadata.name} {.data} {.spec}{end}'";
 
 /// Returns the command that applies an environment's configuration to the namespace `shop`.
-fn apply(environment: &str) -> String {
+pub(super) fn apply(environment: &str) -> String {
     apply_first(environment, usize::MAX)
 }
 
@@ -34,7 +34,7 @@ fn apply_first(environment: &str, count: usize) -> String {
 }
 
 /// Installs strongroom, then deploys the shop. Returns the shop's contents.
-async fn deploy_shop(test: &str) -> Option<(Installation, String)> {
+pub(super) async fn deploy_shop(test: &str) -> Option<(Installation, String)> {
     let mut site = Installation::prepare_with_kubernetes(test).await?;
     site.install().await;
     // These leave retention something to prune.

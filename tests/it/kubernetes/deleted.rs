@@ -176,7 +176,9 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     ] {
         let refused = restore(&agent, &server, flags).await;
         refused.assert_refused(&format!("{flags:?}"), Code::NothingMatches, &[]);
-        assert!(recommended(&refused).ends_with(&from_good), "{flags:?}: {}", refused.stderr);
+        let selector = if flags.contains(&"--point") { &from_good } else { "--at before-deletion" };
+        assert!(recommended(&refused).ends_with(selector), "{flags:?}: {}", refused.stderr);
+        assert!(refused.error().1.contains(&format!("from {good},")), "{}", refused.stderr);
     }
     let (kek, kubeconfig) = (agent.kek(), server.kubeconfig("admin"));
     let flags = ["--kek", text(&kek), "--kubeconfig", text(&kubeconfig)];
@@ -186,6 +188,8 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     let (_, page) = ui.preview(&form).await;
     assert!(page.contains(&format!("strongroom restore {good} --to-kubernetes")), "{page}");
     assert!(page.contains("role=\"alert\"") && !page.contains("name=\"confirm\""), "{page}");
+    let (_, page) = ui.preview(&form.replace(&terminating, "before-deletion")).await;
+    assert!(page.contains(&good) && page.contains("name=\"confirm\""), "{page}");
     let out = agent.directory().join("manifests");
     let as_yaml = ["--point", &terminating, "-n", "shop", "--format", "yaml"];
     agent.restore(&as_yaml, &out).await.assert_refused("manifests", Code::Partial, &[&from_good]);

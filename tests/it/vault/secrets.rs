@@ -146,6 +146,17 @@ async fn vault_secrets_restore_individually_without_touching_others() {
         &[],
     );
 
+    // A secret whose newest version is deleted is still listed in the newest backup.
+    let before = back_up_complete(&agent).await;
+    vault.call("DELETE", "secret/data/other", Value::Null).await;
+    back_up_complete(&agent).await;
+    let other = ["restore", &agent.cluster, "--to-vault", "--include", "secret/other"];
+    let refused = run_with_kek(&agent, &other).await;
+    refused.assert_refused("a deleted version", Code::NothingMatches, &["--at before-deletion"]);
+    let preview = [&other[..], &["--at", "before-deletion", "--diff"]].concat();
+    let report = run_with_kek(&agent, &preview).await.success().json();
+    assert_eq!(report["point"], format!("{}@{before}", agent.cluster));
+
     // A token that is limited to one folder can restore only that folder.
     let narrow = vault
         .token(

@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock};
 
 use askama::Template;
 use client::backup::{BackupLocation, BackupRef};
-use client::datetime::{self, TimeArgumentUsage};
-use client::restore::{KubeContext, list_contexts};
+use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
+use client::restore::{KubeContext, before_deletion, list_contexts};
 use client::{Error, Result};
 use point::point_store::PointSelector;
 
@@ -14,6 +14,7 @@ use crate::request::PageRequest;
 use crate::restore_form::{self, LocalSettings, TARGETS};
 use crate::restore_jobs::{JobStage, RestoreJob};
 use crate::security::random_hex;
+use crate::state::run_detached;
 use crate::text;
 
 const CONFLICT_POLICIES: [(&str, &str); 4] = [
@@ -58,7 +59,10 @@ pub(crate) async fn preview(request: &PageRequest) -> Result<Reply> {
     };
     let mut args = restore_form::arguments(form, &local)?;
     let cluster = form.text("cluster").ok_or_else(|| Error::usage("choose a cluster"))?;
-    let selector = selector(request, cluster)?;
+    let (selector, notice) = match form.text("at") {
+        Some(BEFORE_DELETION) => find_before_deletion(request, cluster, &args).await?,
+        _ => (selector(request, cluster)?, String::new()),
+    };
     // Fix the backup now, so that the restore uses the one that was previewed.
     let (backup, key_index) = request.client.resolve_backup(cluster, selector, keys).await?;
     let location = BackupLocation::from(BackupRef::parse(&backup.point).map_err(Error::usage)?);
@@ -80,7 +84,26 @@ pub(crate) async fn preview(request: &PageRequest) -> Result<Reply> {
     };
     let url = format!("/restores/{}", job.id);
     request.state.restores.add(request.state.clone(), job);
-    Ok(Reply::Redirect { url, notice: String::new() })
+    Ok(Reply::Redirect { url, notice })
+}
+
+/// Finds the backup from before the deletion of the items that `args` select, and says why it was chosen.
+async fn find_before_deletion(
+    request: &PageRequest,
+    cluster: &str,
+    args: &[String],
+) -> Result<(PointSelector, String)> {
+    let newest = request.client.resolve_backup(cluster, PointSelector::Newest, request.keys()?);
+    let (newest, key_index) = newest.await?;
+    let (state, cluster) = (request.state.clone(), cluster.to_owned());
+    let args = [std::slice::from_ref(&newest.point), args].concat();
+    let search = run_detached(async move || {
+        let (options, key) = (&state.options, &state.options.keys[key_index]);
+        before_deletion(&options.session, &cluster, key, &(options.parse_restore)(&args)?).await
+    });
+    let found = search.await??;
+    let notice = [vec![found.reason], found.warnings].concat().join("; ");
+    Ok((PointSelector::Sequence(found.sequence), notice))
 }
 
 /// Parses the field that holds a backup ID or a point in time.

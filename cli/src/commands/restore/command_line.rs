@@ -21,8 +21,8 @@ pub(super) fn without_operand(mut words: Vec<String>, operand: Option<&String>) 
     words
 }
 
-/// Returns the user's command line with `point` in place of the selected backup.
-pub(super) fn command(mut arguments: impl Iterator<Item = String>, point: &str) -> String {
+/// Returns the user's command line with the flags in `selector` in place of the selected backup.
+pub(super) fn command(mut arguments: impl Iterator<Item = String>, selector: &str) -> String {
     let mut words = vec!["strongroom".to_owned()];
     while let Some(argument) = arguments.next() {
         if SELECTORS.contains(&argument.as_str()) {
@@ -33,5 +33,5 @@ pub(super) fn command(mut arguments: impl Iterator<Item = String>, point: &str) 
             words.push(quoted(&argument));
         }
     }
-    format!("{} --point {point}", words.join(" "))
+    format!("{} {selector}", words.join(" "))
 }

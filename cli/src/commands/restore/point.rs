@@ -1,22 +1,26 @@
 //! Selects the backup to restore and describes it to the user.
 
-use client::backup::{BackupLocation, status_word};
-use client::datetime::{self, TimeArgumentUsage};
+use std::io::{IsTerminal, Write};
+
+use client::backup::{BackupLocation, PointKey, status_word};
+use client::restore::{RestoreRequest, before_deletion};
+use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
 use point::OpenedPoint;
 use point::escape::plain;
 use point::point_store::{PointInfo, PointSelector};
 use point::restore::incomplete_sources;
-use proto_types::{LogTime, PointName, Sequence};
+use proto_types::{Code, LogTime, PointName, Sequence};
 
 use super::RestoreArgs;
 use crate::context::Context;
 use crate::output::count;
+use crate::prompt;
 use crate::views::time_skew_warning;
 
 /// Resolves the backup selection flags. The default is the latest backup.
-pub(super) fn selection(arguments: &RestoreArgs, context: &Context) -> Result<BackupLocation> {
+pub(super) async fn selection(arguments: &RestoreArgs, key: &PointKey, request: &RestoreRequest, context: &Context) -> Result<BackupLocation> {
     if let Some(path) = arguments.export_file() {
         return Ok(BackupLocation::File { path: path.to_owned(), partial: arguments.partial });
     }
@@ -26,6 +30,12 @@ pub(super) fn selection(arguments: &RestoreArgs, context: &Context) -> Result<Ba
     };
     let Some(point) = &arguments.point else {
         let cluster = arguments.cluster.clone().ok_or_else(missing)?;
+        if arguments.at.as_deref().map(str::trim) == Some(BEFORE_DELETION) {
+            let found = before_deletion(&context.session, &cluster, key, request).await?;
+            context.screen.note(&format!("--at {}", found.reason));
+            found.warnings.iter().for_each(|warning| context.screen.warn(warning));
+            return Ok(found.location());
+        }
         let at =
             arguments.at.as_ref().map(|at| context.parse_time("--at", at, TimeArgumentUsage::AsOf));
         let at = at.transpose()?;
@@ -51,6 +61,20 @@ pub(super) fn selection(arguments: &RestoreArgs, context: &Context) -> Result<Ba
         ))),
         _ => Ok(of(name.cluster, name.sequence)),
     }
+}
+
+/// Shows an error that recommends `--at before-deletion`, and asks whether to run that command.
+/// Returns an error unless the user agrees. Only a person at a terminal is asked.
+pub(super) fn offer_before_deletion(error: Error, context: &Context) -> Result<()> {
+    let (screen, mut stderr) = (&context.screen, std::io::stderr());
+    let can_ask = screen.captured().is_none() && prompt::is_interactive() && stderr.is_terminal();
+    if error.code() != Code::NothingMatches || screen.is_json() || !can_ask {
+        return Err(error);
+    }
+    let report = screen.final_report(Some(&error)).unwrap_or_default();
+    stderr.write_all(report.as_bytes()).map_err(|_| error.clone())?;
+    prompt::confirm("Run this command now?")
+        .map_err(|_| Error::new(error.code(), "nothing was restored"))
 }
 
 /// Describes the backup and its sources that are not complete.
