@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::json_fields::{condition, elements, text};
 use crate::name::KindName;
-use crate::{decide, rollout};
+use crate::{custom_readiness, decide, rollout};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Readiness {
@@ -42,7 +42,6 @@ pub(crate) fn evaluate(kind: &KindName, object: &Value, required: &[String]) -> 
 
 fn check(kind: &KindName, object: &Value, required: &[String]) -> Result<(), Readiness> {
     let (metadata, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
-    let is_custom = decide::is_extension_kind(kind);
     let is_true = |name: &str| condition(object, name)["status"] == "True";
     let require = |name: &str| wait_unless(is_true(name), describe_condition(object, name));
     let fail_if = |is_failed: bool, name: &str| match is_failed {
@@ -50,8 +49,8 @@ fn check(kind: &KindName, object: &Value, required: &[String]) -> Result<(), Rea
         false => Ok(()),
     };
     wait_unless(metadata["deletionTimestamp"].is_null(), "it is being deleted")?;
-    if is_custom && (spec["suspend"] == true || spec["paused"] == true) {
-        return Err(Readiness::Unknown("it is paused".to_owned()));
+    if decide::is_extension_kind(kind) {
+        return custom_readiness::check(object, required);
     }
     let observed = status["observedGeneration"].as_i64();
     let is_observed = observed.map_or(kind.group != "apps", |it| metadata["generation"] == it);
@@ -73,11 +72,6 @@ fn check(kind: &KindName, object: &Value, required: &[String]) -> Result<(), Rea
         partition => wanted - partition,
     };
     match kind.kind.as_str() {
-        _ if is_custom => match condition(object, "Ready").is_null() {
-            false => require("Ready"),
-            true if observed.is_some() || !required.is_empty() => Ok(()),
-            true => Err(Readiness::Unknown("no controller reports its readiness".to_owned())),
-        },
         "Deployment" | "StatefulSet" => {
             pods("availableReplicas", replicas, "available")?;
             pods("updatedReplicas", to_update(replicas), "updated")?;
@@ -112,7 +106,7 @@ fn check(kind: &KindName, object: &Value, required: &[String]) -> Result<(), Rea
     }
 }
 
-fn wait_unless(is_met: bool, reason: impl Into<String>) -> Result<(), Readiness> {
+pub(crate) fn wait_unless(is_met: bool, reason: impl Into<String>) -> Result<(), Readiness> {
     if is_met { Ok(()) } else { Err(Readiness::InProgress(reason.into())) }
 }
 

@@ -121,6 +121,8 @@ async fn kubernetes_operator_rules_adapt_restores_and_copies() {
         proto_types::Code::NotReady,
         &["HelmRelease/shop/a", "no Ready condition"],
     );
+    shell.run("kubectl patch helmrelease/a --subresource status --type merge -p 'status: {conditions: [{type: Ready, status: \"True\", observedGeneration: 99}]}'").await;
+    restore(wait).await.assert_refused("outdated", proto_types::Code::NotReady, &["generation 99"]);
     shell.run("kubectl patch helmrelease/a --subresource status --type merge -p 'status: {conditions: [{type: Ready, status: \"True\"}]}'").await;
     let readiness = &restore(wait).await.success().json()["report"]["readiness"];
     assert_eq!(

@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 
 use super::plan::{PlannedObject, served};
 use crate::api::{ApiFailure, KubeApi};
-use crate::json_fields::{condition, text};
+use crate::custom_readiness::has_same_evidence;
+use crate::json_fields::{condition, elements, text};
+use crate::managed_fields::RESTORE_MANAGER;
 use crate::kinds::{ServedKind, ServedKinds, name_of};
 use crate::label_query::StructuredSelector;
 use crate::list::{ListSelector, Lister};
@@ -139,11 +141,8 @@ impl ReadinessWaiter<'_> {
         live: &Value,
     ) -> Readiness {
         let state = readiness::evaluate(&kind.name, live, &planned.adapted.ready_conditions);
-        let restored_status = planned.status.as_ref().filter(|_| planned.action.writes());
-        let restored_status =
-            restored_status.and_then(|it| serde_json::from_slice::<Value>(it).ok());
         let unknown = match state {
-            Readiness::Ready if restored_status.is_some_and(|it| it == live["status"]) => {
+            Readiness::Ready if self.has_restored_status(kind, planned, live).await => {
                 "its status is still the one from the backup"
             }
             Readiness::InProgress(_) if planned.adapted.stays_paused => "it is paused",
@@ -153,6 +152,22 @@ impl ReadinessWaiter<'_> {
             state => return state,
         };
         Readiness::Unknown(unknown.to_owned())
+    }
+
+    /// Returns whether a restore, not a controller, wrote the status that shows readiness.
+    async fn has_restored_status(&self, kind: &ServedKind, planned: &PlannedObject, live: &Value) -> bool {
+        let backed_up = planned.status.as_ref().and_then(|it| serde_json::from_slice::<Value>(it).ok());
+        if !backed_up.is_some_and(|it| has_same_evidence(&it, &live["status"])) {
+            return false;
+        }
+        if planned.action.writes() {
+            return true;
+        }
+        // An earlier restore may have written it. A list omits the field managers.
+        let Ok(object) = kind.read(self.api, &planned.name).await else { return true };
+        let managers = elements(&object["metadata"]["managedFields"]).iter();
+        let mut writers = managers.filter(|it| !it["fieldsV1"]["f:status"].is_null()).peekable();
+        writers.peek().is_some() && writers.all(|it| it["manager"] == RESTORE_MANAGER)
     }
 
     async fn awaits_consumer(&self, kind: &KindName, claim: &Value) -> bool {
