@@ -181,7 +181,8 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     loop {
         let request = request(&arguments, names.clone())?;
         let backup = point::selection(&arguments, &key, &request, context).await?;
-        let printer = RestorePrinter { arguments: &arguments, context, has_offer: Cell::new(false) };
+        let printer =
+            RestorePrinter { arguments: &arguments, context, has_offer: Cell::new(false) };
         match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
             Err(error) if printer.has_offer.get() => point::offer_before_deletion(error, context)?,
             done => return done.map(drop),

@@ -54,11 +54,13 @@ pub async fn before_deletion(
     request: &RestoreRequest,
 ) -> Result<BackupBeforeDeletion> {
     if !has_selection(request) {
-        return Err(Error::usage(format!("{BEFORE_DELETION} needs to know which items were deleted"))
-            .with_remedy(
-                "select them with KIND/NAME, -n, -l, --kind, --helm-release, --include or --source. \
+        return Err(Error::usage(format!(
+            "{BEFORE_DELETION} needs to know which items were deleted"
+        ))
+        .with_remedy(
+            "select them with KIND/NAME, -n, -l, --kind, --helm-release, --include or --source. \
                  To find recent deletions, run `strongroom changes`",
-            ));
+        ));
     }
     let located = find_backup(session, cluster, PointSelector::Newest, ReadPurpose::Read).await?;
     let newest = located.open(key, session).await?;
@@ -83,17 +85,16 @@ pub(super) fn has_selection(request: &RestoreRequest) -> bool {
 /// The result of a search.
 pub(super) struct DeletionSearch {
     history: SelectionHistory,
-    pub(super) choice: TimelineChoice,
+    choice: TimelineChoice,
     /// The chosen backup, which has been decrypted and checked.
     pub(super) backup: Option<Recommendation>,
 }
 
-/// Searches for a backup to recommend instead of `opened`. `has_nothing` is set if the restore
-/// found nothing to restore in it. A failure is only a warning.
+/// Searches for a backup to recommend instead of `opened`, in which a restore found nothing to
+/// restore. A failure is only a warning.
 pub(super) async fn search_instead_of(
     context: &RestoreContext<'_>,
     opened: &OpenedPoint,
-    has_nothing: bool,
 ) -> Option<DeletionSearch> {
     if context.backup.is_file() {
         return None;
@@ -104,9 +105,8 @@ pub(super) async fn search_instead_of(
     let mut found = search(BackupSearch::of(context), opened).await.inspect_err(warn).ok()?;
     found.backup.take_if(|backup| backup.sequence == opened.info().sequence.get());
     if let Some(backup) = &mut found.backup {
-        backup.is_before_deletion = has_nothing
-            && has_selection(&context.request)
-            && opened.store().offered_as() == RecencyClaim::Newest;
+        backup.is_before_deletion =
+            has_selection(&context.request) && opened.store().offered_as() == RecencyClaim::Newest;
     }
     Some(found)
 }
@@ -129,7 +129,8 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedPoint) -> Result<Deleti
             let (batch, older) = backups.split_at(size.min(backups.len()));
             history.read(&reader, batch, search.session).await?;
             let choice = choose(&history.states, needs_all);
-            if older.is_empty() || matches!(choice, TimelineChoice::Deleted { is_final: true, .. }) {
+            if older.is_empty() || matches!(choice, TimelineChoice::Deleted { is_final: true, .. })
+            {
                 return Ok(DeletionSearch { history, choice, backup: None });
             }
             (backups, size) = (older, size * 2);
@@ -147,6 +148,16 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedPoint) -> Result<Deleti
             found = scan(&all, &catalog).await?;
         } else if catalog != current {
             found = scan(&all[later..], &catalog).await?;
+        }
+    }
+    // Manifests do not show a deletion by an owner or a CRD, nor any that an older agent recorded.
+    if let TimelineChoice::Deleted { part, .. } = found.choice
+        && found.history.backups[0].sequence == info.sequence
+        && !found.history.states[part][0].contents.items.is_empty()
+    {
+        let survey = intact_backup::survey(search.request, opened).await?;
+        if !survey.selected.is_empty() && survey.terminating.len() == survey.selected.len() {
+            found.choice = TimelineChoice::NotDeleted { index: 0, largest: None };
         }
     }
     if let TimelineChoice::Deleted { index, .. } | TimelineChoice::NotDeleted { index, .. } =
@@ -215,7 +226,9 @@ impl DeletionSearch {
         let (message, remedy) = match &self.backup {
             Some(Recommendation { point, flags, .. }) => (
                 "the selection was already being deleted in the backups that have it".to_owned(),
-                format!("to recreate the terminating objects, pass --point {point}{flags} instead of --at"),
+                format!(
+                    "to recreate the terminating objects, pass --point {point}{flags} instead of --at"
+                ),
             ),
             None => (self.describe_absence(cluster, "no backup"), self.remedy(cluster)),
         };

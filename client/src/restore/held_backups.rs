@@ -98,7 +98,10 @@ async fn check(
 }
 
 /// Returns the findings for data that the restored sources have lost.
-pub(super) async fn open_losses(search: BackupSearch<'_>, cluster: &str) -> Result<Vec<v1::Finding>> {
+pub(super) async fn open_losses(
+    search: BackupSearch<'_>,
+    cluster: &str,
+) -> Result<Vec<v1::Finding>> {
     let mut findings = search.session.repository()?.findings(cluster).await?;
     // A loss concerns a source. Its finding becomes informational when the data is back.
     findings.retain(|it| {

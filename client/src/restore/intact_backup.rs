@@ -243,7 +243,10 @@ async fn describe(
 }
 
 /// Applies the restore's selection to any backup.
-pub(super) async fn survey(request: &RestoreRequest, backup: &OpenedPoint) -> Result<SelectionSurvey> {
+pub(super) async fn survey(
+    request: &RestoreRequest,
+    backup: &OpenedPoint,
+) -> Result<SelectionSurvey> {
     let Some(choice) = objects::selection_in(request, backup).await? else {
         return Ok(SelectionSurvey::default());
     };

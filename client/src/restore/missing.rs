@@ -15,8 +15,8 @@ use proto_types::{Code, LogTime};
 use sources::history::ItemNameMatcher;
 
 use super::intact_backup::{self, Recommendation};
-use super::{RestoreContext, before_deletion};
 use super::search::UnmatchedRestore;
+use super::{RestoreContext, before_deletion};
 use crate::backup::targets::{self, is_deleted};
 use crate::{Error, Observer, Result, Session, datetime};
 
@@ -99,7 +99,8 @@ pub(super) async fn explain_no_match(
     };
     let is_of_several = opened.manifest().proofs.len() > 1;
     let mut items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
-    let is_hidden = |item: &&Item| is_asked_for(item) && matches_item(item, &exclude, is_of_several);
+    let is_hidden =
+        |item: &&Item| is_asked_for(item) && matches_item(item, &exclude, is_of_several);
     if let Some(item) = items.find(is_hidden).filter(|_| !is_by_label) {
         let path = escape::path(OsStr::from_bytes(&item.key.path));
         let mut each = exclude.each().zip(exclude.globs());
@@ -148,7 +149,7 @@ pub(super) async fn explain_remains(
     let survey = intact_backup::survey(&context.request, opened).await.unwrap_or_default();
     if survey.selected.iter().all(|index| is_deleted(&opened.manifest().items[*index]))
         && before_deletion::has_selection(&context.request)
-        && let Some(found) = before_deletion::search_instead_of(context, opened, true).await
+        && let Some(found) = before_deletion::search_instead_of(context, opened).await
         && let Some(backup) = found.backup
     {
         return error.and_remedy(&backup.advice(context.observer));

@@ -6,7 +6,6 @@ use point::escape::plain;
 use point::history::{self, BackupView, History, HistoryItemFilter, HistoryReader, SearchDepth};
 use sources::history::ItemNameMatcher;
 
-use super::deletion_timeline::TimelineChoice;
 use super::intact_backup::Recommendation;
 use super::{RestoreContext, before_deletion};
 use crate::backup::PointKey;
@@ -28,7 +27,8 @@ pub(crate) async fn search_newer(
     let heads = repository.heads()?;
     let reader = HistoryReader::with(opened, vec![key.opener()], &heads);
     let (bar, listener) = session.manifest_progress();
-    let found = history::search(&reader, &points, (wanted, SearchDepth::Beginning), &listener).await;
+    let found =
+        history::search(&reader, &points, (wanted, SearchDepth::Beginning), &listener).await;
     bar.finish();
     Ok(found?)
 }
@@ -49,7 +49,7 @@ pub(super) struct UnmatchedRestore<'a> {
 impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
     pub(crate) async fn explain(&self, error: Error) -> Error {
-        let found = before_deletion::search_instead_of(self.context, self.opened, true).await;
+        let found = before_deletion::search_instead_of(self.context, self.opened).await;
         if let Some(backup) = found.as_ref().and_then(|found| found.backup.as_ref()) {
             return self.recommend(&error, backup);
         }
@@ -86,30 +86,26 @@ impl UnmatchedRestore<'_> {
             );
         }
         let Some(found) = found else { return error };
-            let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
-            if let Some(item) = items.iter().find(is_here) {
-                let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
-                let words = format!(
-                    "{}; the backup contains {path} in source {source}, but another flag excludes it",
-                    error.message()
-                );
-                return Error::new(error.code(), words);
-            }
-            if let Some(kind) = self.unknown_kinds.first() {
-                let message =
-                    format!("--kind {}: this backup has no kind with that name", plain(kind));
-                return Error::new(error.code(), message).with_remedy(format!(
+        let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
+        if let Some(item) = items.iter().find(is_here) {
+            let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
+            let words = format!(
+                "{}; the backup contains {path} in source {source}, but another flag excludes it",
+                error.message()
+            );
+            return Error::new(error.code(), words);
+        }
+        if let Some(kind) = self.unknown_kinds.first() {
+            let message = format!("--kind {}: this backup has no kind with that name", plain(kind));
+            return Error::new(error.code(), message).with_remedy(format!(
                     "check the spelling with `kubectl api-resources`; if its CRD was deleted, `strongroom backup \
                      history {} --cluster {cluster}` searches older backups",
                     quoted(&plain(kind))
                 ));
-            }
-        let words = format!("{}; {}", error.message(), found.describe_absence(cluster, "no other backup"));
-        let error = Error::new(error.code(), plain(&words));
-        match found.choice {
-            TimelineChoice::NeverExisted => error,
-            _ => error.with_remedy(plain(&found.remedy(cluster))),
         }
+        let words =
+            format!("{}; {}", error.message(), found.describe_absence(cluster, "no other backup"));
+        Error::new(error.code(), plain(&words)).with_remedy(plain(&found.remedy(cluster)))
     }
 
     /// Extends the error with the backup that has the selection, and the command that restores it.

@@ -177,7 +177,8 @@ impl SelectionHistory {
         }
         let is_in_loss = self.first_held.is_some_and(|held| held <= view.info.sequence.get());
         for (index, (part, states)) in self.parts.iter().zip(&mut self.states).enumerate() {
-            let mut contents = PartContents { namespaces: namespaces.clone(), ..Default::default() };
+            let mut contents =
+                PartContents { namespaces: namespaces.clone(), ..Default::default() };
             for item in view.items.iter().filter(|item| part.matches_name(item)) {
                 let content = content_hash(item);
                 if self.content_matches.get(&content).is_some_and(|matches| !matches[index]) {

@@ -6,7 +6,7 @@ use point::escape::plain;
 use point::restore::{ConflictPolicy, RestorePlan};
 use proto_types::{Code, count};
 
-use super::intact_backup::{self, flags};
+use super::intact_backup::{self, BackupSearch, SearchStart, flags};
 use super::{RestoreContext, RestoreMode, before_deletion};
 use crate::Error;
 
@@ -52,8 +52,17 @@ pub(super) async fn error(
         remedy += &format!("; to restore without them, add{}", flag("--exclude"));
     }
     let error = Error::new(code, plain(&message)).with_remedy(plain(&remedy));
-    let found = before_deletion::search_instead_of(context, opened, is_everything).await;
-    let Some(mut earlier) = found.and_then(|found| found.backup) else { return error };
+    let sequence = info.sequence.get();
+    let found = if is_everything {
+        before_deletion::search_instead_of(context, opened).await.and_then(|found| found.backup)
+    } else if context.backup.is_file() {
+        None
+    } else {
+        // The rest of the selection exists, so only the start of these deletions matters.
+        let start = SearchStart::Listed(sequence);
+        intact_backup::find(BackupSearch::of(context), opened, start).await.ok().flatten()
+    };
+    let Some(mut earlier) = found.filter(|it| it.sequence != sequence) else { return error };
     // The other objects exist in the target, in versions that may be newer.
     if !is_everything && request.on_conflict == ConflictPolicy::Fail {
         earlier.flags += " --on-conflict skip";

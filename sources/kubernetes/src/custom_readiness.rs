@@ -103,7 +103,8 @@ fn check_conditions(
         deciding.extend(positive);
     } else if required.is_empty() {
         // Beside `Ready`, a controller may leave other conditions behind.
-        deciding.extend(positive.filter(|it| it["status"] == "False" && is_current(it, generation)));
+        deciding
+            .extend(positive.filter(|it| it["status"] == "False" && is_current(it, generation)));
     }
     for found in &deciding {
         let outdated = format!(
@@ -122,9 +123,11 @@ fn check_conditions(
 fn check_replicas(spec: &Value, status: &Value) -> Result<bool, Readiness> {
     let Some(wanted) = spec["replicas"].as_i64() else { return Ok(false) };
     let mut has_ready_count = false;
-    for (field, state) in
-        [("readyReplicas", "are ready"), ("availableReplicas", "are available"), ("replicas", "exist")]
-    {
+    for (field, state) in [
+        ("readyReplicas", "are ready"),
+        ("availableReplicas", "are available"),
+        ("replicas", "exist"),
+    ] {
         let Some(count) = status[field].as_i64() else { continue };
         wait_unless(count >= wanted, format!("{count} of {wanted} replicas {state}"))?;
         has_ready_count |= field != "replicas";

@@ -14,8 +14,8 @@ mod collect;
 mod config;
 pub mod controllers;
 mod crds;
-mod debounce;
 mod custom_readiness;
+mod debounce;
 mod decide;
 mod discovery;
 mod document;
@@ -93,8 +93,8 @@ pub use secret::{AgentSecret, Data as SecretData};
 pub use select::KubeSelectionPolicy;
 pub use source::KubernetesSource;
 pub use source_kind::KIND;
-pub use transform::{RestoreTransforms, strategic_merge_patch};
 pub use terminating::is_marked as is_marked_terminating;
+pub use transform::{RestoreTransforms, strategic_merge_patch};
 pub use yaml_file::YamlFileError;
 
 /// Path of the item that identifies the source's cluster. All other items are Kubernetes objects.

@@ -9,7 +9,8 @@ use tests::{Agent, Fleet};
 async fn before_deletion_finds_deleted_files() {
     let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
-    let write = |name: &str, text: &str| tests::tree::write(&source, name, text.as_bytes());
+    std::fs::create_dir(source.join("conf")).expect("made");
+    let write = |name: &str, text: &str| std::fs::write(source.join(name), text).expect("written");
     let remove = |name: &str| std::fs::remove_file(source.join(name)).expect("removed");
     for name in ["conf/a", "conf/b", "conf/c", "conf/d", "early", "late", "log"] {
         write(name, "one");
@@ -60,9 +61,11 @@ async fn before_deletion_finds_deleted_files() {
 
     let (kek, file) = (agent.kek(), out.join("export"));
     let (kek, file) = (kek.to_str().expect("UTF-8"), file.to_str().expect("UTF-8"));
-    let from_file = ["restore", "--from", file, "--at", "before-deletion", "--to", file, "--kek", kek];
+    let from_file =
+        ["restore", "--from", file, "--at", "before-deletion", "--to", file, "--kek", kek];
     agent.cli.run(&from_file).await.assert_refused("an export", Code::InvalidArgument, &["--at"]);
-    let export = ["backup", "export", "--cluster", "harbour", "--at", "before-deletion", "--out", file];
+    let export =
+        ["backup", "export", "--cluster", "harbour", "--at", "before-deletion", "--out", file];
     let refused = agent.cli.run(&export).await;
     refused.assert_refused("another command", Code::InvalidArgument, &["strongroom restore"]);
 }

@@ -3,8 +3,8 @@
 use std::io::{IsTerminal, Write};
 
 use client::backup::{BackupLocation, PointKey, status_word};
-use client::restore::{RestoreRequest, before_deletion};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
+use client::restore::{RestoreRequest, before_deletion};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
 use point::OpenedPoint;
@@ -20,7 +20,12 @@ use crate::prompt;
 use crate::views::time_skew_warning;
 
 /// Resolves the backup selection flags. The default is the latest backup.
-pub(super) async fn selection(arguments: &RestoreArgs, key: &PointKey, request: &RestoreRequest, context: &Context) -> Result<BackupLocation> {
+pub(super) async fn selection(
+    arguments: &RestoreArgs,
+    key: &PointKey,
+    request: &RestoreRequest,
+    context: &Context,
+) -> Result<BackupLocation> {
     if let Some(path) = arguments.export_file() {
         return Ok(BackupLocation::File { path: path.to_owned(), partial: arguments.partial });
     }

@@ -13,10 +13,10 @@ use super::plan::{PlannedObject, served};
 use crate::api::{ApiFailure, KubeApi};
 use crate::custom_readiness::has_same_evidence;
 use crate::json_fields::{condition, elements, text};
-use crate::managed_fields::RESTORE_MANAGER;
 use crate::kinds::{ServedKind, ServedKinds, name_of};
 use crate::label_query::StructuredSelector;
 use crate::list::{ListSelector, Lister};
+use crate::managed_fields::RESTORE_MANAGER;
 use crate::name::KindName;
 use crate::readiness::{self, Readiness};
 
@@ -155,8 +155,14 @@ impl ReadinessWaiter<'_> {
     }
 
     /// Returns whether a restore, not a controller, wrote the status that shows readiness.
-    async fn has_restored_status(&self, kind: &ServedKind, planned: &PlannedObject, live: &Value) -> bool {
-        let backed_up = planned.status.as_ref().and_then(|it| serde_json::from_slice::<Value>(it).ok());
+    async fn has_restored_status(
+        &self,
+        kind: &ServedKind,
+        planned: &PlannedObject,
+        live: &Value,
+    ) -> bool {
+        let backed_up =
+            planned.status.as_ref().and_then(|it| serde_json::from_slice::<Value>(it).ok());
         if !backed_up.is_some_and(|it| has_same_evidence(&it, &live["status"])) {
             return false;
         }
