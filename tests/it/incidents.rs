@@ -3,6 +3,7 @@
 mod before_deletion;
 mod cluster_lost;
 pub(crate) mod installation;
+mod intruder;
 mod kubectl;
 mod migration;
 mod operators;

@@ -31,7 +31,7 @@ const FLAG_FIELDS: [&str; 9] = [
     "secret-version",
     "on-conflict",
 ];
-const OTHER_FIELDS: [&str; 6] = ["cluster", "at", "target", "to", "context", "other"];
+const OTHER_FIELDS: [&str; 7] = ["cluster", "at", "target", "to", "context", "other", "prune"];
 
 /// The settings of a restore that come from this machine.
 pub(crate) struct LocalSettings<'a> {
@@ -66,6 +66,7 @@ pub(crate) fn arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<
         return Err(Error::usage(format!("the field {name:?} cannot be set from the browser")));
     }
     let mut args = target_arguments(form, local)?;
+    args.extend(form.has("prune").then(|| "--prune".to_owned()));
     for name in FLAG_FIELDS {
         for line in form.get(name).lines().filter(|line| !line.trim().is_empty()) {
             match name {
@@ -144,6 +145,14 @@ mod tests {
             )
             .unwrap(),
             "--to-kubernetes --context lab --into-cluster lab-1 --namespace a --namespace b --include x --include y"
+        );
+    }
+
+    #[test]
+    fn prune_checkbox_becomes_a_flag() {
+        assert_eq!(
+            command("target=to-kubernetes&namespace=a&prune=on").unwrap(),
+            "--to-kubernetes --prune --namespace a"
         );
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::name::{KindName, ObjectName};
+use super::recorded_selection::RecordedSelection;
 
 /// The short names of built-in kinds.
 const SHORT: [(&str, &str, &[&str]); 30] = [
@@ -58,6 +59,9 @@ pub(super) struct ApiResource {
     /// here because older versions ignore unknown fields, but not other kinds of entries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) cluster_key_secret: Option<String>,
+    /// For the kind `Namespace`, the agent's selection. It is stored here for the same reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) selection: Option<Box<RecordedSelection>>,
 }
 
 /// Resolves the names of kinds. Kinds without an entry still match by their regular plural and built-in short names.
@@ -88,6 +92,18 @@ impl KindCatalog {
     pub(super) fn set_cluster_key_secret(&mut self, secret: Option<&ObjectName>) {
         if let Some(resource) = self.0.get_mut(&KindName::new("", "Secret")) {
             resource.cluster_key_secret = secret.map(ToString::to_string);
+        }
+    }
+
+    /// Returns the selection of the agent that made the backup. Older agents do not record it.
+    pub(super) fn selection(&self) -> Option<&RecordedSelection> {
+        self.0.get(&KindName::new("", "Namespace"))?.selection.as_deref()
+    }
+
+    /// Records the agent's selection.
+    pub(super) fn set_selection(&mut self, selection: RecordedSelection) {
+        if let Some(resource) = self.0.get_mut(&KindName::new("", "Namespace")) {
+            resource.selection = Some(Box::new(selection));
         }
     }
 

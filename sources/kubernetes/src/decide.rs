@@ -68,6 +68,11 @@ pub(crate) fn deletion_obstacle(kind: &KindName, there: &Value) -> Option<String
     Some(format!("deleting it would trigger the finalizer {finalizer}"))
 }
 
+/// Returns whether an object, as JSON, may refer to a Secret, ConfigMap or other core object.
+pub(crate) fn may_refer_to(json: &str, name: &ObjectName) -> bool {
+    name.kind.group.is_empty() && json.contains(&format!("\"{}\"", name.name))
+}
+
 /// Returns whether the name refers to a Pod.
 pub(crate) fn is_pod(name: &ObjectName) -> bool {
     name.kind.is("", "Pod") && name.namespace.is_some()

@@ -105,6 +105,14 @@ pub(super) fn is_generated(name: &ObjectName, object: &Value) -> bool {
     }
 }
 
+/// Returns whether an object's metadata is too little to tell which objects the cluster generated.
+pub(super) fn needs_content(kind: &KindName) -> bool {
+    kind.is("", "Pod")
+        || kind.is("", "Service")
+        || kind.is("batch", "Job")
+        || kind.group == "rbac.authorization.k8s.io"
+}
+
 /// Returns whether the name is that of a volume recycler Pod.
 pub(super) fn is_recycler_pod(name: &ObjectName) -> bool {
     name.kind.is("", "Pod") && name.name.starts_with(RECYCLER)

@@ -155,6 +155,7 @@ impl ServedKinds {
                     let namespaced = resource.scope.as_deref() == Some("Namespaced");
                     kinds.catalog.add(ApiResource {
                         cluster_key_secret: None,
+                        selection: None,
                         group: name.clone(),
                         kind: kind.clone(),
                         versions: vec![number.clone()],

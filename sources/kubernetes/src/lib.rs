@@ -54,6 +54,7 @@ mod protobuf;
 mod pruning;
 mod rbac;
 mod readiness;
+mod recorded_selection;
 pub mod restore;
 mod rollout;
 mod run_detection;

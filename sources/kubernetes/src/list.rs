@@ -31,6 +31,9 @@ const MANAGED_FIELDS_PATH: [&str; 2] = ["metadata", "managedFields"];
 /// Maximum number of restarts. A continue token lasts five minutes, so a list that loses it this
 /// often is too slow to paginate.
 const RESTARTS_MAX: u32 = 3;
+/// An `Accept` header that requests only the objects' metadata, falling back to whole objects.
+const METADATA_LIST: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -92,6 +95,7 @@ struct ListPageRequest {
     token: Option<String>,
     /// If set, the page is requested as protobuf.
     schema: Option<ProtobufSchema>,
+    is_metadata_only: bool,
 }
 
 impl ListPageRequest {
@@ -109,6 +113,9 @@ impl ListPageRequest {
             let mut request = Request::new(url.clone()).list(&parameters)?;
             if self.schema.is_some() {
                 let accept = http::HeaderValue::from_static(protobuf::ACCEPT);
+                request.headers_mut().insert(http::header::ACCEPT, accept);
+            } else if self.is_metadata_only {
+                let accept = http::HeaderValue::from_static(METADATA_LIST);
                 request.headers_mut().insert(http::header::ACCEPT, accept);
             }
             Ok(request)
@@ -145,6 +152,7 @@ impl Lister {
                 limit: Some(PAGE_FIRST),
                 token: None,
                 schema: None,
+                is_metadata_only: false,
             },
             limit: PAGE_FIRST,
             begun: false,
@@ -163,6 +171,12 @@ impl Lister {
         lister.question.schema = ProtobufSchema::of(&kind.name, &kind.version);
         lister.keeps_unparsed = true;
         lister
+    }
+
+    /// Requests only the metadata of each object.
+    pub(crate) fn metadata(mut self) -> Self {
+        self.question.is_metadata_only = true;
+        self
     }
 
     /// Reads all objects into memory.

@@ -14,6 +14,10 @@ mod create;
 mod deletions;
 mod dependencies;
 mod diff;
+mod extra_rules;
+#[cfg(test)]
+mod extra_rules_tests;
+mod extras;
 mod field_ownership;
 mod finished_runs;
 mod helm_history;
@@ -22,6 +26,7 @@ mod neuvector_secret;
 mod own_permissions;
 mod own_releases;
 mod owners;
+mod ownership;
 mod patch_schemas;
 mod pause;
 mod plan;
@@ -51,9 +56,9 @@ use bundle::{Item, ItemKind, Keyring};
 use point::opened::{OpenedPoint, PointError};
 use point::progress::{Phase, ProgressEvent};
 use point::restore::{
-    ConflictPolicy, ItemDifference, ItemOutcome, MissingAgent, PlannedItemView, RestoreError,
-    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, SafetyCopy,
-    TargetFit, TargetReport, TargetRestore, TerminatingItem, contents, hold,
+    ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, MissingAgent, PlannedItemView,
+    RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
+    SafetyCopy, TargetFit, TargetReport, TargetRestore, TerminatingItem, contents, hold,
 };
 use proto_types::Code;
 use serde_json::Value;
@@ -65,6 +70,7 @@ use super::api::ApiFailure;
 use crate::{KubeConnection, OperatorRules, RestoreTransforms};
 pub use agent_keys::{agent_location, write_agent_keys};
 use apply::AppliedPlan;
+pub use extras::ExtraObjectPolicy;
 pub use own_releases::agent_release;
 use plan::KubePlan;
 pub use plan::PlannedObject;
@@ -88,6 +94,8 @@ pub struct KubernetesTarget {
     pub rules: OperatorRules,
     /// How long to wait for the objects to become ready. `None` does not check readiness.
     pub wait: Option<Duration>,
+    /// How to handle objects that are not in the backup.
+    pub extras: ExtraObjectPolicy,
     /// Whether an agent runs the restore. It then never uses `~/.kube/config`.
     pub is_automatic: bool,
 }
@@ -176,9 +184,11 @@ impl KubernetesTarget {
             rules: self.rules.clone(),
             is_automatic: self.is_automatic,
         };
-        let plan = plan::plan(point, &options).await?;
+        let mut plan = plan::plan(point, &options).await?;
+        let kept_extras = extras::plan_extras(&mut plan, point, &options, self.extras).await;
         Ok(KubernetesRestore {
             point,
+            kept_extras,
             plan,
             on_conflict,
             safety_directory,
@@ -192,6 +202,8 @@ impl KubernetesTarget {
 pub struct KubernetesRestore<'p> {
     point: &'p OpenedPoint,
     pub plan: KubePlan,
+    /// The objects that are not in the backup and are not deleted.
+    kept_extras: Vec<ExtraItem>,
     on_conflict: ConflictPolicy,
     safety_directory: Option<PathBuf>,
     wait: Option<Duration>,
@@ -215,8 +227,11 @@ impl TargetRestore for KubernetesRestore<'_> {
         Box::new(self.plan.planned())
     }
 
-    fn extras(&self) -> Vec<point::restore::ExtraItem> {
-        self.plan.deletions.iter().map(deletions::PlannedDeletion::view).collect()
+    fn extras(&self) -> Vec<ExtraItem> {
+        let deleted = self.plan.deletions.iter().map(deletions::PlannedDeletion::view);
+        let mut extras: Vec<ExtraItem> = deleted.chain(self.kept_extras.iter().cloned()).collect();
+        extras.sort_by(|a, b| a.path.cmp(&b.path));
+        extras
     }
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {

@@ -24,6 +24,7 @@ use super::kinds::{ServedKind, ServedKinds, name_of};
 use super::list::{ListEvent, Lister};
 use super::mirror::ClusterMirror;
 use super::name::{KindName, ObjectName};
+use super::recorded_selection::RecordedSelection;
 use super::stored_versions::{self, EarlierStoredVersion};
 use super::{
     CLUSTER_ITEM, KubeSelectionPolicy, KubernetesConfig, managed_fields, normalize, run_detection,
@@ -391,8 +392,9 @@ impl Source for KubernetesSource {
         catalog.fill(&self.previous_catalog, |kind| self.known.contains(kind));
         self.resolved.get_or_init(|| inventory.policy.with_kinds(&catalog));
         catalog.set_cluster_key_secret(self.config.cluster_key_secret.as_ref());
-        inventory.listing.metadata = catalog.encode();
         self.report_dropped_kinds(&mut inventory);
+        catalog.set_selection(RecordedSelection::of(self.policy(), &catalog, &inventory));
+        inventory.listing.metadata = catalog.encode();
         // Patterns may match objects that could not be listed.
         if inventory.listing.unknown.is_empty() {
             let source_issues = self.unmatched_filters(&inventory);

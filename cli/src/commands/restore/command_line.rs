@@ -6,7 +6,7 @@ use client::shell::quoted;
 /// The flags that choose a backup. Each takes a value.
 const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
 /// The flags without a value that can precede a positional argument.
-const SWITCHES: [&str; 4] = ["--dry-run", "--diff", "--shares", "--to-kubernetes"];
+const SWITCHES: [&str; 5] = ["--prune", "--dry-run", "--diff", "--shares", "--to-kubernetes"];
 
 /// Removes the positional cluster or backup ID. The same word may also be a flag's value, as in `-n harbour`.
 pub(super) fn without_operand(mut words: Vec<String>, operand: Option<&String>) -> Vec<String> {

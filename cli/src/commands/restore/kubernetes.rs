@@ -8,7 +8,7 @@ use clap::Args;
 use client::{Error, Result, datetime};
 use point::restore::RestoreTarget;
 use proto_types::check_cluster_name;
-use source_kubernetes::restore::KubernetesTarget;
+use source_kubernetes::restore::{ExtraObjectPolicy, KubernetesTarget};
 use source_kubernetes::{KubeConnection, OperatorRules, RestoreTransforms, YamlFileError};
 
 /// Arguments of a restore into a cluster.
@@ -31,6 +31,9 @@ pub(crate) struct KubernetesArgs {
     /// Select the objects and the history of these Helm releases
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(super) helm_release: Vec<String>,
+    /// Save and then delete the selected objects that are not in the backup. Requires -n
+    #[arg(long)]
+    pub(super) prune: bool,
     /// Restore a namespace under another name (repeatable)
     #[arg(long, value_name = "FROM=TO")]
     map_namespace: Vec<String>,
@@ -73,11 +76,20 @@ impl KubernetesArgs {
         KubeConnection { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() }
     }
 
-    /// Returns the Kubernetes target, if one was selected.
-    pub(super) fn target(&self) -> Result<Option<Box<dyn RestoreTarget>>> {
+    /// Returns the Kubernetes target, if one was selected. `is_by_name` is set for KIND/NAME.
+    pub(super) fn target(&self, is_by_name: bool) -> Result<Option<Box<dyn RestoreTarget>>> {
         if !self.to_kubernetes {
             return Ok(None);
         }
+        if self.prune && self.namespace.is_empty() {
+            return Err(Error::usage("--prune deletes objects only in namespaces that you name")
+                .with_remedy("pass -n NAME, and preview the deletions with --dry-run"));
+        }
+        let extras = match (is_by_name, self.prune) {
+            (true, _) => ExtraObjectPolicy::Ignore,
+            (false, true) => ExtraObjectPolicy::Prune,
+            (false, false) => ExtraObjectPolicy::List,
+        };
         let connection = self.connection();
         let (namespaces, into_cluster) =
             (parse_namespace_map(&self.map_namespace)?, self.into_cluster.clone());
@@ -103,6 +115,7 @@ impl KubernetesArgs {
             transforms,
             rules,
             wait,
+            extras,
             is_automatic: false,
         })))
     }

@@ -72,6 +72,7 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
         ("--kind", !kubernetes.kind.is_empty()),
         ("--helm-release", !kubernetes.helm_release.is_empty()),
         ("--selector", !kubernetes.selector.is_empty()),
+        ("--prune", kubernetes.prune),
         ("more than one namespace", kubernetes.namespace.len() > 1),
     ];
     if let Some((filter, _)) = filters.into_iter().find(|(_, is_given)| *is_given) {

@@ -8,6 +8,7 @@ use client::restore::ManifestTarget;
 use point::restore::RestoreTarget;
 use source_directory::restore::DirectoryTarget;
 
+use super::operands::is_object;
 use super::{RestoreArgs, neuvector};
 
 /// The flags that select a target other than a directory.
@@ -20,6 +21,7 @@ const TARGET_SPECIFIC_FLAGS: [(&[&str], &[&str]); 3] = [
     (&["into_cluster"], &["to_kubernetes", "to_neuvector"]),
     (
         &[
+            "prune",
             "map_namespace",
             "map_storage_class",
             "map_image",
@@ -42,7 +44,7 @@ pub(super) fn selected(arguments: &RestoreArgs) -> Result<Vec<Box<dyn RestoreTar
                 as Box<dyn RestoreTarget>,
             None => Box::new(DirectoryTarget { to }),
         }),
-        arguments.kubernetes.target()?,
+        arguments.kubernetes.target(arguments.operands.iter().any(|it| is_object(it)))?,
         arguments.consul.target()?,
         arguments.vault.target(arguments.kubernetes.connection())?,
         arguments.neuvector.target(&arguments.kubernetes)?,

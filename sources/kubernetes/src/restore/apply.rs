@@ -130,7 +130,10 @@ pub(super) async fn apply(
     }
     work.resume_related(pause_failures, &mut done).await;
     let kinds = work.kinds.read().await.clone();
-    deletions.run(plan, DeletionTime::AfterWrites, dry_run).await;
+    match done.values().any(|result| result.outcome.is_bad()) {
+        true => deletions.cancel_pruning(plan),
+        false => deletions.run(plan, DeletionTime::AfterWrites, dry_run).await,
+    }
     Ok(AppliedPlan { done, kinds, started, deletions })
 }
 

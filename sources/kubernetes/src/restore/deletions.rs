@@ -112,8 +112,17 @@ impl DeletionResults {
         }
     }
 
+    /// Cancels the deletions that follow the writes. Objects that were not restored may still need
+    /// the ones that are not in the backup.
+    pub(super) fn cancel_pruning(&mut self, plan: &KubePlan) {
+        for deletion in plan.deletions.iter().filter(|it| it.time == DeletionTime::AfterWrites) {
+            let note = "it is not deleted until all other objects are restored";
+            self.fail(deletion, note.to_owned());
+        }
+    }
+
     /// Records that an object was not deleted.
-    pub(super) fn fail(&mut self, deletion: &PlannedDeletion, note: String) {
+    fn fail(&mut self, deletion: &PlannedDeletion, note: String) {
         let (path, outcome) = (deletion.name.to_string(), ItemOutcome::Failed);
         // The last wave, so that a failed write is reported as the cause.
         self.failed.push(ItemReport { path, outcome, note, wave: usize::MAX });

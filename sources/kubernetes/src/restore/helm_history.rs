@@ -187,7 +187,7 @@ impl ReleaseHistory<'_> {
         let orphans: Vec<String> = orphans.map(|it| it.to_string()).collect();
         if !orphans.is_empty() {
             warning += &format!(
-                ". Helm will no longer manage these objects, and they are not deleted: {}",
+                ". Helm will no longer manage these objects, and only --prune deletes them: {}",
                 orphans.join(", ")
             );
         }

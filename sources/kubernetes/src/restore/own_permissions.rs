@@ -47,13 +47,13 @@ pub(super) async fn skip_self_revoking(
 }
 
 /// The identity under which this process is authenticated.
-struct CallerIdentity {
+pub(super) struct CallerIdentity {
     name: String,
     groups: Vec<String>,
 }
 
 impl CallerIdentity {
-    async fn fetch(api: &KubeApi) -> Option<Self> {
+    pub(super) async fn fetch(api: &KubeApi) -> Option<Self> {
         let asked = RequestDescription {
             verb: "create",
             resource: "selfsubjectreviews.authentication.k8s.io".into(),
@@ -107,7 +107,7 @@ impl CallerIdentity {
     }
 
     /// Returns whether a binding has this identity as a subject.
-    fn is_subject_of(&self, binding: &Value) -> bool {
+    pub(super) fn is_subject_of(&self, binding: &Value) -> bool {
         let is_it = |subject: &Value| {
             let text = |field: &str| subject[field].as_str().unwrap_or_default();
             match text("kind") {

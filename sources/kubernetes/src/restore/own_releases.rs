@@ -35,8 +35,13 @@ const TOKEN_VALUES: [&str; 3] = ["token", "existingSecret", "existingSecretKey"]
 
 const SKIP_REASON: &str = "it belongs to strongroom";
 
+/// Returns whether an object has the label of one of strongroom's charts.
+pub(super) fn has_own_label(object: &Value) -> bool {
+    WORKLOADS.iter().any(|(chart, ..)| object["metadata"]["labels"][NAME_LABEL] == *chart)
+}
+
 /// A release of the agent chart or the coordinator chart.
-struct OwnRelease {
+pub(super) struct OwnRelease {
     chart: &'static str,
     /// The name of the Helm release, which is also a label of its objects.
     instance: String,
@@ -47,7 +52,7 @@ struct OwnRelease {
 
 impl OwnRelease {
     /// Recognizes a workload by its labels and its command, which no Helm value changes.
-    fn of(workload: ObjectName, object: Value) -> Option<Self> {
+    pub(super) fn of(workload: ObjectName, object: Value) -> Option<Self> {
         let (chart, _, command) =
             WORKLOADS.into_iter().find(|it| workload.kind.is("apps", it.1))?;
         let labels = &object["spec"]["selector"]["matchLabels"];
@@ -58,6 +63,20 @@ impl OwnRelease {
         let is_own = labels[NAME_LABEL] == chart && containers.iter().any(runs_command);
         let instance = labels[INSTANCE_LABEL].as_str().filter(|_| is_own)?.to_owned();
         Some(Self { chart, instance, workload, object })
+    }
+
+    /// Returns whether one of the charts has a workload of this kind.
+    pub(super) fn is_workload(kind: &KindName) -> bool {
+        WORKLOADS.iter().any(|it| kind.is("apps", it.1))
+    }
+
+    /// Returns whether the release needs an object that may lack its labels, such as a Helm record
+    /// or a Secret with credentials.
+    pub(super) fn needs(&self, name: &ObjectName) -> bool {
+        self.generates(name)
+            || self.revision(name).is_some()
+            || name.namespace == self.workload.namespace
+                && decide::may_refer_to(&self.object.to_string(), name)
     }
 
     fn namespace(&self) -> &str {
@@ -190,7 +209,7 @@ async fn find(point: &OpenedPoint) -> Result<Vec<OwnRelease>, PointError> {
     let config_maps = objects_of(point).filter(|(_, name)| name.kind.is("", "ConfigMap"));
     let config_maps: HashSet<_> = config_maps.map(|(_, it)| (it.namespace, it.name)).collect();
     let is_candidate = |(_, name): &(usize, ObjectName)| {
-        WORKLOADS.iter().any(|it| name.kind.is("apps", it.1))
+        OwnRelease::is_workload(&name.kind)
             && config_maps.contains(&(name.namespace.clone(), name.name.clone()))
     };
     let candidates: Vec<(usize, ObjectName)> = objects_of(point).filter(is_candidate).collect();

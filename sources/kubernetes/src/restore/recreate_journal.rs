@@ -18,7 +18,7 @@ use crate::kinds::ServedKinds;
 use crate::name::ObjectName;
 
 /// The label on these Leases, and the annotation that holds the record.
-const RECORD_KEY: &str = "strongroom-anew";
+pub(super) const RECORD_KEY: &str = "strongroom-anew";
 /// Maximum number of objects per record. An object's annotations are limited to 256 KiB in total.
 const OBJECTS_MAX: usize = 300;
 const LEASE_API: &str = "/apis/coordination.k8s.io/v1";

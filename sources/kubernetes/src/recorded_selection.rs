@@ -1,0 +1,71 @@
+//! The agent's selection as each backup records it, so that a restore can tell an object that was
+//! added later from one that the backup left out.
+
+use point::label_selector::LabelSelector;
+use point::patterns::{Patterns, Selection};
+use serde::{Deserialize, Serialize};
+
+use super::catalog::KindCatalog;
+use super::inventory::ClusterInventory;
+use super::name::KindName;
+use super::select::{ANY_KIND, KubeSelectionPolicy};
+
+/// The settings that selected a backup's objects. Its JSON form is stored in manifests.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RecordedSelection {
+    /// The patterns, followed by the paths of the kinds that they name.
+    pub(crate) include: Vec<String>,
+    pub(crate) exclude: Vec<String>,
+    pub(crate) labels: String,
+    pub(crate) everything: bool,
+    /// The kinds (`group/Kind`) and groups (`group/*`) that could not be listed.
+    pub(crate) unlisted: Vec<String>,
+}
+
+impl RecordedSelection {
+    /// Describes a listing. `policy` has its kinds resolved, and `catalog` is the backup's.
+    pub(crate) fn of(
+        policy: &KubeSelectionPolicy,
+        catalog: &KindCatalog,
+        found: &ClusterInventory,
+    ) -> Self {
+        let is_unlisted = |kind: &&KindName| {
+            found.kinds.get(kind).is_none()
+                || found.listing.unknown.covers(kind.to_string().as_bytes())
+        };
+        let unlisted = catalog.iter().map(|(kind, _)| kind).filter(is_unlisted);
+        let unlisted = unlisted.chain(found.kinds.unavailable_groups());
+        Self {
+            include: policy.selection.include.expanded().cloned().collect(),
+            exclude: policy.selection.exclude.expanded().cloned().collect(),
+            labels: policy.labels.clone(),
+            everything: policy.everything,
+            unlisted: unlisted.filter(|kind| policy.lists(kind)).map(ToString::to_string).collect(),
+        }
+    }
+
+    /// Returns the policy and its label selector, or `None` if this version cannot evaluate them.
+    pub(crate) fn policy(&self) -> Option<(KubeSelectionPolicy, LabelSelector)> {
+        let include = Patterns::new(&self.include).ok()?;
+        let exclude = Patterns::new(&self.exclude).ok()?;
+        let labels = match self.labels.trim() {
+            "" => LabelSelector::default(),
+            // The API server also accepts numeric comparisons.
+            labels if labels.contains(['<', '>']) => return None,
+            labels => labels.parse().ok()?,
+        };
+        let policy = KubeSelectionPolicy {
+            selection: Selection { include, exclude },
+            everything: self.everything,
+            ..KubeSelectionPolicy::default()
+        };
+        Some((policy, labels))
+    }
+
+    /// Returns whether the backup may lack objects of this kind that existed at its time.
+    pub(crate) fn is_unlisted(&self, kind: &KindName) -> bool {
+        let names = [kind.to_string(), KindName::new(&kind.group, ANY_KIND).to_string()];
+        self.unlisted.iter().any(|unlisted| names.contains(unlisted))
+    }
+}
