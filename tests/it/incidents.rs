@@ -6,6 +6,7 @@ pub(crate) mod installation;
 mod intruder;
 mod kubectl;
 mod migration;
+mod kubernetes_plan;
 mod operators;
 mod outage;
 mod ransomware;

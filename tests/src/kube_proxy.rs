@@ -1,7 +1,8 @@
 //! Fault-injecting proxy for a real Kubernetes API server.
 //!
 //! It simulates behavior that the server cannot produce on demand, and forwards all other requests
-//! unchanged. Injected responses use the real server's wording.
+//! unchanged. Injected responses use the real server's wording. Dry runs change nothing, so they are
+//! neither recorded nor subject to faults.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -167,11 +168,17 @@ impl KubeProxy {
 impl KubeProxyState {
     async fn answer(
         &self,
-        mut request: Request<Incoming>,
+        request: Request<Incoming>,
     ) -> Result<Response<Body>, ::kube::Error> {
+        let mut request = buffer_request(request).await?;
         let line = format!("{} {}", request.method(), request.uri());
-        lock(&self.seen).push(line.clone());
-        let fault = {
+        // A deletion has its options in the body.
+        let is_dry_run = line.contains("dryRun=All")
+            || line.starts_with("DELETE") && String::from_utf8_lossy(request.body()).contains("dryRun");
+        let fault = if is_dry_run {
+            None
+        } else {
+            lock(&self.seen).push(line.clone());
             let mut rules = lock(&self.rules);
             let mut rules = rules.iter_mut();
             let has = |part: &String| {
@@ -199,10 +206,10 @@ impl KubeProxyState {
             request.headers_mut().remove(header);
         }
         match fault {
-            None => self.client.send(buffer_request(request).await?.map(Body::from)).await,
+            None => self.client.send(request.map(Body::from)).await,
             Some(KubeProxyFault::Held(release)) => {
                 release.notified().await;
-                self.client.send(buffer_request(request).await?.map(Body::from)).await
+                self.client.send(request.map(Body::from)).await
             }
             Some(KubeProxyFault::Refuse(code, Value::String(text))) => Ok(json_answer(code, &text)),
             Some(KubeProxyFault::Refuse(code, body)) => Ok(json_answer(code, &body.to_string())),
@@ -219,7 +226,7 @@ impl KubeProxyState {
                 if request.headers().get(http::header::ACCEPT).is_some_and(is_binary) {
                     request.headers_mut().remove(http::header::ACCEPT);
                 }
-                let text = self.client.request_text(buffer_request(request).await?).await?;
+                let text = self.client.request_text(request).await?;
                 Ok(json_answer(200, &text.replace(&from, &to)))
             }
         }

@@ -43,6 +43,27 @@ impl ObjectQuery {
         self.filter_with(KindCatalog::default())
     }
 
+    /// Returns a message that lists the backup's Helm releases, if it lacks a requested one.
+    pub(super) fn missing_release(&self, point: &OpenedPoint) -> Option<String> {
+        let releases: BTreeSet<(String, String)> =
+            point.manifest().items.iter().filter_map(ObjectFilter::helm_release_of).collect();
+        let is_searched =
+            |namespace: &String| self.namespaces.is_empty() || self.namespaces.contains(namespace);
+        let missing = self.helm_releases.iter().find(|wanted| {
+            !releases.iter().any(|(namespace, name)| name == *wanted && is_searched(namespace))
+        })?;
+        let place = match self.namespaces.is_empty() {
+            true => String::new(),
+            false => format!(" in namespace {}", self.namespaces.join(" or ")),
+        };
+        let names: Vec<String> =
+            releases.iter().map(|(namespace, name)| format!("{namespace}/{name}")).collect();
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        Some(format!(
+            "the backup has no Helm release {missing}{place}; its releases (NAMESPACE/NAME): {names}"
+        ))
+    }
+
     /// Lets `--kind`, `--include` and `--exclude` use the names of the kinds in this backup.
     pub(super) async fn resolve_kinds(
         &self,

@@ -53,6 +53,9 @@ impl UnmatchedRestore<'_> {
         if let Some(backup) = found.as_ref().and_then(|found| found.backup.as_ref()) {
             return self.recommend(&error, backup);
         }
+        if let Some(message) = self.context.request.objects.missing_release(self.opened) {
+            return Error::new(error.code(), plain(&message));
+        }
         let info = self.opened.info();
         let cluster = &info.cluster_name;
         let here = BackupView::of(self.opened, &self.wanted);

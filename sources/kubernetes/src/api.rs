@@ -152,6 +152,8 @@ pub struct KubeApi {
     ca_fingerprint: Option<String>,
     /// Maximum number of retries.
     tries_max: usize,
+    /// The log of the restore that writes through this client.
+    pub(crate) write_log: Option<point::restore::WriteLog>,
 }
 
 struct AttemptFailure {
@@ -224,6 +226,7 @@ impl KubeApi {
             server,
             ca_fingerprint,
             tries_max: TRIES_MAX,
+            write_log: None,
         })
     }
 

@@ -33,6 +33,13 @@ impl ObjectFilter {
         self.kinds.is_empty() && self.namespaces.is_empty() && !self.needs_content()
     }
 
+    /// Returns the namespace and name of the Helm release that an item is a record of.
+    pub fn helm_release_of(item: &Item) -> Option<(String, String)> {
+        let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)?;
+        let release = helm_record::revision_of(&name)?.0.to_owned();
+        Some((name.namespace?, release))
+    }
+
     fn is_among(&self, item: &Item, kinds: &[String], namespaces: &[String]) -> bool {
         let name = (item.kind == ItemKind::Object).then(|| ObjectName::parse(&item.key.path));
         name.flatten().is_some_and(|name| matches_filters(&name, kinds, namespaces, &self.catalog))

@@ -120,6 +120,13 @@ impl HelmRecord {
         )
     }
 
+    /// Returns the objects that the release's hooks create.
+    pub(crate) fn hooks(&self, kinds: &ServedKinds) -> Vec<ObjectName> {
+        let hooks = elements(&self.release["hooks"]).iter();
+        let objects = hooks.filter_map(|hook| parse_manifest(text(&hook["manifest"]))).flatten();
+        objects.map(|it| object_name(&it, text(&self.release["namespace"]), kinds)).collect()
+    }
+
     /// Moves the release to its mapped namespace. If the original still exists, objects outside the
     /// mapped namespaces remain the original's: they are removed from the record and returned.
     pub(crate) fn map_namespaces(

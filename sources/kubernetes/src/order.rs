@@ -52,9 +52,11 @@ pub(crate) fn phase(kind: &KindName, custom: bool) -> KubeRestorePhase {
 }
 
 /// Returns a kind's position within its phase. Admission webhooks and policies come last, because
-/// they may reject other objects of that phase.
+/// they may reject other objects of that phase. Bindings follow their roles, because most users may
+/// not bind a role that does not exist.
 fn step(kind: &KindName) -> usize {
-    usize::from(kind.group == "admissionregistration.k8s.io")
+    let is_binding = kind.group == "rbac.authorization.k8s.io" && kind.kind.ends_with("Binding");
+    usize::from(is_binding || kind.group == "admissionregistration.k8s.io")
 }
 
 /// The facts about an object that determine its order.

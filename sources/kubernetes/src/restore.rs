@@ -7,6 +7,7 @@ mod agent_keys;
 mod agent_secrets;
 mod apply;
 mod bound_volumes;
+mod cluster_identity;
 mod compare;
 mod copies;
 mod crd_validation;
@@ -21,6 +22,7 @@ mod extras;
 mod field_ownership;
 mod finished_runs;
 mod helm_history;
+mod helm_release;
 mod namespaces;
 mod neuvector_secret;
 mod own_permissions;
@@ -30,6 +32,7 @@ mod ownership;
 mod patch_schemas;
 mod pause;
 mod plan;
+mod prerequisites;
 mod recreate;
 mod recreate_journal;
 mod reference;
@@ -43,9 +46,11 @@ mod status;
 mod storage_classes;
 mod terminating_objects;
 mod tokens;
+mod validation;
 mod volume_snapshots;
 mod volumes;
 mod wait;
+mod write_log;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +63,7 @@ use point::progress::{Phase, ProgressEvent};
 use point::restore::{
     ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, MissingAgent, PlannedItemView,
     RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
-    SafetyCopy, TargetFit, TargetReport, TargetRestore, TerminatingItem, contents, hold,
+    ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore, TerminatingItem, contents, hold,
 };
 use proto_types::Code;
 use serde_json::Value;
@@ -210,6 +215,20 @@ pub struct KubernetesRestore<'p> {
     applied: Option<AppliedPlan>,
 }
 
+impl KubernetesRestore<'_> {
+    /// Returns the note on the cluster key, if the plan restores it. `verb` sets the tense.
+    fn cluster_key_note(&self, verb: &str) -> Option<String> {
+        let secret = &self.plan.objects[self.plan.key_secret_index()?];
+        Some(format!(
+            "The cluster key {verb} restored to {}. The agent's certificate is not in backups. \
+             If it is lost too, the agent needs a new token from `strongroom cluster enroll {} \
+             --again`.",
+            secret.path,
+            point::escape::plain(&self.point.info().cluster_name)
+        ))
+    }
+}
+
 impl TargetRestore for KubernetesRestore<'_> {
     fn target(&self) -> &'static str {
         "kubernetes"
@@ -246,6 +265,9 @@ impl TargetRestore for KubernetesRestore<'_> {
             .map(|secret| format!("{} is not restored: {}", secret.path, secret.reason))
             .chain(self.plan.own_releases.warnings.iter().cloned())
             .chain(self.plan.warnings.iter().cloned())
+            .chain(self.plan.validation.warnings.iter().cloned())
+            .chain(self.cluster_key_note("will be"))
+            .chain(self.plan.own_releases.notes.iter().cloned())
             .collect()
     }
 
@@ -278,10 +300,29 @@ impl TargetRestore for KubernetesRestore<'_> {
 
     fn dry_run<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<TargetReport>> {
         Box::pin(async move {
-            let applied = apply::apply(&self.plan, self.on_conflict, true, run).await?;
-            let report = applied.report(&self.plan, 0);
-            Ok(Some(TargetReport { bytes_written: 0, ..report }))
+            validation::validate(&mut self.plan, self.on_conflict, run).await.map(Some)
         })
+    }
+
+    fn unvalidated_reason(&self) -> Option<String> {
+        self.plan.validation.unvalidated_reason.clone()
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let mut state = ReviewedState::default();
+        for object in self.plan.overwritten() {
+            if let Some(live) = &object.live {
+                state.insert(object.path.as_bytes(), &live.reviewed_form(Some(object)));
+            }
+        }
+        for deletion in &self.plan.deletions {
+            state.insert(&deletion.name.path(), &deletion.live.reviewed_form(None));
+        }
+        Box::pin(async move { Ok(state) })
+    }
+
+    fn logs_writes(&self) -> bool {
+        true
     }
 
     fn save_existing<'a>(
@@ -310,6 +351,7 @@ impl TargetRestore for KubernetesRestore<'_> {
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
+            self.plan.api.write_log = Some(run.writes.clone());
             self.applied = Some(apply::apply(&self.plan, self.on_conflict, false, run).await?);
             Ok(())
         })
@@ -344,13 +386,7 @@ impl TargetRestore for KubernetesRestore<'_> {
                     .iter()
                     .any(|item| item.path == secret.path && item.outcome == ItemOutcome::Created)
             {
-                report.notes.push(format!(
-                    "The cluster key was restored to {}. The agent's certificate is not in backups. \
-                     If it is lost too, the agent needs a new token from `strongroom cluster enroll {} \
-                     --again`.",
-                    secret.path,
-                    point::escape::plain(&self.point.info().cluster_name)
-                ));
+                report.notes.extend(self.cluster_key_note("was"));
             }
             report.notes.extend_from_slice(&self.plan.own_releases.notes);
             Ok(report)
@@ -400,6 +436,15 @@ pub enum KubeRestoreError {
         name: String,
     },
     #[error(
+        "cannot verify that {name:?} is the cluster that was backed up, because {cause}; nothing was \
+         changed. If it is the right cluster, pass --into-cluster {name}"
+    )]
+    Unidentified {
+        /// The target's name in the kubeconfig.
+        name: String,
+        cause: &'static str,
+    },
+    #[error(
         "--into-cluster is {expected:?}, but the kubeconfig points to cluster {found:?}: correct \
          --into-cluster, or use another kubeconfig context"
     )]
@@ -421,7 +466,7 @@ impl KubeRestoreError {
             Self::Transform(_) | Self::Collision { .. } | Self::NothingMoved { .. } => {
                 Code::InvalidArgument
             }
-            Self::OtherCluster { .. } | Self::OtherName { .. } => Code::WrongCluster,
+            Self::OtherCluster { .. } | Self::OtherName { .. } | Self::Unidentified { .. } => Code::WrongCluster,
         }
     }
 }

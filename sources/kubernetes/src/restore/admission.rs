@@ -432,6 +432,10 @@ impl PlanExecutor<'_> {
                 first.postpone_settings(object, &why);
                 continue;
             }
+            if self.dry_run {
+                first.prediction.steps.push("its admission settings are restored last".to_owned());
+                continue;
+            }
             match self.write_complete(object).await {
                 Ok(mut whole) => {
                     (whole.outcome, whole.note) = (first.outcome, std::mem::take(&mut first.note));

@@ -16,7 +16,6 @@ use zeroize::Zeroizing;
 
 use super::plan::{KubePlan, PlannedObject};
 use super::{KubeOptions, KubeRestoreError, KubernetesTarget};
-use crate::api::KubeApi;
 use crate::name::ObjectName;
 use crate::secret::{AGENT_SECRET_LABEL, is_agent_secret};
 use crate::{KindCatalog, normalize};
@@ -52,7 +51,7 @@ fn key_secret(name: &ObjectName, keyring: &Keyring) -> Arc<Zeroizing<Vec<u8>>> {
 /// Adds the cluster key's Secret to `objects` if the selection covers it, and its namespace is
 /// restored in place in the original cluster. As a dependency, it is created only if it is missing.
 pub(super) async fn add_key_secret(
-    api: &KubeApi,
+    cluster_uid: Option<&str>,
     point: &OpenedPoint,
     options: &KubeOptions,
     objects: &mut Vec<PlannedObject>,
@@ -78,11 +77,8 @@ pub(super) async fn add_key_secret(
         let is_selected = options.choice.selection().chooses(&item.key.path)
             && options.choice.matches_name(&item)
             && options.choice.matches_content(&bytes);
-        if !is_selected
-            || !KubernetesTarget::sources_in(point, &api.cluster_uid().await?)
-                .await?
-                .contains(source)
-        {
+        let Some(uid) = cluster_uid.filter(|_| is_selected) else { continue };
+        if !KubernetesTarget::sources_in(point, uid).await?.contains(source) {
             continue;
         }
         let remark = "rebuilt from the backup's keys";

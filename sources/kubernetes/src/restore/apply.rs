@@ -2,7 +2,7 @@
 //! cluster with the backup.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -19,9 +19,11 @@ use super::admission::{self, MissingObjects};
 use super::compare::{self, ObjectObservation, owner_uids};
 use super::deletions::{DeletionResults, DeletionTime};
 use super::plan::{KubePlan, PlannedObject, served};
+use super::prerequisites::EarlierWrites;
 use super::recreate::Dependent;
-use super::rejections::{explain, is_immutable};
+use super::rejections::{NO_PERMISSION, describe_failure, explain, is_immutable};
 use super::server_defaults;
+use super::validation::{self, Prediction};
 use super::writer::KubeObjectWriter;
 use crate::api::{ApiFailure, KubeApi};
 use crate::decide::LiveObjectState;
@@ -43,7 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The results of applying a plan.
 pub(super) struct AppliedPlan {
     /// Keyed by the object's index in the plan.
-    done: BTreeMap<usize, ObjectResult>,
+    pub(super) done: BTreeMap<usize, ObjectResult>,
     /// The served kinds, including those of restored CRDs.
     pub(super) kinds: ServedKinds,
     pub(super) started: Instant,
@@ -69,6 +71,7 @@ pub(super) async fn apply(
         room_kib: Semaphore::new(MAX_CONCURRENT_KIB as usize),
         ranges_since: OnceLock::new(),
         owned: Mutex::default(),
+        earlier: RwLock::default(),
     };
     let mut done: BTreeMap<usize, ObjectResult> = BTreeMap::new();
     let total = plan.objects.iter().filter(|object| object.action.writes()).count() as u64;
@@ -86,7 +89,7 @@ pub(super) async fn apply(
     }
     for (phase, places) in &plan.waves {
         run.check_fence().await?;
-        if begun.is_none() && !dry_run {
+        if begun.is_none() {
             begun = Some(work.resume_recreations().await);
         }
         if *phase == KubeRestorePhase::Guards && missing.is_none() {
@@ -110,14 +113,27 @@ pub(super) async fn apply(
             .buffer_unordered(MAX_CONCURRENT_WRITES);
         while let Some((place, result)) = wave.next().await {
             event.items += u64::from(plan.objects[place].action.writes());
-            run.progress.on(event);
+            if !dry_run {
+                run.progress.on(event);
+            }
             done.insert(place, result);
         }
-        if *phase == KubeRestorePhase::Definitions && !dry_run {
+        if dry_run {
+            let mut earlier = work.earlier.write().await;
+            for place in places.iter().filter(|place| plan.objects[**place].action.writes()) {
+                match &done[place].prediction.rejection {
+                    Some((_, failure)) if failure.is_connection_failure() => {
+                        return Err(failure.clone().into());
+                    }
+                    _ if done[place].outcome == ItemOutcome::Failed => {}
+                    _ => earlier.add(&plan.objects[*place]),
+                }
+            }
+        } else if *phase == KubeRestorePhase::Definitions {
             work.wait_until_served(places).await;
         }
     }
-    if missing.is_none() && !dry_run {
+    if missing.is_none() {
         run.check_fence().await?;
         let _ = work.run_deferred_steps(&mut done).await;
     }
@@ -125,9 +141,7 @@ pub(super) async fn apply(
         run.check_fence().await?;
         work.finish_recreations(begun, &mut done).await;
     }
-    if !dry_run {
-        work.resume_paused(&mut done).await;
-    }
+    work.resume_paused(&mut done).await;
     work.resume_related(pause_failures, &mut done).await;
     let kinds = work.kinds.read().await.clone();
     match done.values().any(|result| result.outcome.is_bad()) {
@@ -183,6 +197,16 @@ fn advice(report: &TargetReport, waiting: &[String]) -> Vec<String> {
              restore with{names}"
         ));
     }
+    let forbidden = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);
+    let forbidden = forbidden.filter(|item| item.note.contains(NO_PERMISSION));
+    let kinds: BTreeSet<_> =
+        forbidden.filter_map(|item| Some(ObjectName::parse(item.path.as_bytes())?.kind)).collect();
+    if !kinds.is_empty() {
+        let flags: String = kinds.iter().map(|kind| format!(" --exclude '{kind}/**'")).collect();
+        advice.push(format!(
+            "ask a cluster administrator for the missing permissions, or omit those kinds with{flags}"
+        ));
+    }
     let is_denied = |item: &ItemReport| {
         ["denied the request", "denied request"].iter().any(|denied| item.note.contains(denied))
     };
@@ -213,6 +237,7 @@ pub(super) struct ObjectResult {
     pub(super) waits: bool,
     /// Whether reverting the temporary patch has been attempted.
     pub(super) is_resumed: bool,
+    pub(super) prediction: Prediction,
 }
 
 impl ObjectResult {
@@ -230,6 +255,7 @@ impl ObjectResult {
             is_unfinished: false,
             waits: false,
             is_resumed: false,
+            prediction: Prediction::default(),
         }
     }
 }
@@ -249,6 +275,8 @@ pub(super) struct PlanExecutor<'a> {
     pub(super) ranges_since: OnceLock<Instant>,
     /// Cached objects with owner references, by the namespace searched.
     pub(super) owned: Mutex<HashMap<Option<String>, Arc<Vec<Dependent>>>>,
+    /// In a dry run, the writes of the waves so far.
+    pub(super) earlier: RwLock<EarlierWrites>,
 }
 
 impl PlanExecutor<'_> {
@@ -258,9 +286,6 @@ impl PlanExecutor<'_> {
         &self,
         done: &mut BTreeMap<usize, ObjectResult>,
     ) -> MissingObjects<'_> {
-        if self.dry_run {
-            return MissingObjects::after(self, done).await;
-        }
         self.create_schema_violating(done).await;
         self.update_owner_references(done).await;
         let missing = MissingObjects::after(self, done).await;
@@ -273,19 +298,20 @@ impl PlanExecutor<'_> {
         let outcome = match object.action {
             RestoreAction::Create if object.is_unfinished => {
                 let made = ObjectResult::new(ItemOutcome::Created, "");
-                return ObjectResult { is_unfinished: !self.dry_run, ..made };
+                return ObjectResult { is_unfinished: true, ..made };
             }
             // Defer the update until the objects that its admission settings affect are restored.
-            RestoreAction::Overwrite
-                if !self.dry_run && admission::adds_admission_settings(object) =>
-            {
-                let later = ObjectResult::new(ItemOutcome::Overwritten, "");
-                return ObjectResult { is_unfinished: true, ..later };
+            RestoreAction::Overwrite if admission::adds_admission_settings(object) => {
+                let later = match self.dry_run {
+                    true => self.write(object).await,
+                    false => ObjectResult::new(ItemOutcome::Overwritten, ""),
+                };
+                return ObjectResult { is_unfinished: !later.outcome.is_bad(), ..later };
             }
             RestoreAction::Create | RestoreAction::Overwrite | RestoreAction::Adjust => {
                 return self.write(object).await;
             }
-            RestoreAction::Unchanged if !self.dry_run && self.is_stale(object).await => {
+            RestoreAction::Unchanged if self.is_stale(object).await => {
                 return self.refresh_references(object).await;
             }
             RestoreAction::Unchanged => {
@@ -294,7 +320,7 @@ impl PlanExecutor<'_> {
                 if let (true, Some(kind)) = (object.lacks_status, &object.kind) {
                     self.write_status(object, kind, None, &mut done).await;
                 }
-                if let (true, false, Some(kind)) = (object.is_owed, self.dry_run, &object.kind) {
+                if let (true, Some(kind)) = (object.is_owed, &object.kind) {
                     self.restore_field_managers(object, kind, None, &mut done).await;
                 }
                 return done;
@@ -306,6 +332,14 @@ impl PlanExecutor<'_> {
     }
 
     pub(super) async fn write(&self, object: &PlannedObject) -> ObjectResult {
+        match self.dry_run {
+            true => self.predict_write(object).await,
+            false => self.send_object(object).await,
+        }
+    }
+
+    /// Sends the requests that write an object.
+    pub(super) async fn send_object(&self, object: &PlannedObject) -> ObjectResult {
         let kib = u32::try_from(object.bytes.len() >> 10).unwrap_or(u32::MAX);
         // The semaphore is never closed, so this cannot fail.
         let _room = self.room_kib.acquire_many(kib.clamp(1, MAX_CONCURRENT_KIB)).await;
@@ -313,10 +347,6 @@ impl PlanExecutor<'_> {
             Some(kind) => kind.clone(),
             None => match served(&*self.kinds.read().await, object) {
                 Some(kind) => kind,
-                None if self.dry_run => {
-                    let note = "not validated: its CRD would be created first";
-                    return ObjectResult::new(ItemOutcome::Created, note);
-                }
                 None => {
                     return ObjectResult::failed("the API server did not start serving its CRD");
                 }
@@ -331,14 +361,8 @@ impl PlanExecutor<'_> {
         if object.action == RestoreAction::Create && !object.remark.is_empty() {
             notes.push(object.remark.to_owned());
         }
-        let dropped = self.resolve_owners(&object.name, &mut value).await;
+        let mut lacks = self.resolve_owners_with_notes(object, &mut value).await;
         let owners = owner_uids(&value);
-        let lacks = dropped.into_iter().filter_map(|(owner, why)| match why {
-            Some(why) => Some(format!("the reference to its owner {owner} was dropped, because the owner cannot be read: {why}")),
-            None if self.dry_run && self.is_planned_owner(object, &owner) => None,
-            None => Some(format!("the reference to its owner {owner} was dropped, because the owner does not exist")),
-        });
-        let lacks: Vec<String> = lacks.collect();
         let add_status = |value: &mut Value| {
             // Without a status subresource, the status is an ordinary field.
             if let (false, Some(status)) = (kind.has_status, &object.status) {
@@ -375,13 +399,22 @@ impl PlanExecutor<'_> {
             let made = self.recreate(object, &kind, live, &mut value, &mut notes, message).await;
             result = match made {
                 Ok(made) => made,
-                Err(done) => return done,
+                Err(mut done) => {
+                    if done.outcome == ItemOutcome::Failed {
+                        let failure = ApiFailure::Invalid(done.note.clone());
+                        done.prediction.rejection = Some((outcome, failure));
+                    }
+                    return done;
+                }
             };
         }
         match result {
             Ok(written) => {
                 if let Some(uid) = written["metadata"]["uid"].as_str() {
                     self.uids.write().await.insert(object.name.clone(), Some(uid.to_owned()));
+                }
+                if self.dry_run {
+                    lacks.extend(validation::altered_fields(&kind, &value, &written));
                 }
                 let is_unfinished = whole.is_some();
                 let mut value = whole.unwrap_or(value);
@@ -407,24 +440,11 @@ impl PlanExecutor<'_> {
                 }
                 done
             }
-            Err(ApiFailure::NotFound) if self.dry_run => {
-                ObjectResult::new(outcome, "not validated: its namespace would be created first")
+            Err(failure) => {
+                let mut done = ObjectResult::failed(explain(object, &failure));
+                done.prediction.rejection = Some((outcome, failure));
+                done
             }
-            Err(ApiFailure::Invalid(words)) if self.dry_run && self.is_for_new_policy(&words) => {
-                ObjectResult::new(outcome, "not validated: its policy would be created first")
-            }
-            Err(ApiFailure::NotFound) => {
-                let namespace = object.name.namespace.as_deref().unwrap_or_default();
-                ObjectResult::failed(format!(
-                    "its namespace {namespace} does not exist; restore or create it first"
-                ))
-            }
-            Err(ApiFailure::Conflict(_)) if object.action == RestoreAction::Overwrite => {
-                ObjectResult::failed(
-                    "it changed after the restore was planned, and was not overwritten",
-                )
-            }
-            Err(failure) => ObjectResult::failed(explain(object, &failure.to_string())),
         }
     }
 
@@ -436,6 +456,9 @@ impl PlanExecutor<'_> {
         there: Option<Value>,
         done: &mut ObjectResult,
     ) {
+        if self.dry_run {
+            return done.prediction.steps.push("its field managers are restored".to_owned());
+        }
         let before = object.live.as_ref().and_then(|live| live.managers.as_ref());
         let wanted = object.managers.as_deref().or(before);
         let given = self.sender.return_ownership(&object.name, kind, there, wanted).await;
@@ -458,14 +481,16 @@ impl PlanExecutor<'_> {
         metadata: Option<Value>,
         done: &mut ObjectResult,
     ) -> bool {
-        let Some(status) = object.status.as_ref().filter(|_| kind.has_status && !self.dry_run)
-        else {
+        let status = object.status.as_ref().filter(|it| kind.has_status && it[..] != *b"{}");
+        let Some(status) = status else { return false };
+        if self.dry_run {
+            done.prediction.steps.push("its status is restored".to_owned());
             return false;
-        };
+        }
         let written = self.sender.write_status(object, kind, status, metadata).await;
         if let Err(failure) = written {
             done.outcome = ItemOutcome::NotEqual;
-            done.note = format!("its status could not be restored: {failure}");
+            done.note = format!("its status could not be restored: {}", describe_failure(&failure));
         }
         true
     }
@@ -546,7 +571,8 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
                     ItemOutcome::Unchanged => "it matched the backup",
                     _ => "it was written",
                 };
-                (ItemOutcome::NotCompared, format!("{did}, but cannot be read now: {failure}"))
+                let cause = describe_failure(&failure);
+                (ItemOutcome::NotCompared, format!("{did}, but cannot be read now: {cause}"))
             }
         };
         compared += u64::from(outcome == ItemOutcome::NotEqual);

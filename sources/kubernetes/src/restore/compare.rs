@@ -102,6 +102,30 @@ impl LiveObject {
         *self.bytes == *other || without_owners(&self.bytes) == without_owners(other)
     }
 
+    /// Returns the content whose change invalidates a plan. It omits the status, the finalizers, which
+    /// an overwrite keeps, and the fields that are volatile in the planned object.
+    pub(super) fn reviewed_form(&self, planned: Option<&PlannedObject>) -> Zeroizing<Vec<u8>> {
+        let mut value = self.value();
+        let volatile = planned.iter().flat_map(|it| &it.adapted.volatile).map(String::as_str);
+        for pointer in ["/status", "/metadata/finalizers"].into_iter().chain(volatile) {
+            json_fields::remove(&mut value, pointer);
+        }
+        if planned.is_some_and(|it| it.needs_new_token) {
+            tokens::remove_generated_keys(&mut value);
+        }
+        normalize::encode(&value)
+    }
+
+    /// Returns whether this current state may be replaced, given the state that the plan was made
+    /// for. Restoring other objects can change it in ways that lose nothing: a PVC is bound, an owner
+    /// reference is removed, or an operator writes the backed-up content first.
+    pub(super) fn may_replace(&self, reviewed: &Self, planned: &PlannedObject) -> bool {
+        let (now, before) =
+            (self.reviewed_form(Some(planned)), reviewed.reviewed_form(Some(planned)));
+        assigned_fields::is_same(&planned.name.kind, &now, &before)
+            || self.matches(planned, &planned.bytes)
+    }
+
     /// Returns the normalized object as JSON.
     pub(super) fn value(&self) -> Value {
         serde_json::from_slice(&self.bytes).unwrap_or_default()
@@ -260,10 +284,14 @@ async fn observe_kind(
     if let Some(failure) = silent.get() {
         return all(failure);
     }
-    let looks = if places.len() > SINGLE_MAX {
-        observe_by_listing(api, kind, objects, &places)
-            .await
-            .unwrap_or_else(|failure| all(&failure))
+    let listed = match places.len() > SINGLE_MAX {
+        true => Some(observe_by_listing(api, kind, objects, &places).await),
+        false => None,
+    };
+    // A user with permissions in some namespaces cannot list across all of them.
+    let listed = listed.filter(|listed| !matches!(listed, Err(ApiFailure::Forbidden { .. })));
+    let looks = if let Some(listed) = listed {
+        listed.unwrap_or_else(|failure| all(&failure))
     } else {
         let single = |place: usize| async move {
             let object = &objects[place];

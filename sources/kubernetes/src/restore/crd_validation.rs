@@ -65,6 +65,17 @@ impl PlanExecutor<'_> {
                     !result.outcome.is_bad() && result.outcome != ItemOutcome::Skipped
                 });
             let tried = match is_as_kept {
+                true if self.dry_run => {
+                    let note = format!(
+                        "it predates a validation rule, so the schema of {name} is removed for a few \
+                         seconds"
+                    );
+                    for place in &places {
+                        self.predict_new_uid(&self.plan.objects[*place].name).await;
+                        done.insert(*place, ObjectResult::new(ItemOutcome::Created, note.clone()));
+                    }
+                    Ok(())
+                }
                 true => self.create_without_validation(&name, &kind, &places, done).await,
                 false => {
                     let why = "it predates a validation rule of its CRD, and the CRD differs from the backup";
@@ -161,7 +172,7 @@ impl PlanExecutor<'_> {
         let body = normalize::encode(definition);
         let request =
             || Request::new(url.clone()).replace(&name.in_url(), &parameters, body.to_vec());
-        self.api.request::<Value>(&asked, request).await.map(drop)
+        self.api.write(name, &asked, request).await.map(drop)
     }
 }
 

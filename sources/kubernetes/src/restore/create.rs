@@ -10,6 +10,7 @@ use ::kube::api::{PatchParams, PostParams, Request, ValidationDirective};
 use http::header::ACCEPT;
 use serde_json::Value;
 
+use super::compare::LiveObject;
 use super::plan::PlannedObject;
 use super::rejections::is_quota_held_by_predecessor;
 use super::writer::{KubeObjectWriter, METADATA_ONLY};
@@ -17,14 +18,13 @@ use crate::api::ApiFailure;
 use crate::kinds::ServedKind;
 use crate::managed_fields::{self, UNFINISHED_MANAGER};
 use crate::name::KindName;
-use crate::{applied_configuration, assigned_fields, normalize};
+use crate::{applied_configuration, assigned_fields, normalize, schema_defaults};
 
 /// The Pod field for debug containers. It can be set only through its subresource, not on creation.
 const EPHEMERAL_CONTAINERS: &str = "ephemeralContainers";
 
 impl KubeObjectWriter<'_> {
-    /// Creates an object. If it was created concurrently, like the default ServiceAccount of a new
-    /// namespace, the restored fields are applied to it.
+    /// Creates an object, or completes one that was created concurrently.
     pub(super) async fn create_or_apply(
         &self,
         object: &PlannedObject,
@@ -37,7 +37,7 @@ impl KubeObjectWriter<'_> {
         let (made, is_whole) =
             match self.create_accepted_part(object, kind, value, self.dry_run).await {
                 Err(ApiFailure::Conflict(_)) => {
-                    return self.apply(&object.name, kind, value, None).await;
+                    return self.complete_concurrent(object, kind, value).await;
                 }
                 begun => begun?,
             };
@@ -46,6 +46,36 @@ impl KubeObjectWriter<'_> {
         }
         // If the update fails, the comparison reports the difference.
         Ok(self.complete(object, kind, value, made.clone()).await.unwrap_or(made))
+    }
+
+    /// Adds the restored fields to an object that was created after planning, if Kubernetes creates
+    /// it in every namespace or it agrees with the backup. Any other object is left unchanged.
+    async fn complete_concurrent(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        value: &Value,
+    ) -> Result<Value, ApiFailure> {
+        let live = match kind.read(self.api, &object.name).await {
+            // The conflict was with another object, such as a ResourceQuota's usage.
+            Err(ApiFailure::NotFound) => return self.apply(&object.name, kind, value, None).await,
+            found => LiveObject::of(kind, found?),
+        };
+        let (now, wanted) = (live.value(), serde_json::from_slice(&object.bytes).unwrap_or_default());
+        let is_automatic = matches!(
+            (kind.name.group.as_str(), kind.name.kind.as_str(), object.name.name.as_str()),
+            ("", "ServiceAccount", "default") | ("", "ConfigMap", "kube-root-ca.crt")
+        );
+        if is_automatic
+            || live.matches(object, &object.bytes)
+            || schema_defaults::is_superset(&now, &wanted)
+        {
+            return self.apply(&object.name, kind, value, None).await;
+        }
+        Err(ApiFailure::Conflict(
+            "it was created with other content after the restore was planned, and was not overwritten"
+                .to_owned(),
+        ))
     }
 
     /// Creates an object with its field ownership in one request, if a single apply had created it.
@@ -128,9 +158,9 @@ impl KubeObjectWriter<'_> {
                 let name = object.name.in_url();
                 request.replace_subresource(&door, &name, &parameters, body.to_vec())
             };
-            there = self.api.request(&asked, request).await?;
+            there = self.api.write(&object.name, &asked, request).await?;
         }
-        self.replace(&object.name, kind, value, there).await
+        self.replace(object, kind, value, there).await
     }
 
     /// Checks with a dry run whether an existing object could be recreated. The server validates
@@ -173,7 +203,7 @@ impl KubeObjectWriter<'_> {
             }
             Ok(request)
         };
-        self.api.request(&asked, request).await
+        self.api.write(&object.name, &asked, request).await
     }
 }
 

@@ -68,7 +68,7 @@ impl PlannedDeletion {
             let parameters =
                 DeleteParams { dry_run, ..DeleteParams::background() }.preconditions(preconditions);
             let request = || Request::new(url.clone()).delete(&self.name.in_url(), &parameters);
-            let now = match api.request_bytes(&asked, request, Vec::new()).await {
+            let now = match api.write(&self.name, &asked, request).await {
                 Ok(_) | Err(ApiFailure::NotFound) => return Ok(()),
                 Err(ApiFailure::Conflict(_)) => self.kind.read(api, &self.name).await,
                 Err(failure) => Err(failure),
@@ -101,6 +101,9 @@ impl DeletionResults {
     /// Performs the plan's deletions that are due at `time`.
     pub(super) async fn run(&mut self, plan: &KubePlan, time: DeletionTime, dry_run: bool) {
         let due = plan.deletions.iter().filter(|deletion| deletion.time == time);
+        if dry_run && plan.validation.is_read_only {
+            return self.deleted.extend(due.map(|deletion| deletion.name.to_string()));
+        }
         let mut results = stream::iter(due)
             .map(|deletion| async move { (deletion, deletion.delete(&plan.api, dry_run).await) })
             .buffered(MAX_CONCURRENT_DELETIONS);

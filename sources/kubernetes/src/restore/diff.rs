@@ -12,8 +12,15 @@ use crate::object_diff::{diff_fields, public_fields};
 
 /// Describes every planned object that differs from the backup.
 pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
-    let differs = |object: &&PlannedObject| object.action != RestoreAction::Unchanged;
-    plan.objects.iter().filter(differs).map(describe).collect()
+    let items = plan.objects.iter().zip(plan.planned());
+    let items = items.filter(|(_, item)| item.action != RestoreAction::Unchanged);
+    items
+        .map(|(object, item)| ItemDifference {
+            action: item.action,
+            reason: item.reason.to_owned(),
+            ..describe(object)
+        })
+        .collect()
 }
 
 fn describe(object: &PlannedObject) -> ItemDifference {

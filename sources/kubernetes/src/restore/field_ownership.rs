@@ -51,7 +51,7 @@ impl KubeObjectWriter<'_> {
                 Ok(request)
             };
             tries += 1;
-            match self.api.request::<Value>(&asked, request).await {
+            match self.api.write(name, &asked, request).await {
                 // The object's controller updated it in the meantime.
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {
                     tokio::time::sleep(RETRY_DELAY).await;

@@ -34,7 +34,10 @@ pub(super) async fn skip_self_revoking(
     }
     // Older servers do not support `SelfSubjectReview`.
     let Some(account) = CallerIdentity::fetch(api).await else { return };
-    let own = account.rbac_objects(api, kinds).await;
+    // A user who cannot list all RoleBindings may be able to list those in these namespaces.
+    let changed = objects.iter().filter(|object| may_take(object));
+    let scopes = changed.map(|object| object.name.namespace.clone()).chain([None]).collect();
+    let own = account.rbac_objects(api, kinds, &scopes).await;
     for object in objects.iter_mut().filter(|object| may_take(object)) {
         let Some(live) = object.live.as_ref().filter(|_| own.contains(&object.name)) else {
             continue;
@@ -78,10 +81,13 @@ impl CallerIdentity {
 
     /// Returns the bindings that refer to this identity, and their roles. Bindings that cannot be
     /// listed are ignored.
-    async fn rbac_objects(&self, api: &KubeApi, kinds: &ServedKinds) -> HashSet<ObjectName> {
+    async fn rbac_objects(&self, api: &KubeApi, kinds: &ServedKinds, scopes: &HashSet<Option<String>>) -> HashSet<ObjectName> {
         let mut rights = HashSet::new();
-        for kind in BINDINGS.iter().filter_map(|kind| kinds.get(&KindName::new(GROUP, kind))) {
-            let all = Lister::new(api, kind, ListSelector::default()).all(|listed| {
+        let bindings = BINDINGS.iter().filter_map(|kind| kinds.get(&KindName::new(GROUP, kind)));
+        let lists = bindings.flat_map(|kind| scopes.iter().map(move |scope| (kind, scope)));
+        for (kind, scope) in lists.filter(|(kind, scope)| kind.namespaced || scope.is_none()) {
+            let selector = ListSelector { namespace: scope.clone(), ..ListSelector::default() };
+            let all = Lister::new(api, kind, selector).all(|listed| {
                 if let ListEvent::Object(binding) = listed
                     && self.is_subject_of(&binding)
                 {

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::apply::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use super::compare::{LiveObject, ObjectObservation, owner_uids};
 use super::plan::{PlannedObject, served};
+use super::rejections::describe_failure;
 use crate::api::ApiFailure;
 use crate::decide::{self, LiveObjectState};
 use crate::name::ObjectName;
@@ -19,7 +20,7 @@ impl PlanExecutor<'_> {
     /// Returns whether an otherwise unchanged object refers to a deleted object: a recreated owner,
     /// which would get it garbage-collected, or a volume's former PVC.
     pub(super) async fn is_stale(&self, object: &PlannedObject) -> bool {
-        if object.is_released || object.owners.is_empty() {
+        if object.is_released || object.owners.is_empty() || !self.plan.may_relink(object) {
             return object.is_released;
         }
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
@@ -54,12 +55,14 @@ impl PlanExecutor<'_> {
             Err(failure) => return ObjectResult::failed(failure.to_string()),
         }
         let mut done = self.write(&again).await;
-        if done.note.is_empty() {
-            let named_none = object.owner_uids.is_empty() && !object.is_released;
-            done.note = match named_none {
-                true => "its owner reference was missing".to_owned(),
-                false => "it referred to the UID of a deleted object".to_owned(),
+        if done.note.is_empty() || done.prediction.is_unvalidated {
+            let cause = match (object.is_released, object.owner_uids.is_empty()) {
+                (true, _) => "its claimRef to the UID of a deleted PVC is cleared",
+                (false, true) => "its missing owner reference is added",
+                (false, false) => "its reference to the UID of a deleted owner is updated",
             };
+            let separator = if done.note.is_empty() { "" } else { "; " };
+            done.note = format!("{}{separator}{cause}", done.note);
         }
         done
     }
@@ -92,7 +95,7 @@ impl PlanExecutor<'_> {
                 None
             };
         }
-        result.expected.as_ref()?;
+        result.expected.as_ref().filter(|_| !self.dry_run)?;
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
         let _ = self.resolve_owners(&object.name, &mut value).await;
         if owner_uids(&value).iter().all(|uid| result.owners.contains(uid)) {
@@ -117,9 +120,26 @@ impl PlanExecutor<'_> {
         Some(ObjectResult { outcome, note, is_unfinished: result.is_unfinished, ..named })
     }
 
+    /// Sets owner references to the UIDs in this cluster. Returns a note for each dropped one.
+    pub(super) async fn resolve_owners_with_notes(
+        &self,
+        object: &PlannedObject,
+        value: &mut Value,
+    ) -> Vec<String> {
+        let note = |(owner, failure): (String, Option<ApiFailure>)| {
+            let cause = match failure {
+                Some(failure) => format!("cannot be read: {}", describe_failure(&failure)),
+                None if self.dry_run && self.is_planned_owner(object, &owner) => return None,
+                None => "does not exist".to_owned(),
+            };
+            Some(format!("the reference to its owner {owner} is dropped, because the owner {cause}"))
+        };
+        self.resolve_owners(&object.name, value).await.into_iter().filter_map(note).collect()
+    }
+
     /// Returns whether a dry run would create this owner, which is named as in
     /// [`Self::resolve_owners`].
-    pub(super) fn is_planned_owner(&self, object: &PlannedObject, owner: &str) -> bool {
+    fn is_planned_owner(&self, object: &PlannedObject, owner: &str) -> bool {
         let is_it = |name: &&ObjectName| format!("{}/{}", name.kind.kind, name.name) == owner;
         object.owners.iter().filter(is_it).any(|name| {
             let planned = self.plan.objects.binary_search_by(|object| object.name.cmp(name));

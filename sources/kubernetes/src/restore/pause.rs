@@ -124,6 +124,9 @@ impl PlanExecutor<'_> {
         is_blocked: bool,
         result: &mut ObjectResult,
     ) -> Result<(), ApiFailure> {
+        if self.dry_run {
+            return self.predict_resume(object, is_blocked, result).await;
+        }
         let kind = served(&*self.kinds.read().await, object).ok_or(ApiFailure::NotFound)?;
         let mut live = kind.read(self.api, &object.name).await?;
         if !is_patched(&live) {
@@ -221,6 +224,6 @@ impl PlanExecutor<'_> {
             let name = object.name.in_url();
             Request::new(kind.url(namespace)).patch(&name, &parameters, &Patch::Merge(patch))
         };
-        self.api.request(&kind.describe_request("patch", namespace), request).await
+        self.api.write(&object.name, &kind.describe_request("patch", namespace), request).await
     }
 }

@@ -12,10 +12,13 @@ use zeroize::Zeroizing;
 use super::adapt::{self, ObjectAdaptation, ObjectAdapter};
 use super::compare::{self, LiveObject, ObjectObservation};
 use super::copies::{self, NamespaceMapper};
+use super::helm_release::{self, ReleaseCompanions};
 use super::neuvector_secret::VerifiedStoreSecret;
 use super::own_releases::SkippedReleases;
+use super::rejections::describe_failure;
+use super::validation::{KubeValidation, grouped_warnings};
 use super::{
-    KubeOptions, KubeRestoreError, admission, agent_secrets, bound_volumes, dependencies,
+    KubeOptions, KubeRestoreError, admission, agent_secrets, bound_volumes, cluster_identity, dependencies,
     finished_runs, helm_history, namespaces, neuvector_secret, own_permissions, server_defaults,
     status, terminating_objects, tokens, volume_snapshots, volumes,
 };
@@ -26,7 +29,7 @@ use crate::name::{KindName, ObjectName};
 use crate::order::{self, KubeRestorePhase, OrderingInput};
 use crate::select::{is_ipam_kind, names_kind};
 use crate::{
-    CLUSTER_ITEM, assigned_fields, generated, managed_fields, normalize, operator_rules, rollout,
+    assigned_fields, generated, managed_fields, normalize, operator_rules, rollout,
     terminating, volume_snapshot,
 };
 
@@ -98,6 +101,9 @@ pub struct KubePlan {
     pub objects: Vec<PlannedObject>,
     /// The target's name in its kubeconfig.
     pub(super) cluster: String,
+    /// The UID of the target's `kube-system` namespace, if the user may read it.
+    pub(super) cluster_uid: Option<String>,
+    pub(super) validation: KubeValidation,
     /// Objects in the backup that are not restored. Admission controls may have to wait for them.
     pub(super) left_out: Vec<ObjectName>,
     /// Unselected CRDs of selected objects that already match the backup.
@@ -117,7 +123,16 @@ impl KubePlan {
     /// Returns the planned items with their wave indexes.
     pub(super) fn planned(&self) -> impl Iterator<Item = PlannedItemView<'_>> {
         let waves = self.wave_of_each();
-        self.objects.iter().zip(waves).map(|(object, wave)| object.planned(wave))
+        self.objects.iter().zip(waves).map(|(object, wave)| {
+            let view = object.planned(wave);
+            match self.validation.refined.get(&object.name) {
+                Some((action, reason)) if object.action != RestoreAction::Skip => {
+                    let (action, is_written) = (*action, action.writes());
+                    PlannedItemView { action, reason: reason.as_str(), is_written, ..view }
+                }
+                _ => view,
+            }
+        })
     }
 
     /// Returns the wave index of each object.
@@ -144,8 +159,10 @@ pub(super) async fn plan(
     let api = KubeApi::connect_as(&options.connection, !options.is_automatic).await?;
     let verified = VerifiedStoreSecret::selected(point, options).await?;
     let chosen = select_objects(point, options, &verified)?;
-    let is_other = check_cluster(point, options, &api, &chosen).await?;
-    let moves = NamespaceMapper::find(&api, &options.namespaces, is_other).await?;
+    let identity = cluster_identity::check(point, options, &api, &chosen).await?;
+    // For an unidentified cluster, assume the case in which each step changes less.
+    let is_other = !identity.is_same;
+    let moves = NamespaceMapper::find(&api, &options.namespaces, identity.is_other).await?;
     let kinds = ServedKinds::discover(&api).await?;
     let mut adapter = ObjectAdapter::new(point, options, &api, &kinds, &moves).await?;
     let mut objects = read(point, options, chosen, &verified, &mut adapter, is_other).await?;
@@ -153,6 +170,9 @@ pub(super) async fn plan(
         return Err(KubeRestoreError::NothingMatches);
     }
     moves.check(point, &objects)?;
+    let (claims, omitted) =
+        ReleaseCompanions::of(options, &kinds, &objects).select(point, options, &objects);
+    objects.extend(read(point, options, claims, &[], &mut adapter, is_other).await?);
     let volumes = volumes::required_volumes(point, options, &objects);
     objects.extend(read(point, options, volumes, &[], &mut adapter, is_other).await?);
     let of_snapshots = volume_snapshots::required_contents(point, options, &objects).await?;
@@ -166,7 +186,7 @@ pub(super) async fn plan(
     }
     copies::note_missing_permissions(&api, point, options, &mut objects).await?;
     namespaces::add_missing(&api, point, options, &mut objects).await?;
-    let key_secret = agent_secrets::add_key_secret(&api, point, options, &mut objects).await?;
+    let key_secret = agent_secrets::add_key_secret(identity.uid.as_deref(), point, options, &mut objects).await?;
     let own_releases = SkippedReleases::mark(&api, point, options, is_other, &mut objects).await?;
     let mut warnings = helm_history::reconcile(&api, &kinds, point, options, &mut objects).await;
     let chosen: HashSet<KindName> = objects.iter().map(|object| object.name.kind.clone()).collect();
@@ -226,7 +246,7 @@ pub(super) async fn plan(
             Ok(seen) => seen,
             Err(failure) => {
                 object.action = RestoreAction::Refused;
-                object.reason = format!("cannot read the existing object: {failure}");
+                object.reason = format!("cannot read the existing object: {}", describe_failure(&failure));
                 continue;
             }
         };
@@ -316,6 +336,10 @@ pub(super) async fn plan(
     };
     let left_out = unselected_objects(point, options, &objects);
     let definitions = objects.iter().filter(is_as_kept).map(|object| object.name.clone()).collect();
+    warnings.extend(omitted.into_iter().chain(helm_release::rebound_claims(&objects)));
+    let unavailable = objects.iter().filter(|it| it.for_others && it.action == RestoreAction::Refused);
+    let unavailable = grouped_warnings(unavailable.map(|it| (it.path.as_str(), it.reason.as_str())));
+    warnings.extend(unavailable.iter().map(|text| format!("dependencies not restored: {text}")));
     // Drop dependencies that already exist, except a volume that is still reserved for a deleted
     // PVC.
     let claimed = volumes::claimed(&objects);
@@ -331,6 +355,8 @@ pub(super) async fn plan(
     let mut plan = KubePlan {
         objects,
         cluster,
+        cluster_uid: identity.uid,
+        validation: KubeValidation::default(),
         left_out,
         definitions,
         waves,
@@ -492,7 +518,7 @@ pub(super) fn is_definition(kind: &KindName) -> bool {
 }
 
 /// Returns the kind that a CRD defines.
-fn definition(object: &PlannedObject) -> Option<KindName> {
+pub(super) fn definition(object: &PlannedObject) -> Option<KindName> {
     if !is_definition(&object.name.kind) {
         return None;
     }
@@ -553,46 +579,6 @@ fn select_objects(
     Ok(chosen)
 }
 
-/// Rejects a cluster other than the one backed up, unless `--into-cluster` names it. Returns
-/// whether it is a different cluster.
-async fn check_cluster(
-    point: &OpenedPoint,
-    options: &KubeOptions,
-    api: &KubeApi,
-    chosen: &[SelectedObject],
-) -> Result<bool, KubeRestoreError> {
-    let found = api.cluster_uid().await?;
-    if let Some(expected) = &options.into_cluster
-        && expected != api.name()
-    {
-        let (expected, found) = (expected.clone(), api.name().to_owned());
-        return Err(KubeRestoreError::OtherName { expected, found });
-    }
-    let mut is_other = false;
-    let items = &point.manifest().items;
-    // Check only the selected sources, because a directory source may have a file with the same
-    // name.
-    let sources: HashSet<&str> =
-        chosen.iter().map(|chosen| items[chosen.place].key.source.as_str()).collect();
-    let places: Vec<usize> = (0..items.len())
-        .filter(|place| {
-            let item = &items[*place];
-            let of_source = sources.contains(item.key.source.as_str());
-            of_source && item.key.path == CLUSTER_ITEM && item.kind == ItemKind::File
-        })
-        .collect();
-    for bytes in contents(point, &places).await?.values() {
-        let about: Value = serde_json::from_slice(bytes).unwrap_or_default();
-        let expected = about["kubeSystemUid"].as_str().unwrap_or_default().to_owned();
-        if expected != found && options.into_cluster.is_none() {
-            let name = api.name().to_owned();
-            return Err(KubeRestoreError::OtherCluster { expected, found, name });
-        }
-        is_other |= expected != found;
-    }
-    Ok(is_other)
-}
-
 /// Decrypts the selected objects and converts them to their form in the target.
 async fn read(
     point: &OpenedPoint,
@@ -605,14 +591,18 @@ async fn read(
     let places: Vec<usize> = chosen.iter().map(|chosen| chosen.place).collect();
     let mut contents = contents(point, &places).await?;
     let mut objects = Vec::with_capacity(chosen.len());
-    for SelectedObject { place: index, name, for_others } in chosen {
+    for SelectedObject { place: index, name, mut for_others } in chosen {
         let mut bytes = contents.remove(&index).unwrap_or_default();
         let is_corrected =
             verified.iter().any(|secret| secret.correct(point, (index, &name), &mut bytes));
         let mut value: Value =
             serde_json::from_slice(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
         if !for_others && !options.choice.matches_content(&bytes) {
-            continue;
+            // The objects that do match may still need it.
+            for_others = name.kind.is("", "Namespace") || is_definition(&name.kind);
+            if !for_others {
+                continue;
+            }
         }
         // A StatefulSet's controller records its revisions again.
         let mut globs = options.choice.include.expanded();

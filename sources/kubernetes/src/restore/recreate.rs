@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ::kube::api::{Patch, PatchParams, Request};
 use futures::{StreamExt, stream};
-use point::restore::{ConflictPolicy, ItemOutcome, RestoreAction};
+use point::restore::{ConflictPolicy, RestoreAction};
 use serde_json::{Value, json};
 
 use super::apply::{ObjectResult, PlanExecutor};
@@ -61,8 +61,7 @@ impl PlanExecutor<'_> {
             )));
         }
         if self.dry_run {
-            notes.push("it would be deleted and recreated".to_owned());
-            return Err(ObjectResult::new(ItemOutcome::Recreated, notes.join("; ")));
+            return Err(self.predict_recreation(object, kind, live, message).await);
         }
         let owned = self.dependents_of(&object.name, &live.uid).await;
         let kinds = self.kinds.read().await.clone();
@@ -71,7 +70,7 @@ impl PlanExecutor<'_> {
             Err(failure) => return Ok(Err(failure)),
         };
         let noted = self.sender.record_dependents(&object.name, &live.uid, &made, &owned).await;
-        match self.sender.delete(&object.name, kind, live, made).await {
+        match self.sender.delete(object, kind, live, made).await {
             Ok(left) => notes.extend(left),
             Err(failure) => return Ok(Err(failure)),
         }
@@ -131,7 +130,7 @@ impl PlanExecutor<'_> {
 
     /// Returns an object's dependents, except those that it regenerates and those whose owners this
     /// restore sets anyway.
-    async fn dependents_of(&self, owner: &ObjectName, uid: &str) -> Vec<Dependent> {
+    pub(super) async fn dependents_of(&self, owner: &ObjectName, uid: &str) -> Vec<Dependent> {
         let mut known = self.owned.lock().await;
         let all = match known.get(&owner.namespace) {
             Some(all) => all.clone(),
@@ -230,7 +229,7 @@ impl PlanExecutor<'_> {
                 Request::new(url.clone()).patch(&name.in_url(), &parameters, &Patch::Merge(&patch))
             };
             tries += 1;
-            match self.api.request::<Value>(&asked, request).await {
+            match self.api.write(name, &asked, request).await {
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {}
                 written => {
                     return self.sender.return_ownership(name, kind, Some(written?), None).await;

@@ -1,7 +1,7 @@
 //! Records an object's dependents in the cluster while the object is deleted and recreated, so that
 //! the next restore can finish an interrupted one. The records are Leases, which are not backed up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::kube::api::{DeleteParams, ListParams, PostParams, Request};
 use point::restore::RestoreAction;
@@ -14,6 +14,7 @@ use super::recreate::Dependent;
 use super::writer::{GeneratedObject, KubeObjectWriter};
 use crate::api::{ApiFailure, RequestDescription};
 use crate::decide;
+use crate::json_fields::elements;
 use crate::kinds::ServedKinds;
 use crate::name::ObjectName;
 
@@ -107,6 +108,15 @@ impl DependentsLease {
             "labels": {RECORD_KEY: "true"}, "annotations": {RECORD_KEY: note}}, "spec": {}})
     }
 
+    /// Describes the writes that finish this recreation.
+    fn describe_completion(&self) -> String {
+        let made = self.note.made.iter().map(|(path, _)| format!(", may delete {path}"));
+        let owned = self.note.owned.iter();
+        let owned = owned.map(|(path, _)| format!(", may update the owner reference of {path}"));
+        let writes: String = made.chain(owned).collect();
+        format!("finishing an interrupted recreation deletes the Lease {}{writes}", self.name)
+    }
+
     fn url(&self) -> String {
         format!("{LEASE_API}/namespaces/{}/leases", self.namespace)
     }
@@ -169,12 +179,20 @@ impl KubeObjectWriter<'_> {
         }
     }
 
-    async fn list_records(&self) -> Vec<DependentsLease> {
-        let all = format!("{LEASE_API}/leases");
-        let list = || Request::new(all.clone()).list(&ListParams::default().labels(RECORD_KEY));
-        let found: Value =
-            self.api.request(&describe_request("list"), list).await.unwrap_or_default();
-        found["items"].as_array().into_iter().flatten().filter_map(DependentsLease::read).collect()
+    /// Lists the records in the whole cluster or, without permission for that, in `namespaces`.
+    async fn list_records(&self, namespaces: BTreeSet<&str>) -> Vec<DependentsLease> {
+        let list = async |url: String| {
+            let list = || Request::new(url.clone()).list(&ListParams::default().labels(RECORD_KEY));
+            self.api.request::<Value>(&describe_request("list"), list).await
+        };
+        let mut lists = vec![list(format!("{LEASE_API}/leases")).await];
+        if matches!(lists[0], Err(ApiFailure::Forbidden { .. })) {
+            for namespace in namespaces {
+                lists.push(list(format!("{LEASE_API}/namespaces/{namespace}/leases")).await);
+            }
+        }
+        let leases = lists.iter().flatten().flat_map(|list| elements(&list["items"]));
+        leases.filter_map(DependentsLease::read).collect()
     }
 }
 
@@ -183,10 +201,11 @@ impl PlanExecutor<'_> {
     /// generated are deleted before the new owner is created, provided that the server would accept
     /// it.
     pub(super) async fn resume_recreations(&self) -> Vec<DependentsLease> {
-        let mut all = self.sender.list_records().await;
+        let namespaces = self.plan.objects.iter().filter_map(|it| it.name.namespace.as_deref());
+        let mut all = self.sender.list_records(namespaces.collect()).await;
         all.retain(|noted| self.restored(&noted.owner).is_some());
         let kinds = self.kinds.read().await.clone();
-        for noted in &all {
+        for noted in all.iter().filter(|_| !self.dry_run) {
             let Some(object) = self.restored(&noted.owner) else { continue };
             let is_gone = object.uid.as_ref() != Some(&noted.note.uid);
             if is_gone && self.exists_or_can_be_created(object, &kinds).await {
@@ -204,6 +223,14 @@ impl PlanExecutor<'_> {
     ) {
         let kinds = self.kinds.read().await.clone();
         for noted in all {
+            if self.dry_run {
+                let place = self.plan.objects.binary_search_by(|o| o.name.cmp(&noted.owner));
+                if let Some(done) = place.ok().and_then(|place| done.get_mut(&place)) {
+                    done.prediction.steps.push("its interrupted recreation is finished".to_owned());
+                    done.lacks.push(noted.describe_completion());
+                }
+                continue;
+            }
             let Ok(Some(uid)) = self.uid(&noted.owner).await else { continue };
             // An unchanged UID means that the restore was interrupted before the deletion.
             if uid != noted.note.uid {

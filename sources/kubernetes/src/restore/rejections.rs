@@ -3,11 +3,13 @@
 
 use std::time::{Duration, Instant};
 
+use point::restore::RestoreAction;
 use serde_json::Value;
 
 use super::apply::PlanExecutor;
 use super::create::is_denied;
 use super::plan::PlannedObject;
+use super::write_log::is_result_unknown;
 use crate::api::ApiFailure;
 use crate::assigned_fields;
 use crate::kinds::ServedKind;
@@ -20,6 +22,8 @@ const QUOTA_DEADLINE: Duration = Duration::from_secs(30);
 /// Timeout for a new admission policy to become visible to binding validation, which normally takes
 /// under a second.
 const POLICY_DEADLINE: Duration = Duration::from_secs(10);
+/// The start of every message about a missing RBAC permission.
+pub(super) const NO_PERMISSION: &str = "no permission to ";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl PlanExecutor<'_> {
@@ -40,6 +44,9 @@ impl PlanExecutor<'_> {
                 false => self.sender.send(object, kind, value).await,
             };
             let Err(ApiFailure::Invalid(words)) = &result else { return result };
+            if self.dry_run && self.is_for_new_cidr(words) {
+                return result;
+            }
             let is_room_coming = is_gone && is_quota_held_by_predecessor(words);
             let is_policy_coming = !self.dry_run && self.is_for_new_policy(words);
             if is_room_coming && begun.elapsed() < QUOTA_DEADLINE
@@ -58,7 +65,7 @@ impl PlanExecutor<'_> {
 
     /// Returns whether a binding was rejected only because the server does not see its new policy
     /// yet. The server needs the policy to check permissions on its parameters.
-    pub(super) fn is_for_new_policy(&self, words: &str) -> bool {
+    fn is_for_new_policy(&self, words: &str) -> bool {
         let is_policy = |object: &PlannedObject| {
             let kind = &object.name.kind;
             kind.group == "admissionregistration.k8s.io" && kind.kind.ends_with("Policy")
@@ -67,16 +74,45 @@ impl PlanExecutor<'_> {
             && self.plan.objects.iter().any(|object| object.action.writes() && is_policy(object))
     }
 
-    /// Returns whether a Service's address may be in a ServiceCIDR that was just created. All
-    /// Services share one deadline.
-    fn is_waiting_for_cidr(&self, words: &str) -> bool {
+    /// Returns whether a Service's address may be in a ServiceCIDR that this restore writes.
+    fn is_for_new_cidr(&self, words: &str) -> bool {
         let is_range = |object: &PlannedObject| {
             object.action.writes() && object.name.kind.is("networking.k8s.io", "ServiceCIDR")
         };
-        !self.dry_run
-            && words.contains("does not match the current range")
-            && self.plan.objects.iter().any(is_range)
+        words.contains("does not match the current range") && self.plan.objects.iter().any(is_range)
+    }
+
+    /// Returns whether that ServiceCIDR may still take effect. All Services share one deadline.
+    fn is_waiting_for_cidr(&self, words: &str) -> bool {
+        self.is_for_new_cidr(words)
             && self.ranges_since.get_or_init(Instant::now).elapsed() < RANGE_DEADLINE
+    }
+}
+
+/// Describes a failed request. It omits the usual advice on permissions, which concerns the agent.
+pub(super) fn describe_failure(failure: &ApiFailure) -> String {
+    match failure {
+        ApiFailure::Forbidden { verb, resource } => format!("{NO_PERMISSION}{verb} {resource}"),
+        other => other.to_string(),
+    }
+}
+
+/// Explains why a write failed.
+pub(super) fn explain(object: &PlannedObject, failure: &ApiFailure) -> String {
+    let namespace = object.name.namespace.as_deref().unwrap_or_default();
+    match failure {
+        ApiFailure::Conflict(_) | ApiFailure::NotFound if object.action == RestoreAction::Overwrite => {
+            "it changed after the restore was planned, and was not overwritten".to_owned()
+        }
+        ApiFailure::NotFound if object.name.kind.kind.ends_with("RoleBinding") => {
+            "its role or its namespace does not exist; restore or create it first".to_owned()
+        }
+        ApiFailure::NotFound => {
+            format!("its namespace {namespace} does not exist; restore or create it first")
+        }
+        ApiFailure::Invalid(message) => explain_message(object, message),
+        _ if is_result_unknown(failure) => format!("{failure}; it may have been written"),
+        _ => describe_failure(failure),
     }
 }
 
@@ -120,7 +156,7 @@ pub(super) fn is_immutable(message: &str) -> bool {
 }
 
 /// Returns a rejection's message, with the cause and the next step if the server does not state them.
-pub(super) fn explain(object: &PlannedObject, message: &str) -> String {
+fn explain_message(object: &PlannedObject, message: &str) -> String {
     if message.contains("status.storedVersions") {
         format!(
             "{message}. The cluster has stored objects in a version that the backup's CRD lacks. To go back, make the older \

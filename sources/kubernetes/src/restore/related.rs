@@ -183,6 +183,9 @@ impl<'a> PlanExecutor<'a> {
         verb: &str,
         convert: impl Fn(&Value) -> Value,
     ) -> PauseFailures<'a> {
+        if self.plan.validation.is_read_only && self.dry_run {
+            return Vec::new();
+        }
         let pauses: &'a [StatusPause] = &self.plan.status_pauses;
         let patches: Vec<Value> = pauses.iter().map(|pause| convert(&pause.patch)).collect();
         let results: Vec<Result<(), ApiFailure>> = stream::iter(0..pauses.len())

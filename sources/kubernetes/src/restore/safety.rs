@@ -16,7 +16,6 @@ use point::restore::{RestoreError, SafetyFile};
 use point::source::{MemorySource, StorageClass, list_all};
 use serde_json::json;
 
-use super::KubeRestoreError;
 use super::compare::LiveObject;
 use super::plan::{KubePlan, PlannedObject};
 use crate::name::ObjectName;
@@ -96,8 +95,7 @@ pub(super) async fn create_safety_file(
         .collect();
     // Record the cluster's identity, so that the file is not restored into another cluster by
     // mistake.
-    let uid = plan.api.cluster_uid().await.map_err(KubeRestoreError::from)?;
-    let about = normalize::encode(&json!({ "kubeSystemUid": uid }));
+    let about = normalize::encode(&json!({ "kubeSystemUid": plan.cluster_uid }));
     contents.insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, StorageClass::Config, about));
     let file = SafetyFile::begin(point, directory, OsStr::new("kubernetes"), progress).await?;
     let made = point.env().blocking("create a safety file", move || {

@@ -106,7 +106,7 @@ impl RestoreTarget for ScratchCluster {
         Box::pin(async move {
             let mut restore = self.target.plan_objects(point, request).await?;
             // The plan has its own connection, for which the kubeconfig was read again.
-            if restore.plan.api.cluster_uid().await? != self.uid {
+            if restore.plan.cluster_uid.as_ref() != Some(&self.uid) {
                 let source = "the kubeconfig now points to another cluster; nothing was changed";
                 let (code, source) = (Code::InvalidArgument, source.into());
                 return Err(RestoreError::Target { code, remedy: None, source });

@@ -133,7 +133,7 @@ impl KubeObjectWriter<'_> {
             let (request, parameters) = (Request::new(url.clone()), self.parameters());
             request.replace_subresource("status", &name.in_url(), &parameters, body.to_vec())
         };
-        self.api.request(&asked, request).await
+        self.api.write(name, &asked, request).await
     }
 }
 

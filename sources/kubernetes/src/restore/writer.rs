@@ -58,7 +58,7 @@ impl KubeObjectWriter<'_> {
             };
             let now = LiveObject::of(kind, kind.read(self.api, &object.name).await?);
             tries += 1;
-            if !now.equals_ignoring_owners(&planned.bytes) || tries > CONFLICTS_MAX {
+            if !now.may_replace(planned, &object) || tries > CONFLICTS_MAX {
                 return result;
             }
             object.to_mut().live = Some(now);
@@ -81,7 +81,7 @@ impl KubeObjectWriter<'_> {
         };
         let as_it_is = async || {
             let now = kind.read(self.api, &object.name).await?;
-            if !LiveObject::of(kind, now.clone()).equals_ignoring_owners(&there.bytes) {
+            if !LiveObject::of(kind, now.clone()).may_replace(there, object) {
                 return Err(ApiFailure::Conflict("it changed during the restore".to_owned()));
             }
             Ok(now)
@@ -101,7 +101,7 @@ impl KubeObjectWriter<'_> {
                 written => written?,
             }
         };
-        self.replace(&object.name, kind, value, written).await
+        self.replace(object, kind, value, written).await
     }
 
     /// Performs one server-side apply. With `over`, it forces the apply onto that resource version.
@@ -150,18 +150,19 @@ impl KubeObjectWriter<'_> {
             }
             Ok(request)
         };
-        self.api.request(&asked, request).await
+        self.api.write(name, &asked, request).await
     }
 
     /// Replaces the object to remove fields that the backup does not have, because an apply only
     /// adds.
     pub(super) async fn replace(
         &self,
-        name: &ObjectName,
+        object: &PlannedObject,
         kind: &ServedKind,
         value: &Value,
         mut there: Value,
     ) -> Result<Value, ApiFailure> {
+        let name = &object.name;
         let mut wanted = value.clone();
         normalize::normalize(&kind.name, &mut wanted, kind.has_status_as_content());
         let live = LiveObject::of(kind, there.clone());
@@ -179,13 +180,16 @@ impl KubeObjectWriter<'_> {
             let body = normalize::encode(&assigned_fields::replacement(&kind.name, &there, value));
             let request =
                 || Request::new(url.clone()).replace(&name.in_url(), &parameters, body.to_vec());
-            let result = self.api.request(&asked, request).await;
-            if !matches!(result, Err(ApiFailure::Conflict(_))) || tries == CONFLICTS_MAX {
+            let result = self.api.write(name, &asked, request).await;
+            // A dry run did not store the apply, so it must start again.
+            let is_last = self.dry_run || tries == CONFLICTS_MAX;
+            if !matches!(result, Err(ApiFailure::Conflict(_))) || is_last {
                 return result;
             }
             // The object's controller may have updated its status right after the apply.
             there = kind.read(self.api, name).await?;
-            if LiveObject::of(kind, there.clone()).bytes != live.bytes {
+            let now = LiveObject::of(kind, there.clone());
+            if now.reviewed_form(Some(object)) != live.reviewed_form(Some(object)) {
                 return Err(ApiFailure::Invalid(
                     "it was partly overwritten, and then changed by another client; restore it again"
                         .to_owned(),
@@ -216,17 +220,15 @@ impl KubeObjectWriter<'_> {
     /// dependents. Returns a message if any of those could not be deleted.
     pub(super) async fn delete(
         &self,
-        name: &ObjectName,
+        object: &PlannedObject,
         kind: &ServedKind,
         live: &LiveObject,
         made: Vec<GeneratedObject>,
     ) -> Result<Option<String>, ApiFailure> {
-        // Orphan the dependents. Garbage collection would otherwise delete Secrets, PVCs and their
-        // data.
-        self.delete_one(name, kind, &live.uid, DeleteParams::orphan()).await?;
+        self.delete_reviewed(object, kind, live).await?;
         let begun = Instant::now();
         loop {
-            match kind.read(self.api, name).await {
+            match kind.read(self.api, &object.name).await {
                 Err(ApiFailure::NotFound) => break,
                 Err(failure) => return Err(failure),
                 Ok(_) if begun.elapsed() > DELETION_DEADLINE => {
@@ -243,12 +245,38 @@ impl KubeObjectWriter<'_> {
         Ok(self.delete_generated(made).await)
     }
 
+    /// Requests the deletion of an object, unless it has changed since it was planned.
+    pub(super) async fn delete_reviewed(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        live: &LiveObject,
+    ) -> Result<(), ApiFailure> {
+        let (mut version, mut tries) = (live.version.clone(), 0);
+        loop {
+            // Orphan the dependents. Garbage collection would otherwise delete Secrets, PVCs and their
+            // data.
+            let parameters = DeleteParams::orphan();
+            let result =
+                self.delete_one(&object.name, kind, &live.uid, Some(version), parameters).await;
+            if !matches!(result, Err(ApiFailure::Conflict(_))) || tries == CONFLICTS_MAX {
+                return result;
+            }
+            let now = LiveObject::of(kind, kind.read(self.api, &object.name).await?);
+            let is_protected = decide::deletion_obstacle(&kind.name, &now.value()).is_some();
+            if is_protected || !now.may_replace(live, object) {
+                return result;
+            }
+            (version, tries) = (now.version, tries + 1);
+        }
+    }
+
     /// Deletes the objects generated by a deleted owner. Returns a message if any could not be
     /// deleted.
     pub(super) async fn delete_generated(&self, made: Vec<GeneratedObject>) -> Option<String> {
         let mut left = None;
         for (kind, name, uid) in made {
-            let deleted = self.delete_one(&name, &kind, &uid, DeleteParams::background()).await;
+            let deleted = self.delete_one(&name, &kind, &uid, None, DeleteParams::background()).await;
             if let Err(failure) = deleted {
                 left = Some(format!("cannot delete its dependent {name}: {failure}"));
             }
@@ -261,14 +289,15 @@ impl KubeObjectWriter<'_> {
         name: &ObjectName,
         kind: &ServedKind,
         uid: &str,
+        resource_version: Option<String>,
         parameters: DeleteParams,
     ) -> Result<(), ApiFailure> {
         let namespace = name.namespace.as_deref();
         let (url, asked) = (kind.url(namespace), kind.describe_request("delete", namespace));
-        let parameters = parameters
-            .preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None });
+        let parameters = DeleteParams { dry_run: self.dry_run, ..parameters }
+            .preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version });
         let request = || Request::new(url.clone()).delete(&name.in_url(), &parameters);
-        match self.api.request_bytes(&asked, request, Vec::new()).await {
+        match self.api.write(name, &asked, request).await {
             Ok(_) | Err(ApiFailure::NotFound) => Ok(()),
             Err(failure) => Err(failure),
         }
