@@ -166,15 +166,13 @@ impl KubeProxy {
 }
 
 impl KubeProxyState {
-    async fn answer(
-        &self,
-        request: Request<Incoming>,
-    ) -> Result<Response<Body>, ::kube::Error> {
+    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, ::kube::Error> {
         let mut request = buffer_request(request).await?;
         let line = format!("{} {}", request.method(), request.uri());
         // A deletion has its options in the body.
         let is_dry_run = line.contains("dryRun=All")
-            || line.starts_with("DELETE") && String::from_utf8_lossy(request.body()).contains("dryRun");
+            || line.starts_with("DELETE")
+                && String::from_utf8_lossy(request.body()).contains("dryRun");
         let fault = if is_dry_run {
             None
         } else {

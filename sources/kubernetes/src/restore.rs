@@ -63,7 +63,8 @@ use point::progress::{Phase, ProgressEvent};
 use point::restore::{
     ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, MissingAgent, PlannedItemView,
     RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
-    ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore, TerminatingItem, contents, hold,
+    ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore, TerminatingItem, contents,
+    hold,
 };
 use proto_types::Code;
 use serde_json::Value;
@@ -466,7 +467,9 @@ impl KubeRestoreError {
             Self::Transform(_) | Self::Collision { .. } | Self::NothingMoved { .. } => {
                 Code::InvalidArgument
             }
-            Self::OtherCluster { .. } | Self::OtherName { .. } | Self::Unidentified { .. } => Code::WrongCluster,
+            Self::OtherCluster { .. } | Self::OtherName { .. } | Self::Unidentified { .. } => {
+                Code::WrongCluster
+            }
         }
     }
 }

@@ -131,7 +131,10 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     }
     assert_eq!(writes(), [""; 0], "previews only send dry runs");
     let report = restore("-n shop --on-conflict recreate").await.success().json();
-    assert_eq!((&report["totals"], &report["warnings"]), (&preview["totals"], &preview["warnings"]));
+    assert_eq!(
+        (&report["totals"], &report["warnings"]),
+        (&preview["totals"], &preview["warnings"])
+    );
     let (plan, results) = (&preview["plan"], &report["report"]["objects"]);
     assert_eq!(paths(plan, "action", &["create"]), paths(results, "outcome", &["created"]));
     assert_eq!(
@@ -155,9 +158,17 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     // Another client writes between planning and writing.
     let web = "core/ConfigMap/shop/web";
     for (loss, request, edit) in [
-        ("patch cm web -p 'data: {a: new}'", ["PATCH", "/configmaps/web"], "patch cm web -p 'data: {hotfix: a}'"),
+        (
+            "patch cm web -p 'data: {a: new}'",
+            ["PATCH", "/configmaps/web"],
+            "patch cm web -p 'data: {hotfix: a}'",
+        ),
         ("delete cm web", ["POST", "/configmaps?"], "create cm web --from-literal hotfix=a"),
-        ("patch cm web -p 'immutable: true'", ["DELETE", "/configmaps/web"], "label cm web hotfix=a"),
+        (
+            "patch cm web -p 'immutable: true'",
+            ["DELETE", "/configmaps/web"],
+            "label cm web hotfix=a",
+        ),
     ] {
         shell.run(&format!("kubectl {loss}")).await;
         let (resume, before) = (Arc::new(Notify::new()), proxy.seen(&request).len());
@@ -188,10 +199,14 @@ async fn kubernetes_namespace_users_and_helm_releases_recover() {
     shell.write("chart/Chart.yaml", "{apiVersion: v2, name: web, version: 1.0.0}");
     shell.write("chart/templates/all.yaml", CHART);
     shell.create(VOLUME).await;
-    shell.run("helm4 install web chart -n shop
+    shell
+        .run(
+            "helm4 install web chart -n shop
                kubectl create cm app --from-literal a=old; kubectl create cm gone
                kubectl create role peek --verb get --resource configmaps
-               kubectl create rolebinding peek --role peek --user pat").await;
+               kubectl create rolebinding peek --role peek --user pat",
+        )
+        .await;
     wait_for_volume(&shell, "Bound").await;
     let backup = shell.agent.backup().await.to_string();
     let restore = async |user: &PathBuf, flags: &str| {

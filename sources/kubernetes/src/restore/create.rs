@@ -61,7 +61,8 @@ impl KubeObjectWriter<'_> {
             Err(ApiFailure::NotFound) => return self.apply(&object.name, kind, value, None).await,
             found => LiveObject::of(kind, found?),
         };
-        let (now, wanted) = (live.value(), serde_json::from_slice(&object.bytes).unwrap_or_default());
+        let (now, wanted) =
+            (live.value(), serde_json::from_slice(&object.bytes).unwrap_or_default());
         let is_automatic = matches!(
             (kind.name.group.as_str(), kind.name.kind.as_str(), object.name.name.as_str()),
             ("", "ServiceAccount", "default") | ("", "ConfigMap", "kube-root-ca.crt")

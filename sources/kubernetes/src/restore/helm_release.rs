@@ -41,7 +41,11 @@ pub(super) struct ReleaseCompanions {
 
 impl ReleaseCompanions {
     /// Inspects the releases whose records were selected by content, as `--helm-release` does.
-    pub(super) fn of(options: &KubeOptions, kinds: &ServedKinds, objects: &[PlannedObject]) -> Self {
+    pub(super) fn of(
+        options: &KubeOptions,
+        kinds: &ServedKinds,
+        objects: &[PlannedObject],
+    ) -> Self {
         let mut companions = Self::default();
         let mut newest: BTreeMap<&(String, String), (u64, &PlannedObject)> = BTreeMap::new();
         for object in objects.iter().filter(|_| options.choice.needs_content()) {
@@ -139,7 +143,8 @@ fn sibling(of: &ObjectName, kind: &str, name: &str) -> ObjectName {
 pub(super) fn rebound_claims(objects: &[PlannedObject]) -> impl Iterator<Item = String> {
     objects.iter().filter_map(|claim| {
         let is_kept = claim.for_others && claim.action != RestoreAction::Create;
-        let live = claim.live.as_ref().filter(|_| is_kept && claim.name.kind.is("", CLAIM))?.value();
+        let live =
+            claim.live.as_ref().filter(|_| is_kept && claim.name.kind.is("", CLAIM))?.value();
         let wanted: Value = serde_json::from_slice(&claim.bytes).ok()?;
         let volume = wanted["spec"]["volumeName"].as_str()?;
         (live["spec"]["volumeName"] != volume).then(|| {

@@ -81,7 +81,12 @@ impl CallerIdentity {
 
     /// Returns the bindings that refer to this identity, and their roles. Bindings that cannot be
     /// listed are ignored.
-    async fn rbac_objects(&self, api: &KubeApi, kinds: &ServedKinds, scopes: &HashSet<Option<String>>) -> HashSet<ObjectName> {
+    async fn rbac_objects(
+        &self,
+        api: &KubeApi,
+        kinds: &ServedKinds,
+        scopes: &HashSet<Option<String>>,
+    ) -> HashSet<ObjectName> {
         let mut rights = HashSet::new();
         let bindings = BINDINGS.iter().filter_map(|kind| kinds.get(&KindName::new(GROUP, kind)));
         let lists = bindings.flat_map(|kind| scopes.iter().map(move |scope| (kind, scope)));

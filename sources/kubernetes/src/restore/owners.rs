@@ -132,7 +132,9 @@ impl PlanExecutor<'_> {
                 None if self.dry_run && self.is_planned_owner(object, &owner) => return None,
                 None => "does not exist".to_owned(),
             };
-            Some(format!("the reference to its owner {owner} is dropped, because the owner {cause}"))
+            Some(format!(
+                "the reference to its owner {owner} is dropped, because the owner {cause}"
+            ))
         };
         self.resolve_owners(&object.name, value).await.into_iter().filter_map(note).collect()
     }

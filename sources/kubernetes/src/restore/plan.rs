@@ -18,9 +18,9 @@ use super::own_releases::SkippedReleases;
 use super::rejections::describe_failure;
 use super::validation::{KubeValidation, grouped_warnings};
 use super::{
-    KubeOptions, KubeRestoreError, admission, agent_secrets, bound_volumes, cluster_identity, dependencies,
-    finished_runs, helm_history, namespaces, neuvector_secret, own_permissions, server_defaults,
-    status, terminating_objects, tokens, volume_snapshots, volumes,
+    KubeOptions, KubeRestoreError, admission, agent_secrets, bound_volumes, cluster_identity,
+    dependencies, finished_runs, helm_history, namespaces, neuvector_secret, own_permissions,
+    server_defaults, status, terminating_objects, tokens, volume_snapshots, volumes,
 };
 use crate::api::KubeApi;
 use crate::decide::{self, LiveObjectState, decide};
@@ -29,8 +29,8 @@ use crate::name::{KindName, ObjectName};
 use crate::order::{self, KubeRestorePhase, OrderingInput};
 use crate::select::{is_ipam_kind, names_kind};
 use crate::{
-    assigned_fields, generated, managed_fields, normalize, operator_rules, rollout,
-    terminating, volume_snapshot,
+    assigned_fields, generated, managed_fields, normalize, operator_rules, rollout, terminating,
+    volume_snapshot,
 };
 
 /// An object from the backup with its planned action.
@@ -186,7 +186,9 @@ pub(super) async fn plan(
     }
     copies::note_missing_permissions(&api, point, options, &mut objects).await?;
     namespaces::add_missing(&api, point, options, &mut objects).await?;
-    let key_secret = agent_secrets::add_key_secret(identity.uid.as_deref(), point, options, &mut objects).await?;
+    let key_secret =
+        agent_secrets::add_key_secret(identity.uid.as_deref(), point, options, &mut objects)
+            .await?;
     let own_releases = SkippedReleases::mark(&api, point, options, is_other, &mut objects).await?;
     let mut warnings = helm_history::reconcile(&api, &kinds, point, options, &mut objects).await;
     let chosen: HashSet<KindName> = objects.iter().map(|object| object.name.kind.clone()).collect();
@@ -246,7 +248,8 @@ pub(super) async fn plan(
             Ok(seen) => seen,
             Err(failure) => {
                 object.action = RestoreAction::Refused;
-                object.reason = format!("cannot read the existing object: {}", describe_failure(&failure));
+                object.reason =
+                    format!("cannot read the existing object: {}", describe_failure(&failure));
                 continue;
             }
         };
@@ -337,8 +340,10 @@ pub(super) async fn plan(
     let left_out = unselected_objects(point, options, &objects);
     let definitions = objects.iter().filter(is_as_kept).map(|object| object.name.clone()).collect();
     warnings.extend(omitted.into_iter().chain(helm_release::rebound_claims(&objects)));
-    let unavailable = objects.iter().filter(|it| it.for_others && it.action == RestoreAction::Refused);
-    let unavailable = grouped_warnings(unavailable.map(|it| (it.path.as_str(), it.reason.as_str())));
+    let unavailable =
+        objects.iter().filter(|it| it.for_others && it.action == RestoreAction::Refused);
+    let unavailable =
+        grouped_warnings(unavailable.map(|it| (it.path.as_str(), it.reason.as_str())));
     warnings.extend(unavailable.iter().map(|text| format!("dependencies not restored: {text}")));
     // Drop dependencies that already exist, except a volume that is still reserved for a deleted
     // PVC.

@@ -77,7 +77,8 @@ impl EarlierWrites {
             ApiFailure::Conflict(_) => return Some("another client is changing it".to_owned()),
             other => return Some(other.to_string()),
         };
-        let is_visible = |it: &&ObjectName| it.namespace.is_none() || it.namespace == name.namespace;
+        let is_visible =
+            |it: &&ObjectName| it.namespace.is_none() || it.namespace == name.namespace;
         let first = |it: &ObjectName| format!("{it} would be restored first");
         let mut roles = self.named(text(&role["name"])).filter(is_visible);
         if let Some(role) = roles.find(|it| it.kind.is(RBAC_GROUP, text(&role["kind"]))) {

@@ -101,7 +101,9 @@ pub(super) fn describe_failure(failure: &ApiFailure) -> String {
 pub(super) fn explain(object: &PlannedObject, failure: &ApiFailure) -> String {
     let namespace = object.name.namespace.as_deref().unwrap_or_default();
     match failure {
-        ApiFailure::Conflict(_) | ApiFailure::NotFound if object.action == RestoreAction::Overwrite => {
+        ApiFailure::Conflict(_) | ApiFailure::NotFound
+            if object.action == RestoreAction::Overwrite =>
+        {
             "it changed after the restore was planned, and was not overwritten".to_owned()
         }
         ApiFailure::NotFound if object.name.kind.kind.ends_with("RoleBinding") => {

@@ -276,7 +276,8 @@ impl KubeObjectWriter<'_> {
     pub(super) async fn delete_generated(&self, made: Vec<GeneratedObject>) -> Option<String> {
         let mut left = None;
         for (kind, name, uid) in made {
-            let deleted = self.delete_one(&name, &kind, &uid, None, DeleteParams::background()).await;
+            let deleted =
+                self.delete_one(&name, &kind, &uid, None, DeleteParams::background()).await;
             if let Err(failure) = deleted {
                 left = Some(format!("cannot delete its dependent {name}: {failure}"));
             }
