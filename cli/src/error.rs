@@ -31,22 +31,25 @@ impl ErrorExt for Error {
             return None;
         }
         let (code, message, remedy) = (self.code(), self.message(), self.remedy());
+        // Many errors of a restore already state that it changed nothing.
+        let writes = self.writes().filter(|it| !it.is_empty() || !message.contains("nothing was"));
+        let writes = writes.map(|it| format!("  {}\n", it.summary())).unwrap_or_default();
+        let first = format!("error[{}]: {}\n{writes}", code, plain(message));
         let shown = match format {
             Format::Table | Format::Wide | Format::Html => match remedy {
                 // A full help page is printed without the `help:` label.
-                Some(remedy) if remedy.starts_with('\n') => {
-                    format!("error[{}]: {}\n{remedy}", code, plain(message))
-                }
-                Some(remedy) => {
-                    format!("error[{}]: {}\n  help: {remedy}\n", code, plain(message))
-                }
-                None => format!("error[{}]: {}\n", code, plain(message)),
+                Some(remedy) if remedy.starts_with('\n') => format!("{first}{remedy}"),
+                Some(remedy) => format!("{first}  help: {remedy}\n"),
+                None => first,
             },
             // `Screen::final_report` converts it to YAML after adding the warnings.
             Format::Json | Format::Yaml => {
                 let mut error = json!({ "code": code.as_str(), "message": message });
                 if let Some(remedy) = remedy {
                     error["remedy"] = remedy.trim().into();
+                }
+                if let Some(writes) = self.writes() {
+                    error["writes"] = json!(writes);
                 }
                 return Some(plain_json(&format!("{}\n", json!({ "error": error }))));
             }

@@ -2,14 +2,17 @@
 //! interrupted, releases its read leases, which keep backups from being deleted while they are
 //! read.
 
+use std::io::Write;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use client::restore::WriteLog;
 use client::{Observer, ProgressIndicator, ProgressUnit, ReadLeases, Result};
 use indicatif::ProgressBar;
 
 use crate::output::Screen;
 use crate::signals;
+use crate::views::restore::write_lines;
 
 /// Maximum time to wait for the coordinators when releasing leases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,6 +21,13 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 static HAS_HANDLER: Mutex<bool> = Mutex::new(false);
 /// The message to print on an interrupt.
 static INTERRUPT_MESSAGE: OnceLock<&'static str> = OnceLock::new();
+/// The writes of the running restore.
+static RESTORE_WRITES: Mutex<Option<WriteLog>> = Mutex::new(None);
+
+/// Makes an interrupt print the items that a restore has changed.
+pub(crate) fn report_writes_on_interrupt(log: &WriteLog) {
+    *RESTORE_WRITES.lock().unwrap_or_else(PoisonError::into_inner) = Some(log.clone());
+}
 
 impl Observer for Screen {
     fn warn(&self, message: &str) {
@@ -61,6 +71,15 @@ async fn clean_up(screen: Screen, leases: ReadLeases) {
         screen.note(message);
     }
     release_leases(&leases).await;
+    // This must come last, because it can block the threads that other tasks need.
+    let log = RESTORE_WRITES.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let Some(writes) = log.map(|log| log.freeze()) else { return };
+    if screen.is_json() {
+        let json = point::escape::plain_json(&serde_json::json!({ "writes": writes }).to_string());
+        let _ = writeln!(std::io::stderr(), "{json}");
+    }
+    write_lines(&writes).lines().for_each(|line| screen.note(line));
+    screen.note(&writes.summary());
 }
 
 /// Releases the read leases before the process exits.

@@ -8,6 +8,7 @@
 //! `sources/directory/restore.rs` and `sources/kubernetes/restore.rs`.
 
 mod agent_release;
+mod collapse;
 pub mod contents;
 mod error;
 mod item_selection;
@@ -29,6 +30,7 @@ use crate::opened::OpenedPoint;
 use crate::progress::{Phase, ProgressEvent};
 
 pub use agent_release::{AgentInstaller, AgentRelease, AgentTarget, MissingAgent};
+pub use collapse::collapse_skipped;
 pub use contents::{contents, read_pieces};
 pub use error::RestoreError;
 pub use item_selection::{RestoreFilter, RestoreItemSelection, qualified_path};

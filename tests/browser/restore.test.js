@@ -29,7 +29,7 @@ const setColor = (color) => kube("PATCH", `${SHOP}/configmaps/web`, { apiVersion
 async function startWebhook(decide) {
   const server = createServer({ key: serverFile("server.key"), cert: serverFile("server.pem") }, async (incoming, outgoing) => {
     const { request, ...review } = await json(incoming);
-    const response = { uid: request.uid, allowed: await decide(), status: { message: "change freeze" } };
+    const response = { uid: request.uid, allowed: await decide(request.dryRun), status: { message: "change freeze" } };
     outgoing.setHeader("content-type", "application/json").end(JSON.stringify({ ...review, response }));
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
@@ -145,19 +145,22 @@ await scenario(async () => {
   assert.equal(await password(), "hunter-late");
 
   let [decision, calls] = [false, 0];
-  await startWebhook(() => ++calls && decision);
+  // A dry run passes unless the freeze is on.
+  await startWebhook((isDryRun) => (isDryRun ? decision !== false : ++calls && decision));
   await until("the webhook", async () => (await setColor("gray")).code && calls);
   await tab.press("Restore again");
   await preview();
-  await confirm();
+  await tab.see(/will fail for 1 item.*change freeze/s);
+  await tab.field("To confirm").fill("test");
+  await tab.press("Start restore, although 1 item will fail");
   await tab.see(/The restore failed.*change freeze/s);
   await tab.audit("failed");
 
   // Neither closing the tab nor one Ctrl-C interrupts a restore.
-  await tab.press("Restore again");
-  await preview();
   let allow;
   [decision, calls] = [new Promise((resolve) => (allow = resolve)), 0];
+  await tab.press("Restore again");
+  await preview();
   await confirm();
   await until("the restore to reach the webhook", () => calls);
   const url = tab.page.url();

@@ -10,3 +10,4 @@ mod migration;
 mod operators;
 mod outage;
 mod ransomware;
+mod restore_review;

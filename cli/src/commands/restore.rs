@@ -22,6 +22,7 @@ use client::agent_reinstall::RepeatedArgs;
 use client::datetime::BEFORE_DELETION;
 use client::restore::{
     ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport, RestoreRequest,
+    RestoreWrites, WriteLog,
 };
 use client::{Error, Result};
 use proto_types::KeyFingerprint;
@@ -36,7 +37,7 @@ use super::bucket_args::bucket_url;
 use super::key_args::KeyArgs;
 use crate::context::Context;
 use crate::prompt;
-use crate::views::restore::{agent_lines, end_lines, plan_lines};
+use crate::views::restore::{agent_lines, end_lines, plan_lines, write_lines};
 
 const BACKUP: &str = "Backup selection";
 const GENERAL: &str = "Items and conflicts";
@@ -261,8 +262,18 @@ impl RestoreObserver for RestorePrinter<'_> {
         }
         let mut text = point::describe_point(backup, self.context);
         text.extend(notes.iter().map(|note| format!("  {note}\n")));
-        text.extend(plan.parts().map(|part| plan_lines(part, self.arguments.dry_run)));
+        for (part, validation) in plan.validated_parts() {
+            text += &plan_lines(part, validation, self.arguments.dry_run);
+        }
         self.context.screen.text(&text)
+    }
+
+    fn writing(&self, log: &WriteLog) {
+        crate::observer::report_writes_on_interrupt(log);
+    }
+
+    fn stopped(&self, writes: &RestoreWrites) {
+        write_lines(writes).lines().for_each(|line| self.context.screen.note(line));
     }
 
     fn finished(&self, report: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {

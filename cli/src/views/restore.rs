@@ -4,8 +4,9 @@ use client::agent_reinstall::AgentInstallView;
 use client::restore::RestoreOutputOptions;
 use point::escape::{self, plain};
 use point::restore::{
-    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlanTotals, PlannedItemView,
-    RestoreAction, RestorePlan, RestoreTargetOutput, SafetyCopy, TargetReport, TargetRestore,
+    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlanTotals, PlanValidation,
+    PlannedItemView, RestoreAction, RestorePlan, RestoreTargetOutput, RestoreWrites, SafetyCopy,
+    TargetReport, TargetRestore, collapse_skipped,
 };
 use proto_types::ByteCount;
 
@@ -14,14 +15,47 @@ use crate::output::count;
 
 /// Maximum number of plan lines printed. `--dry-run` prints all lines.
 const LINES_MAX: usize = 20;
+/// Maximum number of writes listed in text after a failure. JSON has all of them.
+const WRITES_MAX: usize = 200;
 
-/// Renders the plan as text: conflicts first, then the other items in restore order.
-pub(crate) fn plan_lines(part: &dyn TargetRestore, all: bool) -> String {
-    let limit = if all { usize::MAX } else { LINES_MAX };
+/// One item of a plan.
+struct PlanLine {
+    word: &'static str,
+    path: String,
+    why: String,
+    wave: usize,
+}
+
+impl PlanLine {
+    /// Describes an item. A predicted failure replaces its action and its reason.
+    fn new(word: &'static str, path: &str, why: String, validation: &PlanValidation) -> Self {
+        let (word, why) = match validation.failures.get(path) {
+            Some(failure) => ("FAILED", format!("cannot {word}: {}", plain(failure))),
+            None if validation.recreated.contains(path) => {
+                ("recreate", format!("deleted and created again; {why}"))
+            }
+            None => (word, why),
+        };
+        Self {
+            word,
+            path: if path.is_empty() { ".".to_owned() } else { plain(path) },
+            why,
+            wave: 0,
+        }
+    }
+}
+
+/// Renders the plan as text: problems first, then deletions, then the other items in restore order.
+pub(crate) fn plan_lines(
+    part: &dyn TargetRestore,
+    validation: &PlanValidation,
+    all: bool,
+) -> String {
     // By default, created items and adjustments such as directory timestamps appear only in the
     // totals. An adjustment to the target root is always shown, because the root existed before the
     // restore.
     let is_shown = |planned: &PlannedItemView<'_>| match planned.action {
+        _ if validation.failures.contains_key(&*String::from_utf8_lossy(planned.path)) => true,
         RestoreAction::Unchanged => false,
         RestoreAction::Create => all,
         RestoreAction::Adjust => all || planned.path.is_empty(),
@@ -30,27 +64,68 @@ pub(crate) fn plan_lines(part: &dyn TargetRestore, all: bool) -> String {
         | RestoreAction::Conflict
         | RestoreAction::Refused => true,
     };
-    let mut lines: Vec<PlannedItemView<'_>> = part.planned().filter(is_shown).collect();
-    lines.sort_by_key(|planned| (planned.action != RestoreAction::Conflict, planned.wave));
+    let line = |planned: PlannedItemView<'_>| {
+        let (word, path) = (action_word(planned.action), String::from_utf8_lossy(planned.path));
+        PlanLine {
+            wave: planned.wave,
+            ..PlanLine::new(word, &path, reason_text(&planned), validation)
+        }
+    };
+    let mut lines: Vec<PlanLine> = part.planned().filter(is_shown).map(line).collect();
+    let (mut deletions, mut kept) = (0, Vec::new());
+    for extra in part.extras() {
+        let word = if extra.is_deleted { "delete" } else { "extra" };
+        let line = PlanLine::new(word, &extra.path, plain(&extra.reason), validation);
+        deletions += u64::from(extra.is_deleted);
+        if extra.is_deleted { lines.push(line) } else { kept.push(line) }
+    }
+    let first = ["CONFLICT", "FAILED", "REFUSED", "delete", "recreate"];
+    let rank = |word: &str| first.iter().position(|it| *it == word).unwrap_or(first.len());
+    lines.sort_by_key(|line| (rank(line.word), line.wave));
     let mut text = format!("plan for {} ({})\n", plain(&destination(part)), part.target());
-    for planned in lines.iter().take(limit) {
-        let path = match planned.path {
-            b"" => ".".to_owned(),
-            path => plain(&String::from_utf8_lossy(path)),
-        };
-        let (action, why) = (action_word(planned.action), reason_text(planned));
-        text.push_str(&format!("  {action:<9} {path} ({why})\n"));
+    text += &list_lines(lines, all);
+    text += &totals_line(&PlanTotals::of(part.planned()), deletions);
+    if !kept.is_empty() {
+        text += &format!("  keeps {} that the backup lacks:\n", count(kept.len() as u64, "item"));
+        text += &list_lines(kept, all);
     }
-    if lines.len() > limit {
-        text.push_str(&format!(
-            "  ... and {} more; use --dry-run to list all\n",
-            lines.len() - limit
-        ));
-    }
-    text += &totals_line(&PlanTotals::of(part.planned()));
     text.extend(part.applied_rules().iter().map(|rule| format!("  rule: {}\n", plain(rule))));
     text.extend(part.warnings().iter().map(|warning| format!("  warning: {}\n", plain(warning))));
     text
+}
+
+/// Renders the lines of a plan. Without `all`, it shortens the list.
+fn list_lines(lines: Vec<PlanLine>, all: bool) -> String {
+    let limit = if all { usize::MAX } else { LINES_MAX };
+    let lines =
+        collapse_skipped(lines, |line| (!all && line.word == "skip").then(|| line.why.clone()));
+    let mut text = String::new();
+    for (PlanLine { word, path, why, .. }, others) in lines.iter().take(limit) {
+        text += &format!("  {word:<9} {path}{} ({why})\n", and_more(*others));
+    }
+    match lines.iter().skip(limit).map(|(_, others)| 1 + others).sum::<usize>() {
+        0 => text,
+        more => format!("{text}  ... and {more} more; use --dry-run to list all\n"),
+    }
+}
+
+fn and_more(others: usize) -> String {
+    if others == 0 { String::new() } else { format!(" and {others} more") }
+}
+
+/// Renders the items that a failed or interrupted restore changed.
+pub(crate) fn write_lines(writes: &RestoreWrites) -> String {
+    let mut text = String::new();
+    let listed = writes.items().take(WRITES_MAX);
+    let targets: std::collections::BTreeSet<&str> = writes.items().map(|(_, it)| &*it.to).collect();
+    for (state, item) in listed {
+        let to = if targets.len() > 1 { format!(" in {}", plain(&item.to)) } else { String::new() };
+        text += &format!("  {state:<11} {}{to}\n", plain(&item.path));
+    }
+    match writes.items().count().saturating_sub(WRITES_MAX) {
+        0 => text,
+        more => format!("{text}  ... and {more} more; use --dry-run to list the remaining items\n"),
+    }
 }
 
 /// Names the target. For Kubernetes, it includes the context, which the user may not have typed.
@@ -61,10 +136,11 @@ fn destination(part: &dyn TargetRestore) -> String {
     }
 }
 
-fn totals_line(totals: &PlanTotals) -> String {
+fn totals_line(totals: &PlanTotals, deletions: u64) -> String {
+    let deletions = if deletions == 0 { String::new() } else { format!("{deletions} to delete, ") };
     format!(
-        "  {} to create, {} to overwrite, {} to adjust, {} already equal, {} skipped, {} in \
-         conflict, {} refused; {} to write\n",
+        "  {} to create, {} to overwrite, {deletions}{} to adjust, {} already equal, {} skipped, \
+         {} in conflict, {} refused; {} to write\n",
         totals.create,
         totals.overwrite,
         totals.adjust,
@@ -120,36 +196,57 @@ pub(crate) fn end_lines(
 ) -> String {
     let mut text = String::new();
     for (part, output) in plan.parts().zip(outputs) {
-        text.extend(output.differences.iter().flatten().map(difference_lines));
+        // The plan already counts the skipped items that have nothing to show.
+        let differences = collapse_skipped(
+            output.differences.iter().flatten().collect(),
+            |it: &&ItemDifference| {
+                (it.action == RestoreAction::Skip && it.rendered.lines.is_empty())
+                    .then(|| it.changes.join("\n") + &it.reason)
+            },
+        );
+        text.extend(differences.into_iter().map(|(difference, _)| difference_lines(difference)));
         let skipped = match asked.on_conflict {
             ConflictPolicy::Skip => part.planned().filter(is_left_different).count() as u64,
             ConflictPolicy::Overwrite | ConflictPolicy::Recreate | ConflictPolicy::Fail => 0,
         };
         let terminating = part.skipped_terminating().len() as u64;
-        if let Some(report) = &output.report {
-            text.push_str(&item_lines(part, report, asked));
-            if !asked.is_dry_run {
-                text.push_str(&report_lines(
-                    point,
-                    &destination(part),
-                    report,
-                    skipped,
-                    terminating,
+        if let Some(report) = output.report.as_ref().filter(|_| !asked.is_dry_run) {
+            text.push_str(&item_lines(report));
+            text.push_str(&report_lines(point, &destination(part), report, skipped, terminating));
+            let kept = part.extras().iter().filter(|extra| !extra.is_deleted).count() as u64;
+            if kept > 0 {
+                let kept = count(kept, "item");
+                text.push_str(&format!(
+                    "the target still has {kept} that the backup lacks; see the plan\n"
                 ));
             }
         }
         text.push_str(&skipped_line(skipped));
     }
     if asked.is_dry_run {
-        text.push_str("preview only: nothing was changed\n");
-        let conflicts = |part: &dyn TargetRestore| PlanTotals::of(part.planned()).conflict;
-        let conflicts = plan.parts().map(conflicts).sum::<u64>();
-        if conflicts > 0 {
-            let conflicts = count(conflicts, "conflict");
-            text.push_str(&format!(
-                "the restore would fail because of {conflicts}; use --on-conflict to skip or overwrite\n"
-            ));
+        text.push_str(&preview_lines(plan));
+    }
+    text
+}
+
+/// Renders the conclusion of a preview.
+fn preview_lines(plan: &RestorePlan<'_>) -> String {
+    let mut text = "preview only: nothing was changed\n".to_owned();
+    for (part, validation) in plan.validated_parts() {
+        if let Some(reason) = &validation.unvalidated_reason {
+            text += &format!("not validated ({}): {}\n", part.target(), plain(reason));
         }
+    }
+    if plan.predicted_failures() > 0 {
+        let items = count(plan.predicted_failures(), "item");
+        text +=
+            &format!("the restore would fail for {items}, marked FAILED or REFUSED in the plan\n");
+    }
+    if plan.conflicts() > 0 {
+        let conflicts = count(plan.conflicts(), "conflict");
+        text += &format!(
+            "the restore would fail because of {conflicts}; use --on-conflict to skip or overwrite\n"
+        );
     }
     text
 }
@@ -189,26 +286,20 @@ fn difference_lines(difference: &ItemDifference) -> String {
     format!("{action} {path}\n{changes}{}", diff_text(&rendered, 2, "-o wide"))
 }
 
-/// Renders item outcomes. A preview shows only problems that the plan has not already reported.
-fn item_lines(
-    part: &dyn TargetRestore,
-    report: &TargetReport,
-    asked: RestoreOutputOptions,
-) -> String {
-    let conflicts = part.planned().filter(|planned| planned.action == RestoreAction::Conflict);
-    let conflicts: std::collections::BTreeSet<&[u8]> =
-        conflicts.filter(|_| asked.is_dry_run).map(|planned| planned.path).collect();
-    let is_news = |item: &&ItemReport| {
-        !asked.is_dry_run || item.outcome.is_bad() && !conflicts.contains(item.path.as_bytes())
-    };
-    let line = |item: &ItemReport| {
-        let (word, path) = (outcome_word(item.outcome), plain(&item.path));
+/// Renders item outcomes.
+fn item_lines(report: &TargetReport) -> String {
+    let items = collapse_skipped(report.items.iter().collect(), |item: &&ItemReport| {
+        (item.outcome == ItemOutcome::Skipped).then(|| item.note.clone())
+    });
+    let line = |(item, others): (&ItemReport, usize)| {
+        let (word, path) = (outcome_word(item.outcome), plain(&item.path) + &and_more(others));
         match item.note.as_str() {
             "" => format!("  {word:<11} {path}\n"),
             note => format!("  {word:<11} {path} ({})\n", plain(note)),
         }
     };
-    report.items.iter().filter(is_news).map(line).collect()
+    let deleted = report.deleted().map(|path| format!("  {:<11} {}\n", "deleted", plain(path)));
+    items.into_iter().map(line).chain(deleted).collect()
 }
 
 /// Renders the summary for one target.
@@ -230,8 +321,12 @@ fn report_lines(
         None => String::new(),
     };
     let bad = report.items.iter().filter(|item| item.outcome.is_bad()).count();
+    let deleted = match report.deleted().count() as u64 {
+        0 => String::new(),
+        deleted => format!("{} deleted, ", count(deleted, "item")),
+    };
     text.push_str(&format!(
-        "restored {} to {}: {} written, {} compared{}\n",
+        "restored {} to {}: {} written, {deleted}{} compared{}\n",
         plain(point),
         plain(to),
         ByteCount::new(report.bytes_written),

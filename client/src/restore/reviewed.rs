@@ -61,6 +61,11 @@ impl TargetSummary {
         self.extras.iter().filter(|extra| extra.is_deleted).count() as u64
     }
 
+    /// Returns the number of items that the backup lacks and the plan keeps.
+    pub fn kept_extras(&self) -> u64 {
+        self.extras.len() as u64 - self.deletions()
+    }
+
     /// Returns the number of items that are known to fail, apart from conflicts.
     pub fn predicted_failures(&self) -> u64 {
         self.totals.refused + self.validation.failures.len() as u64

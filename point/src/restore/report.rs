@@ -122,6 +122,12 @@ impl TargetReport {
         self.items.iter().filter(|item| item.outcome.is_bad()).min_by_key(|item| item.wave)
     }
 
+    /// Returns the paths of the items that were deleted and not created again.
+    pub fn deleted(&self) -> impl Iterator<Item = &str> {
+        let paths = self.details.get("deleted").and_then(Value::as_array);
+        paths.into_iter().flatten().filter_map(Value::as_str)
+    }
+
     /// Returns the path of the safety file, if one was written.
     pub fn safety_file(&self) -> Option<&Path> {
         match &self.kept {

@@ -130,6 +130,39 @@ async fn what_completed_before_failure_is_compared_and_reported() {
     assert!(matches!(done, Err(RestoreError::Fenced(_))), "{done:?}");
 }
 
+#[tokio::test]
+async fn unlogged_writes_of_a_failed_target_are_unknown() {
+    let part = |to, fails| {
+        let (action, steps) = (RestoreAction::Create, Arc::default());
+        Box::new(FakeTargetRestore { to, action, fails, steps }) as Box<dyn TargetRestore>
+    };
+    let mut plan = RestorePlan::of(vec![part("a", ""), part("b", "apply"), part("c", "")]);
+    let run = RestoreRun::with_progress(Arc::new(NoProgress));
+    plan.execute(&run).await.unwrap_err();
+    let writes = run.writes.snapshot();
+    let targets: Vec<_> = writes.items().map(|(state, item)| (state, item.to.as_str())).collect();
+    assert_eq!(targets, [("unknown", "b"), ("written", "a")]);
+}
+
+#[tokio::test]
+async fn a_review_covers_only_its_own_writes() {
+    use RestoreAction::{Create, Overwrite, Unchanged};
+    let review = async |to: &'static str, action: RestoreAction| {
+        let part = FakeTargetRestore { to, action, fails: "", steps: Arc::default() };
+        PlanReview::of(&RestorePlan::of(vec![Box::new(part)])).await.unwrap()
+    };
+    for (then, to, now, is_covered) in [
+        (Create, "a", Create, true),
+        (Overwrite, "a", Unchanged, true),
+        (Create, "a", Overwrite, false),
+        (Unchanged, "a", Create, false),
+        (Create, "b", Create, false),
+    ] {
+        let checked = review("a", then).await.check(&review(to, now).await);
+        assert_eq!(checked.is_ok(), is_covered, "{then:?}, then {now:?} in {to}");
+    }
+}
+
 /// A fake target that is native to one item kind or, with `None`, accepts copies of all items.
 struct FakeTarget(Option<ItemKind>);
 

@@ -57,6 +57,14 @@ async fn an_interrupted_restore_releases_lease_and_reraises_signal() {
     let ended = restore_and_signal(restore(&to), &to, Signal::TERM).await;
     let stderr = std::fs::read_to_string(to.with_extension("said")).expect("written");
     assert!(stderr.contains("resume"), "{stderr}");
+    // The files that exist are the ones that it reports, besides the two directories.
+    let number = |before: &str| {
+        let rest = stderr.split_once(before).map(|(_, rest)| rest);
+        rest.and_then(|rest| rest.split(' ').next()?.parse().ok()).unwrap_or(0_usize)
+    };
+    let (written, unknown) = (number("the restore wrote "), number("may have changed "));
+    let existing = (0..6000).filter(|name| to.join(format!("many/{name}")).exists()).count() + 2;
+    assert!((written..=written + unknown).contains(&existing), "{existing} exist: {stderr}");
     assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()), "as shells expect: {ended}");
     assert_eq!(reads("after").await, 0, "nobody waits for it");
 

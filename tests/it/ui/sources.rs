@@ -37,6 +37,17 @@ async fn assert_hidden(ui: &UiSession, backup: &str, item: &str, secret: &str) {
 
 /// Follows the restore button of an item or a folder, and confirms the restore.
 async fn restore(ui: &UiSession, path: &str) {
+    let result = restore_after(ui, path, async {}).await;
+    assert!(result.contains("Restore complete"), "{result}");
+}
+
+/// Asserts that the restore stops if `edit` runs between its preview and its confirmation.
+async fn assert_edit_stops_restore(ui: &UiSession, path: &str, edit: impl Future<Output = ()>) {
+    let result = restore_after(ui, path, edit).await;
+    assert!(result.contains("has changed since the preview"), "{result}");
+}
+
+async fn restore_after(ui: &UiSession, path: &str, edit: impl Future<Output = ()>) -> String {
     let after = |page: &str, start: &str| {
         page.rsplit_once(start)
             .expect(page)
@@ -48,9 +59,9 @@ async fn restore(ui: &UiSession, path: &str) {
     };
     let (job, preview) = ui.preview(&after(&ui.page(path).await, "href=\"/restores?")).await;
     assert!(!preview.contains("hunter"), "{preview}");
+    edit.await;
     assert_eq!(ui.post(&job, &format!("confirm={}", after(&preview, "name: <code>"))).await.0, 200);
-    let result = ui.finished(&job).await;
-    assert!(result.contains("Restore complete"), "{result}");
+    ui.finished(&job).await
 }
 
 #[tokio::test]
@@ -98,8 +109,11 @@ async fn ui_hides_and_restores_vault_secrets() {
     );
     assert_hidden(&ui, &backup, "vault/secret/shop/db", "hunter1").await;
     assert_hidden(&ui, &backup, "vault/keys.json", &vault.root).await;
-    put("hunter2").await;
-    restore(&ui, &format!("{backup}?item=vault/secret/shop/db")).await;
+    put("hunter3").await;
+    let secret = format!("{backup}?item=vault/secret/shop/db");
+    assert_edit_stops_restore(&ui, &secret, put("hunter2")).await;
+    assert_eq!(vault.get("secret/shop/db").await["password"], "hunter2");
+    restore(&ui, &secret).await;
     assert_eq!(vault.get("secret/shop/db").await["password"], "hunter1");
     assert_eq!(vault.get("secret/shop/db/replica").await["password"], "hunter2");
 }
@@ -117,6 +131,11 @@ async fn ui_hides_and_restores_consul_values() {
     consul.call("PUT", "kv/app/password", "hunter-1").await;
     let (ui, backup) = browse(&agent, &[]).await;
     assert_hidden(&ui, &backup, "consul/kv/app/password", "hunter-1").await;
+    consul.call("PUT", "kv/app/password", "hunter-2").await;
+    let edit = async {
+        consul.call("PUT", "kv/app/password", "hunter-3").await;
+    };
+    assert_edit_stops_restore(&ui, &format!("{backup}?item=consul/kv/app/password"), edit).await;
     consul.call("DELETE", "kv/app/password", "").await;
     restore(&ui, &format!("{backup}?folder=consul/kv/app")).await;
     assert_eq!(consul.get("app/password").await.0, "aHVudGVyLTE=");
@@ -135,7 +154,13 @@ async fn ui_shows_neuvector_rules_and_hides_credentials() {
     assert!(ui.page(&rule).await.contains("checkout"));
     assert_hidden(&ui, &backup, "neuvector/object/config/registry/quay-hub", "hunter").await;
     change(&neuvector, "policy/default/rule/3", |rule| rule["comment"] = "changed".into()).await;
-    restore(&ui, &rule).await;
+    let edit = |field: &'static str, value: serde_json::Value| {
+        change(&neuvector, "policy/default/rule/3", move |rule| rule[field] = value.clone())
+    };
+    assert_edit_stops_restore(&ui, &rule, edit("comment", "changed again".into())).await;
+    // The match counter is volatile.
+    let result = restore_after(&ui, &rule, edit("match_cntr", 7.into())).await;
+    assert!(result.contains("Restore complete"), "{result}");
 }
 
 #[tokio::test]

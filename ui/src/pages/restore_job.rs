@@ -1,10 +1,13 @@
 //! The plan, the confirmation, the progress and the result of one restore.
 
+use std::collections::HashSet;
+
 use askama::Template;
-use client::restore::{RestoreSummary, TargetSummary};
-use client::{Result, shell};
+use client::restore::{RestoreSummary, RestoreWrites, TargetSummary};
+use client::{Error, Result, shell};
 use point::diff::RenderedChange;
-use point::restore::{ItemOutcome, RestoreAction, SafetyCopy};
+use point::restore::{ItemOutcome, RestoreAction, SafetyCopy, collapse_skipped};
+use proto_types::Code;
 
 use crate::activity::ActivitySnapshot;
 use crate::layout::{IN_PROGRESS, Reply};
@@ -26,6 +29,10 @@ struct RestoreJobPage<'a> {
     summary: Option<&'a RestoreSummary>,
     /// The target according to the preview.
     previewed: Option<&'a TargetSummary>,
+    /// The number of items that the preview expects to fail.
+    predicted_failures: u64,
+    /// A sentence that states what a failed preview or restore changed.
+    changes_before_failure: String,
     activity: ActivitySnapshot,
     rows: &'a [ItemRow<'a>],
     pager: Pager,
@@ -41,7 +48,7 @@ struct ItemRow<'a> {
     diff: RenderedChange,
 }
 
-/// Returns the items of a plan or a result, those that need attention first.
+/// Returns the items of a plan or a result.
 fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
     let planned = target.differences.iter().map(|item| {
         let status = match item.action {
@@ -70,19 +77,85 @@ fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
             ItemOutcome::NotEqual => ("bad", "not equal"),
             ItemOutcome::NotCompared => ("bad", "unchecked"),
         };
-        ItemRow {
-            tone,
-            status,
-            path: &item.path,
-            note: item.note.clone(),
-            diff: RenderedChange::default(),
-        }
+        ItemRow::without_diff(tone, status, &item.path, &item.note)
     });
-    let mut rows: Vec<_> = planned.chain(reported).collect();
+    planned.chain(reported).collect()
+}
+
+impl<'a> ItemRow<'a> {
+    fn without_diff(tone: &'static str, status: &'static str, path: &'a str, note: &str) -> Self {
+        Self { tone, status, path, note: note.to_owned(), diff: RenderedChange::default() }
+    }
+}
+
+/// Returns a target's rows, including its extra items and, in a preview, the results of validation.
+fn target_rows(target: &TargetSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
+    let mut rows = rows(target);
+    for extra in &target.extras {
+        if !extra.is_deleted {
+            let note = format!("not in the backup, and kept: {}", extra.reason);
+            rows.push(ItemRow::without_diff("warn", "extra", &extra.path, &note));
+        } else if !is_confirmed {
+            rows.push(ItemRow::without_diff("bad", "delete", &extra.path, &extra.reason));
+        }
+    }
+    let deleted = target.report.iter().flat_map(|report| report.deleted());
+    rows.extend(deleted.map(|path| ItemRow::without_diff("good", "deleted", path, "")));
+    for row in rows.iter_mut().filter(|_| !is_confirmed) {
+        if let Some(failure) = target.validation.failures.get(row.path) {
+            row.note = format!("cannot {}: {failure}", row.status);
+            (row.tone, row.status) = ("bad", "will fail");
+        } else if target.validation.recreated.contains(row.path) {
+            row.note = format!("deleted and created again; {}", row.note);
+            row.status = "recreate";
+        }
+    }
+    let skip_reason = |row: &ItemRow<'_>| {
+        (row.status.starts_with("skip") && row.diff.lines.is_empty()).then(|| row.note.clone())
+    };
+    let mut collapsed = Vec::new();
+    for (mut row, others) in collapse_skipped(rows, skip_reason) {
+        if others > 0 {
+            row.note = format!("and {}: {}", text::count(others, "more item"), row.note);
+        }
+        collapsed.push(row);
+    }
+    collapsed
+}
+
+/// Returns all rows of a stage, those that need attention first.
+fn summary_rows(summary: &RestoreSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
+    let mut rows: Vec<_> =
+        summary.targets.iter().flat_map(|target| target_rows(target, is_confirmed)).collect();
+    // A report may list only problems, and a restore that stopped has none.
+    let listed: HashSet<&str> = rows.iter().map(|row| row.path).collect();
+    let writes = summary.error.iter().filter_map(Error::writes).flat_map(RestoreWrites::items);
+    for (state, item) in writes.filter(|(_, item)| !listed.contains(item.path.as_str())) {
+        let tone = if state == "unknown" { "bad" } else { "good" };
+        rows.push(ItemRow::without_diff(tone, state, &item.path, ""));
+    }
     rows.sort_by_key(|row| {
         ["bad", "warn", "good", "neutral"].iter().position(|tone| *tone == row.tone)
     });
     rows
+}
+
+/// States what a preview or a restore changed before it failed.
+fn changes_before_failure(error: &Error, is_confirmed: bool) -> String {
+    match error.writes() {
+        Some(writes) if !writes.is_empty() => format!(
+            "{}, as listed below. Fix the cause and restore again: items that are already equal \
+             are left as they are.",
+            writes.summary()
+        ),
+        // A crash loses the log of the writes.
+        None if is_confirmed && error.code() == Code::Internal => {
+            "The state of the target is unknown. Preview the restore again to see it.".to_owned()
+        }
+        _ => "Nothing was changed. If you need a flag that the form does not offer, add it to the \
+              command below."
+            .to_owned(),
+    }
 }
 
 pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
@@ -90,6 +163,8 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let run = job.run.get();
     let stage = run.unwrap_or(&job.preview);
     let summary = stage.summary.get();
+    let targets = job.preview.summary.get().into_iter().flat_map(|preview| &preview.targets);
+    let predicted_failures: u64 = targets.map(TargetSummary::predicted_failures).sum();
     let title = match (run, summary.map(|summary| summary.error.is_none())) {
         (None, None) => "Preparing the preview",
         (None, Some(true)) => "Review the restore",
@@ -98,7 +173,8 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         (Some(_), Some(true)) => "Restore complete",
         (Some(_), Some(false)) => "The restore failed",
     };
-    let rows: Vec<_> = summary.iter().flat_map(|summary| &summary.targets).flat_map(rows).collect();
+    let rows = summary.map(|summary| summary_rows(summary, run.is_some())).unwrap_or_default();
+    let error = summary.and_then(|summary| summary.error.as_ref());
     let (rows, pager) = request.paginate(&rows, ITEMS_PER_PAGE);
     let page = RestoreJobPage {
         request,
@@ -107,6 +183,10 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         is_confirmed: run.is_some(),
         summary,
         previewed: job.preview.summary.get().and_then(|preview| preview.targets.first()),
+        predicted_failures,
+        changes_before_failure: error
+            .map(|it| changes_before_failure(it, run.is_some()))
+            .unwrap_or_default(),
         activity: stage.activity.snapshot(),
         rows,
         pager,
