@@ -73,6 +73,8 @@ impl StrongroomBinary {
     /// Returns a command with all `STRONGROOM_*` environment variables removed.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.0);
+        // Keep the undo journals of measured restores out of the user's home directory.
+        command.env("XDG_STATE_HOME", self.0.with_file_name("bench-state"));
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("STRONGROOM_") {
                 command.env_remove(name);

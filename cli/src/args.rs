@@ -92,6 +92,8 @@ pub enum Command {
     Changes(crate::commands::changes::ChangesArgs),
     /// Restore a backup, or selected objects and files from it
     Restore(Box<restore::RestoreArgs>),
+    /// Reverse this machine's last restore, or an earlier one
+    Undo(crate::commands::undo::UndoArgs),
     /// Discover applications to back up in a cluster
     #[command(subcommand)]
     Source(source::SourceCommand),

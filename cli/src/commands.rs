@@ -33,4 +33,5 @@ pub mod source;
 pub mod status;
 pub mod task;
 pub mod ui;
+pub mod undo;
 pub mod vault;

@@ -50,6 +50,7 @@ impl Context {
         let variable = std::env::var_os("STRONGROOM_OPERATOR_DIR").map(PathBuf::from);
         let has_default_operator_dir =
             global.operator_dir.is_none() || global.operator_dir == variable;
+        let state_home = home.as_ref().map(|home| home.join(".local/state"));
         let operator_dir = global
             .operator_dir
             .clone()
@@ -67,6 +68,17 @@ impl Context {
             now,
             root_command,
         }
+        .with_state_home(state_home)
+    }
+
+    /// Keeps the undo journals under this base directory, as `XDG_STATE_HOME` does. `None` changes
+    /// nothing.
+    #[must_use]
+    pub fn with_state_home(mut self, base: Option<PathBuf>) -> Self {
+        if let Some(base) = base.filter(|base| base.is_absolute()) {
+            self.session = self.session.with_undo_directory(base.join("strongroom/undo"));
+        }
+        self
     }
 
     /// Connects to the fleet of the operator directory that was selected on the command line.

@@ -44,6 +44,7 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     // Boxing compiles the future in this crate instead of again in `main`.
     let is_wide = cli.global.output == global_args::Format::Wide;
     Box::pin(output::WIDE_OUTPUT.scope(is_wide, async move {
+        client::restore::remove_expired_journals(&context.session);
         let given = std::mem::take(&mut cli.given);
         let done = match dispatch(cli, context).await {
             Err(error) => Err(error_hints::refine_error(error, &given, context).await),
@@ -78,6 +79,7 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Task(command) => commands::task::run(command, context).await,
         Command::Changes(arguments) => commands::changes::run(&arguments, context).await,
         Command::Restore(arguments) => commands::restore::run(*arguments, context).await,
+        Command::Undo(arguments) => commands::undo::run(&arguments, context).await,
         Command::Source(verb) => commands::source::run(verb, context).await,
         Command::Vault(verb) => commands::vault::run(verb, context),
         Command::Consul(verb) => commands::consul::run(verb, context),

@@ -63,7 +63,8 @@ fn start(cli: Cli, screen: Screen) -> Result<()> {
     })?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.map(std::path::PathBuf::from);
-    let context = Context::new(&cli.global, screen, Env::system(), home, Cli::command);
+    let context = Context::new(&cli.global, screen, Env::system(), home, Cli::command)
+        .with_state_home(std::env::var_os("XDG_STATE_HOME").map(Into::into));
     let done = runtime.block_on(cli::run(cli, &context));
     // All required work is done. Do not wait for a thread that is blocked on standard input, as
     // under `dev`.

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use client::restore::WriteLog;
+use client::restore::{UndoCommand, WriteLog};
 use client::{Observer, ProgressIndicator, ProgressUnit, ReadLeases, Result};
 use indicatif::ProgressBar;
 
@@ -23,6 +23,8 @@ static HAS_HANDLER: Mutex<bool> = Mutex::new(false);
 static INTERRUPT_MESSAGE: OnceLock<&'static str> = OnceLock::new();
 /// The writes of the running restore.
 static RESTORE_WRITES: Mutex<Option<WriteLog>> = Mutex::new(None);
+/// The command that undoes the running restore.
+static UNDO_COMMAND: OnceLock<UndoCommand> = OnceLock::new();
 
 /// Makes an interrupt print the items that a restore has changed.
 pub(crate) fn report_writes_on_interrupt(log: &WriteLog) {
@@ -75,11 +77,21 @@ async fn clean_up(screen: Screen, leases: ReadLeases) {
     let log = RESTORE_WRITES.lock().unwrap_or_else(PoisonError::into_inner).take();
     let Some(writes) = log.map(|log| log.freeze()) else { return };
     if screen.is_json() {
-        let json = point::escape::plain_json(&serde_json::json!({ "writes": writes }).to_string());
+        let json = point::escape::plain_json(
+            &serde_json::json!({ "writes": writes, "undo": UNDO_COMMAND.get() }).to_string(),
+        );
         let _ = writeln!(std::io::stderr(), "{json}");
     }
     write_lines(&writes).lines().for_each(|line| screen.note(line));
     screen.note(&writes.summary());
+    if let Some(undo) = UNDO_COMMAND.get() {
+        screen.note(&undo.instruction());
+    }
+}
+
+/// Makes an interrupt print the command that undoes the restore.
+pub(crate) fn report_undo_on_interrupt(undo: &UndoCommand) {
+    UNDO_COMMAND.get_or_init(|| undo.clone());
 }
 
 /// Releases the read leases before the process exits.

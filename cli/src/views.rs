@@ -9,6 +9,7 @@ mod point;
 pub(crate) mod policy;
 pub(crate) mod protection;
 pub(crate) mod restore;
+pub(crate) mod undo;
 
 pub use audit::entry_rows;
 pub(crate) use cluster::ClusterText;

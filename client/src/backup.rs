@@ -50,7 +50,8 @@ pub use self::offline::{
 };
 pub use self::open::{BackupLocation, PointKey};
 pub(crate) use self::open::{
-    LocatedPoint, find_backup, lease_point, open_export_file, point_not_found_at, require_intact,
+    LocatedPoint, find_backup, lease_point, open_export_file, open_safety_file, point_not_found_at,
+    require_intact,
 };
 pub use self::reader::{BackupRef, gaps_note};
 pub use self::repository::Repository;

@@ -10,6 +10,8 @@ mod cluster_keys;
 mod deletion_timeline;
 mod held_backups;
 mod intact_backup;
+mod journal;
+mod journal_writer;
 mod last_complete;
 mod later_backups;
 mod locate;
@@ -24,13 +26,16 @@ mod safety_backup;
 mod search;
 mod selection_history;
 mod terminating;
+mod undo;
 mod verdict;
 
 use std::sync::Arc;
 
 use point::OpenedPoint;
 use point::progress::ProgressEvent;
-pub use point::restore::{ConflictPolicy, RestoreMode, RestoreWrites, WriteLog, WrittenItem};
+pub use point::restore::{
+    ConflictPolicy, RestoreMode, RestoreWrites, UndoAction, UndoItem, WriteLog, WrittenItem,
+};
 use point::restore::{
     PlanReview, RestoreError, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun,
 };
@@ -42,6 +47,10 @@ pub use self::before_deletion::{BackupBeforeDeletion, before_deletion};
 use self::caveats::PlanCaveats;
 use self::held_backups::BackupBeforeLoss;
 pub use self::held_backups::HeldBackup;
+pub use self::journal::{
+    JournalState, JournaledRestore, UndoCommand, journaled_restores, remove_expired_journals,
+};
+use self::journal_writer::JournalWriter;
 pub use self::last_complete::CompleteBackup;
 pub use self::manifest_target::ManifestTarget;
 pub use self::objects::ObjectQuery;
@@ -52,6 +61,7 @@ pub use self::report::{
 pub use self::request::RestoreRequest;
 use self::reviewed::SummaryRecorder;
 pub use self::reviewed::{RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize};
+pub use self::undo::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, undo};
 use crate::agent_reinstall::RepeatedArgs;
 use crate::backup::{BackupLocation, PointKey, TrustView, require_intact};
 use crate::{Client, Error, ProgressUnit, Result, Session};
@@ -75,6 +85,9 @@ pub trait RestoreObserver {
 
     /// Shows the writes of a restore that failed before its end. [`Error::writes`] has them too.
     fn stopped(&self, _writes: &RestoreWrites) {}
+
+    /// Reports that the restore can be undone from now on, even if it is interrupted.
+    fn journaled(&self, _undo: &UndoCommand) {}
 
     /// Shows the result of a restore that ran to its end, even if it then fails because of
     /// individual items.
@@ -181,6 +194,7 @@ impl<'a> RestoreContext<'a> {
             RestoreAudit::new(session, connection, store.point(), &self.request.targets, mode);
         // Set once the plan has been shown, so that every later error reports what was written.
         let mut log: Option<WriteLog> = None;
+        let mut undo: Option<UndoCommand> = None;
         let steps = async {
             // Open the backup, and resolve the selection against it.
             let mut opened = found.open(self.key, session).await?;
@@ -204,8 +218,11 @@ impl<'a> RestoreContext<'a> {
                     plan.preview(mode == RestoreMode::Diff).await?
                 }
                 RestoreMode::Apply => {
-                    self.write_targets(&opened, plan, &audit, log.insert(WriteLog::default()))
-                        .await?
+                    let log = log.insert(WriteLog::default());
+                    let journal = JournalWriter::new(&self, &opened);
+                    let outcome = self.write_targets(&opened, plan, &audit, log, &journal).await;
+                    undo = journal.finish(outcome.as_ref().ok(), log);
+                    outcome?
                 }
             };
             audit.set_outcome(&outcome);
@@ -214,7 +231,8 @@ impl<'a> RestoreContext<'a> {
             missing::note_if_unchanged(&opened, outcome.plan.matches_targets(), session);
             let has_written = log.as_ref().is_some_and(|log| !log.snapshot().is_empty());
             let advice = caveats.complete_backup_advice(&self);
-            let report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
+            let mut report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
+            report.undo.clone_from(&undo);
             self.observer.finished(&report, &outcome)?;
             if let Err(error) = verdict::check(&self, &opened, &outcome, advice).await {
                 return Err(missing::explain_remains(error, &self, &opened).await);
@@ -229,6 +247,9 @@ impl<'a> RestoreContext<'a> {
         };
         if !self.backup.is_file() {
             error = absent::explain(error, store.point(), &self).await;
+        }
+        if let Some(undo) = undo {
+            error = error.and_remedy(&undo.instruction());
         }
         Err(match log {
             Some(log) => error.with_writes(log.snapshot()),
@@ -272,6 +293,7 @@ impl<'a> RestoreContext<'a> {
         plan: RestorePlan<'p>,
         audit: &RestoreAudit<'_>,
         log: &WriteLog,
+        journal: &JournalWriter<'_>,
     ) -> Result<RestoreOutcome<'p>> {
         self.observer.writing(log);
         self.session.set_interrupt_message(
@@ -280,8 +302,13 @@ impl<'a> RestoreContext<'a> {
         audit.record_start(&plan).await;
         let newest = safety_backup::find_or_take(self, opened, &plan).await;
         let (bar, progress) = self.session.byte_progress();
-        let run =
-            RestoreRun { progress, newest: newest.as_ref(), fence: None, writes: log.clone() };
+        let run = RestoreRun {
+            progress,
+            newest: newest.as_ref(),
+            fence: None,
+            writes: log.clone(),
+            journal: Some(journal),
+        };
         let outcome = plan.apply(opened, Some(&self.options.choice), &run).await;
         bar.finish();
         Ok(outcome.inspect_err(|_| self.observer.stopped(&log.snapshot()))?)

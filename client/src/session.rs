@@ -43,6 +43,7 @@ pub struct Session {
     key_mode_check: Arc<Once>,
     used: Arc<Mutex<Option<ActiveCredentials>>>,
     bucket: Option<Arc<BucketReader>>,
+    undo_directory: Option<PathBuf>,
 }
 
 impl Session {
@@ -57,6 +58,7 @@ impl Session {
             key_mode_check: Arc::new(Once::new()),
             used: Arc::default(),
             bucket: None,
+            undo_directory: None,
         }
     }
 
@@ -64,6 +66,18 @@ impl Session {
     #[must_use]
     pub fn with_time_zone(self, time_zone: TimeZone) -> Self {
         Self { time_zone, ..self }
+    }
+
+    /// Journals the session's restores in `directory`, so that they can be
+    /// [undone](crate::restore::undo). By default, a session writes no journal.
+    #[must_use]
+    pub fn with_undo_directory(self, directory: PathBuf) -> Self {
+        Self { undo_directory: Some(directory), ..self }
+    }
+
+    /// Returns the directory of the undo journals, if there is one.
+    pub fn undo_directory(&self) -> Option<&Path> {
+        self.undo_directory.as_deref()
     }
 
     /// Returns a session with another observer, for a workflow that runs beside others.

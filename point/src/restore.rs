@@ -12,6 +12,7 @@ mod collapse;
 pub mod contents;
 mod error;
 mod item_selection;
+mod journal;
 mod plan;
 mod report;
 mod review;
@@ -20,6 +21,7 @@ mod safety;
 mod source_assignment;
 mod survey;
 mod target;
+mod undo;
 mod validation;
 mod verdict;
 mod write_log;
@@ -34,6 +36,7 @@ pub use collapse::collapse_skipped;
 pub use contents::{contents, read_pieces};
 pub use error::RestoreError;
 pub use item_selection::{RestoreFilter, RestoreItemSelection, qualified_path};
+pub use journal::{JournalRecord, RestoreJournal};
 pub use plan::{
     ConflictPolicy, DanglingLink, ExtraItem, ItemDifference, OmissionReason, PlanTotals,
     PlannedItemView, RestoreAction,
@@ -48,6 +51,7 @@ pub use survey::{SelectionSurvey, TerminatingItem};
 pub use target::{
     Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
+pub use undo::{TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState, UndoOutcome};
 pub use validation::PlanValidation;
 pub use verdict::{RestoreVerdict, incomplete_sources, is_empty_backup};
 pub use write_log::{RestoreWrites, WriteLog, WriteResult, WrittenItem};
@@ -184,6 +188,12 @@ impl<'p> RestorePlan<'p> {
         for part in &mut self.parts {
             kept.push(part.save_existing(run).await?);
         }
+        if let Some(journal) = run.journal {
+            let parts = self.parts().zip(&kept).enumerate().filter(|(_, (part, _))| changes(*part));
+            let parts = parts
+                .map(|(index, (part, kept))| (index, part as &dyn TargetRestore, kept.as_ref()));
+            journal.before_writes(parts.collect()).await;
+        }
         let run_of = |part: &dyn TargetRestore| RestoreRun {
             writes: run.writes.for_target(&part.destination()),
             ..run.clone()
@@ -197,6 +207,9 @@ impl<'p> RestorePlan<'p> {
                 unchanged.for_each(|path| run.writes.finish(path, WriteResult::Unchanged));
                 failure = Some(error);
                 break;
+            }
+            if let Some(journal) = run.journal {
+                journal.after_writes(applied, &**part).await;
             }
             applied += 1;
         }

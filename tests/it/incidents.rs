@@ -11,3 +11,4 @@ mod operators;
 mod outage;
 mod ransomware;
 mod restore_review;
+mod undo;

@@ -5,3 +5,4 @@ mod incomplete_backup;
 mod interrupted;
 mod selection;
 mod story;
+mod undo;

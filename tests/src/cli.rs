@@ -30,8 +30,11 @@ pub struct CliOutput {
 }
 
 /// Prevents `command` from inheriting the test process's strongroom, Vault, Consul and proxy
-/// environment variables.
+/// environment variables, and from writing undo journals into the user's home directory.
 pub fn clear_inherited_env(command: &mut Command) {
+    // The thread is named after the test. Later runs remove the expired journals.
+    let test = std::thread::current().name().unwrap_or("unnamed").replace("::", "-");
+    command.env("XDG_STATE_HOME", strongroom().with_file_name("test-state").join(test));
     for (name, _) in std::env::vars_os() {
         if [
             "STRONGROOM_",

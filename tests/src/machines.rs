@@ -128,6 +128,7 @@ impl SimulatedMachines {
             .envs(self.environment.clone())
             .env("HOME", &home)
             .env_remove("XDG_CONFIG_HOME")
+            .env_remove("XDG_STATE_HOME")
             .env_remove("KUBECONFIG")
             .env("PATH", format!("{}:{path}", self.root.join("bin").display()))
             .env("MACHINES", &self.root)

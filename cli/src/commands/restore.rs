@@ -22,7 +22,7 @@ use client::agent_reinstall::RepeatedArgs;
 use client::datetime::BEFORE_DELETION;
 use client::restore::{
     ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport, RestoreRequest,
-    RestoreWrites, WriteLog,
+    RestoreWrites, UndoCommand, WriteLog,
 };
 use client::{Error, Result};
 use proto_types::KeyFingerprint;
@@ -272,6 +272,10 @@ impl RestoreObserver for RestorePrinter<'_> {
         crate::observer::report_writes_on_interrupt(log);
     }
 
+    fn journaled(&self, undo: &UndoCommand) {
+        crate::observer::report_undo_on_interrupt(undo);
+    }
+
     fn stopped(&self, writes: &RestoreWrites) {
         write_lines(writes).lines().for_each(|line| self.context.screen.note(line));
     }
@@ -281,8 +285,14 @@ impl RestoreObserver for RestorePrinter<'_> {
             is_dry_run: self.arguments.dry_run || self.arguments.diff,
             on_conflict: self.arguments.on_conflict.into(),
         };
+        if report.changed && self.context.session.undo_directory().is_none() {
+            self.context
+                .screen
+                .note("`strongroom undo` is not available for this restore: HOME is not set");
+        }
         self.context.screen.show(report, |report| {
             end_lines(&report.point, &outcome.plan, &outcome.outputs, asked)
+                + &report.undo.as_ref().map(|undo| undo.instruction() + "\n").unwrap_or_default()
                 + &report.agent.as_ref().map(agent_lines).unwrap_or_default()
         })
     }

@@ -64,6 +64,8 @@ impl CliRunner {
             .process_group(0)
             .kill_on_drop(true);
         clear_strongroom_env(&mut command);
+        // The demo's restores must not become the ones that `strongroom undo` reverses.
+        command.env_remove("HOME").env_remove("XDG_STATE_HOME");
         let child = command.spawn().map_err(|error| Error::io("start", &self.exe, &error))?;
         Ok(RunningCliCommand { what, child })
     }

@@ -92,15 +92,17 @@ snapshot restore --recovery-key recovery.key @streamed
 snapshot restore point.srx {--recovery-key,--share} @
 source discover --kubeconfig @
 ui --no-browser {--kek,--recovery-key,--share,--kubeconfig} @
+undo {--kek,--recovery-key,--share} @
 vault {list,verify} {@streamed,vault.snap --keys @}
 vault {list vault.snap,verify vault.snap,get vault.snap a,diff vault.snap vault.snap} {--seal-config,--seal-key} @
 vault get {@streamed a,vault.snap a --keys @}
 vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys shares.json,vault.snap vault.snap --keys @}
 ";
 
-/// Flags that are read only once a backup has such a source, or a bucket has a fleet. They share their readers with the `ca`
+/// Flags that are read only once a backup has such a source, a bucket has a fleet, or a journal has a cluster. They share their readers with the `ca`
 /// key of a source, which `tests/it/agent/source_errors.rs` covers, and with `fleet renew`.
-const READ_LATER: [&str; 5] = [
+const READ_LATER: [&str; 6] = [
+    "undo: kubeconfig",
     "restore: vault_ca",
     "restore: consul_ca",
     "restore: neuvector_ca",

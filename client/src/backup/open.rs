@@ -300,6 +300,23 @@ pub(crate) async fn open_export_file(
     Ok(LocatedPoint { store: Arc::new(store), heads, repository: None })
 }
 
+/// Decrypts a safety file. A cluster key that was rotated after the file was written works through
+/// the cluster's latest backup.
+pub(crate) async fn open_safety_file(
+    session: &Session,
+    file: &Path,
+    key: &PointKey,
+) -> Result<OpenedPoint> {
+    let mut located = open_export_file(session, file, false).await?;
+    match located.unlock(key, session).await {
+        Err(error) if error.code() == Code::WrongKey => {
+            located.repository = session.repository().ok();
+            located.unlock(key, session).await.map_err(|_| error)
+        }
+        opened => opened,
+    }
+}
+
 /// The consequences of a user's grant for one backup.
 struct LoadedGrant {
     /// The error to report if the grant does not decrypt the backup.

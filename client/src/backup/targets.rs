@@ -1,15 +1,20 @@
 //! Finds the `restore` flags and the pattern that restore a given item, for suggested commands and
 //! error hints. No other module of the client branches on the kind of a source.
 
+use std::path::Path;
+
 use bundle::{Item, ItemKind};
 use point::escape::plain;
 use point::point_store::PointInfo;
-use point::restore::RestoreTarget;
+use point::restore::{RestoreTarget, TargetUndo, UndoInputs};
+use proto_types::Code;
 use source_http::is_record_of;
 use source_kubernetes::{ObjectName, is_marked_terminating};
 use source_neuvector::is_key;
 use source_vault::{RestorableVersion, version_to_restore};
 use vault_format::Product;
+
+use crate::{Error, Result};
 
 /// Returns the flags that restore an item to its origin, or `None` for items that go into a
 /// directory. `is_other` means that a different version exists there and should be overwritten.
@@ -112,6 +117,28 @@ pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
     }
     // Patterns accept control characters in the form in which they are printed.
     plain(&pattern)
+}
+
+/// Plans the undo of a target that recorded its changes in a journal.
+pub(crate) async fn plan_undo<'p>(
+    kind: &str,
+    inputs: UndoInputs<'p>,
+) -> Result<Box<dyn TargetUndo + 'p>> {
+    match kind {
+        "directory" => Ok(source_directory::restore::plan_undo(inputs).await?),
+        "kubernetes" => Ok(source_kubernetes::restore::plan_undo(inputs).await?),
+        _ => Err(Error::new(
+            Code::UnsupportedVersion,
+            format!("cannot undo a restore to the {} target", plain(kind)),
+        )
+        .with_remedy("use the version of strongroom that ran the restore")),
+    }
+}
+
+/// Returns the `restore` arguments that write a safety file back to a server.
+pub(crate) fn safety_file_args(kind: &str, file: &Path) -> Vec<String> {
+    let (file, target) = (file.to_string_lossy(), format!("--to-{kind}"));
+    ["--from", &*file, &target, "--on-conflict", "overwrite"].map(str::to_owned).into()
 }
 
 /// Returns whether one of the targets is a directory.

@@ -44,15 +44,23 @@ impl<'a> RestoreAudit<'a> {
         targets: &[Box<dyn RestoreTarget>],
         mode: RestoreMode,
     ) -> Self {
+        let kinds = targets.iter().map(|target| target.kind());
+        Self::of_kinds(session, connection, backup, kinds, mode != RestoreMode::Apply)
+    }
+
+    pub(super) fn of_kinds<'k>(
+        session: &'a Session,
+        connection: Option<Arc<FleetClient>>,
+        backup: &'a PointInfo,
+        kinds: impl Iterator<Item = &'k str>,
+        is_dry_run: bool,
+    ) -> Self {
         Self {
             session,
             connection,
             backup,
-            targets: targets
-                .iter()
-                .map(|it| RestoreTargetKind::of_name(it.kind()).into())
-                .collect(),
-            is_dry_run: mode != RestoreMode::Apply,
+            targets: kinds.map(|kind| RestoreTargetKind::of_name(kind).into()).collect(),
+            is_dry_run,
             counts: Cell::default(),
             has_succeeded: Cell::default(),
             has_missed_entry: Cell::default(),
@@ -68,12 +76,17 @@ impl<'a> RestoreAudit<'a> {
             let counts = RestoreCounts { failed: conflicts as u64, ..RestoreCounts::default() };
             return self.counts.set(Some(counts));
         }
+        let mut counts = RestoreCounts::default();
+        plan.parts().for_each(|part| add_counts(&mut counts, part, None));
+        self.record_started(counts).await;
+    }
+
+    /// Records that the planned changes are about to be written.
+    pub(super) async fn record_started(&self, counts: RestoreCounts) {
         if self.connection.is_none() {
             let note = "a restore without coordinators is not recorded in the audit log";
             return self.session.observer().note(note);
         }
-        let mut counts = RestoreCounts::default();
-        plan.parts().for_each(|part| add_counts(&mut counts, part, None));
         self.record(RestoreResult::Started, Some(counts), None).await;
     }
 
@@ -83,9 +96,16 @@ impl<'a> RestoreAudit<'a> {
         for (part, output) in outcome.plan.parts().zip(&outcome.outputs) {
             add_counts(&mut counts, part, output.report.as_ref());
         }
+        self.set_result(
+            counts,
+            matches!(outcome.verdict, RestoreVerdict::Restored | RestoreVerdict::Previewed),
+        );
+    }
+
+    /// Keeps the values that [`Self::record_result`] reports.
+    pub(super) fn set_result(&self, counts: RestoreCounts, has_succeeded: bool) {
         self.counts.set(Some(counts));
-        self.has_succeeded
-            .set(matches!(outcome.verdict, RestoreVerdict::Restored | RestoreVerdict::Previewed));
+        self.has_succeeded.set(has_succeeded);
     }
 
     /// Records the result. An error after a successful outcome, such as a closed standard output,
@@ -165,5 +185,9 @@ fn add_counts(counts: &mut RestoreCounts, part: &dyn TargetRestore, report: Opti
         };
         *count += 1;
     }
+    // The log has no count of deletions. A deletion that failed is counted below.
+    let deleted = part.extras().into_iter().filter(|extra| extra.is_deleted);
+    counts.overwritten +=
+        deleted.filter(|extra| !reported.contains_key(extra.path.as_str())).count() as u64;
     counts.failed += reported.values().filter(|outcome| outcome.is_bad()).count() as u64;
 }

@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use super::caveats::PlanCaveats;
 use super::held_backups::BackupBeforeLoss;
 use super::last_complete::EarlierCompleteBackup;
-use super::{CompleteBackup, HeldBackup, RestoreContext, locate, terminating};
+use super::{CompleteBackup, HeldBackup, RestoreContext, UndoCommand, locate, terminating};
 use crate::agent_reinstall::AgentInstallView;
 use crate::backup::TrustView;
 use crate::backup::reader::backup_id;
@@ -60,6 +60,9 @@ pub struct RestoreReport {
     /// The commands that install the cluster's agent, if the restored cluster lacks it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agent: Option<AgentInstallView>,
+    /// The ID of the restore and the command that reverses it, if it has a journal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo: Option<UndoCommand>,
     #[serde(flatten)]
     pub targets: TargetsView,
 }
@@ -94,6 +97,7 @@ impl RestoreReport {
             unmet: caveats.unmet,
             dangling: caveats.dangling,
             agent,
+            undo: None,
             targets: TargetsView::of(
                 plan,
                 &outcome.outputs,

@@ -9,6 +9,7 @@ use point::restore::{
 };
 
 use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest};
+use crate::agent_reinstall::RepeatedArgs;
 use crate::backup::{BackupLocation, PointKey, status_word};
 use crate::{Error, Result, Session, shell};
 
@@ -165,12 +166,24 @@ impl RestoreObserver for SummaryRecorder<'_> {
         Ok(())
     }
 
-    fn finished(&self, _: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
-        for (target, output) in self.summary.borrow_mut().targets.iter_mut().zip(&outcome.outputs) {
+    fn finished(&self, report: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
+        let mut summary = self.summary.borrow_mut();
+        for (target, output) in summary.targets.iter_mut().zip(&outcome.outputs) {
             target.differences = output.differences.clone().unwrap_or_default();
             target.report.clone_from(&output.report);
         }
+        if let Some(last) = summary.targets.last_mut().and_then(|target| target.report.as_mut()) {
+            last.notes.extend(report.undo.as_ref().map(|undo| undo.instruction()));
+        }
         Ok(())
+    }
+
+    fn repeated_args(&self) -> RepeatedArgs {
+        let is_key_flag =
+            |word: &String| ["--kek", "--recovery-key", "--share", "--shares"].contains(&&word[..]);
+        // The key's flags come last.
+        let key = self.args.iter().skip_while(|word| !is_key_flag(word)).cloned().collect();
+        RepeatedArgs { key, ..RepeatedArgs::default() }
     }
 
     fn restore_command(&self, id: &str) -> String {

@@ -18,15 +18,15 @@ use bundle::{
 use proto_types::env::Random;
 use proto_types::{BundleFormat, BundleId, BundleKind, LogTime};
 
-use super::RestoreError;
+use super::{JournalRecord, RestoreError};
 use crate::encrypt::{self, EncryptError, SealInput, SealOutput};
 use crate::export::{ExportKind, ExportWriter};
 use crate::opened::{OpenedPoint, PointError};
 use crate::personal_access::PersonalAccess;
 use crate::point_store::{BundleEntry, PointInfo, ProofInfo, read_small};
-use crate::progress::Progress;
+use crate::progress::{NoProgress, Progress};
 use crate::safety_marker::{self, REASON};
-use crate::source::{Entry, Source};
+use crate::source::{Entry, MemorySource, Source, list_all};
 
 /// Duration of the hold. Users who need overwritten data notice within days.
 const HOLD_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -115,6 +115,24 @@ impl SafetyFile {
             secret_bytes_left: None,
         };
         Ok(Self { input, info, keys, wraps, out })
+    }
+
+    /// Writes a safety file with the items of `record`, and returns its path.
+    pub async fn of_record(
+        point: &OpenedPoint,
+        directory: &Path,
+        target: &str,
+        record: JournalRecord,
+    ) -> Result<PathBuf, RestoreError> {
+        let progress: Arc<dyn Progress> = Arc::new(NoProgress);
+        let file = Self::begin(point, directory, OsStr::new(target), &progress).await?;
+        let write = move || {
+            let source = MemorySource::new(Self::SOURCE, record.items);
+            let (entries, _) = list_all(&source).map_err(|e| RestoreError::SafetySeal(e.into()))?;
+            let output = file.seal(Arc::new(source), entries)?;
+            file.finish(output)
+        };
+        point.env().blocking("create a safety file", write).await?
     }
 
     /// Reads and encrypts the entries to save. Blocking.

@@ -10,6 +10,7 @@ use bundle::{Item, Keyring};
 use futures::future::LocalBoxFuture;
 use proto::env::BoxFuture;
 
+use super::journal::{JournalRecord, RestoreJournal};
 use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, PlannedItemView};
 use super::report::{SafetyCopy, TargetReport};
 use super::{
@@ -175,8 +176,16 @@ pub trait TargetRestore {
         &'a mut self,
         run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<SafetyCopy>>;
+    /// Returns the data that undoes the plan, or `None` if only the safety file can do that.
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { Ok(None) })
+    }
     /// Applies the plan.
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()>;
+    /// Returns the facts about the written items that the plan could not know, if there are any.
+    fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { Ok(None) })
+    }
     /// Reads back every item that the plan did not skip and compares it with the backup.
     fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport>;
 }
@@ -192,12 +201,14 @@ pub struct RestoreRun<'a> {
     pub fence: Option<&'a dyn Fence>,
     /// Receives each write as it happens.
     pub writes: WriteLog,
+    /// Records the restore, so that it can be undone.
+    pub journal: Option<&'a dyn RestoreJournal>,
 }
 
 impl RestoreRun<'_> {
     /// Creates the context for a user-run restore, which has no fence.
     pub fn with_progress(progress: Arc<dyn Progress>) -> Self {
-        Self { progress, newest: None, fence: None, writes: WriteLog::default() }
+        Self { progress, newest: None, fence: None, writes: WriteLog::default(), journal: None }
     }
 
     /// Fails if another instance has taken over.

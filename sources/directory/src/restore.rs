@@ -6,6 +6,7 @@
 mod apply;
 mod diff;
 mod error;
+mod journal;
 mod links;
 mod observe;
 mod plan;
@@ -14,9 +15,12 @@ mod report;
 mod reviewed_state;
 mod safety;
 mod tree;
+mod undo;
+mod undo_plan;
 mod write_records;
 mod xattrs;
 
+use std::cell::Cell;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -30,10 +34,11 @@ use point::escape;
 use point::opened::OpenedPoint;
 use point::progress::{Phase, ProgressEvent};
 use point::restore::{
-    ConflictPolicy, DanglingLink, ItemDifference, PlannedItemView, RestoreAction, RestoreError,
-    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, ReviewedState,
-    SafetyCopy, TargetFit, TargetReport, TargetRestore,
+    ConflictPolicy, DanglingLink, ItemDifference, JournalRecord, PlannedItemView, RestoreAction,
+    RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
+    ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
 };
+pub use undo::plan_undo;
 
 use observe::{ObservedState, TargetObserver};
 use plan::{ActionReason, TreePlan, TreePlanItem};
@@ -136,6 +141,7 @@ impl DirectoryTarget {
             locked: None,
             written: None,
             bytes_written: 0,
+            recorded: Cell::new(None),
             warnings: Vec::new(),
             skipped_terminating: Vec::new(),
             next_commands: Vec::new(),
@@ -171,6 +177,8 @@ pub struct DirectoryRestore<'p> {
     /// The target tree, once everything has been written.
     written: Option<Arc<TargetTree>>,
     bytes_written: u64,
+    /// The changes in the journal, until their result is recorded.
+    recorded: Cell<Option<journal::TreeChanges>>,
     /// Warnings to show with the plan.
     pub warnings: Vec<String>,
     /// The selected items that the caller omitted because they were being deleted.
@@ -362,6 +370,14 @@ impl TargetRestore for DirectoryRestore<'_> {
         run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(self.save_overwritten(run))
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { self.record_plan().await.map(Some) })
+    }
+
+    fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(self.record_result())
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {

@@ -220,7 +220,7 @@ fn entries(object: &Value) -> impl Iterator<Item = &Value> {
     entries.filter(|entry| entry["manager"].is_string() && entry["subresource"].is_null())
 }
 
-fn is_control_plane(writer: &str) -> bool {
+pub(super) fn is_control_plane(writer: &str) -> bool {
     CONTROL_PLANE_MANAGERS.contains(&writer) || writer.starts_with(APF_MANAGER_PREFIX)
 }
 

@@ -67,6 +67,7 @@ mod stored_versions;
 mod terminating;
 mod transform;
 mod transport;
+mod user_changes;
 mod validation;
 pub mod vendor;
 mod versions;

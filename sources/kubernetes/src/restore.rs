@@ -23,6 +23,7 @@ mod field_ownership;
 mod finished_runs;
 mod helm_history;
 mod helm_release;
+mod journal;
 mod namespaces;
 mod neuvector_secret;
 mod own_permissions;
@@ -46,6 +47,8 @@ mod status;
 mod storage_classes;
 mod terminating_objects;
 mod tokens;
+mod undo;
+mod undo_deletions;
 mod validation;
 mod volume_snapshots;
 mod volumes;
@@ -61,10 +64,10 @@ use bundle::{Item, ItemKind, Keyring};
 use point::opened::{OpenedPoint, PointError};
 use point::progress::{Phase, ProgressEvent};
 use point::restore::{
-    ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, MissingAgent, PlannedItemView,
-    RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
-    ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore, TerminatingItem, contents,
-    hold,
+    ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, JournalRecord, MissingAgent,
+    PlannedItemView, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep,
+    RestoreTarget, ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
+    TerminatingItem, contents, hold,
 };
 use proto_types::Code;
 use serde_json::Value;
@@ -84,6 +87,7 @@ pub use reference::{ObjectReference, default_namespace};
 pub(crate) use safety::PointObjects;
 pub use scratch::ScratchCluster;
 pub use terminating_objects::terminating_items;
+pub use undo::plan_undo;
 pub use wait::readiness_summary;
 
 /// A Kubernetes cluster to restore into.
@@ -200,6 +204,7 @@ impl KubernetesTarget {
             safety_directory,
             wait: self.wait,
             applied: None,
+            kubeconfig: self.connection.kubeconfig.clone(),
         })
     }
 }
@@ -214,6 +219,7 @@ pub struct KubernetesRestore<'p> {
     safety_directory: Option<PathBuf>,
     wait: Option<Duration>,
     applied: Option<AppliedPlan>,
+    kubeconfig: Option<PathBuf>,
 }
 
 impl KubernetesRestore<'_> {
@@ -348,6 +354,14 @@ impl TargetRestore for KubernetesRestore<'_> {
                 .await?;
             Ok(Some(SafetyCopy::File(file)))
         })
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { self.record_plan().await.map(Some) })
+    }
+
+    fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { Ok(self.record_result().await) })
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {

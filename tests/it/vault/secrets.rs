@@ -96,6 +96,9 @@ async fn vault_secrets_restore_individually_without_touching_others() {
 
     let safety = report["report"]["safety_file"].as_str().expect("a safety file");
     let directory = agent.directory().join("safety");
+    let undo = ["undo", report["undo"]["id"].as_str().expect("an ID"), "--yes"];
+    let command = format!("--from {safety} --to-vault --on-conflict overwrite");
+    run_with_kek(&agent, &undo).await.assert_refused("undo", Code::Partial, &[&command]);
     let looked = run_with_kek(
         &agent,
         &["restore", "--from", safety, "--to", text(&directory.join("out")), "--diff"],

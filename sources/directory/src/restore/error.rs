@@ -58,6 +58,15 @@ pub enum DirectoryError {
         now: PathBuf,
         source: std::io::Error,
     },
+    #[error("cannot {what} {}: {source}", escape::path(path))]
+    Undo {
+        /// The operation that failed.
+        what: &'static str,
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    #[error("{} changed after the undo was planned, and was left as it is", escape::path(path))]
+    ChangedDuringUndo { path: PathBuf },
     #[error("another restore into {} is in progress", escape::path(path))]
     Busy { path: PathBuf },
 }
@@ -67,12 +76,12 @@ impl From<DirectoryError> for RestoreError {
         let code = match &error {
             DirectoryError::UnsafeItem { .. } => Code::Damaged,
             DirectoryError::UnknownKind { .. } => Code::UnsupportedVersion,
-            DirectoryError::TargetChanged { .. } | DirectoryError::Displaced { .. } => {
-                Code::Conflict
-            }
-            DirectoryError::Observe { source, .. } | DirectoryError::Write { source, .. } => {
-                io_code(source)
-            }
+            DirectoryError::TargetChanged { .. }
+            | DirectoryError::ChangedDuringUndo { .. }
+            | DirectoryError::Displaced { .. } => Code::Conflict,
+            DirectoryError::Observe { source, .. }
+            | DirectoryError::Undo { source, .. }
+            | DirectoryError::Write { source, .. } => io_code(source),
             DirectoryError::Busy { .. } => Code::Busy,
         };
         Self::Target { code, remedy: None, source: Box::new(error) }

@@ -1,6 +1,7 @@
 //! Saves the files that a directory restore is about to overwrite in a safety file (invariant P1).
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,8 +42,20 @@ pub(super) async fn create(
     let beside = whole.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.or(beside).unwrap_or(Path::new("."));
     let name = whole.file_name().unwrap_or_default();
+    save(point, overwritten(point, plan), to, directory, name, progress).await
+}
+
+/// Saves these entries of the target in a safety file in `directory`.
+pub(super) async fn save(
+    point: &OpenedPoint,
+    overwritten: Vec<(Vec<u8>, StorageClass)>,
+    to: &Path,
+    directory: &Path,
+    name: &OsStr,
+    progress: &Arc<dyn Progress>,
+) -> Result<DirectorySafetyFile, RestoreError> {
     let file = SafetyFile::begin(point, directory, name, progress).await?;
-    let (to, overwritten) = (to.to_owned(), overwritten(point, plan));
+    let to = to.to_owned();
     point
         .env()
         .blocking("create a safety file", move || save_files(file, &to, &overwritten))
@@ -51,7 +64,7 @@ pub(super) async fn create(
 
 /// Returns the items to overwrite, each with a storage class that reflects whether the backup
 /// treats it as a secret.
-fn overwritten(point: &OpenedPoint, plan: &TreePlan) -> Vec<(TreePlanItem, StorageClass)> {
+fn overwritten(point: &OpenedPoint, plan: &TreePlan) -> Vec<(Vec<u8>, StorageClass)> {
     let items = &point.manifest().items;
     let place = |planned: &TreePlanItem| {
         let is_secret =
@@ -66,14 +79,14 @@ fn overwritten(point: &OpenedPoint, plan: &TreePlan) -> Vec<(TreePlanItem, Stora
     plan.items
         .iter()
         .filter(|planned| planned.action == RestoreAction::Overwrite)
-        .map(|planned| (planned.clone(), place(planned)))
+        .map(|planned| (planned.path.clone(), place(planned)))
         .collect()
 }
 
 fn save_files(
     file: SafetyFile,
     to: &Path,
-    overwritten: &[(TreePlanItem, StorageClass)],
+    overwritten: &[(Vec<u8>, StorageClass)],
 ) -> Result<DirectorySafetyFile, RestoreError> {
     let config = DirectoryConfig {
         path: to.to_owned(),
@@ -84,10 +97,9 @@ fn save_files(
     let source = DirectorySource::open(SafetyFile::SOURCE, &config)
         .map_err(|error| RestoreError::SafetySeal(error.into()))?;
     let source = Arc::new(source.with_stat_recording());
-    let entry = |(planned, place): &(TreePlanItem, StorageClass)| match source.entry(&planned.path)
-    {
+    let entry = |(path, place): &(Vec<u8>, StorageClass)| match source.entry(path) {
         Ok(entry) => Ok(Entry { place: *place, ..entry }),
-        Err(error) => Err(unreadable(to, &planned.path, error)),
+        Err(error) => Err(unreadable(to, path, error)),
     };
     let entries = overwritten.iter().map(entry).collect::<Result<Vec<_>, _>>()?;
     let output = file.seal(source.clone(), entries)?;
@@ -102,8 +114,8 @@ fn save_files(
     // A file that vanished during the read may reappear before it is overwritten.
     let has = |path: &[u8]| items().any(|item| item.key.path == path);
     if items().count() != overwritten.len() {
-        let gone = overwritten.iter().find(|(planned, _)| !has(&planned.path));
-        let path = gone.map_or(&b""[..], |(planned, _)| &planned.path);
+        let gone = overwritten.iter().find(|(path, _)| !has(path));
+        let path = gone.map_or(&b""[..], |(path, _)| path);
         return Err(DirectoryError::TargetChanged { path: full_path(to, path) }.into());
     }
     let mut seen = source.recorded_stats();

@@ -32,6 +32,14 @@ use super::{DirectoryError, xattrs};
 use crate::beneath::{ConfinedRoot, split};
 use crate::{FileStat, StatTimestamp};
 
+/// The start of every temporary name.
+pub(crate) const TEMPORARY_PREFIX: &str = ".strongroom-";
+
+/// Returns the end of an entry's temporary name, which is the same in every run.
+pub(crate) fn temporary_suffix(path: &[u8]) -> String {
+    format!("{}.partial", hex::encode(&Sha256::digest(path)[..8]))
+}
+
 /// Returns the full path of an entry in the target, for messages.
 pub(crate) fn full_path(to: &Path, path: &[u8]) -> PathBuf {
     if path.is_empty() { to.to_owned() } else { to.join(OsStr::from_bytes(path)) }
@@ -74,7 +82,7 @@ impl TargetTree {
         if locked == Err(Errno::WOULDBLOCK) {
             return Err(DirectoryError::Busy { path: to.to_owned() });
         }
-        let run = format!(".strongroom-{:016x}", random.next_u64());
+        let run = format!("{TEMPORARY_PREFIX}{:016x}", random.next_u64());
         Ok(Self {
             to: to.to_owned(),
             root,
@@ -520,8 +528,7 @@ impl TargetTree {
     /// Returns the temporary name for a file. It cannot collide with another run's files or a
     /// user's.
     fn temporary_name(&self, path: &[u8]) -> Vec<u8> {
-        let digest = Sha256::digest(path);
-        format!("{}-{}.partial", self.run, hex::encode(&digest[..8])).into_bytes()
+        format!("{}-{}", self.run, temporary_suffix(path)).into_bytes()
     }
 
     /// Tracks a temporary name, so that it is removed after an error.

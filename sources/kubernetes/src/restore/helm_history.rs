@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use point::opened::OpenedPoint;
-use point::restore::ConflictPolicy;
+use point::restore::{ConflictPolicy, JournalRecord};
 use serde_json::Value;
 
 use super::KubeOptions;
@@ -33,6 +33,10 @@ pub(super) async fn reconcile(
     options: &KubeOptions,
     objects: &mut Vec<PlannedObject>,
 ) -> Vec<String> {
+    // An undo puts the records back exactly, and deletes those that the restore added.
+    if JournalRecord::is_stored_in(point) {
+        return Vec::new();
+    }
     let mut releases: BTreeMap<ObjectName, BTreeMap<u64, usize>> = BTreeMap::new();
     for (index, object) in objects.iter().enumerate().filter(|(_, it)| it.adapted.skip.is_none()) {
         if let Some((release, revision)) = revision_of(&object.name) {

@@ -70,16 +70,6 @@ pub(super) fn may_be_dependent(kind: &ServedKind) -> bool {
 }
 
 impl OwnershipGraph {
-    /// Lists all objects in a namespace, or in the cluster.
-    pub(super) async fn list(api: &KubeApi, kinds: &ServedKinds, namespace: Option<&str>) -> Self {
-        let kinds = kinds.listable().filter(|kind| kind.namespaced || namespace.is_none());
-        let kinds = kinds.filter(|kind| may_be_dependent(kind)).cloned().collect();
-        let namespaces: BTreeSet<String> = namespace.map(str::to_owned).into_iter().collect();
-        let mut graph = Self::default();
-        graph.add_kinds(api, kinds, &namespaces, |_, _| None::<()>).await;
-        graph
-    }
-
     /// Adds the objects of `kinds` in `namespaces`, or in all namespaces if that is empty. Returns
     /// the results of `inspect`, which gets only the metadata unless [`generated::needs_content`].
     pub(super) async fn add_kinds<T>(

@@ -46,6 +46,8 @@ impl Invocation {
         for (name, value) in command.get_envs().filter_map(|(name, value)| Some((name, value?))) {
             match name.to_str() {
                 Some("HOME") => invocation.home = Some(value.into()),
+                // A simulated command keeps its state under `HOME`, or none.
+                Some("XDG_STATE_HOME") => {}
                 Some("FAKETIME") => {
                     let hours = value.to_str().and_then(|it| it.strip_suffix('h')?.parse().ok());
                     let hours: i64 = hours.expect("an offset in hours");

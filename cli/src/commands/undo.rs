@@ -1,0 +1,133 @@
+//! `strongroom undo`: reverses a restore from this machine's journal, or lists the restores in it.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use client::agent_reinstall::RepeatedArgs;
+use client::restore::{ConflictPolicy, UndoObserver, UndoReport, UndoRequest, journaled_restores};
+use client::{Error, Result};
+
+use super::key_args::KeyArgs;
+use crate::context::Context;
+use crate::prompt;
+use crate::views::undo::{journal_rows, plan_lines, result_lines};
+
+/// Arguments of `undo`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Show the plan for reversing the last restore, and ask before applying it
+  strongroom undo --kek harbour.key
+  # Reverse an earlier restore, except for the items that have changed since
+  strongroom undo --list
+  strongroom undo 5f3a9c1e --on-conflict skip --kek harbour.key")]
+pub struct UndoArgs {
+    /// The restore to reverse [default: the last one on this machine]
+    #[arg(value_name = "ID")]
+    id: Option<String>,
+    /// List this machine's restores of the last seven days
+    #[arg(long, conflicts_with_all = ["id", "dry_run", "yes", "on_conflict"])]
+    list: bool,
+    /// Print the full plan and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// If an item has changed since the restore: fail, skip or overwrite
+    #[arg(
+        long,
+        value_enum,
+        hide_possible_values = true,
+        default_value = "fail",
+        value_name = "POLICY"
+    )]
+    on_conflict: OnChange,
+    /// Path to the kubeconfig [default: the one that the restore used]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context [default: the one that the restore used]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+    #[command(flatten, next_help_heading = "Keys")]
+    key: KeyArgs,
+}
+
+/// How to handle an item that has changed since the restore.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum OnChange {
+    /// Fail without changing anything.
+    Fail,
+    /// Leave the item as it is.
+    Skip,
+    /// Save the item, then put back its previous state.
+    Overwrite,
+}
+
+pub(crate) async fn run(arguments: &UndoArgs, context: &Context) -> Result<()> {
+    if arguments.list {
+        let restores = journaled_restores(&context.session)?;
+        return context
+            .screen
+            .show(&restores, |restores| journal_rows(restores, context.now.time_zone()));
+    }
+    let key = arguments.key.read(context)?;
+    let request = UndoRequest {
+        id: arguments.id.clone(),
+        is_dry_run: arguments.dry_run,
+        on_conflict: match arguments.on_conflict {
+            OnChange::Fail => ConflictPolicy::Fail,
+            OnChange::Skip => ConflictPolicy::Skip,
+            OnChange::Overwrite => ConflictPolicy::Overwrite,
+        },
+        kubeconfig: arguments.kubeconfig.clone(),
+        context: arguments.context.clone(),
+    };
+    let printer = UndoPrinter { arguments, context };
+    client::restore::undo(&context.session, &key, request, &printer).await.map(drop)
+}
+
+/// Prints the plan and the result, and asks for confirmation.
+struct UndoPrinter<'a> {
+    arguments: &'a UndoArgs,
+    context: &'a Context,
+}
+
+impl UndoPrinter<'_> {
+    fn plan(&self, report: &UndoReport) -> String {
+        plan_lines(report, self.arguments.dry_run, self.context.now.time_zone())
+    }
+}
+
+impl UndoObserver for UndoPrinter<'_> {
+    fn planned(&self, report: &UndoReport) -> Result<()> {
+        if self.context.screen.is_json() {
+            Ok(())
+        } else {
+            self.context.screen.text(&self.plan(report))
+        }
+    }
+
+    fn confirm(&self, report: &UndoReport) -> Result<()> {
+        let screen = &self.context.screen;
+        if self.arguments.yes {
+            return Ok(());
+        }
+        if screen.captured().is_some() || !prompt::is_interactive() {
+            return Err(Error::usage(
+                "undo needs confirmation, and there is no terminal; nothing was changed",
+            )
+            .with_remedy("review the plan, then run the command again with --yes"));
+        }
+        // JSON output comes only at the end, so the question includes the plan.
+        let plan = if screen.is_json() { self.plan(report) } else { String::new() };
+        prompt::confirm(&format!("{plan}Undo this restore?"))
+    }
+
+    fn finished(&self, report: &UndoReport) -> Result<()> {
+        self.context.screen.show(report, |report| result_lines(report, self.arguments.dry_run))
+    }
+
+    fn repeated_args(&self) -> RepeatedArgs {
+        RepeatedArgs { fleet: self.context.fleet_args(), key: self.arguments.key.to_args() }
+    }
+}

@@ -1,0 +1,106 @@
+//! Text output for the plan and the result of an undo, and for the restores in the journal.
+
+use client::restore::{JournalState, JournaledRestore, UndoAction, UndoReport, UndoTargetView};
+use jiff::tz::TimeZone;
+use point::escape::plain;
+
+use super::local;
+use crate::output::{TextTable, count};
+
+/// Maximum number of reverted and of deleted items in a plan. `--dry-run` prints all of them.
+const LINES_MAX: usize = 20;
+
+pub(crate) fn journal_rows(restores: &[JournaledRestore], zone: &TimeZone) -> String {
+    let mut table = TextTable::new(&["ID", "STARTED", "BACKUP", "STATE", "TARGET"]);
+    for it in restores {
+        let (started, state) = (local(&it.started, zone), it.state.as_str().to_owned());
+        table.push([it.id.clone(), started, it.point.clone(), state, it.to.join(", ")]);
+    }
+    if table.is_empty() {
+        "no restores in the last seven days\n".to_owned()
+    } else {
+        table.render()
+    }
+}
+
+pub(crate) fn plan_lines(report: &UndoReport, all: bool, zone: &TimeZone) -> String {
+    let JournaledRestore { id, point, started, .. } = &report.restore;
+    let mut text =
+        format!("restore {id} of backup {}, started {}\n", plain(point), local(started, zone));
+    text.extend(report.targets.iter().map(|target| target_lines(target, all)));
+    text
+}
+
+fn target_lines(target: &UndoTargetView, all: bool) -> String {
+    let mut text = format!("undo plan for {} ({})\n", plain(&target.to), plain(&target.target));
+    let items = |action| target.plan.iter().filter(move |item| item.action == action);
+    let limit = if all { usize::MAX } else { LINES_MAX };
+    for (action, word, limit) in [
+        (UndoAction::Conflict, "CONFLICT", usize::MAX),
+        (UndoAction::Keep, "keep", usize::MAX),
+        (UndoAction::Revert, "revert", limit),
+        (UndoAction::Delete, "delete", limit),
+    ] {
+        for item in items(action).take(limit) {
+            text += &format!("  {word:<9} {} ({})\n", plain(&item.path), plain(&item.reason));
+        }
+        if let more @ 1.. = items(action).count().saturating_sub(limit) {
+            text += &format!("  ... and {more} more to {word}; use --dry-run to list all\n");
+        }
+    }
+    if !target.plan.is_empty() {
+        let [revert, delete, keep, unchanged, conflict] = [
+            UndoAction::Revert,
+            UndoAction::Delete,
+            UndoAction::Keep,
+            UndoAction::Unchanged,
+            UndoAction::Conflict,
+        ]
+        .map(|action| items(action).count());
+        text += &format!(
+            "  {revert} to revert, {delete} to delete, {keep} kept, {unchanged} already as before, {conflict} in conflict\n"
+        );
+    }
+    text.extend(target.warnings.iter().map(|warning| format!("  warning: {}\n", plain(warning))));
+    text.extend(
+        target
+            .command
+            .iter()
+            .map(|it| format!("  to restore its safety file, run `{}`\n", plain(it))),
+    );
+    text
+}
+
+pub(crate) fn result_lines(report: &UndoReport, is_dry_run: bool) -> String {
+    let items = |action| report.items(action).count() as u64;
+    let mut text = String::new();
+    for target in &report.targets {
+        for item in &target.failed {
+            text += &format!("  FAILED    {} ({})\n", plain(&item.path), plain(&item.note));
+        }
+        for file in &target.safety_files {
+            text += &format!(
+                "the data that the undo replaced is saved, encrypted, in {}\n",
+                plain(file)
+            );
+        }
+    }
+    if is_dry_run {
+        text += "preview only: nothing was changed\n";
+        if let conflicts @ 1.. = items(UndoAction::Conflict) {
+            let conflicts = count(conflicts, "conflict");
+            text += &format!(
+                "the undo would fail because of {conflicts}; use --on-conflict to skip or overwrite\n"
+            );
+        }
+    } else if report.restore.state == JournalState::Undone {
+        text += &format!(
+            "undid restore {}: {} reverted, {} deleted, {} kept\n",
+            report.restore.id,
+            items(UndoAction::Revert),
+            items(UndoAction::Delete),
+            items(UndoAction::Keep)
+        );
+    }
+    text
+}

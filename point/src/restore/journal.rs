@@ -1,0 +1,79 @@
+//! The data that a restore records so that it can be undone. Each target encodes its own records,
+//! which are stored as the items of a safety file.
+
+use std::collections::BTreeMap;
+
+use bundle::ItemKind;
+use futures::future::LocalBoxFuture;
+use proto_types::Code;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use zeroize::Zeroizing;
+
+use super::{RestoreError, SafetyCopy, TargetRestore, contents};
+use crate::opened::OpenedPoint;
+use crate::source::StorageClass;
+
+/// The path of the item that lists a target's changes.
+const INDEX_ITEM: &[u8] = b"undo.json";
+
+/// Records a restore while it runs. A failure to record does not stop the restore.
+pub trait RestoreJournal {
+    /// Called after all existing data is saved, and before the first write. `parts` are the targets
+    /// that will change, with their indexes in the plan and their saved data.
+    fn before_writes<'a>(
+        &'a self,
+        parts: Vec<(usize, &'a dyn TargetRestore, Option<&'a SafetyCopy>)>,
+    ) -> LocalBoxFuture<'a, ()>;
+    /// Called once the target at `index` has been written.
+    fn after_writes<'a>(
+        &'a self,
+        index: usize,
+        part: &'a dyn TargetRestore,
+    ) -> LocalBoxFuture<'a, ()>;
+}
+
+/// The content of one file in a journal.
+#[derive(Default)]
+pub struct JournalRecord {
+    /// Item kind, storage class and content, by path.
+    pub items: BTreeMap<Vec<u8>, (ItemKind, StorageClass, Zeroizing<Vec<u8>>)>,
+    /// Whether the overwritten data is only in the target's safety file.
+    pub needs_safety_file: bool,
+    /// The target's name, if [`TargetRestore::destination`] depends on the working directory.
+    pub destination: Option<String>,
+}
+
+impl JournalRecord {
+    /// Stores the list of changes.
+    pub fn set_index(&mut self, index: &impl Serialize) -> Result<(), RestoreError> {
+        let bytes = serde_json::to_vec(index).map_err(|error| RestoreError::Target {
+            code: Code::LocalIo,
+            remedy: None,
+            source: Box::new(error),
+        })?;
+        let item = (ItemKind::File, StorageClass::Config, Zeroizing::new(bytes));
+        self.items.insert(INDEX_ITEM.to_vec(), item);
+        Ok(())
+    }
+
+    /// Reads the list of changes from a journal's file.
+    pub async fn read_index<T: DeserializeOwned>(file: &OpenedPoint) -> Result<T, RestoreError> {
+        let places = Vec::from_iter(index_position(file));
+        let bytes = contents(file, &places).await?.into_values().next().unwrap_or_default();
+        serde_json::from_slice(&bytes).map_err(|_| RestoreError::Target {
+            code: Code::UnsupportedVersion,
+            remedy: Some("use the version of strongroom that ran the restore"),
+            source: "the undo journal has an unknown format".into(),
+        })
+    }
+
+    /// Returns whether a file that holds Kubernetes objects is part of a journal.
+    pub fn is_stored_in(file: &OpenedPoint) -> bool {
+        file.is_safety_file() && index_position(file).is_some()
+    }
+}
+
+fn index_position(file: &OpenedPoint) -> Option<usize> {
+    file.manifest().items.iter().position(|item| item.key.path == INDEX_ITEM)
+}
