@@ -97,7 +97,8 @@ async fn incident_migration_to_another_registry_and_driver() {
         "rules.yaml",
         "rules: [{name: vm, kinds: [example.com/Machine], images: [/spec/helper]}]",
     );
-    let flags = format!("{MAPPINGS} --rules rules.yaml");
+    old.write("patch.yaml", "{version: v1, resourceModifierRules: [{conditions: {groupResource: 'machines.**'}, mergePatches: [{patchData: 'spec: {zone: b}'}]}]}");
+    let flags = format!("{MAPPINGS} --rules rules.yaml --transform patch.yaml");
     restore(&flags).await;
     let spec = async |api: &str, object: &str| {
         new.get(&format!("/{api}/namespaces/shop/{object}")).await["spec"].clone()
@@ -110,7 +111,7 @@ async fn incident_migration_to_another_registry_and_driver() {
     assert_eq!(
         spec("apis/example.com/v1", "machines/vm").await,
         json!({"imageName": "ubuntu-24.04", "agentImage": "mirror.example.com/team/agent",
-            "helper": "mirror.example.com/library/busybox"})
+            "helper": "mirror.example.com/library/busybox", "zone": "b"})
     );
     assert_eq!(
         spec("apis/kafka.strimzi.io/v1", "kafkanodepools/a").await["storage"]["class"],

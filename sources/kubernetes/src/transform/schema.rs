@@ -74,8 +74,10 @@ impl<'a> Schema<'a> {
     /// `is_open` tells whether the enclosing list preserves unknown fields.
     fn find_unknown(self, value: &Value, path: &str, is_open: bool, found: &mut BTreeSet<String>) {
         let definition = self.definition();
-        // Built-in types with arbitrary content, such as RawExtension, have no properties.
-        let is_opaque = self.referenced().is_some() && definition["properties"].is_null();
+        // Types with arbitrary content, such as RawExtension or a kind without a schema, have no
+        // properties.
+        let is_type = path.is_empty() || self.referenced().is_some();
+        let is_opaque = is_type && definition["properties"].is_null();
         if is_opaque || !definition.is_object() {
             return;
         }
