@@ -232,6 +232,15 @@ async fn new_shares_decrypt_backups_from_before_the_rotation() {
     machine.assert_restores("harbour@1", &shares, &first).await;
     let refused = machine.run("restore harbour@1 --to old", &["--recovery-key", text(&key)]).await;
     refused.assert_refused("the previous key", Code::WrongKey, &[]);
+
+    let lost = agent.source.join("lost");
+    std::fs::write(&lost, "content").expect("written");
+    let before = agent.backup().await;
+    std::fs::remove_file(&lost).expect("removed");
+    let verify = format!("backup verify harbour@{}", agent.backup().await);
+    until_true("the catalog has it", async || machine.run(&verify, &shares).await.exit == 0).await;
+    let restore = "restore harbour --at before-deletion --include lost --to found";
+    assert_eq!(machine.json(restore, &shares).await["point"], format!("harbour@{before}"));
 }
 
 #[tokio::test]

@@ -75,5 +75,12 @@ async fn kubernetes_helm_releases_are_restored_as_units() {
         assert_eq!(restore("--helm-release cafe").await["totals"]["create"], 3);
         assert_eq!(history().await, "deployed");
     }
+    let before = format!("{}@{}", shell.agent.cluster, shell.agent.backup().await);
+    shell.run("helm4 -n four uninstall cafe").await;
+    shell.agent.backup().await;
+    let refused = shell.restore("-n four --helm-release cafe").await;
+    assert_mentions(refused.error().1, &[&before, "--at before-deletion"]);
+    let found = shell.restore("-n four --helm-release cafe --at before-deletion").await;
+    assert_eq!(found.success().json()["point"], before);
     assert_eq!(shell.restore("--helm-release absent").await.error().0, "NOTHING_MATCHES");
 }
