@@ -322,11 +322,6 @@ pub trait PointStore: Send + Sync + 'static {
     fn lease(&self) -> Option<&LeaseHandle> {
         None
     }
-
-    /// Does nothing. Dropping the store releases its lease.
-    fn end(&self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
-    }
 }
 
 /// A shared handle to a store.
