@@ -41,12 +41,15 @@ pub struct ManifestFiles {
     pub commands: Vec<Vec<KubectlStep>>,
 }
 
+/// A file's metadata and content.
+type ManifestFile = (Item, Zeroizing<Vec<u8>>);
+
 /// The manifests converted so far, and the objects that they need.
 #[derive(Default)]
 struct Conversion<'a> {
     catalog: KindCatalog,
     /// By source.
-    manifests: BTreeMap<&'a str, Vec<(Item, Zeroizing<Vec<u8>>, Placement)>>,
+    manifests: BTreeMap<&'a str, Vec<(ManifestFile, Placement)>>,
     written: BTreeSet<ItemKey>,
     required: BTreeSet<ItemKey>,
     referenced: BTreeSet<ItemKey>,
@@ -65,11 +68,10 @@ impl<'a> Conversion<'a> {
             self.warn(&warning, &item.key);
         }
         let mode = if is_secret(item, name) { 0o600 } else { 0o644 };
-        self.manifests.entry(&item.key.source).or_default().push((
-            Item { kind: ItemKind::File, mode, ..item.clone() },
-            Zeroizing::new(yaml_file::format(&object).into_bytes()),
-            Placement::of(name, &object),
-        ));
+        let file = Item { kind: ItemKind::File, mode, ..item.clone() };
+        let text = Zeroizing::new(yaml_file::format(&object).into_bytes());
+        let manifests = self.manifests.entry(&item.key.source).or_default();
+        manifests.push(((file, text), Placement::of(name, &object)));
     }
 
     fn warn(&mut self, warning: &str, object: &ItemKey) {
@@ -155,8 +157,7 @@ pub async fn to_manifests(
     let (mut files, mut commands) = (Vec::new(), Vec::new());
     for (source, manifests) in conversion.manifests {
         let root = if sources.len() > 1 { format!("{source}/") } else { String::new() };
-        let (texts, placements): (Vec<_>, Vec<_>) =
-            manifests.into_iter().map(|(item, text, placement)| ((item, text), placement)).unzip();
+        let (texts, placements): (Vec<_>, Vec<_>) = manifests.into_iter().unzip();
         let (paths, steps) = layout::arrange(&root, &placements);
         commands.push(steps);
         for ((mut item, text), path) in texts.into_iter().zip(paths) {
