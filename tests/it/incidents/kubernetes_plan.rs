@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use proto_types::Code;
@@ -10,7 +11,7 @@ use tests::wait::until_true;
 use tests::{KubeProxy, KubeProxyFault};
 use tokio::sync::Notify;
 
-use crate::kubernetes::restore::{note, outcome, restore_by};
+use crate::kubernetes::restore::{arguments_by, note, outcome, restore_by};
 use crate::kubernetes::shell::{KubeShell, assert_mentions};
 
 const VOLUME: &str = "
@@ -186,6 +187,24 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
         assert_mentions(note(&output.json(), web), &["after the restore was planned"]);
         assert_eq!(shell.get("cm/web").await, edited, "{edit}");
     }
+
+    // The user presses Ctrl-C after the first wave, while the Pod is being created.
+    shell.run("kubectl delete cm/web pod/job").await;
+    let request = ["POST", "/pods?"];
+    let before = proxy.seen(&request).len();
+    proxy.add(&request, 1, KubeProxyFault::Held(Arc::default()));
+    let arguments = arguments_by(&shell.agent, &kubeconfig, &["--backup", &backup, "-n", "shop"]);
+    let mut command = shell.agent.cli.command(&arguments);
+    let running = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    until_true("the Pod is sent", async || proxy.seen(&request).len() > before).await;
+    let signal = Command::new("bash").args(["-c", &format!("kill -INT {}", running.id())]).status();
+    assert!(signal.unwrap().success());
+    let output = tokio::task::spawn_blocking(|| running.wait_with_output()).await.unwrap().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let error: Value = serde_json::from_str(stderr.lines().last().unwrap()).expect(&stderr);
+    let item = |path: &str| json!([{"to": "test", "path": path}]);
+    let expected = json!({"written": item(web), "deleted": [], "unknown": item(pod)});
+    assert_eq!(error["error"]["writes"], expected, "{stderr}");
 }
 
 #[tokio::test]
