@@ -89,7 +89,7 @@ pub(super) async fn plan_extras(
             (ExtraVerdict::Prunable, None) => {
                 let origins = name.namespace.as_ref().and_then(|it| scope.namespaces.get(it));
                 let origin = origins.and_then(|it| it.first()).map_or("", |it| &it.namespace);
-                format!("to delete it, restore with -n {origin} --prune")
+                format!("to delete it, repeat this restore with -n {origin} --prune")
             }
             (ExtraVerdict::Kept(reason), _) => reason,
             _ => continue,
