@@ -32,7 +32,7 @@ pub use kind::{
     ItemNameQuery, SettingsFingerprint, SourceConfig, SourceItemType, SourceKind,
     SourceOpenContext, SourceSettings, SourceTable, configs_of,
 };
-pub use memory::MemorySource;
+pub use memory::{MemoryEntries, MemorySource};
 pub use pieces::{
     InMemoryContent, PIECE_BYTES, PieceData, PieceReader, PieceSplitter, by_content, fixed_size,
 };

@@ -72,8 +72,8 @@ pub struct RestoreArgs {
     /// Backup ID, or its number if you name the cluster
     #[arg(long, visible_alias = "backup", value_name = "ID", help_heading = BACKUP)]
     pub point: Option<String>,
-    /// Restore without coordinators, from a bucket (s3://BUCKET/PREFIX) or an export file. To undo
-    /// a restore, pass the file in which it saved the overwritten data (see --safety-dir)
+    /// Restore without coordinators, from a bucket (s3://BUCKET/PREFIX), an export file or a
+    /// safety file (see --safety-dir)
     #[arg(long, value_name = "URL|FILE", help_heading = BACKUP)]
     pub from: Option<PathBuf>,
     /// Require this fingerprint of the cluster's signing key. It confirms a backup of unverified

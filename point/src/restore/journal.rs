@@ -1,8 +1,6 @@
 //! The data that a restore records so that it can be undone. Each target encodes its own records,
 //! which are stored as the items of a safety file.
 
-use std::collections::BTreeMap;
-
 use bundle::ItemKind;
 use futures::future::LocalBoxFuture;
 use proto_types::Code;
@@ -12,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::{RestoreError, SafetyCopy, TargetRestore, contents};
 use crate::opened::OpenedPoint;
-use crate::source::StorageClass;
+use crate::source::{MemoryEntries, StorageClass};
 
 /// The path of the item that lists a target's changes.
 const INDEX_ITEM: &[u8] = b"undo.json";
@@ -37,7 +35,7 @@ pub trait RestoreJournal {
 #[derive(Default)]
 pub struct JournalRecord {
     /// Item kind, storage class and content, by path.
-    pub items: BTreeMap<Vec<u8>, (ItemKind, StorageClass, Zeroizing<Vec<u8>>)>,
+    pub items: MemoryEntries,
     /// Whether the overwritten data is only in the target's safety file.
     pub needs_safety_file: bool,
     /// The target's name, if [`TargetRestore::destination`] depends on the working directory.

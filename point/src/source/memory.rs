@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Item kind, storage class and content, by path.
-type MemoryEntries = BTreeMap<Vec<u8>, (ItemKind, StorageClass, Zeroizing<Vec<u8>>)>;
+pub type MemoryEntries = BTreeMap<Vec<u8>, (ItemKind, StorageClass, Zeroizing<Vec<u8>>)>;
 
 /// A source backed by memory. Each entry can be read only once.
 pub struct MemorySource {

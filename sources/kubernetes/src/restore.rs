@@ -350,8 +350,7 @@ impl TargetRestore for KubernetesRestore<'_> {
                 ))));
             }
             let directory = self.safety_directory.as_deref().unwrap_or(Path::new("."));
-            let file = safety::create_safety_file(self.point, &self.plan, directory, &run.progress)
-                .await?;
+            let file = safety::create_safety_file(self.point, &self.plan, directory).await?;
             Ok(Some(SafetyCopy::File(file)))
         })
     }

@@ -9,17 +9,16 @@ use std::path::{Path, PathBuf};
 use bundle::ItemKind;
 use point::opened::OpenedPoint;
 use point::restore::{JournalRecord, RestoreAction, RestoreError, contents};
-use point::source::StorageClass;
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::compare::{self, LiveObject};
+use super::compare;
 use super::{KubernetesRestore, safety};
 use crate::api::{ApiFailure, KubeApi};
 use crate::name::ObjectName;
-use crate::{CLUSTER_ITEM, KubeConnection, normalize};
+use crate::{KubeConnection, normalize};
 
 /// The path prefix of the items that hold a written form.
 const WRITTEN_PREFIX: &str = "written-";
@@ -102,32 +101,9 @@ impl ClusterChanges {
         Err(RestoreError::Target { code: Code::WrongCluster, remedy, source: message.into() })
     }
 
-    /// Starts a safety file for this cluster.
-    pub(super) fn safety_record(&self) -> JournalRecord {
-        let mut record = JournalRecord::default();
-        if let Some(uid) = &self.cluster.uid {
-            let about = normalize::encode(&json!({ "kubeSystemUid": uid }));
-            record
-                .items
-                .insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, StorageClass::Config, about));
-        }
-        record
+    pub(super) fn cluster_uid(&self) -> Option<&str> {
+        self.cluster.uid.as_deref()
     }
-}
-
-fn storage_class(name: &ObjectName, is_key: bool) -> StorageClass {
-    if is_key || name.is_secret() { StorageClass::Secret } else { StorageClass::Config }
-}
-
-/// Adds a live object in the form in which it can be restored.
-pub(super) fn add_saved(
-    record: &mut JournalRecord,
-    name: &ObjectName,
-    live: &LiveObject,
-    is_key: bool,
-) {
-    let item = (ItemKind::Object, storage_class(name, is_key), live.backup_form().clone());
-    record.items.insert(name.path(), item);
 }
 
 /// Adds a form in which the restore may have left an object. `label` distinguishes its forms.
@@ -140,7 +116,7 @@ fn add_written(
 ) {
     // Hexadecimal, so that the path is never mistaken for that of an object.
     let path = format!("{WRITTEN_PREFIX}{label}/{}", hex::encode(name.path()));
-    let item = (ItemKind::File, storage_class(name, is_key), Zeroizing::new(bytes.to_vec()));
+    let item = (ItemKind::File, safety::storage_class(name, is_key), Zeroizing::new(bytes.to_vec()));
     record.items.insert(path.into_bytes(), item);
 }
 
@@ -185,9 +161,8 @@ impl KubernetesRestore<'_> {
             objects: BTreeMap::new(),
             dependents: BTreeSet::new(),
         };
-        let mut record = changes.safety_record();
-        for (name, live, is_key) in safety::objects_to_save(plan) {
-            add_saved(&mut record, name, live, is_key);
+        let mut record = safety::safety_record(changes.cluster_uid(), safety::objects_to_save(plan));
+        for (name, live, _) in safety::objects_to_save(plan) {
             let api_version = live.value()["apiVersion"].as_str().unwrap_or_default().to_owned();
             let change = ObjectChange { existed: true, api_version, volatile: Vec::new() };
             changes.objects.insert(name.to_string(), change);

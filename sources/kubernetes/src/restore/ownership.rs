@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::api::{ApiFailure, KubeApi};
 use crate::json_fields::{elements, text};
-use crate::kinds::{ServedKind, ServedKinds, name_of};
+use crate::kinds::{ServedKind, name_of};
 use crate::list::{ListEvent, ListSelector, Lister};
 use crate::name::{KindName, ObjectName};
 use crate::{decide, generated};

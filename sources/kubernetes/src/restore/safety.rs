@@ -4,16 +4,13 @@
 //! safety file, which is encrypted with the keys of the backup being restored and can be restored
 //! with `restore --from FILE`.
 
-use std::collections::{BTreeMap, HashSet};
-use std::ffi::OsStr;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bundle::{BlobId, ItemKind, Piece};
 use point::opened::OpenedPoint;
-use point::progress::Progress;
-use point::restore::{RestoreError, SafetyFile};
-use point::source::{MemorySource, StorageClass, list_all};
+use point::restore::{JournalRecord, RestoreError, SafetyFile};
+use point::source::StorageClass;
 use serde_json::json;
 
 use super::compare::LiveObject;
@@ -79,30 +76,32 @@ impl<'a> PointObjects<'a> {
     }
 }
 
+pub(super) fn storage_class(name: &ObjectName, is_key: bool) -> StorageClass {
+    if is_key || name.is_secret() { StorageClass::Secret } else { StorageClass::Config }
+}
+
+/// Returns the content of a safety file with these objects. It has the cluster's UID, so that it is
+/// not restored into another cluster by mistake.
+pub(super) fn safety_record<'a>(
+    cluster_uid: Option<&str>,
+    objects: impl Iterator<Item = (&'a ObjectName, &'a LiveObject, bool)>,
+) -> JournalRecord {
+    let mut record = JournalRecord::default();
+    for (name, live, is_key) in objects {
+        let item = (ItemKind::Object, storage_class(name, is_key), live.backup_form().clone());
+        record.items.insert(name.path(), item);
+    }
+    let about = normalize::encode(&json!({ "kubeSystemUid": cluster_uid }));
+    record.items.insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, StorageClass::Config, about));
+    record
+}
+
 /// Writes the objects to a safety file in `directory` and returns its path.
 pub(super) async fn create_safety_file(
     point: &OpenedPoint,
     plan: &KubePlan,
     directory: &Path,
-    progress: &Arc<dyn Progress>,
 ) -> Result<PathBuf, RestoreError> {
-    let mut contents: BTreeMap<_, _> = objects_to_save(plan)
-        .map(|(name, live, is_key)| {
-            let secret = is_key || name.is_secret();
-            let place = if secret { StorageClass::Secret } else { StorageClass::Config };
-            (name.path(), (ItemKind::Object, place, live.backup_form().clone()))
-        })
-        .collect();
-    // Record the cluster's identity, so that the file is not restored into another cluster by
-    // mistake.
-    let about = normalize::encode(&json!({ "kubeSystemUid": plan.cluster_uid }));
-    contents.insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, StorageClass::Config, about));
-    let file = SafetyFile::begin(point, directory, OsStr::new("kubernetes"), progress).await?;
-    let made = point.env().blocking("create a safety file", move || {
-        let held = MemorySource::new(SafetyFile::SOURCE, contents);
-        let (entries, _) = list_all(&held).map_err(|e| RestoreError::SafetySeal(e.into()))?;
-        let output = file.seal(Arc::new(held), entries)?;
-        file.finish(output)
-    });
-    made.await?
+    let record = safety_record(plan.cluster_uid.as_deref(), objects_to_save(plan));
+    SafetyFile::of_record(point, directory, "kubernetes", record).await
 }

@@ -1,6 +1,7 @@
 //! Undoes a Kubernetes restore: restores the objects in its journal, and deletes those that it created.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use point::patterns::Patterns;
@@ -249,7 +250,7 @@ impl KubernetesUndo<'_> {
                 UndoItem { path, action: UndoAction::Delete, reason },
             );
         }
-        let run = RestoreRun::with_progress(std::sync::Arc::new(NoProgress));
+        let run = RestoreRun::with_progress(Arc::new(NoProgress));
         for predicted in restore.dry_run(&run).await?.into_iter().flat_map(|report| report.items) {
             let name = ObjectName::parse(predicted.path.as_bytes());
             let Some(item) = name.and_then(|name| items.get_mut(&name)) else { continue };
@@ -272,10 +273,7 @@ impl KubernetesUndo<'_> {
         if saved.is_empty() {
             return Ok(());
         }
-        let mut record = self.changes.safety_record();
-        for (name, live, is_key) in saved {
-            journal::add_saved(&mut record, name, live, is_key);
-        }
+        let record = safety::safety_record(self.changes.cluster_uid(), saved.into_iter());
         let UndoInputs { record: point, safety_directory, .. } = self.inputs;
         outcome
             .safety_files
