@@ -116,7 +116,8 @@ fn add_written(
 ) {
     // Hexadecimal, so that the path is never mistaken for that of an object.
     let path = format!("{WRITTEN_PREFIX}{label}/{}", hex::encode(name.path()));
-    let item = (ItemKind::File, safety::storage_class(name, is_key), Zeroizing::new(bytes.to_vec()));
+    let item =
+        (ItemKind::File, safety::storage_class(name, is_key), Zeroizing::new(bytes.to_vec()));
     record.items.insert(path.into_bytes(), item);
 }
 
@@ -161,7 +162,8 @@ impl KubernetesRestore<'_> {
             objects: BTreeMap::new(),
             dependents: BTreeSet::new(),
         };
-        let mut record = safety::safety_record(changes.cluster_uid(), safety::objects_to_save(plan));
+        let mut record =
+            safety::safety_record(changes.cluster_uid(), safety::objects_to_save(plan));
         for (name, live, _) in safety::objects_to_save(plan) {
             let api_version = live.value()["apiVersion"].as_str().unwrap_or_default().to_owned();
             let change = ObjectChange { existed: true, api_version, volatile: Vec::new() };
