@@ -412,6 +412,10 @@ impl PlanExecutor<'_> {
             Ok(written) => {
                 if let Some(uid) = written["metadata"]["uid"].as_str() {
                     self.uids.write().await.insert(object.name.clone(), Some(uid.to_owned()));
+                    let is_new = object.live.as_ref().is_some_and(|live| live.uid != uid);
+                    if is_new && outcome == ItemOutcome::Overwritten {
+                        notes.push("it was deleted after planning, and has a new UID".to_owned());
+                    }
                 }
                 if self.dry_run {
                     lacks.extend(validation::altered_fields(&kind, &value, &written));
