@@ -20,11 +20,10 @@ mod undo_plan;
 mod write_records;
 mod xattrs;
 
-use std::cell::Cell;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bundle::{Item, ItemKind, Manifest};
 
@@ -141,7 +140,7 @@ impl DirectoryTarget {
             locked: None,
             written: None,
             bytes_written: 0,
-            recorded: Cell::new(None),
+            recorded: OnceLock::new(),
             warnings: Vec::new(),
             skipped_terminating: Vec::new(),
             next_commands: Vec::new(),
@@ -177,8 +176,8 @@ pub struct DirectoryRestore<'p> {
     /// The target tree, once everything has been written.
     written: Option<Arc<TargetTree>>,
     bytes_written: u64,
-    /// The changes in the journal, until their result is recorded.
-    recorded: Cell<Option<journal::TreeChanges>>,
+    /// The changes in the journal, once they are recorded.
+    recorded: OnceLock<Arc<journal::TreeChanges>>,
     /// Warnings to show with the plan.
     pub warnings: Vec<String>,
     /// The selected items that the caller omitted because they were being deleted.

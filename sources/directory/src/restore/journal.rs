@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bundle::{Item, ItemKind, Manifest};
 use point::restore::{JournalRecord, RestoreAction, RestoreError};
@@ -252,12 +253,12 @@ impl DirectoryRestore<'_> {
         let mut record =
             JournalRecord { needs_safety_file, destination, ..JournalRecord::default() };
         record.set_index(&changes)?;
-        self.recorded.set(Some(changes));
+        self.recorded.get_or_init(|| Arc::new(changes));
         Ok(record)
     }
 
     pub(super) async fn record_result(&self) -> Result<Option<JournalRecord>, RestoreError> {
-        let Some(changes) = self.recorded.take() else { return Ok(None) };
+        let Some(changes) = self.recorded.get().cloned() else { return Ok(None) };
         let hash = move || changes.digests();
         let digests = self.point.env().blocking("record a restore", hash).await??;
         let mut record = JournalRecord::default();
