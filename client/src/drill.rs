@@ -249,7 +249,7 @@ impl Client {
         );
         audit.record_start(&plan).await;
         let (bar, progress) = self.session.byte_progress();
-        let restored = plan.apply(opened, None, &RestoreRun::with_progress(progress)).await;
+        let restored = plan.apply(opened, None, &RestoreRun::with_progress(progress), None).await;
         bar.finish();
         let code = match &restored {
             Ok(restored) => {

@@ -302,14 +302,9 @@ impl<'a> RestoreContext<'a> {
         audit.record_start(&plan).await;
         let newest = safety_backup::find_or_take(self, opened, &plan).await;
         let (bar, progress) = self.session.byte_progress();
-        let run = RestoreRun {
-            progress,
-            newest: newest.as_ref(),
-            fence: None,
-            writes: log.clone(),
-            journal: Some(journal),
-        };
-        let outcome = plan.apply(opened, Some(&self.options.choice), &run).await;
+        let run =
+            RestoreRun { progress, newest: newest.as_ref(), fence: None, writes: log.clone() };
+        let outcome = plan.apply(opened, Some(&self.options.choice), &run, Some(journal)).await;
         bar.finish();
         Ok(outcome.inspect_err(|_| self.observer.stopped(&log.snapshot()))?)
     }

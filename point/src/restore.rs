@@ -180,6 +180,14 @@ impl<'p> RestorePlan<'p> {
         &mut self,
         run: &RestoreRun<'_>,
     ) -> Result<Vec<TargetReport>, RestoreError> {
+        self.execute_journaled(run, None).await
+    }
+
+    async fn execute_journaled(
+        &mut self,
+        run: &RestoreRun<'_>,
+        journal: Option<&dyn RestoreJournal>,
+    ) -> Result<Vec<TargetReport>, RestoreError> {
         self.refuse_conflicts()?;
         if self.parts().any(overwrites) {
             run.progress.on(ProgressEvent::begin(Phase::Safety));
@@ -188,7 +196,7 @@ impl<'p> RestorePlan<'p> {
         for part in &mut self.parts {
             kept.push(part.save_existing(run).await?);
         }
-        if let Some(journal) = run.journal {
+        if let Some(journal) = journal {
             let parts = self.parts().zip(&kept).enumerate().filter(|(_, (part, _))| changes(*part));
             let parts = parts
                 .map(|(index, (part, kept))| (index, part as &dyn TargetRestore, kept.as_ref()));
@@ -208,7 +216,7 @@ impl<'p> RestorePlan<'p> {
                 failure = Some(error);
                 break;
             }
-            if let Some(journal) = run.journal {
+            if let Some(journal) = journal {
                 journal.after_writes(applied, &**part).await;
             }
             applied += 1;

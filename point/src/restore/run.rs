@@ -2,7 +2,8 @@
 
 use super::verdict::{self, RestoreVerdict};
 use super::{
-    ItemDifference, RestoreError, RestoreItemSelection, RestorePlan, RestoreRun, TargetReport,
+    ItemDifference, RestoreError, RestoreItemSelection, RestoreJournal, RestorePlan, RestoreRun,
+    TargetReport,
 };
 use crate::opened::OpenedPoint;
 
@@ -52,7 +53,7 @@ impl<'p> RestorePlan<'p> {
     }
 
     /// Executes the plan and decides whether the restore succeeded. With the user's `selection`, the
-    /// verdict also covers the completeness of `point`.
+    /// verdict also covers the completeness of `point`. With a `journal`, the restore can be undone.
     ///
     /// An error means that the restore did not run to its end. Problems with individual items are in
     /// the outcome's verdict.
@@ -61,9 +62,11 @@ impl<'p> RestorePlan<'p> {
         point: &OpenedPoint,
         selection: Option<&RestoreItemSelection>,
         run: &RestoreRun<'_>,
+        journal: Option<&dyn RestoreJournal>,
     ) -> Result<RestoreOutcome<'p>, RestoreError> {
         let output = |report| RestoreTargetOutput { differences: None, report: Some(report) };
-        let outputs: Vec<_> = self.execute(run).await?.into_iter().map(output).collect();
+        let outputs: Vec<_> =
+            self.execute_journaled(run, journal).await?.into_iter().map(output).collect();
         let verdict = verdict::evaluate(point, selection, &self, &outputs);
         Ok(RestoreOutcome { plan: self, outputs, verdict })
     }

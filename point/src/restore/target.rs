@@ -10,7 +10,7 @@ use bundle::{Item, Keyring};
 use futures::future::LocalBoxFuture;
 use proto::env::BoxFuture;
 
-use super::journal::{JournalRecord, RestoreJournal};
+use super::journal::JournalRecord;
 use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, PlannedItemView};
 use super::report::{SafetyCopy, TargetReport};
 use super::{
@@ -201,14 +201,12 @@ pub struct RestoreRun<'a> {
     pub fence: Option<&'a dyn Fence>,
     /// Receives each write as it happens.
     pub writes: WriteLog,
-    /// Records the restore, so that it can be undone.
-    pub journal: Option<&'a dyn RestoreJournal>,
 }
 
 impl RestoreRun<'_> {
     /// Creates the context for a user-run restore, which has no fence.
     pub fn with_progress(progress: Arc<dyn Progress>) -> Self {
-        Self { progress, newest: None, fence: None, writes: WriteLog::default(), journal: None }
+        Self { progress, newest: None, fence: None, writes: WriteLog::default() }
     }
 
     /// Fails if another instance has taken over.

@@ -270,7 +270,7 @@ impl AutoRestoreJob {
             ..RestoreRun::with_progress(Arc::new(NoProgress))
         };
         let RestoreOutcome { outputs, verdict, .. } =
-            RestorePlan::of(vec![Box::new(objects)]).apply(opened, None, &run).await?;
+            RestorePlan::of(vec![Box::new(objects)]).apply(opened, None, &run, None).await?;
         let report = outputs.into_iter().find_map(|output| output.report).unwrap_or_default();
         let count = |outcomes: &[ItemOutcome]| {
             outcomes.iter().map(|outcome| report.count(*outcome)).sum::<usize>()
