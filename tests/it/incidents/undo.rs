@@ -72,11 +72,13 @@ async fn incident_wrong_restore_is_undone() {
     assert!(monday.contains("web:monday") && !monday.contains("new-team"), "{monday}");
     let journals = site.home().join(".local/state/strongroom/undo");
     assert!(Tree::read(&journals).len() >= 4);
-    let exposed = site.run(&format!(
-        "grep -rlE 'friday|settings|new-team' {0} || true; find {0} -perm /077",
-        journals.display()
-    ));
-    assert_eq!(exposed.await, "");
+    let exposed = site
+        .run(&format!(
+            "grep -rlE 'friday|settings|new-team' {0} || true; find {0} -perm /077",
+            journals.display()
+        ))
+        .await;
+    assert_eq!(exposed, "");
 
     // Nothing changes without confirmation.
     assert_exit(&site.try_run(&undo).await, 2);
@@ -107,17 +109,17 @@ async fn incident_wrong_restore_is_undone() {
     let done = site.try_run(&forced).await.success();
     assert_eq!(planned(&done, "keep"), "archive old-data");
     assert_eq!(site.run(CONTENTS).await, friday);
-    let left =
-        site.run("kubectl get -A deployments,pvc -o name; kubectl -n archive get cm/notes -o name");
-    assert_eq!(
-        left.await,
-        "deployment.apps/web\npersistentvolumeclaim/old-data\nconfigmap/notes\n"
-    );
+    let left = site
+        .run("kubectl get -A deployments,pvc -o name; kubectl -n archive get cm/notes -o name")
+        .await;
+    assert_eq!(left, "deployment.apps/web\npersistentvolumeclaim/old-data\nconfigmap/notes\n");
     let saved = done.json()["targets"][0]["safety_files"][0].clone();
-    let saved = site.run(&format!(
-        "strongroom restore --from {saved} --to saved >&2; cat saved/core/ConfigMap/shop/*"
-    ));
-    assert!(saved.await.contains("hotfix"));
+    let saved = site
+        .run(&format!(
+            "strongroom restore --from {saved} --to saved >&2; cat saved/core/ConfigMap/shop/*"
+        ))
+        .await;
+    assert!(saved.contains("hotfix"));
     assert_exit(&site.try_run("strongroom undo --yes").await, 5);
     let audit = site.json("strongroom audit list harbour --limit 0").await;
     let is_result = |entry: &&Value| {
