@@ -204,7 +204,7 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     let error: Value = serde_json::from_str(stderr.lines().last().unwrap()).expect(&stderr);
     let item = |path: &str| json!([{"to": "test", "path": path}]);
     let expected = json!({"written": item(web), "deleted": [], "unknown": item(pod)});
-    assert_eq!(error["error"]["writes"], expected, "{stderr}");
+    assert_eq!(error["writes"], expected, "{stderr}");
 }
 
 #[tokio::test]
@@ -254,10 +254,10 @@ async fn kubernetes_namespace_users_and_helm_releases_recover() {
 
     // No controller makes the StatefulSet ready.
     shell.run("kubectl patch cm app -p 'data: {a: unsaved}'").await;
-    let flags = format!("{overwrite} --exclude apps/** --wait");
+    let flags = format!("{overwrite} --exclude apps/**");
     let preview = restore(&admin, &format!("{flags} --dry-run")).await.success().json();
     assert_eq!(preview["would_fail"], false, "{preview}");
-    let report = restore(&admin, &flags).await.success().json();
+    let report = restore(&admin, &format!("{flags} --wait")).await.success().json();
     assert_mentions(&report["warnings"], &["core/PersistentVolume/disk"]);
     assert_eq!(outcome(&report, "rbac.authorization.k8s.io/RoleBinding/shop/peek"), "created");
     assert_eq!(shell.get("cm/app").await["data"]["a"], "old");
