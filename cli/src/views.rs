@@ -3,6 +3,7 @@
 
 mod audit;
 mod cluster;
+pub(crate) mod diff;
 mod fleet;
 mod health_summary;
 mod point;

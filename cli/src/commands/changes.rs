@@ -13,11 +13,12 @@ use point::escape::plain;
 use point::history::ItemChangeKind;
 
 use super::bucket_args::BucketArgs;
-use super::item_args::{DiffOutputArgs, ItemArgs, indented_diff};
+use super::item_args::{DiffOutputArgs, ItemArgs};
 use super::key_args::SeveralKeyArgs;
 use crate::context::Context;
 use crate::output::count;
 use crate::selector::SelectorArgs;
+use crate::views::diff::indented_diff;
 
 /// Maximum number of changes or clusters listed per group, and of names per sentence, without
 /// `--full`.

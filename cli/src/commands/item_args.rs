@@ -1,14 +1,10 @@
-//! The flags that select files and objects within a backup, and the diff formatting, for
+//! The flags that select files and objects within a backup, and the detail of diffs, for
 //! `backup show`, `backup history`, `backup diff` and `changes`.
 
 use clap::Args;
 use client::Result;
 use client::backup::{DiffOptions, ItemFilter};
 use client::selector::Selector;
-use point::diff::RenderedChange;
-use point::escape::plain;
-
-use crate::output::count;
 
 // `-l` where it selects Kubernetes objects.
 #[derive(Debug, Args)]
@@ -59,19 +55,4 @@ impl DiffOutputArgs {
     pub(crate) const fn options(&self) -> DiffOptions {
         DiffOptions { brief: self.brief, full: self.full }
     }
-}
-
-/// Formats a diff's lines, indented for printing below the item's name.
-pub(crate) fn indented_diff(rendered: &RenderedChange, indent: usize) -> String {
-    diff_text(rendered, indent, "--full")
-}
-
-/// Like [`indented_diff`], for a command in which `full_flag` shows the omitted lines.
-pub(crate) fn diff_text(rendered: &RenderedChange, indent: usize, full_flag: &str) -> String {
-    let more = count(rendered.more_lines as u64, "line");
-    let more =
-        (rendered.more_lines > 0).then(|| format!("({more} more; use {full_flag} to show all)"));
-    let note = rendered.note.as_ref().map(|note| format!("({note})"));
-    let lines = rendered.lines.iter().chain(&more).chain(&note);
-    lines.map(|line| format!("{:indent$}{}\n", "", plain(line))).collect()
 }

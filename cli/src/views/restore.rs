@@ -10,7 +10,7 @@ use point::restore::{
 };
 use proto_types::ByteCount;
 
-use crate::commands::item_args::diff_text;
+use super::diff::diff_text;
 use crate::output::count;
 
 /// Maximum number of plan lines printed. `--dry-run` prints all lines.

@@ -11,9 +11,10 @@ use sources::history::{ChangedItem, PointDiff};
 
 use super::inspect::{description_suffix, shown_path};
 use crate::commands::bucket_args::BucketArgs;
-use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs, indented_diff};
+use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs};
 use crate::commands::key_args::SeveralKeyArgs;
 use crate::context::Context;
+use crate::views::diff::indented_diff;
 
 /// Arguments of `backup diff`.
 #[derive(Debug, Args)]

@@ -11,10 +11,11 @@ use point::history::ItemChangeKind;
 use proto_types::ByteCount;
 
 use crate::commands::bucket_args::{bucket_url, conflicts_with_file};
-use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs, indented_diff};
+use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs};
 use crate::commands::key_args::KeyArgs;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
+use crate::views::diff::indented_diff;
 
 /// Arguments of `backup history`.
 #[derive(Debug, Args)]
