@@ -71,7 +71,10 @@ async fn incident_intruder_objects_are_named_and_pruned() {
         .await;
     assert_eq!(shell.agent.backup().await, 1);
     // Recording the selection is not a change.
-    assert_eq!(shell.agent.backup().await, 1);
+    assert_eq!(shell.agent.backup().await, 2);
+    let listed = shell.agent.cli.json(&["backup", "list", "--cluster", &shell.agent.cluster]).await;
+    let mut points = listed.as_array().or_else(|| listed["points"].as_array()).unwrap().iter();
+    assert!(points.any(|it| it["sequence"] == 2 && it["added_bytes"] == 0), "{listed}");
     shell.run(INTRUSION).await;
     let exists = async |object: &str| {
         !shell.run(&format!("kubectl get {object} --ignore-not-found -o name")).await.is_empty()
@@ -164,7 +167,7 @@ async fn incident_prune_respects_the_agent_and_later_changes() {
 
     // Another user edits an object after the plan has been validated.
     let (proxy, resume) = (KubeProxy::start(&server).await, Arc::new(tokio::sync::Notify::new()));
-    proxy.add_after(1, &["DELETE", "/configmaps/edited"], 1, KubeProxyFault::Held(resume.clone()));
+    proxy.add(&["DELETE", "/configmaps/edited"], 1, KubeProxyFault::Held(resume.clone()));
     let kubeconfig = proxy.kubeconfig_path();
     let edit = async {
         tests::wait::until_true("pruning has begun", async || !server.has(&added).await).await;
