@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use super::strategic_merge;
 use crate::json_fields::{elements, text};
 use crate::name::KindName;
 
@@ -94,7 +95,8 @@ impl<'a> Schema<'a> {
                 continue;
             }
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            if !field.node.is_null() {
+            // A map accepts any key, but a directive in it is a mistake.
+            if !field.node.is_null() && !strategic_merge::is_directive(name) {
                 field.find_unknown(value, &path, false, found);
             } else if !is_open {
                 found.insert(path);

@@ -13,6 +13,11 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ORDER: &str = "$setElementOrder/";
 const DELETE_VALUES: &str = "$deleteFromPrimitiveList/";
 
+pub(super) fn is_directive(key: &str) -> bool {
+    [PATCH, RETAIN_KEYS].contains(&key)
+        || [SET_ORDER, DELETE_VALUES].iter().any(|it| key.starts_with(it))
+}
+
 /// Patches an object. Misplaced directives remain in it as unknown fields.
 pub(super) fn apply(object: &mut Value, patch: &Value, schema: Schema<'_>) -> Result<(), String> {
     let (Some(fields), Some(patch)) = (object.as_object_mut(), patch.as_object()) else {
