@@ -35,6 +35,7 @@ kubectl create configmap holder
 kubectl patch configmap app -p '{"data": {"mode": "evil"}}'
 uid() { kubectl get "$1" -o jsonpath='{.metadata.uid}'; }
 kubectl create -f - <<END
+---
 {apiVersion: v1, kind: List, items: [
   {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: stash, ownerReferences:
     [{apiVersion: v1, kind: ConfigMap, name: holder, uid: $(uid cm/holder)}]},
@@ -97,6 +98,10 @@ async fn incident_intruder_objects_are_named_and_pruned() {
     ] {
         let plan = report(shell.restore(&format!("-n shop --prune --dry-run {filter}")).await);
         assert_eq!(extras(&plan)[0], expected, "{filter}: {plan}");
+        assert!(
+            plan["extras"].as_array().unwrap().iter().all(|it| it["failure"].is_null()),
+            "{plan}"
+        );
     }
 
     // A user who may list only some kinds learns that the list is incomplete.

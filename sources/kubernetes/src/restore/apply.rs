@@ -144,7 +144,9 @@ pub(super) async fn apply(
     work.resume_paused(&mut done).await;
     work.resume_related(pause_failures, &mut done).await;
     let kinds = work.kinds.read().await.clone();
-    match done.values().any(|result| result.outcome.is_bad()) {
+    // A conflict occurs only in a dry run, which then validates the deletions as usual.
+    let is_conflict = |place: usize| plan.objects[place].action == RestoreAction::Conflict;
+    match done.iter().any(|(place, result)| result.outcome.is_bad() && !is_conflict(*place)) {
         true => deletions.cancel_pruning(plan),
         false => deletions.run(plan, DeletionTime::AfterWrites, dry_run).await,
     }

@@ -119,7 +119,7 @@ impl DeletionResults {
     /// the ones that are not in the backup.
     pub(super) fn cancel_pruning(&mut self, plan: &KubePlan) {
         for deletion in plan.deletions.iter().filter(|it| it.time == DeletionTime::AfterWrites) {
-            let note = "it is not deleted until all other objects are restored";
+            let note = "pruning requires that all other objects are restored";
             self.fail(deletion, note.to_owned());
         }
     }
