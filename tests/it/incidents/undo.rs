@@ -27,7 +27,6 @@ END
 for n in $(seq 300); do
   printf -- '---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c%s}}\n' $n
 done | kubectl -n bulk create -f -
-until kubectl get configmap kube-root-ca.crt; do sleep 0.1; done
 "#;
 
 const FRIDAY: &str = r#"

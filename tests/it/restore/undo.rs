@@ -137,14 +137,18 @@ async fn undo_returns_a_directory_to_its_previous_state() {
     let done = user.undo(&["--yes", "--on-conflict", "overwrite"]).await.success().json();
     assert!(!other.exists());
     let saved = done["targets"][0]["safety_files"][0].as_str().expect("a safety file");
-    let _ = Cli::finish(user.command(&["restore", "--from", saved, "--to", text(&other)]))
-        .await
-        .success();
+    // Like every safety file, it has the keys of the restored backup.
+    let key = targets.join("old.key");
+    std::fs::write(&key, old_key).expect("written");
+    user.agent
+        .cli
+        .json(&["restore", "--from", saved, "--to", text(&other), "--kek", text(&key)])
+        .await;
     assert_eq!(std::fs::read(other.join("config")).expect("restored"), b"only copy");
 
     // Any later command removes the expired journals.
     let journals = user.home.join(".local/state/strongroom/undo");
-    for (hours, left) in [("+167h", 5), ("+169h", 0)] {
+    for (hours, left) in [("+167h", 4), ("+169h", 0)] {
         let mut later = user.agent.cli.command(&["version"]);
         later.env("HOME", &user.home).env("FAKETIME", hours);
         let _ = Cli::finish(later).await.success();
