@@ -12,18 +12,24 @@ rules:
   - name: cert-manager-certificates
     kinds: [cert-manager.io/Certificate]
     keep_status: [revision]
+    related:
+      # An issuance for the overwritten spec would otherwise continue, and replace a Secret that is intact.
+      - kind: cert-manager.io/Certificate
+        match: {/metadata/name: /metadata/name}
+        # cert-manager has no pause setting, but it starts no issuance for an hour after a failure. Removing
+        # the conditions cancels an issuance in progress.
+        pause_status: &no-issuance {lastFailureTime: "{now}", conditions: null}
+        reason: &reissue cert-manager may reissue the certificate
     order: 1
     ready: [Ready]
   - name: cert-manager-secrets
     kinds: [core/Secret]
     when: {/metadata/annotations/cert-manager.io~1certificate-name: []}
     related:
-      # cert-manager has no pause setting, but it starts no issuance for an hour after a failure. Removing
-      # the conditions cancels an issuance in progress.
       - kind: cert-manager.io/Certificate
         match: {/spec/secretName: /metadata/name}
-        pause_status: {lastFailureTime: "{now}", conditions: null}
-        reason: cert-manager may reissue the certificate while its Secret is restored
+        pause_status: *no-issuance
+        reason: *reissue
       - kind: cert-manager.io/CertificateRequest
         match: {/metadata/annotations/cert-manager.io~1certificate-name: /metadata/annotations/cert-manager.io~1certificate-name}
         delete: true

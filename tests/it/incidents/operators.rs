@@ -154,7 +154,8 @@ async fn incident_operators_keep_their_secrets() {
                kubectl patch cm istio-ca-crl -p 'data: {crl: new}'
                kubectl patch externalsecret yearly --type merge -p 'spec: {refreshInterval: 1h}'").await;
     shell.create(&(issued("root", "newk", "oldh") + &issued("site", "newk", "newh"))).await;
-    shell.run("kubectl patch certificate root --subresource status --type merge -p 'status: {conditions: [{type: Issuing}]}'").await;
+    shell.run("kubectl patch certificate kept --type merge -p 'spec: {issuer: typo}'").await;
+    shell.run("kubectl patch certificate root kept --subresource status --type merge -p 'status: {conditions: [{type: Issuing}]}'").await;
     reconcile_external_secrets(&shell.server).await;
     let overwrite = format!("{backup} --on-conflict overwrite");
     let preview = shell.restore(&format!("-n shop {overwrite} --dry-run")).await.success().json();
