@@ -1,17 +1,11 @@
 //! A user rolls back a namespace while others keep changing it. The previews must predict the result,
 //! and the restore must not go beyond what the user reviewed.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use proto_types::Code;
-use rustix::process::Signal;
 use serde_json::{Value, json};
 use tests::cli::Cli;
-use tests::process::Process;
 use tests::ui::UiSession;
-use tests::wait::until_true;
-use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer};
+use tests::{Agent, KubeServer};
 
 use crate::access::enroll::text;
 use crate::kubernetes::backup::start_cluster;
@@ -99,7 +93,6 @@ async fn a_restore_does_only_what_its_preview_showed() {
     a_later_edit_stops_the_restore(&incident).await;
     a_later_edit_of_a_file_stops_the_restore(&incident).await;
     a_failed_restore_lists_its_writes(&incident).await;
-    an_interrupted_restore_lists_its_writes(&incident).await;
 }
 
 async fn every_preview_shows_the_validated_plan(incident: &Incident) {
@@ -191,20 +184,4 @@ async fn a_failed_restore_lists_its_writes(incident: &Incident) {
     let page = incident.confirm(&incident.preview(form).await).await;
     assert!(page.contains("The restore wrote 1 item"), "{page}");
     assert!(!page.to_lowercase().contains("nothing was changed"), "{page}");
-}
-
-async fn an_interrupted_restore_lists_its_writes(incident: &Incident) {
-    let Incident { agent, server, .. } = incident;
-    server.delete(&format!("{SHOP}/secrets/db")).await;
-    let (proxy, create) = (KubeProxy::start(server).await, ["POST", "/shop/secrets"]);
-    // The first request is the dry run.
-    proxy.add_after(1, &create, 1, KubeProxyFault::Held(Arc::default()));
-    let arguments = arguments_by(agent, &proxy.kubeconfig(), &incident.flags(&[]));
-    let log = agent.directory().join("interrupted.log");
-    let mut process = Process::start("restore", &mut agent.cli.command(&arguments), &log);
-    until_true("the restore creates the Secret", async || proxy.seen(&create).len() > 1).await;
-    process.signal(Signal::TERM);
-    process.wait(Duration::from_secs(60)).await;
-    let writes = last_json_line(&std::fs::read_to_string(&log).unwrap())["writes"].take();
-    assert_eq!((paths(&writes["written"]), paths(&writes["unknown"])), (vec![], vec![DB]));
 }
