@@ -250,7 +250,7 @@ mod tests {
             ("a pause", "abcd abc +-", "deleted 2"),
             ("a slow loss with a finding", "abcde !abcd +abc +ab +a +-", "deleted 2"),
             ("an edit", "abcd abc Abc -", "deleted 3"),
-            ("routine removals", "nabcj nabck nabc", "3, more in 1"),
+            ("routine removals", "nabcj nabck nabc", "3, more in 2"),
             ("replaced items", "ab cd", "2, more in 1"),
             ("never deleted", "- a A", "3"),
             ("only terminating", "~ ~ -", "2"),
