@@ -13,7 +13,7 @@ use point::history::{
 use point::patterns::Patterns;
 use point::point_store::PointInfo;
 use point::restore::RestoreItemSelection;
-use source_kubernetes::KindCatalog;
+use source_kubernetes::{KindCatalog, ObjectFilter};
 
 use super::deletion_timeline::{LiveItem, PartContents, PartState};
 use super::missing::matches_item;
@@ -30,6 +30,8 @@ struct SelectionPart {
     choice: RestoreItemSelection,
     object: Option<ObjectSearch>,
     has_several_sources: bool,
+    /// Whether it is a whole Helm release, which is deleted once its records are.
+    needs_record: bool,
 }
 
 impl SelectionPart {
@@ -44,7 +46,7 @@ impl SelectionPart {
             let mut choice = RestoreItemSelection { include, ..whole.clone() };
             query.apply_catalog(&mut choice, backup, catalog.clone())?;
             let has_several_sources = backup.manifest().proofs.len() > 1;
-            Ok(Self { label, choice, object: None, has_several_sources })
+            Ok(Self { label, choice, object: None, has_several_sources, needs_record: false })
         };
         if !query.names.is_empty() {
             let named = |object: ObjectSearch| -> Result<Self> {
@@ -53,9 +55,12 @@ impl SelectionPart {
             };
             ObjectSearch::all(request, catalog)?.into_iter().map(named).collect()
         } else if !query.helm_releases.is_empty() {
-            let release = |name: &String| {
+            let filters = [&request.include, &request.exclude, &query.kinds, &query.selector];
+            let needs_record = filters.iter().all(|filter| filter.is_empty());
+            let release = |name: &String| -> Result<Self> {
                 let query = ObjectQuery { helm_releases: vec![name.clone()], ..query.clone() };
-                part(format!("Helm release {name}"), &query, &request.include)
+                let release = part(format!("Helm release {name}"), &query, &request.include)?;
+                Ok(Self { needs_record, ..release })
             };
             query.helm_releases.iter().map(release).collect()
         } else if query.namespaces.len() > 1 {
@@ -179,12 +184,14 @@ impl SelectionHistory {
         for (index, (part, states)) in self.parts.iter().zip(&mut self.states).enumerate() {
             let mut contents =
                 PartContents { namespaces: namespaces.clone(), ..Default::default() };
+            let mut exists = !part.needs_record;
             for item in view.items.iter().filter(|item| part.matches_name(item)) {
                 let content = content_hash(item);
                 if self.content_matches.get(&content).is_some_and(|matches| !matches[index]) {
                     continue;
                 }
                 contents.is_listed = true;
+                exists = exists || ObjectFilter::helm_release_of(item).is_some();
                 let namespace = object_name(item).and_then(|name| name.namespace);
                 let namespace = namespace.map(|name| hash((&item.key.source, name)));
                 let is_ending =
@@ -192,6 +199,10 @@ impl SelectionHistory {
                 if !is_ending && item.kind != ItemKind::Directory {
                     contents.items.insert(hash(&item.key), LiveItem { content, namespace });
                 }
+            }
+            // `helm uninstall` can leave objects behind.
+            if !exists {
+                contents.items.clear();
             }
             let contents = match states.last() {
                 Some(newer) if *newer.contents == contents => newer.contents.clone(),

@@ -64,8 +64,7 @@ async fn before_deletion_finds_deleted_files() {
     let from_file =
         ["restore", "--from", file, "--at", "before-deletion", "--to", file, "--kek", kek];
     agent.cli.run(&from_file).await.assert_refused("an export", Code::InvalidArgument, &["--at"]);
-    let export =
-        ["backup", "export", "--cluster", "harbour", "--at", "before-deletion", "--out", file];
+    let export = ["backup", "export", "harbour", "--at", "before-deletion", "--out", file];
     let refused = agent.cli.run(&export).await;
     refused.assert_refused("another command", Code::InvalidArgument, &["strongroom restore"]);
 }
