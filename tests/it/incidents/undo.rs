@@ -112,6 +112,7 @@ async fn incident_wrong_restore_is_undone() {
         .run("kubectl get -A deployments,pvc -o name; kubectl -n archive get cm/notes -o name")
         .await;
     assert_eq!(left, "deployment.apps/web\npersistentvolumeclaim/old-data\nconfigmap/notes\n");
+    assert_exit(&site.try_run("strongroom undo --yes").await, 5);
     let saved = done.json()["targets"][0]["safety_files"][0].clone();
     let saved = site
         .run(&format!(
@@ -119,7 +120,6 @@ async fn incident_wrong_restore_is_undone() {
         ))
         .await;
     assert!(saved.contains("hotfix"));
-    assert_exit(&site.try_run("strongroom undo --yes").await, 5);
     let audit = site.json("strongroom audit list harbour --limit 0").await;
     let is_result = |entry: &&Value| {
         entry["act"] == "restore"
@@ -129,10 +129,9 @@ async fn incident_wrong_restore_is_undone() {
 
     // A restore is killed as soon as it has created its namespace.
     site.run(&format!(
-        "kubectl get namespaces --watch-only -o name > events & watch=$!
-         {restore} -n bulk --wait > /dev/null & restore=$!
-         until grep -q bulk events || kubectl get namespace bulk; do sleep 0.01; done
-         kill -KILL $restore $watch || true; wait || true"
+        "{restore} -n bulk > /dev/null & restore=$!
+         until kubectl get namespace bulk || ! kill -0 $restore; do :; done
+         kill -KILL $restore || true; wait"
     ))
     .await;
     let done = site.try_run("strongroom undo --yes -o json").await.success();
