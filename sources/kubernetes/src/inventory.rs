@@ -8,8 +8,9 @@ use bundle::{Item, ItemKind};
 use point::source::{Entry, EntryAttributes, SourceIssue, SourceListing, StorageClass};
 
 use super::issues::KIND_VANISHED;
+use super::recorded_selection::RecordedSelection;
 use super::source::ObjectFingerprint;
-use super::{CLUSTER_ITEM, KubeSelectionPolicy, ServedKinds};
+use super::{CLUSTER_ITEM, KindCatalog, KindName, KubeSelectionPolicy, ServedKinds};
 
 /// The listed objects and the kinds that could not be listed.
 #[derive(Debug, Default)]
@@ -32,6 +33,27 @@ impl ClusterInventory {
         let about: serde_json::Value = serde_json::from_slice(content).unwrap_or_default();
         about["kubeSystemUid"].as_str().unwrap_or_default().clone_into(&mut self.uid);
         self.add(CLUSTER_ITEM.to_vec(), ObjectFingerprint::of(content), StorageClass::Config);
+    }
+
+    /// Describes the selection of this listing. `policy` has its kinds resolved, and `catalog` is the backup's.
+    pub(super) fn recorded_selection(
+        &self,
+        policy: &KubeSelectionPolicy,
+        catalog: &KindCatalog,
+    ) -> RecordedSelection {
+        let is_unlisted = |kind: &&KindName| {
+            self.kinds.get(kind).is_none()
+                || self.listing.unknown.covers(kind.to_string().as_bytes())
+        };
+        let unlisted = catalog.iter().map(|(kind, _)| kind).filter(is_unlisted);
+        let unlisted = unlisted.chain(self.kinds.unavailable_groups());
+        RecordedSelection {
+            include: policy.selection.include.expanded().cloned().collect(),
+            exclude: policy.selection.exclude.expanded().cloned().collect(),
+            labels: policy.labels.clone(),
+            everything: policy.everything,
+            unlisted: unlisted.filter(|kind| policy.lists(kind)).map(ToString::to_string).collect(),
+        }
     }
 
     /// Adds an object.

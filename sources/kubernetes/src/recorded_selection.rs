@@ -5,8 +5,6 @@ use point::label_selector::LabelSelector;
 use point::patterns::{Patterns, Selection};
 use serde::{Deserialize, Serialize};
 
-use super::catalog::KindCatalog;
-use super::inventory::ClusterInventory;
 use super::name::KindName;
 use super::select::{ANY_KIND, KubeSelectionPolicy};
 
@@ -24,27 +22,6 @@ pub(crate) struct RecordedSelection {
 }
 
 impl RecordedSelection {
-    /// Describes a listing. `policy` has its kinds resolved, and `catalog` is the backup's.
-    pub(crate) fn of(
-        policy: &KubeSelectionPolicy,
-        catalog: &KindCatalog,
-        found: &ClusterInventory,
-    ) -> Self {
-        let is_unlisted = |kind: &&KindName| {
-            found.kinds.get(kind).is_none()
-                || found.listing.unknown.covers(kind.to_string().as_bytes())
-        };
-        let unlisted = catalog.iter().map(|(kind, _)| kind).filter(is_unlisted);
-        let unlisted = unlisted.chain(found.kinds.unavailable_groups());
-        Self {
-            include: policy.selection.include.expanded().cloned().collect(),
-            exclude: policy.selection.exclude.expanded().cloned().collect(),
-            labels: policy.labels.clone(),
-            everything: policy.everything,
-            unlisted: unlisted.filter(|kind| policy.lists(kind)).map(ToString::to_string).collect(),
-        }
-    }
-
     /// Returns the policy and its label selector, or `None` if this version cannot evaluate them.
     pub(crate) fn policy(&self) -> Option<(KubeSelectionPolicy, LabelSelector)> {
         let include = Patterns::new(&self.include).ok()?;

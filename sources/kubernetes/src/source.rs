@@ -24,7 +24,6 @@ use super::kinds::{ServedKind, ServedKinds, name_of};
 use super::list::{ListEvent, Lister};
 use super::mirror::ClusterMirror;
 use super::name::{KindName, ObjectName};
-use super::recorded_selection::RecordedSelection;
 use super::stored_versions::{self, EarlierStoredVersion};
 use super::{
     CLUSTER_ITEM, KubeSelectionPolicy, KubernetesConfig, managed_fields, normalize, run_detection,
@@ -393,7 +392,7 @@ impl Source for KubernetesSource {
         self.resolved.get_or_init(|| inventory.policy.with_kinds(&catalog));
         catalog.set_cluster_key_secret(self.config.cluster_key_secret.as_ref());
         self.report_dropped_kinds(&mut inventory);
-        catalog.set_selection(RecordedSelection::of(self.policy(), &catalog, &inventory));
+        catalog.set_selection(inventory.recorded_selection(self.policy(), &catalog));
         inventory.listing.metadata = catalog.encode();
         // Patterns may match objects that could not be listed.
         if inventory.listing.unknown.is_empty() {
