@@ -62,7 +62,7 @@ pub(super) async fn apply(
     let started = Instant::now();
     let work = PlanExecutor {
         api: &plan.api,
-        sender: KubeObjectWriter { api: &plan.api, dry_run },
+        sender: KubeObjectWriter::new(&plan.api, dry_run),
         plan,
         policy,
         dry_run,

@@ -131,7 +131,7 @@ async fn dry_run_create(
     metadata.insert("name".to_owned(), DRY_RUN_NAME.into());
     metadata.remove("ownerReferences");
     assigned_fields::clear_assigned(&kind.name, &mut other);
-    let sender = KubeObjectWriter { api, dry_run: true };
+    let sender = KubeObjectWriter::new(api, true);
     let mut made = sender.create(object, kind, &other, true).await.ok()?;
     normalize::normalize(&kind.name, &mut made, kind.has_status_as_content());
     // Assigned values are not defaults, and the live metadata already matches the backup.

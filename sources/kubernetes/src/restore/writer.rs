@@ -1,6 +1,7 @@
 //! API requests that write a single object: create, apply, replace, and delete for recreation.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use ::kube::api::{
@@ -10,6 +11,7 @@ use http::HeaderValue;
 use http::header::ACCEPT;
 use point::restore::RestoreAction;
 use serde_json::Value;
+use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use super::compare::{LiveObject, owner_uids};
@@ -38,9 +40,15 @@ pub(super) type GeneratedObject = (ServedKind, ObjectName, String);
 pub(super) struct KubeObjectWriter<'a> {
     pub(super) api: &'a KubeApi,
     pub(super) dry_run: bool,
+    /// The state of objects whose apply succeeded, but whose replace was rejected.
+    partly_written: Mutex<HashMap<ObjectName, LiveObject>>,
 }
 
-impl KubeObjectWriter<'_> {
+impl<'a> KubeObjectWriter<'a> {
+    pub(super) fn new(api: &'a KubeApi, dry_run: bool) -> Self {
+        Self { api, dry_run, partly_written: Mutex::default() }
+    }
+
     /// Writes an object. Retries on conflict if only server-set fields changed since planning, as
     /// the status of an unhealthy workload constantly does.
     pub(super) async fn send(
@@ -101,7 +109,12 @@ impl KubeObjectWriter<'_> {
                 written => written?,
             }
         };
-        self.replace(object, kind, value, written).await
+        let result = self.replace(object, kind, value, written.clone()).await;
+        if !self.dry_run && matches!(result, Err(ApiFailure::Invalid(_))) {
+            let state = LiveObject::of(kind, written);
+            self.partly_written.lock().await.insert(object.name.clone(), state);
+        }
+        result
     }
 
     /// Performs one server-side apply. With `over`, it forces the apply onto that resource version.
@@ -252,6 +265,9 @@ impl KubeObjectWriter<'_> {
         kind: &ServedKind,
         live: &LiveObject,
     ) -> Result<(), ApiFailure> {
+        // The restore's own attempt to update it does not count as a change.
+        let partly_written = self.partly_written.lock().await.remove(&object.name);
+        let live = partly_written.as_ref().filter(|it| it.uid == live.uid).unwrap_or(live);
         let (mut version, mut tries) = (live.version.clone(), 0);
         loop {
             // Orphan the dependents. Garbage collection would otherwise delete Secrets, PVCs and their
