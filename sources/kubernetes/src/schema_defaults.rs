@@ -71,7 +71,8 @@ pub(crate) fn is_superset(there: &Value, wanted: &Value) -> bool {
         && fields.all(|(name, wanted)| contains_fields(&there[name], wanted))
 }
 
-fn contains_fields(there: &Value, wanted: &Value) -> bool {
+/// Returns whether `there` has every field of `wanted`, with the same value.
+pub(crate) fn contains_fields(there: &Value, wanted: &Value) -> bool {
     match (there, wanted) {
         (Value::Object(there), Value::Object(wanted)) => wanted.iter().all(|(name, wanted)| {
             there.get(name).map_or(wanted.is_null(), |there| contains_fields(there, wanted))

@@ -118,11 +118,15 @@ impl LiveObject {
 
     /// Returns whether this current state may be replaced, given the state that the plan was made
     /// for. Restoring other objects can change it in ways that lose nothing: a PVC is bound, an owner
-    /// reference is removed, or an operator writes the backed-up content first.
+    /// reference is removed, a restored owner adopts it, or an operator writes the backed-up content
+    /// first.
     pub(super) fn may_replace(&self, reviewed: &Self, planned: &PlannedObject) -> bool {
         let (now, before) =
             (self.reviewed_form(Some(planned)), reviewed.reviewed_form(Some(planned)));
+        let owners = crate::order::owners(&planned.name, &self.value());
         assigned_fields::is_same(&planned.name.kind, &now, &before)
+            || self.equals_ignoring_owners(&reviewed.bytes)
+                && owners.iter().all(|owner| planned.owners.contains(owner))
             || self.matches(planned, &planned.bytes)
     }
 

@@ -70,6 +70,8 @@ impl KubeObjectWriter<'_> {
         if is_automatic
             || live.matches(object, &object.bytes)
             || schema_defaults::is_superset(&now, &wanted)
+            // It has nothing that the backup lacks, such as a bare namespace or a placeholder Secret.
+            || schema_defaults::contains_fields(&wanted, &now)
         {
             return self.apply(&object.name, kind, value, None).await;
         }
