@@ -209,9 +209,13 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     // The apply resets the label, and only the replace finds the immutable difference.
     shell.run("kubectl label cm parent tier=old").await;
     let labeled = shell.agent.backup().await.to_string();
-    shell.run("kubectl delete cm/parent --cascade=orphan
+    shell
+        .run(
+            "kubectl delete cm/parent --cascade=orphan
                kubectl create cm parent --from-literal a=old --from-literal b=new
-               kubectl label cm parent tier=new; kubectl patch cm parent -p 'immutable: true'").await;
+               kubectl label cm parent tier=new; kubectl patch cm parent -p 'immutable: true'",
+        )
+        .await;
     let flags = ["--backup", &labeled, "cm/parent", "-n", "shop", "--on-conflict", "recreate"];
     restore_by(&shell.agent, &kubeconfig, &flags).await.success();
     assert_eq!(shell.get("cm/parent").await["data"], json!({"a": "old"}));

@@ -333,6 +333,13 @@ impl ExtraSearch<'_> {
         let reason = "the backup was taken while objects in its namespace were being deleted";
         self.verdicts
             .keep(|_, name| ending.contains(name.namespace.as_ref()?).then(|| reason.to_owned()));
+        // The restore links these objects to their owners by name, so a deletion would cascade.
+        let linked = plan.objects.iter().filter(|it| it.action != RestoreAction::Skip);
+        let owned: BTreeMap<&ObjectName, &String> =
+            linked.flat_map(|it| it.owners.iter().map(move |owner| (owner, &it.path))).collect();
+        self.verdicts.keep(|_, name| {
+            owned.get(name).map(|path| format!("deleting it would also delete {path}"))
+        });
         for object in &plan.objects {
             if let (RestoreAction::Skip, Some(live)) = (object.action, &object.live) {
                 let json = String::from_utf8_lossy(&live.bytes);
@@ -370,12 +377,23 @@ impl ExtraSearch<'_> {
         let is_account = |name: &ObjectName| name.kind.is("", "ServiceAccount");
         let is_binding =
             |name: &ObjectName| name.kind.is("rbac.authorization.k8s.io", "RoleBinding");
-        if !objects.keys().any(|name| is_account(name) || is_binding(name)) {
+        let is_role = |name: &ObjectName| name.kind.is("rbac.authorization.k8s.io", "Role");
+        let has_roles = objects.keys().any(is_role);
+        if !has_roles && !objects.keys().any(|name| is_account(name) || is_binding(name)) {
             return;
         }
         let Some(caller) = CallerIdentity::fetch(&self.plan.api).await else { return };
+        // A binding that is not pruned can also refer to a prunable Role.
+        let others: Vec<ObjectName> = self
+            .graph
+            .object_names()
+            .filter(|name| has_roles && is_binding(name) && !objects.contains_key(*name))
+            .cloned()
+            .collect();
+        let others = self.read(others).await;
+        let others = others.iter().filter_map(|(name, it)| Some((name, it.as_ref().ok()?)));
         let mut own = HashSet::new();
-        for (name, object) in objects {
+        for (name, object) in objects.iter().chain(others) {
             let account =
                 json!({"kind": "ServiceAccount", "namespace": name.namespace, "name": name.name});
             if is_account(name) && caller.is_subject_of(&json!({ "subjects": [account] })) {

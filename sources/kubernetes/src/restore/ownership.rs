@@ -111,6 +111,10 @@ impl OwnershipGraph {
         self.nodes.insert(name, node);
     }
 
+    pub(super) fn object_names(&self) -> impl Iterator<Item = &ObjectName> {
+        self.nodes.keys()
+    }
+
     pub(super) fn uid(&self, name: &ObjectName) -> Option<&str> {
         self.nodes.get(name).map(|node| node.uid.as_str())
     }
