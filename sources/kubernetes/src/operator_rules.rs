@@ -34,6 +34,7 @@ pub(crate) struct OperatorRule {
     only_copies: bool,
     pub skip: Option<String>,
     pub warn: Option<String>,
+    never_delete: Option<String>,
     pub keep_status: Vec<String>,
     pub status_generation: Option<String>,
     pub without_status: Option<String>,
@@ -209,6 +210,19 @@ impl OperatorRules {
                 && !rule.unless.iter().any(holds)
         };
         self.0.iter().filter(applies).collect()
+    }
+
+    /// Returns why `--prune` and `undo` must keep a live object, if a rule requires it.
+    pub(crate) fn reason_to_keep(
+        &self,
+        kind: &KindName,
+        categories: &[String],
+        object: &Value,
+        is_copy: bool,
+    ) -> Option<String> {
+        self.matching(kind, categories, object, is_copy).into_iter().find_map(|rule| {
+            rule.never_delete.as_ref().map(|reason| format!("{reason} (rule {})", rule.name))
+        })
     }
 
     /// Returns whether a rule may keep part of the status of this kind.

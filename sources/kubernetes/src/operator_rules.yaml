@@ -107,6 +107,7 @@ rules:
     warn: >-
       a running Sealed Secrets controller reads its keys only at startup; after the restore, restart it with
       `kubectl rollout restart deployment/NAME -n NAMESPACE`
+    never_delete: SealedSecrets that were encrypted with this key could no longer be decrypted
   - name: sealed-secrets-owned
     kinds: [core/Secret]
     when: {/metadata/ownerReferences/*/kind: [SealedSecret]}

@@ -18,7 +18,9 @@ use crate::name::ObjectName;
 use crate::recorded_selection::RecordedSelection;
 use crate::secret::is_agent_secret;
 use crate::select::may_match;
-use crate::{KindCatalog, KubeSelectionPolicy, decide, helm_record, normalize, rollout};
+use crate::{
+    KindCatalog, KubeSelectionPolicy, OperatorRules, decide, helm_record, normalize, rollout,
+};
 
 const RELEASE_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 pub(super) const OWN_OBJECT: &str = "it belongs to strongroom";
@@ -128,10 +130,11 @@ impl BackupScope<'_> {
     fn classify(
         &self,
         choice: &RestoreItemSelection,
+        rules: &OperatorRules,
         name: &ObjectName,
         object: &Value,
     ) -> Option<ExtraVerdict> {
-        let SourceScope { policy, labels, .. } = self.source;
+        let SourceScope { policy, labels, catalog, .. } = self.source;
         let original = ObjectName { namespace: Some(self.namespace.clone()), ..name.clone() };
         let is_journal = name.kind.is("coordination.k8s.io", "Lease")
             && object["metadata"]["labels"][RECORD_KEY].is_string();
@@ -169,7 +172,11 @@ impl BackupScope<'_> {
         if !matches_labels(labels, object) {
             return kept("its labels exclude it from backups").filter(|_| !is_old);
         }
-        if let Some(reason) = self.source.list_only {
+        let categories = catalog.get(&name.kind).map_or(&[][..], |it| &it.categories);
+        let is_copy = *name != original;
+        if let Some(reason) = rules.reason_to_keep(&name.kind, categories, object, is_copy) {
+            kept(&reason)
+        } else if let Some(reason) = self.source.list_only {
             kept(reason)
         } else if let Some(obstacle) = decide::deletion_obstacle(&name.kind, object) {
             kept(&obstacle)
@@ -204,6 +211,8 @@ fn may_be_built_in(name: &ObjectName) -> bool {
 /// The part of the target that a restore compares with the backup.
 pub(super) struct ExtraScope<'a> {
     pub(super) choice: &'a RestoreItemSelection,
+    /// The user's operator rules and the built-in ones.
+    pub(super) rules: OperatorRules,
     /// For each namespace of the target, the namespaces that are restored into it.
     pub(super) namespaces: BTreeMap<String, Vec<BackupScope<'a>>>,
     /// The target's names for the objects in the backup and in the plan, whether selected or not.
@@ -218,7 +227,8 @@ impl ExtraScope<'_> {
         }
         let scopes = name.namespace.as_ref().and_then(|namespace| self.namespaces.get(namespace));
         let mut scopes = scopes.into_iter().flatten();
-        scopes.find_map(|scope| scope.classify(self.choice, name, object)).unwrap_or_else(|| {
+        let found = scopes.find_map(|scope| scope.classify(self.choice, &self.rules, name, object));
+        found.unwrap_or_else(|| {
             let is_generated = rollout::is_stateful_set_revision(&name.kind, object)
                 || !KubeSelectionPolicy::default().selects(name, object)
                     && !is_agent_secret(&name.kind, object);

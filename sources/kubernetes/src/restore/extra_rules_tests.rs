@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::extra_rules::{BackupScope, ExtraScope, ExtraVerdict, ExtraVerdicts, SourceScope};
 use super::ownership::{OwnershipGraph, OwnershipNode};
 use crate::recorded_selection::RecordedSelection;
-use crate::{ApiFailure, KindCatalog, KindName, ObjectFilter, ObjectName};
+use crate::{ApiFailure, KindCatalog, KindName, ObjectFilter, ObjectName, OperatorRules};
 
 /// The time of the backup, 2026-01-01T00:00:00Z.
 const BACKUP_MS: i64 = 1_767_225_600_000;
@@ -86,6 +86,7 @@ impl Case {
         let origin = BackupScope { namespace: "shop".to_owned(), source: &source };
         let scope = ExtraScope {
             choice: &self.choice,
+            rules: OperatorRules::default().with_built_in(),
             namespaces: [(self.target.to_owned(), vec![origin])].into(),
             known: self.backed_up.iter().map(|path| name(path)).collect(),
         };
@@ -137,6 +138,13 @@ fn kubernetes_generated_objects_go_with_their_pruned_owner() {
     ];
     let case = Case { backed_up: vec!["apps/StatefulSet/shop/db"], ..Case::default() };
     assert_eq!(case.run(&objects), ["door miner", ""]);
+}
+
+#[test]
+fn kubernetes_prune_keeps_a_rotated_sealing_key() {
+    let labels = json!({"labels": {"sealedsecrets.bitnami.com/sealed-secrets-key": "active"}});
+    let objects = [object("core/Secret/shop/key", labels), plain("core/Secret/shop/other")];
+    assert_eq!(Case::default().run(&objects), ["other", "key"]);
 }
 
 #[test]

@@ -191,7 +191,7 @@ fn extra_scope<'a>(
         .chain(plan.objects.iter().map(|object| object.name.clone()))
         .chain(plan.deletions.iter().map(|deletion| deletion.name.clone()))
         .collect();
-    ExtraScope { choice, namespaces, known }
+    ExtraScope { choice, rules: options.rules.with_built_in(), namespaces, known }
 }
 
 /// One search of the target.
@@ -363,7 +363,11 @@ impl ExtraSearch<'_> {
                     objects.insert(name, object);
                     continue;
                 }
-                Ok(_) => ExtraVerdict::Kept("it changed during planning".to_owned()),
+                // An operator rule may depend on fields that the list omitted.
+                Ok(object) => match self.scope.classify(&name, &object) {
+                    kept @ ExtraVerdict::Kept(_) => kept,
+                    _ => ExtraVerdict::Kept("it changed during planning".to_owned()),
+                },
                 Err(ApiFailure::NotFound) => ExtraVerdict::Generated,
                 Err(failure) => ExtraVerdict::Kept(format!("it cannot be saved: {failure}")),
             };

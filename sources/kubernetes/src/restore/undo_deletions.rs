@@ -10,6 +10,7 @@ use crate::api::KubeApi;
 use crate::json_fields::{elements, text};
 use crate::kinds::ServedKinds;
 use crate::name::{KindName, ObjectName};
+use crate::operator_rules::BUILT_IN;
 use crate::secret::is_agent_secret;
 use crate::{KubeSelectionPolicy, decide, terminating};
 
@@ -25,6 +26,9 @@ pub(super) fn is_container(kind: &KindName) -> bool {
 fn own_obstacle(name: &ObjectName, object: &Value) -> Option<String> {
     if is_agent_secret(&name.kind, object) {
         return Some("it holds the agent's keys".to_owned());
+    }
+    if let Some(reason) = BUILT_IN.reason_to_keep(&name.kind, &[], object, false) {
+        return Some(reason);
     }
     // Only the finalizers of a container count here. Its contents are checked separately.
     let any_kind = KindName::new("", "");
