@@ -165,6 +165,14 @@ async fn incident_operators_keep_their_secrets() {
     );
     assert_eq!(list(&shell.server, REQUESTS).await.len(), 3);
 
+    // The requests stay if the server rejects their Secrets.
+    shell.write("reject.yaml", "{version: v1, resourceModifierRules: [{conditions: {groupResource: secrets}, mergePatches: [{patchData: 'metadata: {labels: {a: not valid}}'}]}]}");
+    let rejected = format!("-n shop {overwrite} --transform reject.yaml --dry-run");
+    let rejected = shell.restore(&rejected).await.json();
+    let deletes_request = |report: &Value| report["extras"].to_string().contains("/shop/root-1");
+    assert!(deletes_request(&preview), "{preview}");
+    assert!(!deletes_request(&rejected), "{rejected}");
+
     let report = restore_with_operators(&shell, &overwrite).await;
     assert_eq!(report["warnings"], preview["warnings"]);
     assert_eq!(shell.run(contents).await, before, "{report}");

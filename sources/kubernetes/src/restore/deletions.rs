@@ -32,6 +32,8 @@ pub(super) struct PlannedDeletion {
     pub(super) time: DeletionTime,
     /// Human-readable reason for the deletion.
     pub(super) reason: String,
+    /// The restored objects for which an operator rule requires the deletion, if any.
+    pub(super) causes: Vec<ObjectName>,
 }
 
 impl PlannedDeletion {
@@ -47,7 +49,7 @@ impl PlannedDeletion {
         let policy = KubeSelectionPolicy::default();
         let whole = source::backup_content(&policy, kind, &name, object.clone()).bytes;
         let live = LiveObject { whole: Some(whole), ..LiveObject::of(kind, object) };
-        Self { name, kind: kind.clone(), live, time, reason: reason.to_owned() }
+        Self { name, kind: kind.clone(), live, time, reason: reason.to_owned(), causes: Vec::new() }
     }
 
     /// Returns the target-independent view of this deletion.

@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use point::restore::RestoreAction;
 use serde_json::Value;
 
-use super::apply::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
+use super::apply::{AppliedPlan, MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use super::deletions::{DeletionTime, PlannedDeletion};
 use super::plan::KubePlan;
 use super::writer::CONFLICTS_MAX;
@@ -70,6 +70,9 @@ pub(super) async fn add_to_plan(plan: &mut KubePlan, is_automatic: bool) {
             for live in objects.iter().filter(|live| related.selects(&restored, live)) {
                 let Some(name) = name_of(&kind, live) else { continue };
                 if !seen.insert(name.clone()) {
+                    if let Some(deletion) = plan.deletions.iter_mut().find(|it| it.name == name) {
+                        deletion.causes.push(cause.clone());
+                    }
                     continue;
                 }
                 if is_automatic {
@@ -83,7 +86,7 @@ pub(super) async fn add_to_plan(plan: &mut KubePlan, is_automatic: bool) {
                 } else if let Some(obstacle) = decide::deletion_obstacle(&kind.name, live) {
                     warn(format!("{reason}. It is not deleted, because {obstacle}"), &name);
                 } else {
-                    plan_deletion(plan, &kind, name, live, &related);
+                    plan_deletion(plan, &kind, name, live, &related, &cause);
                 }
             }
         }
@@ -99,6 +102,7 @@ fn plan_deletion(
     name: ObjectName,
     live: &Value,
     related: &RelatedObjects,
+    cause: &ObjectName,
 ) {
     let reason = format!("otherwise {}", related.reason);
     if let Ok(index) = plan.objects.binary_search_by(|object| object.name.cmp(&name)) {
@@ -110,7 +114,31 @@ fn plan_deletion(
             (RestoreAction::Skip, format!("it is deleted, because {reason}"));
     }
     let time = DeletionTime::BeforeWrites;
-    plan.deletions.push(PlannedDeletion::new(kind, name, live.clone(), time, &reason));
+    let deletion = PlannedDeletion::new(kind, name, live.clone(), time, &reason);
+    plan.deletions.push(PlannedDeletion { causes: vec![cause.clone()], ..deletion });
+}
+
+/// Removes a deletion from the plan and its prediction if none of the objects that need it will be
+/// written, because they are skipped or the server rejects them.
+pub(super) fn cancel_unneeded_deletions(plan: &mut KubePlan, predicted: &mut AppliedPlan) {
+    let written = predicted.restored(plan).into_iter().filter(|it| it.action.writes());
+    let written: HashSet<ObjectName> = written.map(|it| it.name.clone()).collect();
+    for deletion in std::mem::take(&mut plan.deletions) {
+        if deletion.causes.is_empty() || deletion.causes.iter().any(|it| written.contains(it)) {
+            plan.deletions.push(deletion);
+            continue;
+        }
+        let path = deletion.name.to_string();
+        predicted.deletions.deleted.retain(|it| *it != path);
+        predicted.deletions.failed.retain(|it| it.path != path);
+        if let Ok(index) = plan.objects.binary_search_by(|it| it.name.cmp(&deletion.name)) {
+            let reason = format!("it is kept, because {} is not restored", deletion.causes[0]);
+            if let Some(result) = predicted.done.get_mut(&index) {
+                result.note.clone_from(&reason);
+            }
+            plan.objects[index].reason = reason;
+        }
+    }
 }
 
 /// Lists the objects of a kind, except those that are being deleted.

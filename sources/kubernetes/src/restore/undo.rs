@@ -243,6 +243,9 @@ impl KubernetesUndo<'_> {
         }
         // Operator rules may delete objects too, but not those that the journal has decided on.
         restore.plan.deletions.retain(|deletion| !items.contains_key(&deletion.name));
+        // Validation cancels the deletions for objects that are not put back.
+        let run = RestoreRun::with_progress(Arc::new(NoProgress));
+        let report = restore.dry_run(&run).await?;
         for deletion in &restore.plan.deletions {
             let (path, reason) = (deletion.name.to_string(), deletion.reason.clone());
             items.insert(
@@ -250,8 +253,7 @@ impl KubernetesUndo<'_> {
                 UndoItem { path, action: UndoAction::Delete, reason },
             );
         }
-        let run = RestoreRun::with_progress(Arc::new(NoProgress));
-        for predicted in restore.dry_run(&run).await?.into_iter().flat_map(|report| report.items) {
+        for predicted in report.into_iter().flat_map(|report| report.items) {
             let name = ObjectName::parse(predicted.path.as_bytes());
             let Some(item) = name.and_then(|name| items.get_mut(&name)) else { continue };
             match predicted.outcome {

@@ -61,6 +61,7 @@ pub(super) async fn validate(
         plan.validation.is_read_only = true;
         predicted = apply::apply(plan, policy, true, run).await?;
     }
+    super::related::cancel_unneeded_deletions(plan, &mut predicted);
     let mut validation = refine(plan, &predicted);
     if let Some(example) = forbidden {
         validation.unvalidated_reason =
