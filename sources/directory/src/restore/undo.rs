@@ -62,6 +62,14 @@ impl TargetUndo for DirectoryUndo<'_> {
         &self.items
     }
 
+    fn warnings(&self) -> Vec<String> {
+        let mut entries = self.plan.values();
+        let has_unsaved = entries.any(|it| it.item.action == UndoAction::Delete && !it.is_changed);
+        let warning = "the unchanged files that the restore created are deleted without a copy; you \
+                       can restore them again only while their backup exists";
+        Vec::from_iter(has_unsaved.then(|| warning.to_owned()))
+    }
+
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, UndoOutcome> {
         Box::pin(async move {
             let mut outcome = UndoOutcome::default();
