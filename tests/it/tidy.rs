@@ -308,6 +308,7 @@ fn tidy_read_leases_are_not_released_by_hand() {
         "point/src/point_store/lease.rs",
         // These must wait for the release: before a rewrap, before an exit, and for the SDK.
         "point/src/rewrap.rs",
+        "point/src/point_store.rs",
         "client/src/read_leases.rs",
         "client/src/backup/browse.rs",
     ];
