@@ -173,7 +173,7 @@ async fn incident_prune_respects_the_agent_and_later_changes() {
     // Another user edits an object after the plan has been validated.
     let (proxy, resume) = (KubeProxy::start(&server).await, Arc::new(tokio::sync::Notify::new()));
     proxy.add(&["DELETE", "/configmaps/edited"], 1, KubeProxyFault::Held(resume.clone()));
-    let kubeconfig = proxy.kubeconfig_path();
+    let kubeconfig = proxy.kubeconfig();
     let edit = async {
         tests::wait::until_true("pruning has begun", async || !server.has(&added).await).await;
         let mut map = server.get(&edited).await;
