@@ -14,6 +14,7 @@ mod history_search;
 pub mod internal_state;
 pub mod lease;
 pub(crate) mod posture;
+mod skipped_backups;
 mod unfinished;
 mod workload;
 pub mod workload_lease;

@@ -15,6 +15,9 @@ use crate::MonitoredController;
 pub(crate) struct BackupCoverage {
     /// The newest complete backup seen with the controller's objects, and their number.
     pub(crate) point: Option<(Sequence, u64)>,
+    /// For a controller with internal state, the newest backup in which that state's source is
+    /// complete.
+    pub(crate) exported: Option<Sequence>,
     /// The newest backup seen, regardless of its content.
     pub(crate) newest: Option<Sequence>,
     /// Whether any backup seen contains the key Secret. `None` if no such Secret is configured or
@@ -115,7 +118,11 @@ impl CoverageTracker {
 impl PointListener for CoverageTracker {
     fn on_point(&self, point: &ObservedPoint) {
         let held = self.coverage_in(&point.manifest);
-        self.holding.lock().unwrap_or_else(PoisonError::into_inner).update(point.sequence, held);
+        let mut holding = self.holding.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.own.is_some() && held.things > 0 && self.is_complete(&point.manifest) {
+            holding.exported = holding.exported.max(Some(point.sequence));
+        }
+        holding.update(point.sequence, held);
     }
 }
 

@@ -19,6 +19,7 @@ use super::health::{self, ControllerHealth, ControllerIssue, PersistedHealth};
 use super::history_search::{self, ControllerHistorySearch, HistoryVerdict, PreviousFindings};
 use super::internal_state::{InternalState, StateProbe};
 use super::posture::{self, ControllerEnvironment};
+use super::skipped_backups::SkippedBackups;
 use super::unfinished::{RestoreJournal, UnfinishedRestore};
 use super::workload_watch::{self, SharedObservation, WorkloadObservation};
 use crate::change_watcher::mirror_of;
@@ -50,6 +51,8 @@ struct ControllerGuard {
     trouble: Option<ControllerIssue>,
     /// A restore that was started and has not completed.
     unfinished: Option<UnfinishedRestore>,
+    /// The backups that the latest restore skipped when it began.
+    skipped: Option<SkippedBackups>,
     failures: RestoreBackoff,
     /// If no state was persisted, the earliest time to query the coordinators for history. `None`
     /// once that is done.
@@ -138,8 +141,12 @@ impl SourceGuard for ControllerGuard {
 
     fn current_findings(&mut self, now: u64) -> Vec<v1::Finding> {
         let holding = self.record.get();
-        if let Some((point, objects)) = holding.point {
-            self.memory.record_point(now, point, objects);
+        match holding.point {
+            Some((point, objects)) if holding.exported == Some(point) => {
+                self.memory.record_export(now, point, objects);
+            }
+            Some((point, objects)) => self.memory.record_point(now, point, objects),
+            None => {}
         }
         // An unknown state must not be mistaken for a stopped workload.
         let Some(WorkloadObservation { workload, nodes }) = self.seen.get() else {
@@ -257,6 +264,7 @@ impl ControllerGuard {
             place,
             trouble: None,
             unfinished: begun.remove(&label),
+            skipped: None,
             failures: RestoreBackoff::default(),
             recall_at,
         }
@@ -321,7 +329,8 @@ impl ControllerGuard {
             return Ok(true);
         }
         let Some(access) = service.access().await else { return Ok(false) };
-        let search = ControllerHistorySearch::new(before, self.env.clock.now().as_millis());
+        let now_ms = self.env.clock.now().as_millis();
+        let search = ControllerHistorySearch::new(before, now_ms, own.is_some());
         let recalled =
             history_search::search_history(access, &self.env, self.record.clone(), newest, search)
                 .await?;
@@ -384,6 +393,9 @@ impl ControllerGuard {
             (Some(_), Some(unfinished)) => (unfinished.point, None),
             (None, None) => return Ok(()),
         };
+        self.skipped = self.skipped.filter(|_| before.is_some());
+        let skipped = self.skipped_for(point);
+        self.skipped = Some(skipped);
         let label = self.label();
         tracing::warn!(controller = label, point = point.get(), "controller_restore_begins");
         let work = auto_restore::AutoRestoreJob {
@@ -424,13 +436,19 @@ impl ControllerGuard {
                     true => findings::state_restored(&label, unlike, point),
                     false => findings::restored(&label, objects, unlike, point, safety),
                 };
-                announce(service, finding).await;
+                announce(service, skipped.add_to(finding)).await;
                 Ok(())
             }
             // A newer agent is active for the cluster.
             Err(AutoRestoreError::Backup(error)) if error.code() == Code::StaleEpoch => Err(error),
             Err(_) => Ok(()),
         }
+    }
+
+    /// Returns the backups that a restore from `point` skips.
+    fn skipped_for(&self, point: Sequence) -> SkippedBackups {
+        let known = self.skipped.filter(|skipped| skipped.restored == point);
+        known.unwrap_or_else(|| SkippedBackups::new(point, self.memory.persisted(), self.record.get()))
     }
 
     /// Abandons a restore that has exhausted its attempts, and returns the finding to report.
@@ -445,7 +463,7 @@ impl ControllerGuard {
         }
         self.failures.last = None;
         let UnfinishedRestore { point, safety, left, written, .. } = unfinished;
-        Some(match left {
+        let finding = match left {
             Some(left) => findings::restored(&self.label(), written, left.len(), point, safety),
             None => findings::given_up(
                 &self.label(),
@@ -453,7 +471,8 @@ impl ControllerGuard {
                 safety,
                 self.place.own().map(|own| own.restore_flag()),
             ),
-        })
+        };
+        Some(self.skipped_for(point).add_to(finding))
     }
 }
 

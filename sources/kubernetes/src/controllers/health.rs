@@ -137,8 +137,19 @@ impl ControllerHealth {
         }
     }
 
-    /// Sets the backup that the previous agent would have restored from, regardless of newer
-    /// backups.
+    /// Records a backup with a complete export of the controller's internal state. If the controller
+    /// was running with that state when the backup appeared, a lower object count is intentional.
+    pub(crate) fn record_export(&mut self, now: u64, point: Sequence, objects: u64) {
+        let is_new = Some(point) > self.kept.point.max(self.fewer.map(|(point, _, _)| point));
+        let has_state = matches!(self.objects, Some((ObjectPresence::Held, _)));
+        if is_new && self.is_running() && has_state {
+            self.set_restore_point(point, objects);
+        } else {
+            self.record_point(now, point, objects);
+        }
+    }
+
+    /// Sets the backup to restore from, regardless of the object counts of other backups.
     pub(crate) fn set_restore_point(&mut self, point: Sequence, objects: u64) {
         if Some(point) > self.kept.unwanted {
             (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
@@ -428,6 +439,21 @@ mod tests {
         memory.record_point(0, point(9), 1);
         memory.record_point(0, point(8), 1);
         assert_eq!(memory.persisted().point, Some(point(9)));
+    }
+
+    #[test]
+    fn kubernetes_export_with_fewer_objects_needs_a_healthy_controller() {
+        let all = PersistedHealth { objects: 5, ..state_with_point(29) };
+        for (replicas, objects, expected) in
+            [(UP, Held, 31), (UP, Unknown, 29), (UP, Empty, 29), (DOWN, Held, 29), (GONE, Held, 29)]
+        {
+            let mut memory = run_scenario(all, &[(5, UP, Held, None), (1, replicas, objects, None)]);
+            memory.record_export(8_000, point(31), 4);
+            // A recovery does not change the verdict on that backup.
+            memory.observe(9_000, ControllerObservation { replicas: UP, objects: Held });
+            memory.record_export(10_000, point(31), 4);
+            assert_eq!(memory.persisted().point, Some(point(expected)), "{replicas:?} {objects:?}");
+        }
     }
 
     #[test]

@@ -82,6 +82,8 @@ pub(super) enum HistoryVerdict {
 pub(super) struct ControllerHistorySearch {
     reported: PreviousFindings,
     now_ms: u64,
+    /// Whether the controller keeps its state internally.
+    has_internal_state: bool,
     /// The time since which backups contain none of the objects.
     gone_ms: Option<u64>,
     found: Option<(Sequence, u64)>,
@@ -90,8 +92,13 @@ pub(super) struct ControllerHistorySearch {
 }
 
 impl ControllerHistorySearch {
-    pub(super) const fn new(reported: PreviousFindings, now_ms: u64) -> Self {
-        Self { reported, now_ms, gone_ms: None, found: None, span_ms: (now_ms, now_ms) }
+    pub(super) const fn new(
+        reported: PreviousFindings,
+        now_ms: u64,
+        has_internal_state: bool,
+    ) -> Self {
+        let span_ms = (now_ms, now_ms);
+        Self { reported, now_ms, has_internal_state, gone_ms: None, found: None, span_ms }
     }
 
     /// Returns whether objects that disappeared at `gone_ms` are no longer relevant.
@@ -117,7 +124,10 @@ impl ControllerHistorySearch {
             // A count is final once it lasted a minute while the controller ran. A shorter period
             // was a step in the failure.
             let until_ms = self.span_ms.1.min(self.reported.down_since_ms.unwrap_or(u64::MAX));
+            // With internal state, any backup from before the failure is final.
+            let was_running = self.reported.down_since_ms.is_some_and(|down_ms| at_ms < down_ms);
             until_ms.saturating_sub(at_ms) >= UNWANTED_MILLIS
+                || self.has_internal_state && was_running
         };
         if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
@@ -210,13 +220,26 @@ mod tests {
     /// Runs a search and returns its result with the number of backups read. `points` holds the age
     /// in seconds and the object count of each backup, oldest first, numbered from 1.
     fn recalled(reported: PreviousFindings, points: &[(u64, u64)]) -> (HistoryVerdict, usize) {
-        let mut search = ControllerHistorySearch::new(reported, NOW * 1000);
+        let mut search = ControllerHistorySearch::new(reported, NOW * 1000, false);
         let mut read = 0;
         let _ = points.iter().enumerate().rev().try_for_each(|(at, (ago, objects))| {
             read += 1;
             search.visit(Sequence::new(at as u64 + 1), (NOW - ago) * 1000, *objects)
         });
         (search.verdict(), read)
+    }
+
+    #[test]
+    fn kubernetes_export_from_before_the_failure_is_trusted() {
+        let reported = PreviousFindings { down_since_ms: Some(500_000), ..Default::default() };
+        for (at_ms, expected) in [(490_000, (2, 4)), (510_000, (1, 5))] {
+            let mut search = ControllerHistorySearch::new(reported, NOW * 1000, true);
+            if search.visit(Sequence::new(2), at_ms, 4).is_continue() {
+                assert!(search.visit(Sequence::new(1), 0, 5).is_break());
+            }
+            let (point, objects) = expected;
+            assert_eq!(search.verdict(), HistoryVerdict::Wanted(Sequence::new(point), objects));
+        }
     }
 
     #[test]
