@@ -7,7 +7,7 @@ use counterpart::{Fault, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::neuvector::{NeuVector, RULES, STORE_SECRET, rule};
-use tests::wait::until_with_timeout;
+use tests::wait::{until_true, until_with_timeout};
 use tests::{Agent, until};
 
 use crate::kubernetes::backup::{self as kubernetes, items};
@@ -85,6 +85,29 @@ async fn neuvector_restores_custom_resources_and_fails_on_weaker_modes() {
     assert_eq!([&now[GROUP]["policy_mode"], &now[RULE]["ports"]], ["Protect", "tcp/8443"]);
     assert_eq!(neuvector.controller().await.imports().len(), 2);
 
+    // The plan lists the settings of a newer group only if an import will remove them.
+    let (newer, sensors) = ("group/nv.shop", "waf_group/nv.shop");
+    change(&neuvector, newer, |new| *new = json!({"cfg_type": 1, "policy_mode": "Protect"})).await;
+    let attached =
+        json!({"cfg_type": 1, "status": true, "sensors": [{"name": "sensor.log4shell"}]});
+    change(&neuvector, sensors, |new| *new = attached).await;
+    let preview = [&OVERWRITE[..], &["--diff"]].concat();
+    assert!(!full(&preview).await.stdout.contains(sensors));
+    change(&neuvector, "system", mode).await;
+    let diff = full(&preview).await.stdout;
+    assert!(diff.contains(sensors), "{diff}");
+
+    // A newer resource that weakens a group is found in the plan, and causes no import.
+    let protected = back_up_complete(&agent).await;
+    let weaken = |group: &mut Value| *group = json!({"cfg_type": 3, "policy_mode": "Discover"});
+    change(&neuvector, newer, weaken).await;
+    let dry_run = [&OVERWRITE[..], &["--dry-run"]].concat();
+    let plan = restore_to_neuvector(&neuvector, &agent, protected, &dry_run).await.json();
+    assert!(plan["warnings"].to_string().contains(newer), "{plan}");
+    let failed = restore_to_neuvector(&neuvector, &agent, protected, &OVERWRITE).await;
+    assert_eq!(failed.error().0, Code::NotEqual.as_str(), "{}", failed.stdout);
+    assert_eq!(neuvector.controller().await.imports().len(), 2);
+
     // A mode that stays weaker is a failure.
     neuvector.controller().await.fault(resource_mode("Monitor"));
     change(&neuvector, GROUP, |group| group["policy_mode"] = "Monitor".into()).await;
@@ -101,6 +124,16 @@ async fn neuvector_auto_restore_with_a_weaker_mode_is_critical() {
     back_up_complete(&agent).await;
     until("the guard is running", async || find_finding(&agent, "controller-not-spread").await)
         .await;
+    // A resource that is deleted from healthy controllers just before the loss stays deleted.
+    let retired = format!("{RULES}/retired");
+    neuvector.server.create(RULES, &rule("retired", 23)).await;
+    let has_retired =
+        async || items(&agent).await.iter().any(|(path, _)| path.ends_with("/retired"));
+    until_true("a backup has the resource", async || has_retired().await).await;
+    back_up_complete(&agent).await;
+    neuvector.server.delete(&retired).await;
+    until_true("a backup has the deletion", async || !has_retired().await).await;
+    back_up_complete(&agent).await;
     neuvector.configure_next_start(|next| next.faults = vec![resource_mode("Discover")]);
     neuvector.kill().await;
     let finding = until_with_timeout(Duration::from_secs(180), "it is restored", async || {
@@ -108,6 +141,7 @@ async fn neuvector_auto_restore_with_a_weaker_mode_is_critical() {
     })
     .await;
     assert_eq!(finding["severity"], "critical", "{finding}");
+    assert!(!neuvector.server.has(&retired).await, "{finding}");
 }
 
 #[tokio::test]

@@ -448,7 +448,9 @@ impl ControllerGuard {
     /// Returns the backups that a restore from `point` skips.
     fn skipped_for(&self, point: Sequence) -> SkippedBackups {
         let known = self.skipped.filter(|skipped| skipped.restored == point);
-        known.unwrap_or_else(|| SkippedBackups::new(point, self.memory.persisted(), self.record.get()))
+        known.unwrap_or_else(|| {
+            SkippedBackups::new(point, self.memory.persisted(), self.record.get())
+        })
     }
 
     /// Abandons a restore that has exhausted its attempts, and returns the finding to report.

@@ -447,7 +447,8 @@ mod tests {
         for (replicas, objects, expected) in
             [(UP, Held, 31), (UP, Unknown, 29), (UP, Empty, 29), (DOWN, Held, 29), (GONE, Held, 29)]
         {
-            let mut memory = run_scenario(all, &[(5, UP, Held, None), (1, replicas, objects, None)]);
+            let mut memory =
+                run_scenario(all, &[(5, UP, Held, None), (1, replicas, objects, None)]);
             memory.record_export(8_000, point(31), 4);
             // A recovery does not change the verdict on that backup.
             memory.observe(9_000, ControllerObservation { replicas: UP, objects: Held });

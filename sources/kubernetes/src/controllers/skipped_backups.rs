@@ -72,7 +72,12 @@ mod tests {
             (29, 5, 29, &[][..]),
             (29, 5, 30, &["backup 30: incomplete"][..]),
             (31, 4, 31, &["backups 30 to 31: backup 31 lacks 1 object,"][..]),
-            (30, 3, 33, &["backup 30: backup 30 lacks 2 objects", "backups 31 to 33: incomplete"][..]),
+            (
+                30,
+                3,
+                33,
+                &["backup 30: backup 30 lacks 2 objects", "backups 31 to 33: incomplete"][..],
+            ),
         ] {
             let coverage = BackupCoverage {
                 point: Some((Sequence::new(point), objects)),

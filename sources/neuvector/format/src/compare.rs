@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::export::{CRD_DEFINED, LEARNED, cfg_type_of, parsed};
+use crate::resource_policy::MODE_FIELDS;
 use crate::volatile::{is_volatile_key, remove_volatile_fields};
 use crate::{Export, FieldDecryptor, endpoint, order};
 
@@ -78,7 +79,7 @@ pub fn configured_value(key: &str, text: &str, opener: &mut FieldDecryptor) -> V
     value
 }
 
-fn changes_after(
+pub(crate) fn changes_after(
     key: &str,
     texts: [&str; 2],
     opener: &mut FieldDecryptor,
@@ -165,7 +166,11 @@ impl<'e> ExportPair<'e> {
         }
         let (endpoint, name) = endpoint::split(key);
         let group = self.wanted.value(&format!("group/{name}"));
-        let is_of_resource = is_from_resource(self.wanted, key) || cfg_type_of(&is) == CRD_DEFINED;
+        let is_mode = |change: &NeuVectorFieldChange| MODE_FIELDS.contains(&change.field.as_str());
+        // A newer resource also sets the mode of its group's profiles.
+        let is_of_resource = is_from_resource(self.wanted, key)
+            || cfg_type_of(&is) == CRD_DEFINED
+            || found.is_some() && is_from_resource(self.found, key) && changes.iter().all(is_mode);
         let names = || changes.iter().map(|change| change.field.clone()).collect();
         match endpoint {
             _ if changes.is_empty() && (found.is_some() || is_list) => KeyComparison::Equal,
@@ -192,15 +197,6 @@ impl<'e> ExportPair<'e> {
         }
     }
 
-    /// Returns the network rules that the controller has learned since the backup. A full import
-    /// removes them but keeps their groups.
-    pub fn learned_since(self) -> impl Iterator<Item = &'e String> {
-        let rules = self.found.keys_with_prefix(order::NETWORK_RULES);
-        rules.filter(move |key| {
-            !self.wanted.pairs.contains_key(*key) && cfg_type_of(&self.found.value(key)) == LEARNED
-        })
-    }
-
     /// Returns the controller's additional keys that a full import removes.
     pub fn surplus(self) -> impl Iterator<Item = &'e String> {
         let keys = self.found.pairs.keys().filter(move |key| !self.wanted.pairs.contains_key(*key));
@@ -210,7 +206,7 @@ impl<'e> ExportPair<'e> {
 
 /// Removes entries contributed by custom resources. In a rule list, also removes learned rules,
 /// which are transient.
-fn remove_generated_entries(value: &mut Value, is_list: bool) {
+pub(crate) fn remove_generated_entries(value: &mut Value, is_list: bool) {
     let stays =
         |one: &Value| cfg_type_of(one) != CRD_DEFINED && !(is_list && cfg_type_of(one) == LEARNED);
     match value {
@@ -239,7 +235,7 @@ fn is_learned(key: &str, change: &NeuVectorFieldChange) -> bool {
 
 /// Returns whether a key that only `found` has survives a full import, because it is not purged or
 /// is recreated.
-fn survives_import(wanted: &Export, found: &Export, key: &str) -> bool {
+pub(crate) fn survives_import(wanted: &Export, found: &Export, key: &str) -> bool {
     let Some(of) = endpoint::of_key(key).filter(|of| wanted.header.has(of.section)) else {
         return true;
     };

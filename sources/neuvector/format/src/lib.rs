@@ -10,6 +10,7 @@ mod encrypted_field;
 pub mod endpoint;
 mod error;
 mod export;
+mod import_effects;
 mod order;
 mod partial_restore;
 mod public_fields;
@@ -30,6 +31,7 @@ pub use compare::{
 pub use encrypted_field::{EncryptedField, FieldDecryptError, FieldDecryptor, FieldEncryption};
 pub use error::{BYTES_MAX, NeuVectorFileError};
 pub use export::{Export, Header, VERSION_FILE};
+pub use import_effects::ImportSideEffect;
 pub use partial_restore::{InclusionReason, PartialRestore, PartialRestoreEntry};
 pub use public_fields::is_public_field;
 pub use resource_policy::ResourcePolicyDifference;

@@ -11,7 +11,7 @@ use crate::volatile::remove_volatile_fields;
 use crate::{Export, ExportPair, endpoint, order};
 
 /// The fields that hold the mode of a group, of its profiles or of admission control.
-const MODE_FIELDS: [&str; 4] = ["policy_mode", "profile_mode", "mode", "Mode"];
+pub(crate) const MODE_FIELDS: [&str; 4] = ["policy_mode", "profile_mode", "mode", "Mode"];
 
 /// A key that a custom resource manages, and that differs from the expected value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub struct ResourcePolicyDifference {
     pub fields: Vec<String>,
     /// Whether the controller enforces less than expected, for example Discover instead of Protect.
     pub is_weaker: bool,
+    /// Whether the resource took the key over after the expected export was made.
+    pub is_newer: bool,
 }
 
 impl<'e> ExportPair<'e> {
@@ -50,10 +52,21 @@ impl<'e> ExportPair<'e> {
             (is_weaker || was_managed && !changes.is_empty()).then(|| {
                 let fields = changes.into_iter().map(|change| change.field);
                 let fields = fields.filter(|field| !field.is_empty()).collect();
-                ResourcePolicyDifference { key: key.clone(), fields, is_weaker }
+                ResourcePolicyDifference {
+                    key: key.clone(),
+                    fields,
+                    is_weaker,
+                    is_newer: !was_managed,
+                }
             })
         };
         self.wanted.pairs.keys().filter_map(difference).collect()
+    }
+
+    /// Returns whether a custom resource that is newer than `wanted` manages the key. NeuVector
+    /// applies that resource again after every import.
+    pub fn is_taken_over(self, key: &str) -> bool {
+        is_from_resource(self.found, key) && !is_from_resource(self.wanted, key)
     }
 
     /// Returns NeuVector's names for the custom resources that only `found` has.

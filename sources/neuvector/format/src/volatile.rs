@@ -9,15 +9,18 @@ const WHOLE_VALUE: &[&str] = &[];
 /// Set when a controller starts and registers its webhooks.
 const WEBHOOK_STATE: &[&str] =
     &["nvDeployStatus", "ctrl_states.*.uri", "ctrl_states.*.nv_status_uri"];
+/// A controller renumbers built-in rules when it starts. Sensors refer to rules by name.
+const SENSOR_RULE_IDS: &[&str] = &["rule_list.*.id", "pre_rule_list.*.*.id"];
 
 /// Keys or folders of keys, with the paths of their volatile fields. The first matching row
 /// applies, and `*` matches any one component.
-const VOLATILE: [(&str, &[&str]); 15] = [
+const VOLATILE: [(&str, &[&str]); 17] = [
     ("admission_control/*/statistics", WHOLE_VALUE),
     ("admission_control/*/state", WEBHOOK_STATE),
     ("crd/*/crdcontent_count", WHOLE_VALUE),
     ("crd/default/state", WEBHOOK_STATE),
     ("crd", &["uid", "crd_hash", "updated_at"]),
+    ("dlp_rule", SENSOR_RULE_IDS),
     ("domain", &["labels"]),
     ("federation/clusters_status", WHOLE_VALUE),
     ("federation/ping_poll", WHOLE_VALUE),
@@ -37,6 +40,7 @@ const VOLATILE: [(&str, &[&str]); 15] = [
             "block_login_since",
         ],
     ),
+    ("waf_rule", SENSOR_RULE_IDS),
 ];
 
 /// Fields of a custom resource's rule that are reset whenever NeuVector reloads the resource.

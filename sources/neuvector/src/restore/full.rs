@@ -169,10 +169,16 @@ impl FullNeuVectorRestore<'_> {
                 (ImportOutcome::Failed(why), false) => why,
                 (ending, is_last) => match self.reach.try_login(RequiredAccess::Read).await? {
                     login_state @ ControllerLoginState::Open(_) => {
-                        let mut report = self
-                            .verify(&self.reach.login_and_export(login_state, export).await?.0)
-                            .await?;
-                        let unequal = report.count(ItemOutcome::NotEqual);
+                        let (found, _) = self.reach.login_and_export(login_state, export).await?;
+                        let mut report = self.verify(&found).await?;
+                        // Another import cannot correct a key that a newer custom resource sets.
+                        let side = ExportPair { wanted: export, found: &found };
+                        let may_be_corrected = |item: &&ItemReport| {
+                            let key = endpoint::key_of(&item.path).unwrap_or_default();
+                            item.outcome == ItemOutcome::NotEqual
+                                && !(found.pairs.contains_key(&key) && side.is_taken_over(&key))
+                        };
+                        let unequal = report.items.iter().filter(may_be_corrected).count();
                         if let ImportOutcome::Failed(why) = ending {
                             report.items.push(
                                 ServerPlanEntry::new("", "key", RestoreAction::Create, "")
@@ -350,7 +356,7 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
                 };
                 content(then) == content(since)
             };
-            lines.retain(|line| !is_as_then(line));
+            lines.retain(|line| line.action == RestoreAction::Overwrite || !is_as_then(line));
             self.objects.extend(lines);
             self.later = Some(later);
             Ok(())

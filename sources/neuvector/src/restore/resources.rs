@@ -150,6 +150,7 @@ impl NeuVectorResources<'_> {
         let line = |planned: point::restore::PlannedItemView<'_>| {
             let (action, reason) = match planned.action {
                 RestoreAction::Overwrite if is_compared => (planned.action, planned.reason),
+                RestoreAction::Overwrite if self.is_resumed => (planned.action, &*when),
                 action if action.writes() => (RestoreAction::Create, &*when),
                 action => (action, planned.reason),
             };

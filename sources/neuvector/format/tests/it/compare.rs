@@ -1,7 +1,8 @@
 //! Tests for comparing NeuVector configurations.
 
 use neuvector_format::{
-    Export, ExportPair, ExportValidation, FieldDecryptError, FieldDecryptor, KeyComparison,
+    Export, ExportPair, ExportValidation, FieldDecryptError, FieldDecryptor, ImportSideEffect,
+    KeyComparison,
 };
 use serde_json::{Value, json};
 
@@ -83,6 +84,68 @@ fn the_service_group_address_is_controller_managed() {
     assert!(matches!(likeness, KeyComparison::Own(_)), "{likeness:?}");
 }
 
+fn side_effects(wanted: &Export, found: &Export) -> Vec<(String, ImportSideEffect)> {
+    let all = ExportPair { wanted, found }.import_side_effects(&mut FieldDecryptor::default());
+    all.into_iter().map(|(key, effect)| (key.clone(), effect)).collect()
+}
+
+#[test]
+fn tolerated_data_that_an_import_discards_is_listed() {
+    use ImportSideEffect::{Reverted, SettingsRemoved, Unknown};
+    let reverted = |field: &str| Some(Reverted(vec![field.to_owned()]));
+    let profile = |process: Value| json!({"cfg_type": 1, "process": process});
+    let none = || Value::Null;
+    for (key, was, is, expected) in [
+        ("waf_group/nv.new", none(), json!({"sensors": [{"name": "a"}]}), Some(SettingsRemoved)),
+        ("dlp_group/nv.new", none(), json!({"status": true, "sensors": []}), None),
+        ("script/nv.new", none(), json!({"scripts": [{"name": "a"}]}), Some(SettingsRemoved)),
+        ("domain/new", none(), json!({"tags": ["PCI"]}), Some(SettingsRemoved)),
+        ("domain/new", none(), json!({"name": "new", "labels": {"a": "b"}}), None),
+        ("process_profile/nv.new", none(), profile(json!([{"cfg_type": 2}])), None),
+        ("future/key", none(), json!({}), Some(Unknown)),
+        (
+            "process_profile/nv.old",
+            profile(json!([])),
+            profile(json!([{"cfg_type": 1}])),
+            reverted("process"),
+        ),
+        (
+            "policy/default/rule/10001",
+            json!({"cfg_type": 1, "ports": "tcp/1"}),
+            json!({"cfg_type": 1, "ports": "tcp/1,tcp/2"}),
+            reverted("ports"),
+        ),
+        // A setting that the backed-up version lacks.
+        ("server/new", json!({"name": "a"}), json!({"name": "a", "tls": true}), reverted("tls")),
+    ] {
+        let (mut wanted, mut found) = (example(), example());
+        found.header.version = "v9.0.0".to_owned();
+        change(&mut found, "group/nv.new", |group| *group = json!({"cfg_type": 1}));
+        change(&mut wanted, key, |value| *value = was);
+        change(&mut found, key, |value| *value = is);
+        assert_eq!(ExportPair { wanted: &wanted, found: &found }.surplus().count(), 0, "{key}");
+        let expected = expected.map(|effect| (key.to_owned(), effect));
+        assert_eq!(side_effects(&wanted, &found), Vec::from_iter(expected), "{key}");
+    }
+}
+
+#[test]
+fn renumbered_sensor_rules_are_equal() {
+    for key in ["waf_rule/sensor.wafdfltnv", "dlp_rule/sensor.dlpdfltnv"] {
+        let export = |id: u64, pattern: &str| {
+            let (mut export, rule) = (example(), json!({"id": id, "patterns": [pattern]}));
+            let sensor = json!({"rule_list": {"a.b": rule}, "pre_rule_list": {"c": [rule]}});
+            change(&mut export, key, |value| *value = sensor);
+            export
+        };
+        for (pattern, is_equal) in [("x", true), ("y", false)] {
+            let comparison = ExportPair { wanted: &export(1, "x"), found: &export(2, pattern) }
+                .compare_key(key, &mut FieldDecryptor::default());
+            assert_eq!(comparison == KeyComparison::Equal, is_equal, "{key}: {comparison:?}");
+        }
+    }
+}
+
 #[test]
 fn a_full_import_keeps_learned_groups_and_other_sections() {
     let (mut wanted, mut found) = (example(), example());
@@ -99,9 +162,8 @@ fn a_full_import_keeps_learned_groups_and_other_sections() {
         ExportPair { wanted, found: &found }.surplus().cloned().collect::<Vec<_>>()
     };
     assert_eq!(surplus(&wanted), ["group/mine", "user/mine"]);
-    let learned: Vec<_> =
-        ExportPair { wanted: &wanted, found: &found }.learned_since().cloned().collect();
-    assert_eq!(learned, ["policy/default/rule/10001"]);
+    let learned = ("policy/default/rule/10001".to_owned(), ImportSideEffect::LearnedRuleRemoved);
+    assert_eq!(side_effects(&wanted, &found), [learned]);
     wanted.header.sections = vec!["policy".to_owned()];
     assert_eq!(surplus(&wanted), ["group/mine"]);
 }

@@ -129,8 +129,13 @@ impl FullNeuVectorRestore<'_> {
 
     async fn verify_resource_policy(&self, report: &mut TargetReport) -> Result<(), RestoreError> {
         let mut differences = self.resource_differences().await?;
-        let may_reload = self.lines.iter().any(|line| line.action.writes());
-        if may_reload && differences.iter().any(|difference| difference.is_weaker) {
+        let writes = |lines: &[ServerPlanEntry]| lines.iter().any(|line| line.action.writes());
+        let may_be_corrected = |difference: &ResourcePolicyDifference| match writes(&self.lines) {
+            // The import has already applied newer resources, of which it had no record.
+            true => !difference.is_newer,
+            false => difference.is_newer && writes(&self.objects),
+        };
+        if differences.iter().any(|of| of.is_weaker && may_be_corrected(of)) {
             // After an import, NeuVector takes a group's mode from the imported record of the
             // resource, which can be out of date. It updates the record, so a reload corrects that.
             self.reload_custom_resources().await?;
@@ -139,7 +144,7 @@ impl FullNeuVectorRestore<'_> {
         let is_resource = resources::wanted_later();
         let has_resources = self.past.point.manifest().items.iter().any(|item| is_resource(item));
         let mut kept = Vec::new();
-        for ResourcePolicyDifference { key, fields, is_weaker } in differences {
+        for ResourcePolicyDifference { key, fields, is_weaker, .. } in differences {
             let (outcome, cause) = match (is_weaker, has_resources) {
                 (true, _) => (
                     ItemOutcome::NotEqual,

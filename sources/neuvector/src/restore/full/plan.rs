@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use neuvector_format::{
-    ApiKeyStatus, Export, ExportPair, FieldDecryptError, KeyComparison, endpoint, has_password,
+    ApiKeyStatus, Export, ExportPair, FieldDecryptError, ImportSideEffect, KeyComparison, endpoint,
+    has_password,
 };
 use point::restore::{ConflictPolicy, RestoreAction, RestoreError, TargetReport};
 use proto_types::Code;
@@ -95,8 +96,13 @@ pub(in super::super) async fn plan<'p>(
         }
         policy => policy,
     };
-    let keys = key_lines(&past, &found, resource_policy);
-    warnings.extend(newer_resources_warning(&past.backup.export, &found));
+    let mut keys = key_lines(&past, &found, resource_policy);
+    let imports = keys.iter().any(needs_import)
+        || matches!(found, LiveControllerState::State(_)) && reach.is_import_interrupted().await?;
+    if imports {
+        add_side_effects(&mut keys, &past, &found);
+    }
+    warnings.extend(comparison_warnings(&past.backup.export, &found));
     if keys
         .iter()
         .any(|line| line.action == RestoreAction::Skip && line.reason != lines::SET_BY_RESOURCE)
@@ -109,7 +115,7 @@ pub(in super::super) async fn plan<'p>(
             "pass --include '**' to restore all missing keys without removing any",
         ));
     }
-    if keys.iter().any(needs_import) {
+    if imports {
         warnings.extend(import_warnings(&past.backup.export, &found));
     }
     lines.extend(keys);
@@ -288,17 +294,34 @@ fn needs_import(line: &ServerPlanEntry) -> bool {
     !matches!(line.action, RestoreAction::Unchanged | RestoreAction::Skip)
 }
 
-fn newer_resources_warning(wanted: &Export, found: &LiveControllerState) -> Option<String> {
+/// Warns about controllers that could not be compared, and about newer custom resources.
+fn comparison_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> {
     let (LiveControllerState::Empty(found) | LiveControllerState::State(found)) = found else {
-        return None;
+        return vec![
+            "nothing was compared, because no controller is ready or has had a first login; the \
+             plan assumes that they are empty, and the restore stops if they are not. If they are \
+             still starting or loading their volume, wait and run this command again"
+                .to_owned(),
+        ];
     };
-    let names: Vec<&str> = ExportPair { wanted, found }.newer_resources().collect();
-    (!names.is_empty()).then(|| {
-        format!(
+    let (side, mut warnings) = (ExportPair { wanted, found }, Vec::new());
+    let names: Vec<&str> = side.newer_resources().collect();
+    if !names.is_empty() {
+        warnings.push(format!(
             "custom resources that are not in the backup stay in effect: {}",
             first_names(&names)
-        )
-    })
+        ));
+    }
+    let weakened = side.resource_differences().into_iter().filter(|of| of.is_newer && of.is_weaker);
+    let weakened: Vec<String> = weakened.map(|of| of.key).collect();
+    if !weakened.is_empty() {
+        warnings.push(format!(
+            "a newer custom resource sets a weaker mode than the backup for {}. An import cannot \
+             override it, so the restore fails unless that resource is corrected or deleted",
+            first_names(&weakened)
+        ));
+    }
+    warnings
 }
 
 fn key_lines(
@@ -321,15 +344,20 @@ fn key_lines(
     };
     let (side, mut opener) = (ExportPair { wanted, found: live }, past.opener.borrow_mut());
     let of_resources: BTreeMap<_, _> =
-        side.resource_differences().into_iter().map(|of| (of.key, of.fields)).collect();
+        side.resource_differences().into_iter().map(|of| (of.key.clone(), of)).collect();
     let resource_action = match found {
         LiveControllerState::State(_) => ServerPlanEntry::by_policy(resource_policy),
         _ => in_the_way,
     };
     let line = |key: &String| match (of_resources.get(key), side.compare_key(key, &mut opener)) {
-        (Some(fields), KeyComparison::Equal | KeyComparison::Own(_)) => {
-            let differs = KeyComparison::Differs(fields.clone());
-            let line = lines::key_line(key, wanted, &differs, resource_action);
+        (Some(difference), KeyComparison::Equal | KeyComparison::Own(_)) => {
+            let differs = KeyComparison::Differs(difference.fields.clone());
+            let action = match resource_action {
+                // The newer resource would override the imported value.
+                RestoreAction::Overwrite if difference.is_newer => RestoreAction::Skip,
+                action => action,
+            };
+            let line = lines::key_line(key, wanted, &differs, action);
             ServerPlanEntry { reason: lines::SET_BY_RESOURCE.to_owned(), ..line }
         }
         (_, comparison) => lines::key_line(key, wanted, &comparison, in_the_way),
@@ -342,17 +370,48 @@ fn key_lines(
             "not in the backup; will be removed",
         )
     };
-    let mut lines: Vec<ServerPlanEntry> =
-        wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect();
-    if lines.iter().any(needs_import) {
-        let reason = "learned after the backup; will be removed, and its groups keep their mode";
-        lines.extend(
-            side.learned_since().map(|key| {
-                ServerPlanEntry::new(&endpoint::path_of(key), "key", in_the_way, reason)
-            }),
-        );
+    wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect()
+}
+
+/// Adds the changes that an import makes to keys that are no reason to import.
+fn add_side_effects(
+    lines: &mut Vec<ServerPlanEntry>,
+    past: &NeuVectorRestoreInput<'_>,
+    found: &LiveControllerState,
+) {
+    let (live, action) = match found {
+        LiveControllerState::State(live) => {
+            (live, ServerPlanEntry::by_policy(past.request.on_conflict))
+        }
+        LiveControllerState::Empty(live) => (live, RestoreAction::Overwrite),
+        LiveControllerState::Away | LiveControllerState::Unseen => return,
+    };
+    let side = ExportPair { wanted: &past.backup.export, found: live };
+    let effects = side.import_side_effects(&mut past.opener.borrow_mut());
+    let line = |(key, effect): (&String, ImportSideEffect)| {
+        let (reason, changes) = match effect {
+            ImportSideEffect::Reverted(fields) => {
+                ("learned or set after the backup; will be reverted", fields)
+            }
+            ImportSideEffect::LearnedRuleRemoved => (
+                "learned after the backup; will be removed, and its groups keep their mode",
+                Vec::new(),
+            ),
+            ImportSideEffect::SettingsRemoved => ("not in the backup; will be removed", Vec::new()),
+            ImportSideEffect::Unknown => ("not in the backup; may be removed", Vec::new()),
+        };
+        let line = ServerPlanEntry::new(&endpoint::path_of(key), "key", action, reason);
+        (line.path.clone(), ServerPlanEntry { changes, ..line })
+    };
+    let mut effects: BTreeMap<String, ServerPlanEntry> = effects.into_iter().map(line).collect();
+    for line in lines.iter_mut() {
+        if let Some(effect) = effects.remove(&line.path)
+            && !needs_import(line)
+        {
+            *line = ServerPlanEntry { bytes: line.bytes, ..effect };
+        }
     }
-    lines
+    lines.extend(effects.into_values());
 }
 
 fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> {
