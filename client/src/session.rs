@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use jiff::tz::TimeZone;
 use point::point_store::SharedStore;
+use point::external_keys::ExternalKeys;
+use vault_format::vault::SealKey;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::renewal;
@@ -44,6 +46,7 @@ pub struct Session {
     used: Arc<Mutex<Option<ActiveCredentials>>>,
     bucket: Option<Arc<BucketReader>>,
     undo_directory: Option<PathBuf>,
+    external_keys: ExternalKeys,
 }
 
 impl Session {
@@ -59,6 +62,7 @@ impl Session {
             used: Arc::default(),
             bucket: None,
             undo_directory: None,
+            external_keys: ExternalKeys::default(),
         }
     }
 
@@ -73,6 +77,18 @@ impl Session {
     #[must_use]
     pub fn with_undo_directory(self, directory: PathBuf) -> Self {
         Self { undo_directory: Some(directory), ..self }
+    }
+
+    /// Decrypts the snapshots of auto-unsealed Vaults with `seal` when the session compares, shows,
+    /// verifies or restores backups.
+    #[must_use]
+    pub fn with_vault_seal(mut self, seal: Arc<dyn SealKey>) -> Self {
+        self.external_keys.insert(seal);
+        self
+    }
+
+    pub(crate) const fn external_keys(&self) -> &ExternalKeys {
+        &self.external_keys
     }
 
     /// Returns the directory of the undo journals, if there is one.

@@ -16,6 +16,8 @@ use zeroize::Zeroizing;
 
 use self::field_managers::ChangeAttribution;
 
+use crate::external_keys::ExternalKeys;
+
 /// Maximum lines per change, unless full output is requested.
 const LINES_MAX: usize = 40;
 const CONTEXT_LINES: usize = 2;
@@ -153,9 +155,16 @@ pub struct DiffContext {
     pub root: Option<Item>,
     /// The files listed in [`DiffRenderer::beside`] that exist.
     pub files: Vec<(&'static str, ItemPlaintext)>,
+    /// The keys that the user supplied in addition to those in the backup.
+    pub external_keys: ExternalKeys,
 }
 
 impl DiffContext {
+    /// Creates a context without files.
+    pub fn new(root: Option<&Item>, external_keys: &ExternalKeys) -> Self {
+        Self { root: root.cloned(), files: Vec::new(), external_keys: external_keys.clone() }
+    }
+
     pub fn file(&self, name: &str) -> Option<&[u8]> {
         self.files.iter().find(|(of, _)| *of == name).map(|(_, content)| &content[..])
     }

@@ -11,6 +11,7 @@ pub mod drill;
 pub mod encrypt;
 pub mod escape;
 pub mod export;
+pub mod external_keys;
 pub mod files;
 pub mod findings;
 pub mod git_ignore;

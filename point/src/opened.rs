@@ -20,6 +20,7 @@ use proto_types::{
 };
 use zeroize::Zeroizing;
 
+use crate::external_keys::ExternalKeys;
 use crate::files::{HomeError, load_kek, load_recovery_secret};
 use crate::personal_access::PersonalAccess;
 use crate::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
@@ -158,6 +159,7 @@ pub struct OpenedPoint {
     lost: Vec<String>,
     withheld: Vec<String>,
     personal: Option<Arc<PersonalAccess>>,
+    external_keys: ExternalKeys,
 }
 
 impl OpenedPoint {
@@ -274,6 +276,7 @@ impl OpenedPoint {
             lost: Vec::new(),
             withheld: Vec::new(),
             personal,
+            external_keys: ExternalKeys::default(),
         };
         opened.drop_withheld_items();
         opened.drop_lost_items().await?;
@@ -441,6 +444,16 @@ impl OpenedPoint {
     /// Returns the store from which the backup is read.
     pub fn store(&self) -> &SharedStore {
         &self.store
+    }
+    /// Returns the keys that the user supplied for the data of the backup's sources.
+    pub const fn external_keys(&self) -> &ExternalKeys {
+        &self.external_keys
+    }
+    /// Supplies keys for the data of the backup's sources.
+    #[must_use]
+    pub fn with_external_keys(mut self, keys: ExternalKeys) -> Self {
+        self.external_keys = keys;
+        self
     }
     pub const fn env(&self) -> &Env {
         &self.env

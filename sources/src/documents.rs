@@ -62,7 +62,7 @@ pub async fn read(
         if indexes.is_empty() {
             continue;
         }
-        let mut context = DiffContext { root: root.cloned(), files: Vec::new() };
+        let mut context = DiffContext::new(root, backup.external_keys());
         let mut failure = None;
         for (name, item) in renderer.context_files.iter().filter_map(|it| Some((*it, sibling(it)?)))
         {

@@ -15,6 +15,7 @@ use point::history::ItemChangeKind;
 use super::bucket_args::BucketArgs;
 use super::item_args::{DiffOutputArgs, ItemArgs};
 use super::key_args::SeveralKeyArgs;
+use super::vault::SealArgs;
 use crate::context::Context;
 use crate::output::count;
 use crate::selector::SelectorArgs;
@@ -60,9 +61,12 @@ pub struct ChangesArgs {
     lines: DiffOutputArgs,
     #[command(flatten)]
     keys: SeveralKeyArgs,
+    #[command(flatten, next_help_heading = "Vault auto-unseal")]
+    seal: SealArgs,
 }
 
 pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()> {
+    let context = &arguments.seal.apply_to(context, true)?;
     let since = context.parse_time("--since", &arguments.since, TimeArgumentUsage::Since)?;
     let until = arguments.until.as_ref();
     let until = until

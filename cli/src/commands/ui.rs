@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use ui::{UiOptions, UiServer};
 
 use super::key_args::{SeveralKeyArgs, personal_key};
+use super::vault::SealArgs;
 use crate::context::Context;
 use crate::signals;
 
@@ -36,6 +37,8 @@ pub struct UiArgs {
     kubeconfig: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Keys")]
     keys: SeveralKeyArgs,
+    #[command(flatten, next_help_heading = "Vault auto-unseal")]
+    seal: SealArgs,
 }
 
 /// Prints the server's messages immediately and unwrapped, in every output format.
@@ -53,6 +56,8 @@ impl Observer for TerminalMessages {
 }
 
 pub(crate) async fn run(arguments: UiArgs, context: &Context) -> Result<()> {
+    // `VAULT_ADDR` and `VAULT_TOKEN` describe the target of a restore.
+    let context = &arguments.seal.apply_to(context, false)?;
     Config::load(&context.session.operator_dir()?)?;
     if arguments.kubeconfig.is_some() {
         client::restore::list_contexts(arguments.kubeconfig.clone())?;

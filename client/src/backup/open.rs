@@ -345,9 +345,15 @@ impl LocatedPoint {
         self.unlock(key, session).await
     }
 
+    /// Decrypts the backup, and attaches the session's external keys.
+    async fn unlock(&mut self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+        let opened = self.decrypt_manifest(key, session).await?;
+        Ok(opened.with_external_keys(session.external_keys().clone()))
+    }
+
     /// Decrypts the backup. A KEK that is newer than the backup works through the latest backup,
     /// whose key bundle contains the earlier KEKs.
-    async fn unlock(&mut self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+    async fn decrypt_manifest(&mut self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
         let grant = match key.opener() {
             DecryptionKey::Personal(access) => Some(self.load_grant(access, session).await?),
             _ => None,

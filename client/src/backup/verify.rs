@@ -148,9 +148,27 @@ async fn verify_located(
     if !keys.is_empty() {
         let opened = found.open_with_any(keys, session).await?;
         inspect::verify_opened(&opened, &mut report, progress).await?;
+        verify_vault_snapshots(&opened, session).await?;
     }
     let PointView { point, proved, .. } = PointView::from(store.point());
     Ok(VerifyView { point, decrypted: !keys.is_empty(), proved, report })
+}
+
+/// Decrypts the snapshots of auto-unsealed Vaults, if the session has a seal key.
+async fn verify_vault_snapshots(opened: &point::OpenedPoint, session: &Session) -> Result<()> {
+    let id = backup_id(opened.info());
+    let decrypted = source_vault::verify_with_seal(opened).await;
+    match decrypted.map_err(|error| Error::new(error.code, format!("{id}: {}", error.message)))? {
+        None => {}
+        Some(0) => session.observer().warn(&format!(
+            "the seal key was not used: {id} has no snapshot of an auto-unsealed Vault"
+        )),
+        Some(snapshots) => session.observer().note(&format!(
+            "{id}: the seal key decrypts {}",
+            proto_types::count(snapshots, "Vault snapshot")
+        )),
+    }
+    Ok(())
 }
 
 /// Adds the lost items to the error for a damaged file. Their names need a key.

@@ -321,8 +321,9 @@ async fn run(
     let mut fetched = fetch(jobs).await?.into_iter();
     let (mut works, mut places) = (Vec::new(), Vec::new());
     for job in jobs {
-        let mut beside =
-            job.roots.map(|root| DiffContext { root: root.cloned(), files: Vec::new() });
+        let mut beside = [0, 1].map(|side| {
+            DiffContext::new(job.roots[side], job.sides[side].reader.through.external_keys())
+        });
         let mut lacking = None;
         for ((side, name, _), content) in job.beside.iter().zip(&mut fetched) {
             match content {

@@ -1,5 +1,5 @@
 //! Field-level diff of a Vault secret or configuration item between the snapshots of two backups.
-//! Never shows the values of secrets. Performs no I/O.
+//! Never shows the values of secrets. Only the seal key, if there is one, performs I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use point::diff::{
 };
 use serde_json::value::RawValue;
 use source_http::{KEYS, SnapshotOrigin, file_of};
-use vault_format::vault::{ConfigItem, KvSecret, config_changes, field_changes};
+use vault_format::vault::{ConfigItem, KvSecret, SealKey, config_changes, field_changes};
 use vault_format::{Product, Snapshot};
 
 use super::key_file::KeyFile;
@@ -67,12 +67,20 @@ pub(super) fn contents<'p>(
         .find_map(|name| beside.file(name))
         .ok_or("the snapshot is not backed up")?;
     let keys = beside.file(KEYS).and_then(|bytes| serde_json::from_slice::<KeyFile>(bytes).ok());
-    let keys = keys.ok_or("the unseal keys are not backed up")?.keys("the backup");
     let folder = beside.root.as_ref().and_then(SnapshotOrigin::of).and_then(|origin| origin.folder);
     let outline =
         Snapshot::check(Arc::new(bytes.to_vec())).and_then(|of| of.vault(folder.as_deref()));
-    let opened = outline.map_err(|flaw| flaw.to_string())?.open(&keys);
-    let opened = opened.map_err(|error| error.to_string())?;
+    let outline = outline.map_err(|flaw| flaw.to_string())?;
+    let is_shamir = outline.seal.is_shamir();
+    if is_shamir && keys.is_none() {
+        return Err("the unseal keys are not backed up".to_owned());
+    }
+    let mut keys = keys.unwrap_or_default().keys("the backup");
+    keys.seal = beside.external_keys.get::<Arc<dyn SealKey>>().cloned();
+    let opened = outline.open(&keys).map_err(|error| match is_shamir {
+        true => error.to_string(),
+        false => format!("{error}; {}", error.remedy()),
+    })?;
     Ok((opened.secrets(paths).map_err(|flaw| flaw.to_string())?, opened.catalog.config_items))
 }
 

@@ -1,4 +1,4 @@
-//! Prepares the secrets and configuration items of a Vault snapshot for display. Performs no I/O.
+//! Prepares the secrets and configuration items of a Vault snapshot for display.
 
 use point::diff::DiffContext;
 use point::document::{DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay};

@@ -36,3 +36,4 @@ pub use key_file::{KeyFileError, read_keys};
 pub use rbac::rbac_objects;
 pub use records::{RestorableVersion, version_to_restore};
 pub use seal::SealAccess;
+pub use validation::verify_with_seal;

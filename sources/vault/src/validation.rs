@@ -1,16 +1,22 @@
-//! Validates a backed-up Vault in a drill: the keys in the backup must decrypt its snapshot.
+//! Checks that a backed-up Vault snapshot decrypts, in a drill or when a backup is verified.
 
+use std::sync::Arc;
+
+use point::OpenedPoint;
 use point::source::{ValidationError, ValidationInput, ValidationResult};
 use proto_types::{Code, DrillDepth};
 use source_http::{BackedUpSource, KEYS, blocking};
-use vault_format::vault::VaultDecryptError;
+use vault_format::vault::{SealKey, UnsealKeySet, VaultDecryptError, VaultOutline};
 
 use super::config::VaultConfig;
 use super::key_file::KeyFile;
 
-pub(super) async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
+/// Returns the snapshot and keys of a source, or `None` if the source is not a Vault.
+async fn read_source(
+    input: &ValidationInput<'_>,
+) -> Result<Option<(VaultOutline, UnsealKeySet)>, ValidationError> {
     let Some(source) = BackedUpSource::for_drill(input, |origin| !origin.vault.is_empty()) else {
-        return Ok(DrillDepth::Validate);
+        return Ok(None);
     };
     let snapshot = source.drill_snapshot(input.spool).await?;
     let outline = snapshot.vault(source.origin.folder.as_deref());
@@ -18,7 +24,35 @@ pub(super) async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
     let file = source.file(KEYS).await?;
     let file: KeyFile =
         file.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-    let mut keys = file.keys("the backup");
+    Ok(Some((outline, file.keys("the backup"))))
+}
+
+/// Decrypts the snapshots of auto-unsealed Vaults in a backup with the seal key that the user
+/// supplied. Returns their number, or `None` if there is no seal key.
+pub async fn verify_with_seal(point: &OpenedPoint) -> Result<Option<u64>, ValidationError> {
+    let Some(seal) = point.external_keys().get::<Arc<dyn SealKey>>().cloned() else {
+        return Ok(None);
+    };
+    let (spool, mut decrypted) = (std::env::temp_dir(), 0);
+    for proof in &point.manifest().proofs {
+        let input = ValidationInput { point, source: &proof.source, config: None, spool: &spool };
+        let Some((outline, mut keys)) = read_source(&input).await? else { continue };
+        if outline.seal.is_shamir() {
+            continue;
+        }
+        keys.seal = Some(seal.clone());
+        blocking(move || outline.open(&keys).map(drop)).await.map_err(|error| {
+            ValidationError::new(error.code(), format!("{error}; {}", error.remedy()))
+        })?;
+        decrypted += 1;
+    }
+    Ok(Some(decrypted))
+}
+
+pub(super) async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
+    let Some((outline, mut keys)) = read_source(input).await? else {
+        return Ok(DrillDepth::Validate);
+    };
     if !outline.seal.is_shamir() {
         let config = input.config.and_then(|config| config.settings::<VaultConfig>());
         let Some(seal) = config.and_then(|config| config.seal.as_ref()) else {

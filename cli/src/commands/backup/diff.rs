@@ -13,6 +13,7 @@ use super::inspect::{description_suffix, shown_path};
 use crate::commands::bucket_args::BucketArgs;
 use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs};
 use crate::commands::key_args::SeveralKeyArgs;
+use crate::commands::vault::SealArgs;
 use crate::context::Context;
 use crate::views::diff::indented_diff;
 
@@ -40,9 +41,12 @@ pub struct DiffArgs {
     lines: DiffOutputArgs,
     #[command(flatten)]
     keys: SeveralKeyArgs,
+    #[command(flatten, next_help_heading = "Vault auto-unseal")]
+    seal: SealArgs,
 }
 
 pub(super) async fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
+    let context = &arguments.seal.apply_to(context, true)?;
     let labels = arguments.labels.parse()?;
     let context = &context.reading(arguments.bucket.url()).await?;
     let keys = arguments.keys.read(context)?;

@@ -13,6 +13,7 @@ use proto_types::ByteCount;
 use crate::commands::bucket_args::{bucket_url, conflicts_with_file};
 use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs};
 use crate::commands::key_args::KeyArgs;
+use crate::commands::vault::SealArgs;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::views::diff::indented_diff;
@@ -46,9 +47,12 @@ pub struct HistoryArgs {
     lines: DiffOutputArgs,
     #[command(flatten)]
     key: KeyArgs,
+    #[command(flatten, next_help_heading = "Vault auto-unseal")]
+    seal: SealArgs,
 }
 
 pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()> {
+    let context = &arguments.seal.apply_to(context, true)?;
     let labels = arguments.labels.parse()?;
     let url = arguments.from.iter().find_map(|from| bucket_url(from));
     if url.is_some() && arguments.from.len() > 1 {
@@ -69,7 +73,14 @@ pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()
         lines: arguments.lines.options(),
         key_args: arguments.key.to_args(),
     };
-    let view = backup::history(&context.session, &request, key).await?;
+    let mut view = backup::history(&context.session, &request, key).await?;
+    if let Some((flag, value)) = arguments.seal.flag() {
+        let states = view.items.iter_mut().flat_map(|item| &mut item.states);
+        let commands = states.filter_map(|state| state.command.as_mut());
+        for command in commands.filter(|command| command.split(' ').any(|it| it == "--to-vault")) {
+            command.push_str(&format!(" {flag} {}", client::shell::quoted(&value)));
+        }
+    }
     context.screen.show(&view, describe)?;
     context.require_complete_catalog(&[view.cluster.as_str()])
 }

@@ -11,6 +11,7 @@ use proto_types::{ByteCount, Code};
 use super::inspect::BackupSelectionArgs;
 use crate::commands::bucket_args::conflicts_with_file;
 use crate::commands::key_args::SeveralKeyArgs;
+use crate::commands::vault::SealArgs;
 use crate::context::Context;
 use crate::output::{TextTable, count};
 use crate::selector::SelectorArgs;
@@ -36,9 +37,12 @@ pub struct VerifyArgs {
     selector: SelectorArgs,
     #[command(flatten)]
     keys: SeveralKeyArgs,
+    #[command(flatten, next_help_heading = "Vault auto-unseal")]
+    seal: SealArgs,
 }
 
 pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
+    let context = &arguments.seal.apply_to(context, true)?;
     let selector = arguments.selector.parse()?;
     let is_many = arguments.all || !selector.is_empty();
     if is_many && arguments.which.export_file().is_some() {
@@ -48,7 +52,11 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
         error.and_remedy("to verify several clusters, pass --all or -l SELECTOR")
     })?;
     let context = &context.reading(arguments.which.bucket()).await?;
-    let keys = arguments.keys.read_optional()?;
+    // A seal key is of no use without a key to the backup.
+    let keys = match arguments.seal.flag() {
+        Some(_) => arguments.keys.read(context)?,
+        None => arguments.keys.read_optional()?,
+    };
     let Some(location) = location else {
         verify_clusters(&selector, &keys, context).await?;
         return context.require_complete_catalog(&[]);

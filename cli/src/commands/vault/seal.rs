@@ -8,12 +8,14 @@ use client::{Error, Result};
 use source_vault::SealAccess;
 use vault_format::vault::SealKey;
 
-/// Access to the seal key, shared by the `vault` commands and `restore`.
+use crate::context::Context;
+
+/// Access to the seal key, shared by all commands that decrypt a Vault snapshot.
 #[derive(Debug, Args)]
 #[group(id = "seal", multiple = false)]
 pub(crate) struct SealArgs {
-    /// Vault server config (HCL or JSON) with the `seal "transit"` stanza that decrypts the
-    /// snapshot
+    /// Vault server config (HCL or JSON) with the `seal "transit"` stanza that decrypts Vault
+    /// snapshots
     #[arg(long, value_name = "FILE")]
     seal_config: Option<PathBuf>,
     /// File with the key of OpenBao's static seal
@@ -25,6 +27,24 @@ pub(crate) struct SealArgs {
 }
 
 impl SealArgs {
+    /// Returns a context whose session decrypts the Vault snapshots in backups with the seal key.
+    pub(crate) fn apply_to(&self, context: &Context, uses_client_variables: bool) -> Result<Context> {
+        let mut context = context.clone();
+        if let Some(seal) = self.load(uses_client_variables)? {
+            context.session = context.session.with_vault_seal(seal);
+        }
+        Ok(context)
+    }
+
+    /// Returns the flag that was passed, and its value.
+    pub(crate) fn flag(&self) -> Option<(&'static str, String)> {
+        let text = |file: &PathBuf| file.display().to_string();
+        let config = self.seal_config.as_ref().map(|file| ("--seal-config", text(file)));
+        config
+            .or(self.seal_key.as_ref().map(|file| ("--seal-key", text(file))))
+            .or(self.seal_command.clone().map(|line| ("--seal-command", line)))
+    }
+
     /// Returns the seal key, if a flag was passed. `uses_client_variables` is whether `VAULT_ADDR`
     /// and `VAULT_TOKEN` may describe the transit Vault.
     pub(crate) fn load(&self, uses_client_variables: bool) -> Result<Option<Arc<dyn SealKey>>> {

@@ -8,7 +8,7 @@ use source_http::{
     BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, Token, refusal,
 };
 use source_kubernetes::{ApiFailure, KubeApi};
-use vault_format::vault::{UnsealKeySet, VaultOutline};
+use vault_format::vault::{SealKey, UnsealKeySet, VaultOutline};
 
 use super::super::api::{VaultEndpoints, VaultSealStatus};
 use super::super::cluster::VaultKubernetesAccess;
@@ -86,6 +86,9 @@ impl VaultConnection {
             root_of(of_unsealer.as_ref()),
             of_binding,
         ];
+        // The session's seal key is for all backups, including those that have unseal keys.
+        let seal = share.point.external_keys().get::<std::sync::Arc<dyn SealKey>>();
+        keys.seal = seal.filter(|_| keys.shares.is_empty()).cloned();
         keys.extend(vault.keys.clone());
         keys.extend(of_unsealer.clone().unwrap_or_default());
         Ok(Self {
