@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
 use point::escape;
 use point::source::{SettingsFingerprint, SourceTable};
 use proto::input_file::{self, InputLimit};
@@ -172,7 +172,7 @@ async fn run_command(
         .map_err(|error| failed(&error))?;
     if let Some(mut input) = child.stdin.take() {
         // If the command exits without reading, its status is the better diagnosis.
-        let _ = input.write_all(value.kms_ciphertext()).await;
+        let _ = input.write_all(&command_input(&seal.kind, value.kms_ciphertext())).await;
     }
     let mut output = Zeroizing::new(Vec::with_capacity(2 * OUTPUT_BYTES_MAX));
     if let Some(printed) = child.stdout.take() {
@@ -184,11 +184,56 @@ async fn run_command(
     match child.wait().await.map_err(|error| failed(&error))? {
         status if !status.success() => Err(failed(&status)),
         _ if output.is_empty() => Err(failed(&"it printed nothing")),
-        _ => {
-            // A random key, a JSON array and a checksum list are not valid base64.
-            let mut text = output.clone();
-            text.retain(|byte| !byte.is_ascii_whitespace());
-            Ok(BASE64_STANDARD.decode(&*text).map_or(output, Zeroizing::new))
+        _ => Ok(decode_output(output)),
+    }
+}
+
+/// Returns the raw bytes that the KMS encrypted. Older Azure Key Vault seals store them as
+/// unpadded base64url.
+fn command_input(kind: &str, stored: &[u8]) -> Vec<u8> {
+    let decoded = BASE64_URL_SAFE_NO_PAD.decode(stored).ok();
+    decoded.filter(|_| kind == "azurekeyvault").unwrap_or_else(|| stored.to_vec())
+}
+
+/// Decodes base64 or base64url, with or without padding. Other output is the plaintext itself: a
+/// random key, a JSON array and a checksum list are not valid in either encoding.
+fn decode_output(output: Plaintext) -> Plaintext {
+    let mut text = output.clone();
+    text.retain(|byte| !byte.is_ascii_whitespace());
+    while text.last() == Some(&b'=') {
+        text.pop();
+    }
+    let decoded = BASE64_STANDARD_NO_PAD.decode(&*text);
+    decoded.or_else(|_| BASE64_URL_SAFE_NO_PAD.decode(&*text)).map_or(output, Zeroizing::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::prelude::BASE64_URL_SAFE;
+
+    use super::*;
+
+    /// Encodes to characters that differ between base64 and base64url.
+    const KEY: [u8; 32] = [0xfb; 32];
+
+    #[test]
+    fn vault_seal_command_output_is_decoded_from_every_base64() {
+        let decoded = |output: &[u8]| decode_output(Zeroizing::new(output.to_vec())).to_vec();
+        for engine in
+            [BASE64_STANDARD, BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE, BASE64_URL_SAFE_NO_PAD]
+        {
+            assert_eq!(decoded(format!("{}\n", engine.encode(KEY)).as_bytes()), KEY);
         }
+        for raw in [&KEY[..], &b"[\"a2V5\"]"[..], &b"00ff  meta.json\n"[..]] {
+            assert_eq!(decoded(raw), raw);
+        }
+    }
+
+    #[test]
+    fn vault_seal_command_receives_raw_azure_keys() {
+        let text = BASE64_URL_SAFE_NO_PAD.encode(KEY);
+        assert_eq!(command_input("azurekeyvault", text.as_bytes()), KEY);
+        assert_eq!(command_input("azurekeyvault", &KEY), KEY);
+        assert_eq!(command_input("ocikms", text.as_bytes()), text.as_bytes());
     }
 }
