@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
-use point::point_store::SharedStore;
 use point::external_keys::ExternalKeys;
-use vault_format::vault::SealKey;
+use point::point_store::SharedStore;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::renewal;
 use proto::tls::{TlsFiles, TlsMaterial};
+use vault_format::vault::SealKey;
 
 use crate::bucket_reader::BucketReader;
 use crate::{Client, Config, Error, Observer, ReadLeases, Result, port_forward};

@@ -9,6 +9,7 @@ mod kv;
 mod nodes;
 mod preflight;
 mod private_file;
+mod seal_version;
 mod secrets;
 mod state;
 

@@ -9,11 +9,12 @@ use tests::cli::CliOutput;
 use tests::ports::Port;
 use tests::process::Process;
 use tests::vault::{Vault, VaultClusterOptions, synthetic};
-use tests::wait::until;
+use tests::wait::{until, until_true};
 use tests::{Cli, peers, web};
 
 use crate::vault::backup::{
-    assert_findings, back_up, back_up_complete, enroll_agent, item, restore, show, table, text,
+    assert_findings, back_up, back_up_complete, enroll_agent, item, restore, run_with_kek, show,
+    table, text,
 };
 
 /// Runs `strongroom vault` in `directory`. `line` is split at spaces, and `more` is not.
@@ -36,7 +37,9 @@ async fn save_snapshot(vault: &Vault) -> std::path::PathBuf {
 #[tokio::test]
 async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     let test = "vault_seal_transit_decrypts_files_backups_and_restores";
-    let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
+    let Some(mut service) = Vault::start(test, VaultClusterOptions::default()).await else {
+        return;
+    };
     service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
     for key in ["unseal", "other"] {
         service.call("POST", &format!("transit/keys/{key}"), json!({})).await;
@@ -51,7 +54,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     };
     let more = stanza("unseal", &format!("token = {token:?}"));
     let options = VaultClusterOptions { more, ..VaultClusterOptions::default() };
-    let vault = Vault::start(test, options).await.expect("it started once");
+    let mut vault = Vault::start(test, options).await.expect("it started once");
     let directory = save_snapshot(&vault).await;
     let run = async |line: &str, env: &[(&str, &str)]| run(&directory, line, &[], env).await;
 
@@ -89,6 +92,9 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     let config = vault.file("seal.conf", &stanza("unseal", &token_file));
     let source = format!("{}seal_config = {config:?}\n", table(&vault).await);
     let (_fleet, agent) = enroll_agent(&source).await;
+    let policy =
+        |verb: &str| json!({"policy": format!("path \"a\" {{ capabilities = [{verb:?}] }}")});
+    vault.call("POST", "sys/policies/acl/shop", policy("read")).await;
     let point = back_up_complete(&agent).await;
     assert_ne!(item(&show(&agent, point).await, "secret/first"), Value::Null);
     vault.call("DELETE", "secret/metadata/first", Value::Null).await;
@@ -103,12 +109,59 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     restore(&agent, point, &secret).await.success();
     assert_eq!(vault.get("secret/first").await["is"], "there");
 
+    // The next snapshot's checksums use version 2 of the seal key, and its root key version 1.
+    service.call("POST", "transit/keys/unseal/rotate", json!({})).await;
+    vault.call("POST", "sys/policies/acl/shop", policy("sudo")).await;
+    let later = back_up_complete(&agent).await;
+    let [old, new] = [point, later].map(|number| format!("{}@{number}", agent.cluster));
+    let (seal, cluster) = (["--seal-config", text(&config)], agent.cluster.to_string());
+    for command in [
+        format!("backup diff {old} {new}"),
+        format!("backup history sys/policies/acl/shop --cluster {cluster}"),
+        format!("changes {cluster}"),
+    ] {
+        let words: Vec<&str> = command.split(' ').collect();
+        let without = run_with_kek(&agent, &words).await.success().stdout;
+        assert!(without.contains("--seal-config") && !without.contains("sudo"), "{without}");
+        let shown = run_with_kek(&agent, &[&words[..], &seal[..]].concat()).await.success().stdout;
+        assert!(shown.contains("sudo"), "{shown}");
+    }
+
+    // Vault encrypts its root key with version 2 when it restarts, so version 1 can be retired.
+    vault.kill(0);
+    vault.start_node(0).await;
+    until_true("the root key uses version 2", async || {
+        save_snapshot(&vault).await;
+        let verified = run("verify backup.snap --seal-config node-0.hcl", &[]).await;
+        verified.success().json()["seal"]["key_id"] == "v2"
+    })
+    .await;
+    let oldest = |version: u64| json!({"min_decryption_version": version});
+    service.call("POST", "transit/keys/unseal/config", oldest(2)).await;
+    let overwrite = ["--to-vault", "--on-conflict", "overwrite", seal[0], seal[1]];
+    let verify = ["backup", "verify", new.as_str(), seal[0], seal[1]];
+    let unchecked = restore(&agent, later, &overwrite[..3]).await;
+    unchecked.assert_refused("an unchecked version", Code::KeyMissing, &["v1", "v2"]);
+    let retired = restore(&agent, later, &overwrite).await;
+    retired.assert_refused("a retired version", Code::WrongKey, &[]);
+    run_with_kek(&agent, &verify).await.assert_refused("verify", Code::WrongKey, &[]);
+    service.call("POST", "transit/keys/unseal/config", oldest(1)).await;
+    run_with_kek(&agent, &verify).await.success();
+    restore(&agent, later, &overwrite).await.success();
+    vault.kill(0);
+    vault.start_node(0).await;
+    assert_eq!(vault.get("secret/first").await["is"], "there");
+
     vault.file("seal.conf", &stanza("unseal", "token = \"expired\""));
     let (_, proof) = back_up(&agent).await;
     assert!(proof.starts_with("unproved"), "{proof}");
     assert_findings(&agent, &["vault-seal-failed"]).await;
     let full = restore(&agent, point, &["--to-vault", "--seal-config", text(&config)]).await;
     full.assert_refused("a full restore", Code::PermissionDenied, &[]);
+
+    service.kill(0);
+    let unsaved = restore(&agent, later, &overwrite[..3]).await;
+    unsaved.assert_refused("the seal is down", Code::Unavailable, &["safety snapshot", "unseal"]);
 }
 
 #[tokio::test]

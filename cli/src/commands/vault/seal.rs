@@ -28,7 +28,11 @@ pub(crate) struct SealArgs {
 
 impl SealArgs {
     /// Returns a context whose session decrypts the Vault snapshots in backups with the seal key.
-    pub(crate) fn apply_to(&self, context: &Context, uses_client_variables: bool) -> Result<Context> {
+    pub(crate) fn apply_to(
+        &self,
+        context: &Context,
+        uses_client_variables: bool,
+    ) -> Result<Context> {
         let mut context = context.clone();
         if let Some(seal) = self.load(uses_client_variables)? {
             context.session = context.session.with_vault_seal(seal);

@@ -135,7 +135,8 @@ pub(super) async fn check_target(
     let active = SnapshotRetryPolicy::retry_briefly(async |_| reach.nodes.active().await).await?;
     reach.require_known_token(&active.server).await?;
     let (token, may_update) = find_restore_token(reach, &active.server, is_same).await?;
-    let (outline, leader) = snapshot(reach, &token).await?;
+    let (outline, leader) =
+        snapshot(reach, &token).await.map_err(|error| safety_snapshot_error(error, first))?;
     // The current state is saved as it is, even if it is damaged.
     let now = InspectedSnapshot::of(outline.clone(), reach)
         .await
@@ -173,6 +174,34 @@ pub(super) async fn check_target(
     }
     let read_timeout = read_timeout(&leader, &token).await;
     Ok(ServingVault { now, token, is_same: identity, changes_keys, paths, read_timeout })
+}
+
+/// Describes a failure to take a snapshot of the live Vault, as distinct from a damaged backup.
+fn safety_snapshot_error(error: SnapshotAttemptError, node: &VaultNode) -> RestoreError {
+    let message = |cause: &dyn std::fmt::Display| {
+        format!(
+            "cannot take a safety snapshot of the live Vault: {cause}. The backup is not affected, \
+             and was not restored"
+        )
+    };
+    if let SnapshotAttemptError::Spoilt(detail) = &error
+        && !node.standing.is_shamir()
+    {
+        let cause = format!(
+            "Vault did not complete it, which happens when its auto-unseal key service is \
+             unavailable ({})",
+            detail.trim_start_matches("the snapshot is truncated: ")
+        );
+        let remedy = "check the Vault log, and that Vault can reach the transit server or KMS in \
+             its `seal` stanza with valid credentials; then run the same command again";
+        return refusal(error.code(), message(&cause), remedy);
+    }
+    match RestoreError::from(error) {
+        RestoreError::Target { code, remedy, source } => {
+            RestoreError::Target { code, remedy, source: message(&source).into() }
+        }
+        other => other,
+    }
 }
 
 fn missing_permissions_error(path: &str) -> RestoreError {

@@ -136,6 +136,13 @@ impl VaultOutline {
         &self.snapshot
     }
 
+    /// Returns the ID of the seal key that encrypted the checksums. It is newer than the root
+    /// key's if the seal key was rotated after Vault last started.
+    pub fn checksums_key_id(&self) -> Option<String> {
+        let sealed = self.snapshot.archive.sealed_sums.as_deref()?;
+        SealWrappedValue::decode(sealed).ok()?.key_id().map(str::to_owned)
+    }
+
     /// Returns the generation, abbreviated for display.
     pub fn short_generation(&self) -> &str {
         &self.generation[..12]

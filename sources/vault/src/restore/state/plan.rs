@@ -13,7 +13,7 @@ use crate::api::VaultNode;
 use crate::key_file::KeyFile;
 use crate::restore::connection::VaultConnection;
 use crate::restore::preflight::{self, InspectedSnapshot, ServingVault};
-use crate::restore::{VaultTarget, comparison};
+use crate::restore::{VaultTarget, comparison, seal_version};
 
 pub(in super::super) async fn plan<'p>(
     vault: &'p VaultTarget,
@@ -246,7 +246,15 @@ impl FullVaultRestore<'_> {
         let audit = self.past.audit_files().filter(|_| !is_same).map(|files| {
             format!("Vault will not start unless its nodes can write audit logs to {files}")
         });
-        self.warnings = seal.into_iter().chain(audit).collect();
+        // A seal key that the user passed has already decrypted the root key.
+        let version = match self.reach.keys.seal {
+            Some(_) => None,
+            None => {
+                let live = serving.map(|serving| &serving.now.outline);
+                seal_version::check(outline, live, self.line.action.writes())?
+            }
+        };
+        self.warnings = seal.into_iter().chain(version).chain(audit).collect();
         self.line.changes = [differing, keys, doubt].into_iter().flatten().collect();
         Ok(())
     }
