@@ -192,7 +192,7 @@ impl<'a> RestoreContext<'a> {
         let connection = session.last_connection().filter(|_| self.has_coordinators());
         let audit =
             RestoreAudit::new(session, connection, store.point(), &self.request.targets, mode);
-        // Set once the plan has been shown, so that every later error reports what was written.
+        // Set once the plan has been shown, so that every later error reports the writes.
         let mut log: Option<WriteLog> = None;
         let mut undo: Option<UndoCommand> = None;
         let steps = async {

@@ -59,6 +59,7 @@ const COMMANDS: &[&str] = &[
     "status -o wide",
     "task list",
     "task show TASK",
+    "undo --list",
     "vault get FIXTURES/VAULT/one-term.snap secret/app/db --keys FIXTURES/VAULT/shares-1.json",
     "vault list FIXTURES/VAULT/one-term.snap --keys FIXTURES/VAULT/shares-1.json",
 ];
@@ -139,6 +140,10 @@ async fn populate(fleet: &BootstrappedFleet) -> (EnrolledAgent, String) {
     }
     let export = directory.join("harbour.srx");
     fleet.json(0, &["backup", "export", "harbour@3", "--out", text(&export)]).await;
+
+    let (kek, restored) = (directory.join("harbour/state/kek.key"), directory.join("restored"));
+    let restore = ["restore", "harbour@3", "--source", "files", "--kek", text(&kek), "--to"];
+    fleet.json(0, &[&restore[..], &[text(&restored)]].concat()).await;
 
     let key = directory.join("keys/recovery.key");
     fleet.json(0, &["access", "init", "--recovery-key", text(&key)]).await;

@@ -1,5 +1,5 @@
 //! A user rolls back a namespace while others keep changing it. The previews must predict the result,
-//! and the restore must not go beyond what the user reviewed.
+//! and the restore must not go beyond the reviewed plan.
 
 use proto_types::Code;
 use serde_json::{Value, json};

@@ -31,7 +31,7 @@ struct RestoreJobPage<'a> {
     previewed: Option<&'a TargetSummary>,
     /// The number of items that the preview expects to fail.
     predicted_failures: u64,
-    /// A sentence that states what a failed preview or restore changed.
+    /// A sentence about the changes that a failed preview or restore made.
     changes_before_failure: String,
     activity: ActivitySnapshot,
     rows: &'a [ItemRow<'a>],
@@ -140,7 +140,7 @@ fn summary_rows(summary: &RestoreSummary, is_confirmed: bool) -> Vec<ItemRow<'_>
     rows
 }
 
-/// States what a preview or a restore changed before it failed.
+/// Describes the changes that a preview or a restore made before it failed.
 fn changes_before_failure(error: &Error, is_confirmed: bool) -> String {
     match error.writes() {
         Some(writes) if !writes.is_empty() => format!(
