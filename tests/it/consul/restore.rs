@@ -2,13 +2,66 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::Cli;
 use tests::consul::{Consul, GOSSIP_KEY};
+use tests::{Agent, Cli};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
     restore, run_with_kek, show, text,
 };
+
+/// Changes one object of each type, checks the plan of a full restore, and runs it.
+async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, point: u64) {
+    let overwrite = ["--to-consul", "--on-conflict", "overwrite"];
+    let preview = async || {
+        restore(agent, point, &[&overwrite[..], &["--dry-run"]].concat()).await.success().json()
+    };
+    let paths = |list: &Value, field: &str, wanted: Value| -> Vec<String> {
+        let items = list.as_array().into_iter().flatten().filter(|item| item[field] == wanted);
+        items.map(|item| item["path"].as_str().expect("a path").to_owned()).collect()
+    };
+    let untouched = preview().await;
+    assert_eq!(paths(&untouched["plan"], "action", json!("unchanged")), ["consul.snap"], "{untouched}");
+
+    let token = consul.call("PUT", "acl/token", "{}").await;
+    let service = r#"{"Node": "db", "Address": "127.0.0.1", "Service": {"Service": "sql"}}"#;
+    for (method, path, body) in [
+        ("PUT", "kv/newer", "1"),
+        ("PUT", "kv/other", "changed"),
+        ("PUT", "acl/policy", r#"{"Name": "newer"}"#),
+        ("PUT", "acl/role", r#"{"Name": "newer"}"#),
+        ("PUT", "acl/token/00000000-0000-0000-0000-000000000002", r#"{"Description": "changed"}"#),
+        ("PUT", "config", r#"{"Kind": "service-defaults", "Name": "sql"}"#),
+        ("PUT", "catalog/register", service),
+        ("POST", "query", r#"{"Name": "near", "Service": {"Service": "sql"}}"#),
+        ("POST", "connect/intentions", r#"{"SourceName": "a", "DestinationName": "b", "Action": "deny"}"#),
+    ] {
+        consul.call(method, path, body).await;
+    }
+    let accessor = format!("acl/token/{}", token["AccessorID"].as_str().expect("an accessor"));
+    let deleted = [
+        "acl/policy/newer",
+        "acl/role/newer",
+        accessor.as_str(),
+        "config/service-defaults/sql",
+        "intention/a/b",
+        "kv/newer",
+        "node/db",
+        "prepared-query/near",
+        "service/db/sql",
+    ];
+    let plan = preview().await;
+    assert_eq!(paths(&plan["extras"], "delete", json!(true)), deleted, "{plan}");
+    assert_eq!(
+        paths(&plan["plan"], "action", json!("overwrite")),
+        ["consul.snap", "acl/token/00000000-0000-0000-0000-000000000002", "kv/other"]
+    );
+    assert!(!plan.to_string().contains(token["SecretID"].as_str().expect("a secret")));
+
+    restore(agent, point, &overwrite).await.success();
+    let restored = preview().await;
+    assert_eq!(paths(&restored["plan"], "action", json!("unchanged")), ["consul.snap"], "{restored}");
+}
 
 #[tokio::test]
 async fn consul_restores_partially_fully_and_with_consul_cli() {
@@ -45,6 +98,8 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
     let keys: Value =
         serde_json::from_slice(&std::fs::read(out.join("keys.json")).expect("keys")).expect("JSON");
     assert_eq!(keys, json!({"acl_bootstrap_token": consul.root, "gossip_keys": [GOSSIP_KEY]}));
+
+    assert_full_plan_lists_every_change(&consul, &agent, point).await;
 
     consul.call("DELETE", "kv/app?recurse", "").await;
     for key in ["app/binary", "other"] {

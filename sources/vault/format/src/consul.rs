@@ -38,14 +38,14 @@ pub struct ConsulCatalog {
     pub has_services: bool,
 }
 
-fn field<'v>(record: &'v Value, name: &str) -> Option<&'v Value> {
+pub(crate) fn field<'v>(record: &'v Value, name: &str) -> Option<&'v Value> {
     let mut fields = record.as_map()?.iter();
     fields.find(|(key, _)| key.as_slice() == Some(name.as_bytes())).map(|(_, value)| value)
 }
 
 /// Returns a string field as bytes. Consul uses the old MessagePack format, in which strings need
 /// not be UTF-8.
-fn bytes<'v>(record: &'v Value, name: &str) -> &'v [u8] {
+pub(crate) fn bytes<'v>(record: &'v Value, name: &str) -> &'v [u8] {
     field(record, name).and_then(Value::as_slice).unwrap_or_default()
 }
 

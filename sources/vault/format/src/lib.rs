@@ -8,6 +8,7 @@
 mod archive;
 mod chunker;
 pub mod consul;
+mod consul_objects;
 mod core_entries;
 mod error;
 mod records;

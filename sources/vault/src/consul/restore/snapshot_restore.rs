@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use http::Method;
 use point::restore::{
-    ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError, RestoreRun,
+    ExtraItem, ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError, RestoreRun,
     RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 use proto_types::Code;
@@ -18,15 +18,22 @@ use source_http::{
 use vault_format::consul::ConsulCatalog;
 use vault_format::{ArchiveError, ContentFingerprint, Product, Snapshot};
 
-use super::super::keys::path_of;
+use super::super::keys::{FOLDER, path_of};
 use super::super::{snapshot, source};
 use super::guards::{VAULT_LOCK, vault_prefix};
 use super::{ConsulConnection, KIND, forbidden};
 
-/// A snapshot with the fingerprints of its keys.
+const SNAPSHOT_FILE: &str = "consul.snap";
+const ONLY_IN_BACKUP: &str = "only in the backup";
+const DIFFERS: &str = "differs";
+const NOT_IN_BACKUP: &str = "not in the backup";
+
+/// A snapshot with the fingerprints of its keys and other objects.
 struct IndexedConsulSnapshot {
     snapshot: Snapshot,
     marks: BTreeMap<Vec<u8>, ContentFingerprint>,
+    /// The number of KV entries.
+    keys: u64,
     /// The snapshot's ACL bootstrap token.
     token: Option<Token>,
     catalog: ConsulCatalog,
@@ -45,19 +52,22 @@ impl IndexedConsulSnapshot {
                 }
             })?;
             let catalog = snapshot.consul_catalog()?;
-            Ok(Self { snapshot, marks, token, catalog, running_vault })
+            let keys = marks.len() as u64;
+            let objects = snapshot.consul_objects()?;
+            marks.extend(objects.into_iter().map(|(path, mark)| (path.into_bytes(), mark)));
+            Ok(Self { snapshot, marks, keys, token, catalog, running_vault })
         })
         .await
     }
 
-    /// Returns the keys that differ in `now`, each with a description of the difference.
+    /// Returns the paths that differ in `now`, each with a description of the difference.
     fn differing(&self, now: &Self) -> Vec<(String, &'static str)> {
         let own = self.marks.iter().filter_map(|(path, mark)| match now.marks.get(path) {
-            None => Some((path, "only in the backup")),
-            Some(other) => (other != mark).then_some((path, "differs")),
+            None => Some((path, ONLY_IN_BACKUP)),
+            Some(other) => (other != mark).then_some((path, DIFFERS)),
         });
         let more = now.marks.keys().filter(|path| !self.marks.contains_key(*path));
-        let all = own.chain(more.map(|path| (path, "not in the backup")));
+        let all = own.chain(more.map(|path| (path, NOT_IN_BACKUP)));
         all.map(|(path, how)| (String::from_utf8_lossy(path).into_owned(), how)).collect()
     }
 }
@@ -68,6 +78,10 @@ pub(super) struct ConsulSnapshotRestore<'p> {
     past: IndexedConsulSnapshot,
     before: IndexedConsulSnapshot,
     line: ServerPlanEntry,
+    /// The objects that the snapshot creates or changes.
+    objects: Vec<ServerPlanEntry>,
+    /// The objects that exist only in the live Consul.
+    extras: Vec<ExtraItem>,
 }
 
 async fn take_live_snapshot(
@@ -95,20 +109,44 @@ pub(super) async fn plan(
         before => before?,
     };
     // New servers have other node IDs, but no data to lose.
-    if !before.marks.is_empty() || before.catalog.has_services {
+    if before.keys > 0 || before.catalog.has_services {
         let (backed_up, live) = (&past.catalog.node_ids, &before.catalog.node_ids);
         consul.overrides.require_same_cluster(consul.server.address(), backed_up, live)?;
     }
     consul.overrides.require_no_vault(before.running_vault.as_deref())?;
-    let action = ServerPlanEntry::by_policy(share.request.on_conflict);
-    let mut line =
-        ServerPlanEntry::new("consul.snap", "snapshot", action, "Consul has existing data");
+    let differing = past.differing(&before);
+    let (action, reason) = match differing.is_empty() {
+        true => (RestoreAction::Unchanged, ""),
+        false => {
+            (ServerPlanEntry::by_policy(share.request.on_conflict), "Consul has existing data")
+        }
+    };
+    let mut line = ServerPlanEntry::new(SNAPSHOT_FILE, "snapshot", action, reason);
     line.bytes = past.snapshot.archive.meta.size;
-    line.changes.push(format!("{} of the keys", past.differing(&before).len()));
+    let keys = differing.iter().filter(|(path, _)| path.starts_with(FOLDER)).count();
+    for (number, noun) in [(keys, "keys"), (differing.len() - keys, "other objects")] {
+        if number > 0 {
+            line.changes.push(format!("{number} of the {noun}"));
+        }
+    }
     if before.token != past.token {
         line.changes.push("bootstrap token".to_owned());
     }
-    Ok(ConsulSnapshotRestore { share, consul, past, before, line })
+    let is_replaced = action != RestoreAction::Skip;
+    let (mut objects, mut extras) = (Vec::new(), Vec::new());
+    for (path, how) in differing {
+        let kind = if path.starts_with(FOLDER) { "key" } else { "object" };
+        match how {
+            NOT_IN_BACKUP => {
+                extras.push(ExtraItem { path, is_deleted: is_replaced, reason: how.to_owned() });
+            }
+            ONLY_IN_BACKUP if is_replaced => {
+                objects.push(ServerPlanEntry::new(&path, kind, RestoreAction::Create, how));
+            }
+            _ => objects.push(ServerPlanEntry::new(&path, kind, action, how)),
+        }
+    }
+    Ok(ConsulSnapshotRestore { share, consul, past, before, line, objects, extras })
 }
 
 impl TargetRestore for ConsulSnapshotRestore<'_> {
@@ -121,7 +159,11 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
     }
 
     fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
-        Box::new(std::iter::once(self.line.planned()))
+        Box::new(std::iter::once(&self.line).chain(&self.objects).map(ServerPlanEntry::planned))
+    }
+
+    fn extras(&self) -> Vec<ExtraItem> {
+        self.extras.clone()
     }
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
@@ -202,8 +244,16 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                 .or(self.consul.token.as_ref());
             match take_live_snapshot(&self.consul, token).await {
                 Ok(now) => {
-                    report.compared = self.past.marks.len() as u64;
-                    for (path, how) in self.past.differing(&now) {
+                    report.compared = self.past.keys;
+                    let extras = self.extras.iter().map(|extra| extra.path.clone());
+                    let deleted: Vec<String> =
+                        extras.filter(|path| !now.marks.contains_key(path.as_bytes())).collect();
+                    if !deleted.is_empty() {
+                        report.details.insert("deleted".to_owned(), deleted.into());
+                    }
+                    // Consul's agents and its leader update the other objects at any time.
+                    let differing = self.past.differing(&now).into_iter();
+                    for (path, how) in differing.filter(|(path, _)| path.starts_with(FOLDER)) {
                         report.items.push(
                             ServerPlanEntry::new(&path, "key", RestoreAction::Overwrite, "")
                                 .report_with(ItemOutcome::NotEqual, how),
