@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use point::escape::plain;
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use vault_format::{Product, Snapshot, SnapshotBytes};
 use zeroize::Zeroizing;
 
-use super::active_node::ActiveNodeRetry;
+use super::active_node::{ActiveNodeRetry, TimeoutBudget};
 use super::{Spool, blocking, tls_trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -243,8 +243,8 @@ impl ServerClient {
         Ok(Self { client, base, endpoint, product, active_node: None })
     }
 
-    /// Returns a client that repeats requests that a standby node behind the same address turns
-    /// away.
+    /// Returns a client that repeats requests that a load balancer routes to a node other than the
+    /// active one.
     pub fn for_active_node(self) -> Self {
         Self { active_node: Some(Arc::default()), ..self }
     }
@@ -272,6 +272,7 @@ impl ServerClient {
         let (headers, wait_limit) = (HeaderMap::new(), RESPONSE_TIMEOUT);
         let request = ServerRequest {
             server: self,
+            is_repeatable: method == Method::GET || method == "LIST",
             method,
             url,
             headers,
@@ -351,6 +352,7 @@ pub struct ServerRequest<'s> {
     headers: HeaderMap,
     body: Option<Body>,
     form: Option<Form>,
+    is_repeatable: bool,
     wait_limit: Duration,
 }
 
@@ -366,6 +368,17 @@ impl ServerRequest<'_> {
 
     pub fn json(self, body: &impl Serialize) -> Self {
         self.bytes(serde_json::to_vec(body).unwrap_or_default())
+    }
+
+    /// Marks a write as safe to repeat even if it may have had an effect.
+    pub fn repeatable(self) -> Self {
+        Self { is_repeatable: true, ..self }
+    }
+
+    /// Closes the connection afterward, so that a load balancer that picks a node for each
+    /// connection can route the next request to another node.
+    pub fn closing_connection(self) -> Self {
+        self.header("connection", "close")
     }
 
     /// Sets a short timeout.
@@ -400,22 +413,31 @@ impl ServerRequest<'_> {
         }
     }
 
-    /// Sends the request, and repeats it if it is meant for the active node and a standby node may
-    /// have turned it away. A streamed body is sent only once.
+    /// Sends the request, and repeats it if it is meant for the active node and may have reached
+    /// another node. A streamed body is sent only once.
     async fn dispatch(self, wait_limit: Option<Duration>) -> reqwest::Result<Response> {
-        let (server, method) = (self.server, self.method.clone());
+        let (server, method, is_repeatable) =
+            (self.server, self.method.clone(), self.is_repeatable);
         let mut request = self.into_builder();
         if let Some(wait_limit) = wait_limit {
             request = request.timeout(wait_limit);
         }
-        let mut attempt = 0;
+        let (mut attempt, mut timeouts) = (0, TimeoutBudget::default());
         while let Some((retry, copy)) = server.active_node.as_ref().zip(request.try_clone()) {
             attempt += 1;
-            let response = copy.send().await?;
-            let Some(delay) = retry.delay(&method, response.status(), attempt) else {
-                return Ok(response);
-            };
+            let began = Instant::now();
+            let response = copy.send().await;
+            timeouts.record(began);
+            let status = response.as_ref().ok().map(Response::status);
+            let after_outage = ActiveNodeRetry::outage_delay(status, attempt)
+                .filter(|_| is_repeatable && !timeouts.is_spent());
+            let after_standby = status.and_then(|status| retry.delay(&method, status, attempt));
+            let Some(delay) = after_standby.or(after_outage) else { return response };
             drop(response);
+            if attempt == 1 {
+                // A load balancer may have tied the connection to the wrong node.
+                request = request.header("connection", "close");
+            }
             tokio::time::sleep(delay).await;
         }
         request.send().await
@@ -503,6 +525,7 @@ impl ServerRequest<'_> {
                 headers: self.headers.clone(),
                 body: Some(Body::wrap_stream(chunks)),
                 form: None,
+                is_repeatable: false,
                 wait_limit: UPLOAD_TIMEOUT,
             };
             let response = request.send().await?;

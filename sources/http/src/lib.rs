@@ -16,6 +16,7 @@ mod tls;
 mod tls_pinning;
 mod tls_trust;
 
+pub use active_node::TimeoutBudget;
 pub use backup::{BackedUpSource, fit, write_safety_file};
 pub use file::open_file;
 pub use http_client::{

@@ -1,15 +1,19 @@
 //! Vault API calls shared by backup and restore: seal status, leader discovery and token
 //! capabilities.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::Method;
+use proto_types::Code;
 use proto_types::env::{Random, SystemRandom};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use source_http::{ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, Token};
+use source_http::{
+    ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, TimeoutBudget, Token,
+};
 use vault_format::Product;
 
 use super::cluster::VaultKubernetesAccess;
@@ -163,18 +167,35 @@ impl VaultEndpoints {
         self.first(async |endpoint| self.connect(endpoint).await?.require_unsealed()).await
     }
 
+    /// Returns the first successful result of `ask`. Asks each endpoint repeatedly, because a load
+    /// balancer may route to a node that is sealed, uninitialized or unreachable.
     async fn first<T>(
         &self,
-        ask: impl AsyncFn(&ServerEndpoint) -> Result<T, SnapshotAttemptError>,
+        mut ask: impl AsyncFnMut(&ServerEndpoint) -> Result<T, SnapshotAttemptError>,
     ) -> Result<T, SnapshotAttemptError> {
         let (mut miss, count) = (None, self.endpoints.len());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % count.max(1);
-        for endpoint in self.endpoints.iter().cycle().skip(turn).take(count) {
-            match ask(endpoint).await {
-                Ok(found) => return Ok(found),
+        let mut endpoints: Vec<&ServerEndpoint> = self.endpoints.iter().collect();
+        endpoints.rotate_left(turn);
+        let mut timeouts = TimeoutBudget::default();
+        for _ in 0..CONNECTION_ATTEMPTS_MAX {
+            for endpoint in std::mem::take(&mut endpoints) {
+                let began = Instant::now();
+                let error = match ask(endpoint).await {
+                    Ok(found) => return Ok(found),
+                    Err(error) => error,
+                };
+                timeouts.record(began);
+                if error.code() == Code::Unavailable {
+                    endpoints.push(endpoint);
+                }
                 // Prefer the error from a node that responded.
-                Err(SnapshotAttemptError::Server(_)) if miss.is_some() => {}
-                Err(other) => miss = Some(other),
+                if miss.is_none() || !matches!(error, SnapshotAttemptError::Server(_)) {
+                    miss = Some(error);
+                }
+            }
+            if timeouts.is_spent() {
+                break;
             }
         }
         Err(miss
@@ -184,6 +205,7 @@ impl VaultEndpoints {
     /// Finds the node that reports itself as the leader. Standby nodes do not forward snapshot
     /// requests.
     pub(super) async fn active(&self) -> Result<ActiveVaultNode, SnapshotAttemptError> {
+        let mut followed = BTreeSet::new();
         self.first(async |endpoint| {
             let node = self.ask_leader(endpoint).await?;
             if node.leader_status.is_self {
@@ -196,10 +218,11 @@ impl VaultEndpoints {
                     endpoint.address
                 )));
             }
-            let named =
-                self.addresses_of(&leader_status, endpoint).into_iter().map(|at| endpoint.at(&at));
-            for other in named.chain(std::iter::repeat_n(endpoint.clone(), CONNECTION_ATTEMPTS_MAX))
-            {
+            for address in self.addresses_of(&leader_status, endpoint) {
+                let other = endpoint.at(&address);
+                if !followed.insert(address) {
+                    continue;
+                }
                 if let Some(active) =
                     self.ask_leader(&other).await.ok().filter(|of| of.leader_status.is_self)
                 {
@@ -226,13 +249,17 @@ impl VaultEndpoints {
                 format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
             return Err(SnapshotAttemptError::Never(super::issues::BACKEND, words));
         }
-        let mut leader_status = VaultLeaderStatus::default();
-        for _ in 0..LEADER_REQUESTS_MAX {
-            leader_status = server.probe("sys/leader").await?.json()?;
-            if leader_status.is_self {
+        let (mut answer, mut timeouts) =
+            (leader_status_of(&server).await, TimeoutBudget::default());
+        for _ in 1..LEADER_REQUESTS_MAX {
+            if answer.as_ref().is_ok_and(|status| status.is_self) || timeouts.is_spent() {
                 break;
             }
+            let began = Instant::now();
+            answer = leader_status_of(&server).await.or(answer);
+            timeouts.record(began);
         }
+        let leader_status = answer?;
         let (server, cluster_id) = (server.for_active_node(), standing.cluster_id);
         Ok(ActiveVaultNode { server, cluster_id, leader_status })
     }
@@ -260,18 +287,30 @@ impl VaultEndpoints {
     }
 }
 
+async fn leader_status_of(server: &ServerClient) -> Result<VaultLeaderStatus, ServerError> {
+    server.probe("sys/leader").await?.json()
+}
+
 impl ActiveVaultNode {
-    /// Returns whether the node has been the leader without interruption since it was found.
+    /// Returns whether the node has been the leader without interruption since it was found. Fails
+    /// if no response shows either result.
     pub(super) async fn is_still_leader(&self) -> Result<bool, ServerError> {
+        let mut names_same_leader = false;
         for _ in 0..CONNECTION_ATTEMPTS_MAX * LEADER_REQUESTS_MAX {
-            let now: VaultLeaderStatus = self.server.probe("sys/leader").await?.json()?;
-            // A response from a standby behind the same address is inconclusive if it names the
-            // same leader.
-            if now.is_self || now.leader_address != self.leader_status.leader_address {
-                return Ok(now.is_self && now.active_time == self.leader_status.active_time);
+            let request = self.server.request(Method::GET, "sys/leader", None);
+            let now: VaultLeaderStatus =
+                request.short_timeout().closing_connection().send().await?.json()?;
+            // Another node behind the same address may be cut off, or name an earlier leader.
+            if now.is_self {
+                return Ok(now.active_time == self.leader_status.active_time);
             }
+            names_same_leader = now.leader_address == self.leader_status.leader_address;
         }
-        Ok(false)
+        if !names_same_leader {
+            return Ok(false);
+        }
+        let address = self.server.address().to_owned();
+        Err(ServerError::Silent { address, why: "only standby nodes respond".to_owned() })
     }
 }
 
@@ -289,8 +328,8 @@ pub(super) async fn has_capabilities<const N: usize>(
     wanted: [(&str, &str); N],
 ) -> Option<[bool; N]> {
     let paths = json!({ "paths": wanted.map(|(_, path)| path).as_slice() });
-    let answer: Value =
-        server.post("sys/capabilities-self", Some(token), &paths).await.ok()?.json().ok()?;
+    let request = server.request(Method::POST, "sys/capabilities-self", Some(token));
+    let answer: Value = request.json(&paths).repeatable().send().await.ok()?.json().ok()?;
     Some(wanted.map(|(capability, path)| {
         let mut has = answer["data"][path].as_array().into_iter().flatten();
         has.any(|has| has == "root" || has == capability)
@@ -320,7 +359,9 @@ impl<'a> Canary<'a> {
     }
 
     fn request(&self, method: Method) -> source_http::ServerRequest<'_> {
-        self.server.request(method, &format!("cubbyhole/{}", self.name), Some(self.token))
+        self.server
+            .request(method, &format!("cubbyhole/{}", self.name), Some(self.token))
+            .repeatable()
     }
 
     /// Returns whether the canary is missing, its token is no longer valid, or Vault is sealed.

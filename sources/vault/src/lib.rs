@@ -18,6 +18,7 @@ pub mod finding_kinds;
 mod issues;
 mod key_file;
 mod login;
+mod login_backoff;
 mod rbac;
 mod records;
 pub mod restore;

@@ -1,12 +1,15 @@
 //! The agent's credentials for Vault: a static token, or a login by Kubernetes auth or AppRole.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use point::source::{SettingsFingerprint, SourceIssue, SourceTable};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use source_http::{ServerClient, SnapshotAttemptError, Token, read_token};
+
+use super::api::ActiveVaultNode;
+use super::login_backoff::LoginBackoff;
 
 const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 const EXPIRY_WARNING_SECONDS: u64 = 7 * 24 * 3600;
@@ -49,8 +52,11 @@ impl VaultLogin {
     /// Logs in and returns a new token. The credential is read each time, because it may rotate.
     pub(super) async fn log_in(
         &self,
-        server: &ServerClient,
+        active: &ActiveVaultNode,
+        state_dir: &Path,
     ) -> Result<Token, SnapshotAttemptError> {
+        // Vault's user lockout does not apply to Kubernetes auth.
+        let (path, mut backoff) = (self.path(), None);
         let body = match self {
             Self::Kubernetes { role, jwt_file, .. } => {
                 let jwt =
@@ -59,22 +65,41 @@ impl VaultLogin {
             }
             Self::AppRole { role_id, secret_id_file, .. } => {
                 let secret_id = secret_id_file.as_deref().map(read_token).transpose()?;
+                let role = [active.cluster_id.as_str(), path.as_str(), role_id.as_str()];
+                let credential = secret_id.as_ref().map_or("", |id| id.as_str());
+                backoff = Some(LoginBackoff::new(state_dir, role, credential));
                 json!({ "role_id": role_id, "secret_id": secret_id.as_deref() })
             }
         };
-        let path = self.path();
         let refused = |why: &dyn std::fmt::Display| {
             let words = format!(
                 "cannot log in at {path}: {why}. Check `auth` in agent.toml and the role in Vault"
             );
             SnapshotAttemptError::Never(SourceIssue::TOKEN_REFUSED, words)
         };
-        let response = server.post(&path, None, &body).await?;
-        let is_refused = matches!(response.status.as_u16(), 400..=404);
-        let response: Value = match response.json() {
-            Err(error) if is_refused => return Err(refused(&error)),
-            response => response?,
+        if let Some(why) = backoff.as_ref().and_then(LoginBackoff::obstacle) {
+            return Err(refused(&why));
+        }
+        let request = active.server.request(http::Method::POST, &path, None);
+        let response = request.json(&body).repeatable().send().await?;
+        let status = response.status.as_u16();
+        let response: Value = match (response.json(), status, &backoff) {
+            // Only invalid credentials count toward a lockout.
+            (Err(error), 400, Some(backoff)) => {
+                let why = error.to_string();
+                backoff.record_failure(&why);
+                return Err(refused(&backoff.obstacle().unwrap_or(why)));
+            }
+            (Err(error), 403, Some(_)) => {
+                return Err(refused(&format!(
+                    "{error}. Vault may have locked the role after failed logins: run `vault read \
+                     sys/locked-users`, and unlock the role or wait for the lockout to expire"
+                )));
+            }
+            (Err(error), 400..=404, _) => return Err(refused(&error)),
+            (response, ..) => response?,
         };
+        backoff.iter().for_each(LoginBackoff::record_success);
         let token = response["auth"]["client_token"].as_str().and_then(source_http::token_of);
         token.ok_or_else(|| refused(&"Vault returned no token, for example because it needs MFA"))
     }
@@ -83,7 +108,14 @@ impl VaultLogin {
 /// Revokes a token from [`VaultLogin::log_in`]. If that fails, the token expires with its TTL.
 pub(super) async fn log_out(server: &ServerClient, token: &Token) {
     let request = server.request(http::Method::POST, "auth/token/revoke-self", Some(token));
-    let _ = request.short_timeout().send().await;
+    let _ = request.short_timeout().repeatable().send().await;
+}
+
+/// Renews a periodic token, which nothing else does. Other tokens reject the renewal, which is
+/// harmless.
+pub(super) async fn renew(server: &ServerClient, token: &Token) {
+    let request = server.request(http::Method::POST, "auth/token/renew-self", Some(token));
+    let _ = request.json(&json!({})).short_timeout().repeatable().send().await;
 }
 
 /// Returns the remaining lifetime of a static token if it expires soon.

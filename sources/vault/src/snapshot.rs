@@ -35,13 +35,13 @@ pub(super) async fn take_verified(
         None => true,
     };
     let (_, bytes) = download.map_err(SnapshotAttemptError::of_download)?;
-    if !has_majority
-        || !active.is_still_leader().await.map_err(SnapshotAttemptError::of_download)?
-    {
-        return Err(SnapshotAttemptError::Spoilt(format!(
-            "{} lost leadership during the snapshot",
-            server.address()
-        )));
+    let is_leader = active.is_still_leader().await.map_err(SnapshotAttemptError::of_download)?;
+    if !is_leader || !has_majority {
+        let problem = match is_leader {
+            true => "did not confirm its leadership with a write after the snapshot",
+            false => "lost leadership during the snapshot",
+        };
+        return Err(SnapshotAttemptError::Spoilt(format!("{} {problem}", server.address())));
     }
     let mut sought = canary.map(|canary| canary.name);
     let (snapshot, lacking) = blocking(move || {

@@ -4,7 +4,6 @@
 use std::time::{Duration, Instant};
 
 use point::source::{SourceError, SourceIssue, SourceOpenContext};
-use serde_json::json;
 use source_http::{
     KEYS, ServerEndpoint, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy,
     SnapshotSource, TOKEN, Token, blocking, read_token,
@@ -191,10 +190,7 @@ impl<'a> VaultBackupRun<'a> {
             VaultStorageBackend::Raft(token) => {
                 let active = self.nodes.active().await?;
                 if self.config.token_file.is_some() {
-                    // Nothing else renews a periodic token. Other tokens reject the renewal, which
-                    // is harmless.
-                    let _ =
-                        active.server.post("auth/token/renew-self", Some(token), &json!({})).await;
+                    login::renew(&active.server, token).await;
                 }
                 let (outline, access) = self.raft_snapshot(&active, token).await?;
                 let expires_in = login::expires_soon(&active.server, token).await;
@@ -202,7 +198,7 @@ impl<'a> VaultBackupRun<'a> {
             }
             VaultStorageBackend::RaftWithLogin(auth) => {
                 let active = self.nodes.active().await?;
-                let token = auth.log_in(&active.server).await?;
+                let token = auth.log_in(&active, directory).await?;
                 let taken = self.raft_snapshot(&active, &token).await;
                 login::log_out(&active.server, &token).await;
                 // This token is not stored, so its permission to restore does not matter.

@@ -21,7 +21,11 @@ async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, poi
         items.map(|item| item["path"].as_str().expect("a path").to_owned()).collect()
     };
     let untouched = preview().await;
-    assert_eq!(paths(&untouched["plan"], "action", json!("unchanged")), ["consul.snap"], "{untouched}");
+    assert_eq!(
+        paths(&untouched["plan"], "action", json!("unchanged")),
+        ["consul.snap"],
+        "{untouched}"
+    );
 
     let token = consul.call("PUT", "acl/token", "{}").await;
     let service = r#"{"Node": "db", "Address": "127.0.0.1", "Service": {"Service": "sql"}}"#;
@@ -34,7 +38,11 @@ async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, poi
         ("PUT", "config", r#"{"Kind": "service-defaults", "Name": "sql"}"#),
         ("PUT", "catalog/register", service),
         ("POST", "query", r#"{"Name": "near", "Service": {"Service": "sql"}}"#),
-        ("POST", "connect/intentions", r#"{"SourceName": "a", "DestinationName": "b", "Action": "deny"}"#),
+        (
+            "POST",
+            "connect/intentions",
+            r#"{"SourceName": "a", "DestinationName": "b", "Action": "deny"}"#,
+        ),
     ] {
         consul.call(method, path, body).await;
     }
@@ -60,7 +68,11 @@ async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, poi
 
     restore(agent, point, &overwrite).await.success();
     let restored = preview().await;
-    assert_eq!(paths(&restored["plan"], "action", json!("unchanged")), ["consul.snap"], "{restored}");
+    assert_eq!(
+        paths(&restored["plan"], "action", json!("unchanged")),
+        ["consul.snap"],
+        "{restored}"
+    );
 }
 
 #[tokio::test]

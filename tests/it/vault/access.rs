@@ -95,6 +95,16 @@ async fn vault_agent_logs_in_and_warns_of_token_expiry() {
     vault.file("secret-id", "revoked");
     assert_eq!(failing_backup(&agent).await.error().0, "PARTIAL");
     assert_findings(&agent, &["out-of-reach", "token-refused"]).await;
+
+    // Five failed logins would lock the role, and Vault would then reject the valid secret ID.
+    for _ in 0..5 {
+        assert_eq!(failing_backup(&agent).await.error().0, "PARTIAL");
+    }
+    assert!(agent.log().text().contains("sys/locked-users"));
+    let valid = vault.call("POST", "auth/approle/role/backup/secret-id", json!({})).await;
+    vault.file("secret-id", valid["data"]["secret_id"].as_str().expect("an ID"));
+    back_up_complete(&agent).await;
+    assert_findings(&agent, &[]).await;
 }
 
 /// Starts a load balancer that routes two of every three requests for a path to the standby node.
@@ -157,6 +167,85 @@ async fn vault_behind_per_request_balancer_backs_up_and_restores() {
     vault.put("secret/db", json!({"password": "wrong"})).await;
     restore(&agent, point, &["--to-vault", "--on-conflict", "overwrite"]).await.success();
     assert_eq!(vault.get("secret/db").await["password"], "three");
+}
+
+/// Starts a load balancer that routes only every fourth request for a path to `active`. The others
+/// get the response of a sealed node, a gateway error, or a closed connection.
+async fn balance_with_outages(active: String, port: &Port) -> AbortOnDropHandle<()> {
+    let counts = Mutex::new(BTreeMap::new());
+    let route = move |request: http::Request<Bytes>| {
+        let (head, body) = request.into_parts();
+        let mut counts = counts.lock().expect("not poisoned");
+        let count: &mut u32 = counts.entry(format!("{} {}", head.method, head.uri)).or_default();
+        *count += 1;
+        let (turn, is_status) = (*count % 4, head.uri.path() == "/v1/sys/seal-status");
+        let url = format!("{active}{}", head.uri);
+        let request = web::client(None).request(head.method, url).headers(head.headers).body(body);
+        async move {
+            let (status, body): (u16, Bytes) = match turn {
+                1 if is_status => (200, r#"{"initialized":false,"sealed":true}"#.into()),
+                1 => (503, r#"{"errors":["Vault is sealed"]}"#.into()),
+                2 => (502, "Bad Gateway".into()),
+                3 => return None,
+                _ => {
+                    let response = request.send().await.ok()?;
+                    (response.status().as_u16(), response.bytes().await.ok()?)
+                }
+            };
+            Some(web::complete_response(status, body))
+        }
+    };
+    web::serve(port, route).await
+}
+
+/// Starts a load balancer that picks a node for each connection, in turn.
+async fn balance_connections(nodes: Vec<String>, port: &Port) -> AbortOnDropHandle<()> {
+    let listener = tokio::net::TcpListener::bind(port.address()).await.expect("a free port");
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut connections = tokio::task::JoinSet::new();
+        for turn in 0_usize.. {
+            let Ok((mut client, _)) = listener.accept().await else { return };
+            let node = nodes[turn % nodes.len()].replace("http://", "");
+            connections.spawn(async move {
+                let mut server = tokio::net::TcpStream::connect(node).await?;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    }))
+}
+
+#[tokio::test]
+async fn vault_backups_continue_when_balancers_pick_unready_nodes() {
+    let test = "vault_backups_continue_when_balancers_pick_unready_nodes";
+    let Some(vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
+    let Some(empty) = Vault::empty(test, VaultClusterOptions::default()).await else { return };
+    vault.token("backup", &policy()).await;
+    vault.call("POST", "sys/auth/approle", json!({"type": "approle"})).await;
+    let role = json!({"role_id": "the-role", "token_policies": "backup"});
+    vault.call("POST", "auth/approle/role/backup", role).await;
+    let secret = vault.call("POST", "auth/approle/role/backup/secret-id", json!({})).await;
+    let secret = vault.file("secret-id", secret["data"]["secret_id"].as_str().expect("an ID"));
+    let [per_request, per_connection, down] = [(); 3].map(|()| Port::reserve());
+    let nodes = vec![empty.address(0), down.address(), vault.address(0)];
+    let _balancers = [
+        balance_with_outages(vault.address(0), &per_request).await,
+        balance_connections(nodes, &per_connection).await,
+    ];
+    let keys = vault.keys_file();
+    let sources = [("request", &per_request), ("connection", &per_connection)].map(|(name, port)| {
+        format!(
+            "[[sources]]\nkind = \"vault\"\nname = {name:?}\naddress = \"http://{}\"\n\
+             keys_file = {keys:?}\nwait_seconds = 0\n\
+             auth = {{ method = \"approle\", role_id = \"the-role\", secret_id_file = {secret:?} }}\n",
+            port.address()
+        )
+    });
+    let (_fleet, agent) = enroll_agent(&sources.concat()).await;
+
+    let shown = show(&agent, back_up_complete(&agent).await).await;
+    let states = shown["proofs"].as_array().expect("a list").iter().map(|proof| &proof["state"]);
+    assert_eq!(states.collect::<Vec<_>>(), ["proved"; 2], "{}", agent.log().tail());
+    assert!(!agent.log().text().contains("leadership"), "{}", agent.log().tail());
 }
 
 /// Sends one request to a TLS server with this certificate and key, trusting `ca`.

@@ -136,8 +136,7 @@ mod tests {
 
     #[test]
     fn field_order_and_raft_indexes_do_not_count() {
-        let policy =
-            |rules: &str| record(&[("Name", "p"), ("Rules", rules), ("ModifyIndex", "1")]);
+        let policy = |rules: &str| record(&[("Name", "p"), ("Rules", rules), ("ModifyIndex", "1")]);
         let reordered = record(&[("ModifyIndex", "2"), ("Rules", "a"), ("Name", "p")]);
         assert_eq!(identify(19, &policy("a")), identify(19, &reordered));
         assert_ne!(identify(19, &policy("a")), identify(19, &policy("b")));
@@ -146,7 +145,8 @@ mod tests {
     #[test]
     fn unnamed_and_unknown_records_are_listed_without_secrets() {
         for kind in [4, 7, 17, 22, 99] {
-            let path = |id: &str| identify(kind, &record(&[("ID", id), ("SecretID", id)])).unwrap().0;
+            let path =
+                |id: &str| identify(kind, &record(&[("ID", id), ("SecretID", id)])).unwrap().0;
             assert!(!path("secret").contains("secret"));
             assert_ne!(path("secret"), path("other"));
         }

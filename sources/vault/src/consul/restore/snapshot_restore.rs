@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use http::Method;
 use point::restore::{
-    ExtraItem, ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError, RestoreRun,
-    RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    ExtraItem, ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError,
+    RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 use proto_types::Code;
 use source_http::{
