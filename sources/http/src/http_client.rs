@@ -422,7 +422,7 @@ impl ServerRequest<'_> {
         if let Some(wait_limit) = wait_limit {
             request = request.timeout(wait_limit);
         }
-        let (mut attempt, mut timeouts) = (0, TimeoutBudget::default());
+        let (mut attempt, mut timeouts, mut is_closing) = (0, TimeoutBudget::default(), false);
         while let Some((retry, copy)) = server.active_node.as_ref().zip(request.try_clone()) {
             attempt += 1;
             let began = Instant::now();
@@ -434,7 +434,8 @@ impl ServerRequest<'_> {
             let after_standby = status.and_then(|status| retry.delay(&method, status, attempt));
             let Some(delay) = after_standby.or(after_outage) else { return response };
             drop(response);
-            if attempt == 1 {
+            if !is_closing && status.is_none_or(|status| !status.is_client_error()) {
+                is_closing = true;
                 // A load balancer may have tied the connection to the wrong node.
                 request = request.header("connection", "close");
             }
