@@ -54,6 +54,19 @@ pub trait ProgressIndicator: Send + Sync {
 
 impl ProgressIndicator for () {}
 
+/// Shows byte counts on an indicator, and waits as notes.
+struct ByteProgress(Arc<dyn ProgressIndicator>);
+
+impl Progress for ByteProgress {
+    fn on(&self, event: ProgressEvent) {
+        self.0.update(event.phase.as_str(), event.bytes_done, event.bytes_total);
+    }
+
+    fn on_wait(&self, why: &str) {
+        self.0.note(&format!("waiting {why}"));
+    }
+}
+
 impl Session {
     /// Starts an indicator that counts clusters, and returns it with the function that adds one.
     pub(crate) fn cluster_progress(
@@ -72,11 +85,7 @@ impl Session {
     /// Starts an indicator that counts bytes, and returns it with the listener that updates it.
     pub(crate) fn byte_progress(&self) -> (Arc<dyn ProgressIndicator>, Arc<dyn Progress>) {
         let bar = self.observer().start_progress(ProgressUnit::Bytes);
-        let moved = bar.clone();
-        let listener = move |event: ProgressEvent| {
-            moved.update(event.phase.as_str(), event.bytes_done, event.bytes_total);
-        };
-        (bar, Arc::new(listener))
+        (bar.clone(), Arc::new(ByteProgress(bar)))
     }
 
     /// Starts an indicator that counts manifests, and returns it with the listener that updates it.

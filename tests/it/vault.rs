@@ -6,6 +6,7 @@ mod files;
 mod items;
 mod kubevault;
 mod lost;
+mod lost_three_nodes;
 mod seal;
 mod secrets;
 mod slow;

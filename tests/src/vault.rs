@@ -61,6 +61,8 @@ pub struct Vault {
     pub tap: VaultInterceptor,
     /// The unseal keys, in hex.
     pub keys: Vec<String>,
+    /// The recovery keys of a Vault with auto-unseal, in hex.
+    pub recovery_keys: Vec<String>,
     /// The root token.
     pub root: String,
 }
@@ -82,7 +84,9 @@ impl Vault {
             nodes.push(VaultTestNode { ports, process: None, _front: front });
         }
         let (client, keys, root) = (web::client(ca.as_deref()), Vec::new(), String::new());
-        let mut vault = Self { nodes, directory, program, plan, client, tap, keys, root };
+        let recovery_keys = Vec::new();
+        let mut vault =
+            Self { nodes, directory, program, plan, client, tap, keys, recovery_keys, root };
         for node in 0..vault.nodes.len() {
             vault.start_node(node).await;
         }
@@ -112,6 +116,8 @@ impl Vault {
             self.request(0, "POST", "sys/init", "", &counts).await.expect("it answers");
         assert_eq!(status, 200, "{made}");
         self.keys = serde_json::from_value(made["keys"].clone()).unwrap_or_default();
+        self.recovery_keys =
+            serde_json::from_value(made["recovery_keys"].clone()).unwrap_or_default();
         made["root_token"].as_str().expect("a root token").clone_into(&mut self.root);
         self.unseal(0).await;
         for node in 1..self.nodes.len() {

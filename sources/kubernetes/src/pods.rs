@@ -30,6 +30,13 @@ impl KubeApi {
             .map(drop)
     }
 
+    /// Deletes one Pod with its usual grace period.
+    pub async fn delete_pod(&self, namespace: &str, name: &str) -> Result<(), ApiFailure> {
+        let asked = RequestDescription { verb: "delete", resource: format!("pods ({namespace})") };
+        let delete = || pods_in(namespace).delete(name, &DeleteParams::default());
+        self.request::<Value>(&asked, delete).await.map(drop)
+    }
+
     /// Returns whether any object of any kind in the API group exists.
     pub async fn has_objects_of(&self, group: &str) -> Result<bool, ApiFailure> {
         let kinds = ServedKinds::discover(self).await?;

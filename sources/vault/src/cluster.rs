@@ -131,6 +131,11 @@ impl VaultKubernetesAccess {
         (0..server.replicas).filter_map(pod).collect()
     }
 
+    /// Deletes a pod in the AppBinding's namespace.
+    pub(super) async fn delete_pod(&self, name: &str) -> Result<(), ApiFailure> {
+        self.api.delete_pod(&self.name.namespace, name).await
+    }
+
     /// Reads the keys and their prefix from the unsealer's Secret. Returns `None` if it has no
     /// unseal keys.
     async fn read_keys(&self) -> Result<Option<(UnsealKeySet, Option<String>)>, ApiFailure> {

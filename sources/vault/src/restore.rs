@@ -12,6 +12,7 @@ mod private_file;
 mod seal_version;
 mod secrets;
 mod state;
+mod stuck_nodes;
 
 use std::path::PathBuf;
 

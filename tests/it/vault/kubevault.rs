@@ -456,7 +456,7 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     assert!(printed.contains("all equal") && printed.contains("3 nodes serving"), "{printed}");
     let printed = page.run(&variables).await;
     assert!(printed.contains("2 already equal"), "{printed}");
-    let _without_kubevault = page.split(3);
+    let _without_kubevault = page.split(5);
     page.finish();
     assert_eq!(stored_unseal_keys(&server, prefix).await, keys);
 

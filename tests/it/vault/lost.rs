@@ -22,7 +22,7 @@ use crate::vault::kubevault::{
 const OVERWRITE: [&str; 3] = ["--to-vault", "--on-conflict", "overwrite"];
 
 /// Creates a transit key, and returns the options of a Vault that it unseals.
-async fn transit_seal(service: &Vault, key: &str) -> VaultClusterOptions {
+pub(crate) async fn transit_seal(service: &Vault, key: &str) -> VaultClusterOptions {
     service.call("POST", &format!("transit/keys/{key}"), json!({})).await;
     let token = service.token("seal", r#"path "transit/*" { capabilities = ["update"] }"#).await;
     let more = format!(
@@ -98,6 +98,7 @@ async fn operations_vault_lost_with_auto_unseal_needs_same_key() {
         let printed = page.run(&variables).await;
         assert!(printed.contains(expected), "{printed}");
     }
+    let _already_initialized = page.split(2);
     page.finish();
     assert_eq!(fresh.get("secret/first").await["is"], "there");
     let written: Value = serde_json::from_slice(&std::fs::read(file).expect("keys")).expect("JSON");
@@ -202,7 +203,7 @@ async fn operations_vault_lost_after_new_unsealer_initialized() {
         let printed = page.run(&variables).await;
         assert!(expected.iter().all(|part| printed.contains(part)), "{printed}");
     }
-    let _without_kubevault = page.split(3);
+    let _without_kubevault = page.split(5);
     page.finish();
     assert_eq!(std::fs::read_dir(&safety).expect("it was created").count(), 1);
     assert_eq!(

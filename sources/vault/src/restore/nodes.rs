@@ -1,8 +1,9 @@
 //! Brings Vault nodes into service: initializes the first, joins the others to it, and unseals each
-//! node as often as it seals itself.
+//! node as often as it seals itself, and restarts or names the nodes that are stuck.
 
 use std::time::{Duration, Instant};
 
+use point::progress::Progress;
 use point::restore::RestoreError;
 use proto_types::Code;
 use serde::Deserialize;
@@ -11,7 +12,9 @@ use source_http::{ServerError, SnapshotAttemptError, refusal};
 use vault_format::vault::VaultSealConfig;
 
 use super::super::api::{VaultNode, VaultSealStatus};
+use super::super::cluster::VaultKubernetesAccess;
 use super::super::key_file::KeyFile;
+use super::stuck_nodes::{self, NodeState, RestartReason};
 
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 /// How long to wait after submitting keys. A joining node accepts them but unseals seconds later.
@@ -20,6 +23,10 @@ const UNSEAL_DELAY: Duration = Duration::from_secs(10);
 /// seconds. If such a node also gets a join request, it holds two join challenges, and Vault can
 /// deadlock when an unsealer submits the keys a second time.
 const JOIN_DELAY: Duration = Duration::from_secs(6);
+/// How long a node must be stuck before it needs a restart. Auto-unseal is tried every five seconds.
+const STUCK_DELAY: Duration = Duration::from_secs(15);
+/// How often to report the nodes that are not ready.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const NO_LEADER: &str = "has no leader";
 /// Health status codes of active, standby and Enterprise performance standby nodes.
 const SERVING: [u16; 3] = [200, 429, 473];
@@ -54,10 +61,14 @@ pub(super) async fn initialize(
 
 /// Submits unseal keys and returns whether the node accepted them. If an unsealer submits other
 /// keys at the same time, the node accepts neither set.
-async fn submit_unseal_keys(node: &VaultNode, keys: &KeyFile) -> Result<bool, ServerError> {
+pub(super) async fn submit_keys(
+    node: &VaultNode,
+    keys: &[String],
+    threshold: u8,
+) -> Result<bool, ServerError> {
     let mut standing: VaultSealStatus =
         node.server.post("sys/unseal", None, &json!({"reset": true})).await?.json()?;
-    for key in keys.unseal_keys_hex.iter().take(usize::from(keys.unseal_threshold.max(1))) {
+    for key in keys.iter().take(usize::from(threshold.max(1))) {
         standing = node.server.post("sys/unseal", None, &json!({"key": key})).await?.json()?;
     }
     Ok(standing.progress == 0)
@@ -93,7 +104,7 @@ async fn advance(
             if given.is_some_and(|at| at.elapsed() < UNSEAL_DELAY) {
                 break;
             }
-            match submit_unseal_keys(node, keys).await {
+            match submit_keys(node, &keys.unseal_keys_hex, keys.unseal_threshold).await {
                 Ok(is_taken) => *given = is_taken.then(Instant::now),
                 Err(error) => refused = Some(error),
             }
@@ -119,30 +130,111 @@ async fn advance(
     }
 }
 
+/// Settings of a wait for nodes.
+pub(super) struct NodeWait<'a> {
+    pub(super) limit: Duration,
+    pub(super) progress: &'a dyn Progress,
+    /// The audit log files of the restored state, if they are known.
+    pub(super) audit_files: Option<&'a str>,
+    /// The cluster ID in the uploaded snapshot, if it is known.
+    pub(super) restored_id: Option<&'a str>,
+    /// The cluster in which the pods of stuck nodes may be deleted.
+    pub(super) pods: Option<&'a VaultKubernetesAccess>,
+}
+
+impl<'a> NodeWait<'a> {
+    pub(super) fn new(limit: Duration, progress: &'a dyn Progress) -> Self {
+        Self { limit, progress, audit_files: None, restored_id: None, pods: None }
+    }
+
+    /// Deletes a node's pod if that is allowed, or else asks the user to restart the node.
+    async fn restart(&self, node: &VaultNode, reason: RestartReason) {
+        let instruction = reason.instruction(node.server.address());
+        let deleted = match self.pods {
+            Some(cluster) => delete_pod(cluster, node).await,
+            None => None,
+        };
+        self.progress.on_wait(&match deleted {
+            Some(Ok(pod)) => format!("for the deleted pod {pod} to {instruction}"),
+            Some(Err(why)) => format!("for you to {instruction} (cannot delete its pod: {why})"),
+            None => format!("for you to {instruction}"),
+        });
+    }
+}
+
+/// Deletes a node's pod and returns its name, or returns `None` if the pod is unknown. Behind a
+/// port forward, only the active node reveals its host name.
+async fn delete_pod(
+    cluster: &VaultKubernetesAccess,
+    node: &VaultNode,
+) -> Option<Result<String, String>> {
+    let (server, namespace) = (cluster.binding.server.as_deref()?, &cluster.name.namespace);
+    let answer = node.server.probe("sys/leader").await;
+    let status: Value = answer.and_then(|answer| answer.json()).unwrap_or_default();
+    let advertised =
+        status["leader_cluster_address"].as_str().filter(|_| status["is_self"] == true);
+    let mut addresses = [node.server.address()].into_iter().chain(advertised);
+    let pod = addresses.find_map(|address| stuck_nodes::pod_name(address, server, namespace))?;
+    let deleted = cluster.delete_pod(pod).await;
+    Some(deleted.map(|()| format!("{namespace}/{pod}")).map_err(|failure| failure.to_string()))
+}
+
 /// Advances all nodes until they are all serving at the same time. Tries each set of keys on sealed
-/// nodes. `audit_files` names the audit log files of the restored state, if they are known.
+/// nodes. Returns the addresses of the nodes that needed a restart.
 pub(super) async fn wait_until_serving(
     nodes: &mut [VaultNode],
     keys: &[&KeyFile],
-    wait_limit: Duration,
-    audit_files: Option<&str>,
-) -> Result<(), RestoreError> {
+    wait: &NodeWait<'_>,
+) -> Result<Vec<String>, RestoreError> {
     let (began, mut given, mut leader) = (Instant::now(), vec![None; nodes.len()], None);
+    let mut stuck: Vec<Option<(RestartReason, Instant)>> = vec![None; nodes.len()];
+    let (mut reported, mut restarted) = (began, Vec::new());
     loop {
-        let mut missing = Vec::new();
+        let (mut missing, mut serving) = (Vec::new(), Vec::new());
         for (node, given) in nodes.iter_mut().zip(&mut given) {
-            missing.extend(
-                advance(node, keys, &mut leader, given).await.err().map(|miss| miss.to_string()),
-            );
+            let miss = advance(node, keys, &mut leader, given).await.err();
+            serving.push(miss.is_none());
+            missing.extend(miss.map(|miss| miss.to_string()));
+        }
+        let states: Vec<NodeState<'_>> = (0..nodes.len())
+            .map(|at| NodeState { status: &nodes[at].standing, is_serving: serving[at] })
+            .collect();
+        let reasons = stuck_nodes::restart_reasons(&states, wait.restored_id);
+        let mut instructions = Vec::new();
+        for (at, reason) in reasons.into_iter().enumerate() {
+            let (node, before) = (&nodes[at], stuck[at].filter(|(it, _)| Some(*it) == reason));
+            stuck[at] = before.or(reason.map(|reason| (reason, Instant::now())));
+            let (address, Some((reason, since))) = (node.server.address(), stuck[at]) else {
+                continue;
+            };
+            if reason == RestartReason::MissedSnapshot && serving[at] {
+                missing.push(format!("{address} has not loaded the snapshot"));
+            }
+            if since.elapsed() >= STUCK_DELAY {
+                instructions.push(reason.instruction(address));
+                if !restarted.iter().any(|other| other == address) {
+                    restarted.push(address.to_owned());
+                    wait.restart(node, reason).await;
+                    reported = Instant::now();
+                }
+            }
         }
         if missing.is_empty() {
-            return Ok(());
+            return Ok(restarted);
         }
-        if began.elapsed() > wait_limit {
-            let words = timeout_message(wait_limit, &missing, audit_files);
+        if began.elapsed() > wait.limit {
+            let words = timeout_message(wait.limit, &missing, wait.audit_files);
+            let words = instructions.iter().fold(words, |words, next| format!("{words}; {next}"));
             let remedy = "check the Vault logs, then run the same command again. See \
              docs/operations/vault-lost.md for common causes";
             return Err(refusal(Code::Unavailable, words, remedy));
+        }
+        if reported.elapsed() >= REPORT_INTERVAL {
+            reported = Instant::now();
+            missing.extend(instructions);
+            let (seconds, limit) = (began.elapsed().as_secs(), wait.limit.as_secs());
+            let problems = missing.join("; ");
+            wait.progress.on_wait(&format!("for Vault ({seconds} of {limit} s): {problems}"));
         }
         tokio::time::sleep(PAUSE).await;
     }

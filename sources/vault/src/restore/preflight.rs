@@ -14,6 +14,7 @@ use vault_format::vault::{DecryptedVault, VaultOutline};
 use super::super::api::{FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration};
 use super::super::snapshot;
 use super::connection::{VaultConnection, is_same_vault};
+use super::stuck_nodes::RestartReason;
 
 /// Default `http_read_timeout` of a Vault listener, which limits the time to upload a request.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -124,11 +125,17 @@ pub(super) async fn check_target(
             first.server.address(),
             other.server.address()
         );
-        return Err(refusal(
-            Code::InvalidArgument,
-            words,
-            "pass only the addresses of one Vault cluster",
-        ));
+        let is_restored = |node: &&VaultNode| past.is_from(node, reach) == Some(true);
+        let stale: Vec<&str> =
+            open().filter(|node| !is_restored(node)).map(|node| node.server.address()).collect();
+        if open().any(|node| is_restored(&node)) {
+            let instruction = RestartReason::MissedSnapshot.instruction(&stale.join(" and "));
+            let words = format!("{words}. If all addresses are correct, {instruction}");
+            let remedy = "then repeat step 4 of docs/operations/vault-lost.md";
+            return Err(refusal(Code::InvalidArgument, words, remedy));
+        }
+        let remedy = "pass only the addresses of one Vault cluster";
+        return Err(refusal(Code::InvalidArgument, words, remedy));
     }
     let identity = past.is_from(first, reach);
     let is_same = reach.require_same(&first.server, identity)?;

@@ -6,6 +6,7 @@
 //! again resumes an interrupted restore at any step.
 
 mod plan;
+mod raft_key;
 mod report;
 mod send;
 
@@ -13,16 +14,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use point::restore::{
-    ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep, ReviewedState,
-    SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    ConflictPolicy, ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep,
+    ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 use source_http::{BackedUpSource, KEYS, ServerPlanEntry, SnapshotSource};
 
 use super::connection::{VaultConnection, cluster_error};
+use super::nodes::NodeWait;
 use super::preflight::{InspectedSnapshot, ServingVault};
 use super::private_file::PendingKeyFile;
 use super::{KIND, VaultTarget, comparison, nodes};
 use crate::api::VaultNode;
+use crate::cluster::VaultKubernetesAccess;
 use crate::key_file::KeyFile;
 use crate::records;
 pub(super) use plan::plan;
@@ -61,6 +64,8 @@ pub(super) struct FullVaultRestore<'p> {
     warnings: Vec<String>,
     /// The endpoint that accepted the snapshot.
     sent_to: Option<&'static str>,
+    /// Addresses of the nodes that may still use the Raft TLS key of the replaced Vault.
+    needs_restart: Vec<String>,
     /// Whether Vault's data and the unsealer's keys are known to be as they were before the restore.
     is_untouched: bool,
 }
@@ -68,6 +73,17 @@ pub(super) struct FullVaultRestore<'p> {
 impl FullVaultRestore<'_> {
     fn lines(&self) -> impl Iterator<Item = &ServerPlanEntry> {
         self.secret.iter().chain([&self.line])
+    }
+
+    /// Returns the cluster in which pods may be deleted: that of a KubeVault server which the user
+    /// overwrites with another Vault's data.
+    fn restartable_pods<'r>(
+        &self,
+        reach: &'r VaultConnection,
+    ) -> Option<&'r VaultKubernetesAccess> {
+        let is_allowed = self.share.request.on_conflict == ConflictPolicy::Overwrite
+            && self.replaces_other_vault();
+        reach.cluster.as_ref().filter(|cluster| is_allowed && cluster.binding.server.is_some())
     }
 
     /// Returns the unsealer's keys from before the restore.
@@ -95,7 +111,10 @@ impl TargetRestore for FullVaultRestore<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.warnings.clone()
+        let pods = self
+            .restartable_pods(&self.reach)
+            .map(|_| "the restore deletes a Vault pod if its node needs a restart".to_owned());
+        self.warnings.iter().cloned().chain(pods).collect()
     }
 
     fn is_untouched(&self) -> bool {
@@ -146,7 +165,7 @@ impl TargetRestore for FullVaultRestore<'_> {
                 return Ok(None);
             }
             if matches!(self.start, InitialVaultState::Sealed) {
-                self.unseal().await?;
+                self.unseal(&*run.progress).await?;
             }
             let now = if let InitialVaultState::Serving(serving) = &self.start {
                 Some(&serving.now)
@@ -185,13 +204,19 @@ impl TargetRestore for FullVaultRestore<'_> {
         })
     }
 
-    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             if !self.line.action.writes() {
                 return Ok(());
             }
             if let Some(path) = &self.vault.keys_to {
                 PendingKeyFile::begin(path)?.ignored_by_git()?.finish(&self.keys.bytes())?;
+            }
+            let progress = &*run.progress;
+            if let InitialVaultState::Serving(serving) = &self.start
+                && (serving.changes_keys || self.replaces_other_vault())
+            {
+                self.wait_for_voters(&serving.token, progress).await;
             }
             self.is_untouched = false;
             if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret)
@@ -204,16 +229,27 @@ impl TargetRestore for FullVaultRestore<'_> {
                     let (token, paths) = (serving.token.clone(), serving.paths.clone());
                     self.send(&token, &paths).await?;
                 }
-                _ => self.initialize_and_upload().await?,
+                _ => self.initialize_and_upload(progress).await?,
+            }
+            let is_shamir = self.past.outline.seal.is_shamir();
+            let is_reloaded = !is_shamir && self.reload_raft_key(progress).await?;
+            if !is_shamir && !is_reloaded && self.replaces_other_vault() {
+                let unsealed = self.nodes.iter().filter(|node| !node.standing.sealed);
+                self.needs_restart =
+                    unsealed.map(|node| node.server.address().to_owned()).collect();
             }
             let audit = self.past.audit_files();
-            nodes::wait_until_serving(
-                &mut self.nodes,
-                &[&self.keys],
-                SETTLE_TIMEOUT,
-                audit.as_deref(),
-            )
-            .await?;
+            let id = self.past.opened.as_ref().and_then(|it| it.catalog.cluster_id.as_deref());
+            let wait = NodeWait {
+                audit_files: audit.as_deref(),
+                restored_id: id.or(self.reach.cluster_id.as_deref()).filter(|id| !id.is_empty()),
+                // Nodes that have the same key may only be slow to transfer the snapshot.
+                pods: self.restartable_pods(&self.reach).filter(|_| !is_reloaded),
+                ..NodeWait::new(SETTLE_TIMEOUT, progress)
+            };
+            let restarted =
+                nodes::wait_until_serving(&mut self.nodes, &[&self.keys], &wait).await?;
+            self.needs_restart.retain(|address| !restarted.contains(address));
             // The temporary keys no longer unseal anything.
             let _ = std::fs::remove_file(&self.first_keys);
             Ok(())

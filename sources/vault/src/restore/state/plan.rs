@@ -86,6 +86,7 @@ pub(in super::super) async fn plan<'p>(
         line,
         secret: None,
         sent_to: None,
+        needs_restart: Vec::new(),
         warnings: Vec::new(),
         is_untouched: true,
     };

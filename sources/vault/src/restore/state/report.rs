@@ -60,6 +60,14 @@ impl FullVaultRestore<'_> {
                 format!("{serve} serving, with the backed-up recovery keys and root token: {keys}")
             }
         });
+        if !self.needs_restart.is_empty() {
+            report.details.insert("needs_restart".to_owned(), self.needs_restart.clone().into());
+            report.notes.push(format!(
+                "restart {} now. A node can keep the Raft TLS key of the replaced Vault until it \
+                 restarts, and cannot connect to nodes that have restarted or that join later",
+                self.needs_restart.join(", ")
+            ));
+        }
         if self.is_in_new_cluster() {
             report.details.insert("needs_pod_restart".to_owned(), true.into());
             report.notes.push(

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use http::Method;
+use point::progress::Progress;
 use point::restore::{RestoreAction, RestoreError};
 use proto_types::Code;
 use source_http::{ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal};
@@ -11,12 +12,14 @@ use source_http::{ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token,
 use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
 use crate::api::{Canary, FORCE, SNAPSHOT, VaultEndpoints};
 use crate::key_file::KeyFile;
-use crate::restore::nodes::{self, PAUSE};
+use crate::restore::nodes::{self, NodeWait, PAUSE};
 use crate::restore::preflight::{self, READ_TIMEOUT_REMEDY};
 use crate::restore::private_file::PendingKeyFile;
 
 /// How long to wait for a sealed Vault to unseal. The right keys may not be available.
 const UNSEAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long nodes with `retry_join` take to join. They try every two seconds.
+const RETRY_JOIN_DELAY: Duration = Duration::from_secs(3);
 /// How long to wait after an upload. Vault pauses for five seconds after it loads a snapshot.
 const POST_UPLOAD_DELAY: Duration = Duration::from_secs(8);
 
@@ -42,13 +45,14 @@ fn status_of(error: &ServerError) -> Option<u16> {
 
 impl FullVaultRestore<'_> {
     /// Unseals Vault with the available keys, and plans again.
-    pub(super) async fn unseal(&mut self) -> Result<(), RestoreError> {
+    pub(super) async fn unseal(&mut self, progress: &dyn Progress) -> Result<(), RestoreError> {
         let mut seal = self.past.outline.seal.clone();
         seal.threshold = self.nodes.iter().map(|node| node.standing.threshold).max().unwrap_or(1);
         let given = KeyFile::new(&seal, &self.vault.keys.shares, &self.vault.keys, None);
         let mut before = self.keys_before().unwrap_or_default();
         before.unseal_threshold = seal.threshold;
-        nodes::wait_until_serving(&mut self.nodes, &[&self.keys, &given, &before], UNSEAL_TIMEOUT, None).await.map_err(|error| {
+        let wait = NodeWait::new(UNSEAL_TIMEOUT, progress);
+        nodes::wait_until_serving(&mut self.nodes, &[&self.keys, &given, &before], &wait).await.map_err(|error| {
             let remedy = "pass this Vault's current unseal keys with --vault-keys. If its data is already \
              lost, empty the storage of every node and restart the nodes";
             refusal(Code::KeyMissing, format!("cannot save Vault's current data: {error}"), remedy)
@@ -168,7 +172,10 @@ impl FullVaultRestore<'_> {
     /// Initializes the first node and uploads the snapshot, skipping steps that an earlier run
     /// completed. The other nodes join afterward, because a node that misses the snapshot keeps the
     /// old keys and is locked out.
-    pub(super) async fn initialize_and_upload(&mut self) -> Result<(), RestoreError> {
+    pub(super) async fn initialize_and_upload(
+        &mut self,
+        progress: &dyn Progress,
+    ) -> Result<(), RestoreError> {
         let first = match &self.start {
             InitialVaultState::Begun(first) => first.clone(),
             _ => {
@@ -178,19 +185,26 @@ impl FullVaultRestore<'_> {
                 first
             }
         };
-        nodes::wait_until_serving(
-            &mut self.nodes[..1],
-            &[&first, &self.keys],
-            SETTLE_TIMEOUT,
-            None,
-        )
-        .await?;
+        let wait = NodeWait::new(SETTLE_TIMEOUT, progress);
+        nodes::wait_until_serving(&mut self.nodes[..1], &[&first, &self.keys], &wait).await?;
         if SnapshotRetryPolicy::retry_briefly(async |_| {
             accepts_root_token(&self.reach.nodes, &first).await
         })
         .await?
         {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
+            // With auto-unseal and `retry_join`, the others join the temporary Vault unasked.
+            if !self.past.outline.seal.is_shamir() && self.nodes.len() > 1 {
+                tokio::time::sleep(RETRY_JOIN_DELAY).await;
+                let mut has_joined = false;
+                for node in &mut self.nodes[1..] {
+                    has_joined |= node.refresh().await?.initialized;
+                }
+                if has_joined {
+                    nodes::wait_until_serving(&mut self.nodes, &[], &wait).await?;
+                    self.wait_for_voters(&token, progress).await;
+                }
+            }
             // With auto-unseal, Vault must confirm that its seal key decrypts the snapshot.
             let path = if self.past.outline.seal.is_shamir() { FORCE } else { SNAPSHOT };
             self.send(&token, &[path]).await?;

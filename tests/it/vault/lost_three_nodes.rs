@@ -1,0 +1,170 @@
+//! The lost-Vault runbook as an incident: three nodes behind a load balancer are lost and replaced.
+//!
+//! Only the first case runs by default. Set `STRONGROOM_VAULT_RUNBOOKS` to `all`, or to the names
+//! of cases, separated by commas.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use proto_types::Code;
+use serde_json::json;
+use tests::ports::Port;
+use tests::vault::{Vault, VaultClusterOptions};
+use tests::wait::until;
+use tests::{Runbook, web};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::vault::backup::{back_up_complete, enroll_agent, policy, restore, text};
+use crate::vault::lost::transit_seal;
+
+const TEST: &str = "operations_vault_lost_ends_with_three_serving_nodes";
+const CASES: [&str; 6] = [
+    "transit-empty",
+    "transit-initialized",
+    "shamir-empty",
+    "shamir-initialized",
+    "transit-empty-retry-join",
+    "transit-empty-no-recovery-keys",
+];
+
+/// Starts a load balancer that sends each request to the next node, and returns its address.
+async fn round_robin(port: &Port, vault: &Vault) -> (String, AbortOnDropHandle<()>) {
+    let (nodes, client, turn) = (vault.addresses(), web::client(None), AtomicUsize::new(0));
+    let server = web::serve(port, move |request| {
+        let (head, body) = request.into_parts();
+        let node = &nodes[turn.fetch_add(1, Ordering::Relaxed) % nodes.len()];
+        let mut request = client.request(head.method, format!("{node}{}", head.uri)).body(body);
+        if let Some(token) = head.headers.get("x-vault-token") {
+            request = request.header("x-vault-token", token);
+        }
+        async move {
+            let answer = request.send().await.ok()?;
+            let status = answer.status().as_u16();
+            Some(web::complete_response(status, answer.bytes().await.ok()?))
+        }
+    });
+    (format!("http://{}", port.address()), server.await)
+}
+
+/// Acts as the user: restarts each node that the running restore names, once.
+async fn restart_named_nodes(vault: &mut Vault, messages: &Path, restarted: &mut Vec<usize>) {
+    loop {
+        let printed = std::fs::read_to_string(messages).unwrap_or_default();
+        for node in 0..3 {
+            let is_named = printed.contains(&format!("you to restart {}:", vault.address(node)));
+            if is_named && !restarted.contains(&node) {
+                restarted.push(node);
+                vault.kill(node);
+                vault.start_node(node).await;
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+}
+
+async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> {
+    let (is_initialized, has_recovery_keys) =
+        (case.contains("initialized"), !case.contains("no-recovery-keys"));
+    let plan = VaultClusterOptions { nodes: 3, ..seal.clone() };
+    let lost = Vault::start(TEST, plan.clone()).await?;
+    let ports = [(); 2].map(|()| Port::reserve());
+    let (address, balancer) = round_robin(&ports[0], &lost).await;
+    let token = lost.file("token", &lost.token("backup", &policy()).await);
+    let recovery_keys = if has_recovery_keys { &lost.recovery_keys[..] } else { &[] };
+    let keys = json!({
+        "unseal_keys_hex": lost.keys, "recovery_keys_hex": recovery_keys, "root_token": lost.root});
+    let keys = lost.file("init.json", &keys.to_string());
+    let (fleet, agent) = enroll_agent(&format!(
+        "[[sources]]\nkind = \"vault\"\naddress = {address:?}\ntoken_file = {token:?}\nkeys_file = {keys:?}\n"
+    ))
+    .await;
+    let sequence = back_up_complete(&agent).await;
+    drop((lost, balancer));
+
+    let plan = VaultClusterOptions { retries_join: case.contains("retry-join"), ..plan };
+    let mut fresh = Vault::empty(TEST, plan).await?;
+    if is_initialized {
+        fresh.initialize(5, 3).await;
+    }
+    let (kek, safety, keys) = (agent.kek(), fresh.path("safety"), fresh.path("keys.json"));
+    let (point, nodes) = (format!("{}@{sequence}", agent.cluster), fresh.addresses().join(","));
+    let (token, messages) = (fresh.file("root", &fresh.root), fresh.path("messages"));
+    let profile = fresh.file("profile", &format!("exec 2> >(tee {messages:?} >&2)\n"));
+    let variables = [
+        ("CLUSTER", &*agent.cluster),
+        ("POINT", &point),
+        ("KEK", text(&kek)),
+        ("NODES", &nodes),
+        ("SAFETY", text(&safety)),
+        ("KEYS", text(&keys)),
+        ("TOKEN_FILE", text(&token)),
+        ("BASH_ENV", text(&profile)),
+    ];
+    let mut page = Runbook::open(&fleet, "vault-lost.md", &fleet.addresses());
+    page.run(&variables).await;
+    let _with_kubevault = page.split(3);
+    let (empty, mut verification) = (page.split(2), page.split(1));
+    let mut steps = if is_initialized { page } else { empty };
+    steps.run(&variables).await;
+    let mut restarted = Vec::new();
+    let printed = tokio::select! {
+        printed = steps.run(&variables) => printed,
+        () = restart_named_nodes(&mut fresh, &messages, &mut restarted) => unreachable!(),
+    };
+    steps.finish();
+    assert!(printed.contains("all equal") && printed.contains("3 nodes serving"), "{printed}");
+    assert_eq!(restarted.contains(&0), !has_recovery_keys, "{printed}");
+    let keeps_raft_key = ["transit-initialized", "transit-empty-retry-join"].contains(&case);
+    let advice = format!("restart {} now", fresh.addresses().join(", "));
+    assert_eq!(printed.contains(&advice), keeps_raft_key, "{printed}");
+    let printed = verification.run(&variables).await;
+    assert!(printed.contains("1 already equal"), "{printed}");
+
+    if case == "shamir-initialized" {
+        let stale = Vault::start(TEST, VaultClusterOptions::default()).await?;
+        let (all, advice) =
+            (format!("{},{nodes}", stale.address(0)), format!("restart {}:", stale.address(0)));
+        let done =
+            restore(&agent, sequence, &["--to-vault", "--vault-address", &all, "--diff"]).await;
+        done.assert_refused("a node with other data", Code::InvalidArgument, &[&advice]);
+    }
+
+    let written: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&keys).expect("keys")).expect("JSON");
+    fresh.keys = serde_json::from_value(written["unseal_keys_hex"].clone()).unwrap_or_default();
+    (0..3).for_each(|node| fresh.kill(node));
+    for node in 0..3 {
+        fresh.start_node(node).await;
+        fresh.unseal(node).await;
+    }
+    // Three reads in a row reach every node.
+    let (address, _balancer) = round_robin(&ports[1], &fresh).await;
+    let (client, root) = (web::client(None), written["root_token"].as_str().expect("a token"));
+    until("every node returns the secret", async || {
+        for _ in 0..3 {
+            let request = client.get(format!("{address}/v1/secret/data/first"));
+            let (_, secret) = web::request_json(request.header("x-vault-token", root), 15).await?;
+            (secret["data"]["data"]["is"] == "there").then_some(())?;
+        }
+        Some(())
+    })
+    .await;
+    Some(())
+}
+
+#[tokio::test]
+async fn operations_vault_lost_ends_with_three_serving_nodes() {
+    let wanted = std::env::var("STRONGROOM_VAULT_RUNBOOKS").unwrap_or(CASES[0].to_owned());
+    let cases = if wanted == "all" { CASES.to_vec() } else { wanted.split(',').collect() };
+    let Some(service) = Vault::start(TEST, VaultClusterOptions::default()).await else { return };
+    service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
+    let (transit, shamir) =
+        (transit_seal(&service, "unseal").await, VaultClusterOptions::default());
+    for case in cases {
+        assert!(CASES.contains(&case), "{case} is not one of {CASES:?}");
+        let seal = if case.starts_with("transit") { &transit } else { &shamir };
+        Box::pin(lose_and_restore(case, seal)).await.expect("Vault started once");
+        println!("runbook case {case} passed");
+    }
+}
