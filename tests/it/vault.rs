@@ -7,6 +7,7 @@ mod items;
 mod kubevault;
 mod lost;
 mod lost_three_nodes;
+mod preview;
 mod seal;
 mod secrets;
 mod slow;

@@ -15,6 +15,8 @@ use crate::output::count;
 
 /// Maximum number of plan lines printed. `--dry-run` prints all lines.
 const LINES_MAX: usize = 20;
+/// Maximum number of changes printed in one plan line. `--diff` prints all changes.
+const CHANGES_MAX: usize = 20;
 /// Maximum number of writes listed in text after a failure. JSON has all of them.
 const WRITES_MAX: usize = 200;
 
@@ -154,7 +156,11 @@ fn totals_line(totals: &PlanTotals, deletions: u64) -> String {
 
 /// Formats the reason for an action and, for a partial update, the changes.
 fn reason_text(planned: &PlannedItemView<'_>) -> String {
-    let (reason, changes) = (plain(planned.reason), plain(&planned.changes.join(", ")));
+    let (shown, hidden) = planned.changes.split_at(planned.changes.len().min(CHANGES_MAX));
+    let (reason, mut changes) = (plain(planned.reason), plain(&shown.join(", ")));
+    if !hidden.is_empty() {
+        changes += &format!(", and {} more; use --diff to list all", hidden.len());
+    }
     match planned.action {
         _ if changes.is_empty() => reason,
         RestoreAction::Adjust => changes,

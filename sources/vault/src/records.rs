@@ -23,6 +23,8 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
 /// Prefixes of the record of a secret, and of a versioned secret.
 const SECRET: &str = "secret";
 const VERSIONS: &str = "secret, versions ";
+/// Prefix of the record of a KV engine.
+const KV_MOUNT: &str = "mount of kv version ";
 
 /// Returns the description of the whole Vault.
 pub(super) fn about(outline: &VaultOutline) -> String {
@@ -47,6 +49,13 @@ pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {
 pub(super) fn is_secret(item: &Item) -> bool {
     source_http::is_record_of(item, Product::Vault)
         && point::records::record_summary(item).is_some_and(|about| about.starts_with(SECRET))
+}
+
+/// Returns whether an item is the record of a mount that is not a KV engine.
+pub(super) fn is_other_engine(item: &Item) -> bool {
+    source_http::is_record_of(item, Product::Vault)
+        && item.key.path.ends_with(b"/")
+        && point::records::record_summary(item).is_some_and(|about| !about.starts_with(KV_MOUNT))
 }
 
 pub(super) fn config_item_record(item: &ConfigItem) -> SnapshotEntryRecord {
@@ -92,7 +101,7 @@ fn restorable(versions: &str) -> RestorableVersion {
 fn mount_record(mount: &VaultMount) -> SnapshotEntryRecord {
     let (about, mark) = match mount.kv_version {
         // The secrets of a KV mount have their own records.
-        Some(version) => (format!("mount of kv version {version}"), mount.mark),
+        Some(version) => (format!("{KV_MOUNT}{version}"), mount.mark),
         None if mount.is_volatile() => (format!("mount of {}", mount.engine), Default::default()),
         None => {
             (format!("mount of {}, {}", mount.engine, count(mount.entries, "item")), mount.mark)

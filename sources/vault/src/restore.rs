@@ -13,6 +13,7 @@ mod seal_version;
 mod secrets;
 mod state;
 mod stuck_nodes;
+mod unsupported;
 
 use std::path::PathBuf;
 

@@ -13,6 +13,47 @@ pub(crate) const NAMESPACES: &str = "core/namespaces";
 pub(crate) const TABLES: [&str; 4] =
     ["core/mounts", "core/local-mounts", "core/auth", "core/local-auth"];
 
+pub(crate) const AUDIT_TABLES: [&str; 2] = ["core/audit", "core/local-audit"];
+
+/// Returns whether a storage key, without its namespace, is a server-wide setting such as a quota.
+/// Unknown `sys/` entries count, so that a restore never deletes them unannounced.
+pub(crate) fn is_setting(name: &str) -> bool {
+    let is_in = |folders: &[&str]| folders.iter().any(|folder| name.starts_with(folder));
+    is_in(&["core/plugin-", "core/raft/autopilot/configuration"])
+        || is_in(&["sys/"])
+            && !is_in(&[
+                "sys/policy/",
+                "sys/token/",
+                "sys/expire/",
+                "sys/counters/",
+                "sys/billing/",
+            ])
+}
+
+/// Returns whether a storage key is a cubbyhole entry with which strongroom verifies a snapshot.
+pub(crate) fn is_canary(key: &str) -> bool {
+    key.rsplit_once("/strongroom-")
+        .is_some_and(|(_, id)| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Returns whether the ciphertext of an entry changes only when someone changes Vault's data.
+fn is_data(key: &str) -> bool {
+    let name = key.strip_prefix("namespaces/").and_then(|rest| rest.split_once('/'));
+    let name = name.map_or(key, |(_, name)| name);
+    let is_in = |folders: &[&str]| folders.iter().any(|folder| name.starts_with(folder));
+    if is_in(&["logical/", "auth/"]) {
+        // Vault rotates its default OIDC key every day.
+        let entry = name.splitn(3, '/').nth(2).unwrap_or_default();
+        return !is_canary(entry)
+            && !entry.starts_with("oidc_tokens/public_keys/")
+            && !["oidc_tokens/named_keys/default", "config/auto-tidy-last-run"].contains(&entry);
+    }
+    is_in(&["sys/policy/", "sys/token/roles/", NAMESPACES])
+        || is_in(&TABLES)
+        || is_in(&AUDIT_TABLES)
+        || is_setting(name)
+}
+
 /// The `core/` entries that are needed to interpret all other entries. Their keys are prefixed in
 /// Consul storage and in OpenBao namespaces.
 #[derive(Clone, Default)]
@@ -23,7 +64,7 @@ pub(crate) struct VaultCoreEntries {
 }
 
 impl crate::Snapshot {
-    /// Returns a fingerprint of the ciphertext of a Vault's engines, auth methods and policies.
+    /// Returns a fingerprint of the ciphertext of a Vault's mounts, their data, policies and settings.
     /// It does not cover tokens and leases, which change constantly.
     pub const fn data_fingerprint(&self) -> ContentFingerprint {
         self.core.data
@@ -39,14 +80,36 @@ impl VaultCoreEntries {
         }
         // The value ends with its GCM tag, which covers the whole value.
         let tag = &value[value.len().saturating_sub(16)..];
-        let is_data = |folder: &&str| key.starts_with(*folder);
-        if ["logical/", "auth/", "sys/policy/", "namespaces/"].iter().any(is_data) {
-            self.data = fingerprint_parts(&[&self.data, key.as_bytes(), tag]);
+        if is_data(key) {
+            // A login counts down the remaining uses of an AppRole secret ID.
+            let is_secret_id =
+                key.starts_with("auth/") && key.split('/').nth(2) == Some("secret_id");
+            let content = if is_secret_id { &[][..] } else { tag };
+            self.data = fingerprint_parts(&[&self.data, key.as_bytes(), content]);
         }
         let mut parts = key.split('/');
         if parts.next() == Some("logical") && matches!(parts.nth(2), Some("metadata" | "versions"))
         {
             self.versioned = fingerprint_parts(&[&self.versioned, key.as_bytes(), tag]);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_data;
+
+    #[test]
+    fn vault_data_fingerprint_covers_settings_but_not_tokens() {
+        let canary = "logical/id/token/strongroom-0123456789abcdef0123456789abcdef";
+        for prefix in ["", "namespaces/id/"] {
+            for key in ["core/mounts", "core/audit", "sys/token/roles/ci", "sys/quotas/config"] {
+                assert!(is_data(&format!("{prefix}{key}")), "{key}");
+            }
+            for key in [canary, "sys/token/id/a", "sys/expire/id/a", "core/leader/a"] {
+                assert!(!is_data(&format!("{prefix}{key}")), "{key}");
+            }
+        }
+        assert!(is_data("logical/id/app/strongroom-token"));
     }
 }

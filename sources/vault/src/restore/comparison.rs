@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use point::restore::ReviewedState;
+use vault_format::vault::{InventoryChange, RestoreEffect};
 
 use super::super::records;
 use super::preflight::InspectedSnapshot;
@@ -17,12 +18,35 @@ pub(super) struct SnapshotComparison {
     pub(super) compared: u64,
 }
 
-/// Compares two snapshots. Returns `None` if either could not be decrypted.
+/// Returns everything that restoring `past` changes in `now`, apart from sealed namespaces. Returns
+/// `None` if either could not be decrypted.
+///
+/// Mounts come first and routine items last, because text output shows only the first changes.
+pub(super) fn changes<'s>(
+    past: &'s InspectedSnapshot,
+    now: &'s InspectedSnapshot,
+) -> Option<Vec<InventoryChange<'s>>> {
+    let (past, now) = (past.opened.as_ref()?, now.opened.as_ref()?);
+    let mut changes = past.inventory.changes_to(&now.inventory);
+    // If only the live namespace is sealed, or only the backed-up one, its items seem to be missing.
+    changes.retain(|change| match change.effect {
+        RestoreEffect::Delete => past.catalog.sealed_namespace_of(change.path).is_none(),
+        RestoreEffect::Create => now.catalog.sealed_namespace_of(change.path).is_none(),
+        RestoreEffect::Overwrite => true,
+    });
+    changes.sort_by_key(|change| (!change.path.ends_with('/'), change.item.is_routine));
+    Some(changes)
+}
+
+/// Verifies a restored Vault, to which clients may already be writing. Returns `None` if either
+/// snapshot could not be decrypted.
 pub(super) fn compare(
     past: &InspectedSnapshot,
     now: &InspectedSnapshot,
 ) -> Option<SnapshotComparison> {
-    let (past, now) = (&past.opened.as_ref()?.catalog, &now.opened.as_ref()?.catalog);
+    let (past, now) = (past.opened.as_ref()?, now.opened.as_ref()?);
+    let (backed_up, live) = (&past.inventory, &now.inventory);
+    let (past, now) = (&past.catalog, &now.catalog);
     let mut there: BTreeMap<_, _> = records::all(now).collect();
     let mut verdict = SnapshotComparison::default();
     let is_kv =
@@ -32,6 +56,9 @@ pub(super) fn compare(
         match there.remove(path) {
             None => verdict.differing.push((path.to_owned(), "only in the backup")),
             Some(other) if other.mark == record.mark => {}
+            // Only the time of a scheduled deletion has passed.
+            Some(_)
+                if past.secrets.contains_key(path) && backed_up.mark(path) == live.mark(path) => {}
             Some(_) if past.secrets.contains_key(path) || is_kv(path) => {
                 verdict.differing.push((path.to_owned(), "differs"))
             }
@@ -49,29 +76,21 @@ pub(super) fn compare(
     Some(verdict)
 }
 
-/// Returns the data in `now` that restoring `past` replaces, except the data that logins and
-/// secrets engines change automatically. Without the unseal keys, it has one entry for `snapshot_path`.
+/// Returns the data in `now` that restoring `past` replaces, except routine items. Without the
+/// unseal keys, it has one entry for `snapshot_path`.
 pub(super) fn replaced_state(
     past: &InspectedSnapshot,
     now: &InspectedSnapshot,
     snapshot_path: &str,
 ) -> ReviewedState {
     let mut state = ReviewedState::default();
-    let Some(live) = now.opened.as_ref().map(|opened| &opened.catalog) else {
+    let Some(changes) = changes(past, now) else {
         state.insert(snapshot_path.as_bytes(), &now.outline.versioned);
         return state;
     };
-    let backed_up = past.opened.iter().flat_map(|opened| records::all(&opened.catalog));
-    let backed_up: BTreeMap<_, _> = backed_up.map(|(path, record)| (path, record.mark)).collect();
-    for (path, record) in records::all(live) {
-        let item = live.config_items.get(path);
-        if live.secrets.contains_key(path) || item.is_some_and(|item| item.id.is_empty()) {
-            if backed_up.get(path) != Some(&record.mark) {
-                state.insert(path.as_bytes(), &record.mark);
-            }
-        } else if item.is_none() && !backed_up.contains_key(path) {
-            // Only the existence of a mount counts.
-            state.insert(path.as_bytes(), &[]);
+    for InventoryChange { path, effect, item } in changes {
+        if effect != RestoreEffect::Create && !item.is_routine {
+            state.insert(path.as_bytes(), &item.mark);
         }
     }
     state
@@ -83,12 +102,12 @@ pub(super) fn is_same_ciphertext(past: &InspectedSnapshot, now: &InspectedSnapsh
     past.outline.versioned == now.outline.versioned
 }
 
-/// Returns whether two snapshots have the same data, apart from tokens and leases.
+/// Returns whether two snapshots have the same data, apart from tokens and leases. If any of it
+/// cannot be decrypted, the ciphertext must be identical.
 pub(super) fn is_same_data(past: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
-    let mounts = |of: &InspectedSnapshot| of.opened.as_ref().map(|of| of.catalog.mounts.len());
+    let is_readable =
+        |of: &InspectedSnapshot| of.opened.as_ref().is_some_and(|of| of.catalog.unopened == 0);
     let data = |of: &InspectedSnapshot| of.outline.snapshot().data_fingerprint();
-    data(past) == data(now)
-        && compare(past, now).is_none_or(|verdict| {
-            verdict.differing.is_empty() && verdict.moved.is_empty() && mounts(past) == mounts(now)
-        })
+    (is_readable(past) && is_readable(now) || data(past) == data(now))
+        && changes(past, now).is_none_or(|changes| changes.is_empty())
 }

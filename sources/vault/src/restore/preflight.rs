@@ -35,7 +35,7 @@ impl InspectedSnapshot {
         reach: &VaultConnection,
     ) -> Result<Self, vault_format::ArchiveError> {
         let keys = reach.keys.clone();
-        blocking(move || match outline.open(&keys) {
+        blocking(move || match outline.open_with_inventory(&keys) {
             Err(vault_format::vault::VaultDecryptError::Flaw(flaw)) => Err(flaw),
             opened => Ok(Self { opened: opened.ok(), outline }),
         })

@@ -26,7 +26,7 @@ use super::config_items::{self, PlannedConfigItem};
 use super::connection::{VaultConnection, is_same_vault};
 use super::decide::{KvWrite, LiveKvSecret, SecretRestoreDecision, decide};
 use super::kv::{KvClient, KvSecretLocation, KvWriteError, LiveMountState, MODIFIED};
-use super::{KIND, VaultTarget};
+use super::{KIND, VaultTarget, unsupported};
 
 /// File that a safety file contains instead of a snapshot.
 pub(super) const FILE: &str = "secrets.json";
@@ -114,10 +114,13 @@ pub(super) async fn plan<'p>(
     kept: Option<Zeroizing<Vec<u8>>>,
 ) -> Result<VaultSecretsRestore<'p>, RestoreError> {
     // Backups from older versions have no records of configuration items, and no backup has
-    // records of a sealed namespace.
+    // records of a sealed namespace or of the entries of other engines.
     let names_kind = |glob: &String| ConfigItemKind::ALL.iter().any(|kind| kind.is_named_by(glob));
     let globs = share.request.choice.include.globs();
-    if !share.origin.has_sealed_namespaces && !globs.iter().any(names_kind) {
+    if !share.origin.has_sealed_namespaces
+        && !globs.iter().any(names_kind)
+        && !unsupported::is_in_other_engine(&share)
+    {
         share.require_a_record()?;
     }
     let (is_safety_file, is_named) = (kept.is_some(), config_items::filter(&mut share));
@@ -158,7 +161,7 @@ pub(super) async fn plan<'p>(
 
     let used: BTreeSet<&str> =
         chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
-    let (mut found, mut lines) = (BTreeMap::new(), Vec::new());
+    let (mut found, mut lines, mut skipped) = (BTreeMap::new(), Vec::new(), Vec::new());
     for mount in &chosen.mounts {
         let path = mount.path.as_str();
         if used.contains(path) {
@@ -172,6 +175,8 @@ pub(super) async fn plan<'p>(
             };
             let line = ServerPlanEntry::new(path, "mount", RestoreAction::Skip, &reason);
             lines.push((ServerPlanEntry { left_out: Some(OmissionReason::Unnamed), ..line }, None));
+        } else {
+            skipped.extend(unsupported::skipped_lines(&share, mount));
         }
     }
     let (version, policy) = (vault.version, share.request.on_conflict);
@@ -212,6 +217,9 @@ pub(super) async fn plan<'p>(
     let config_items = stream::iter(items).map(|item| PlannedConfigItem::plan(&kv, item, policy));
     let config_items: Vec<_> = config_items.buffered(CALLS_AT_ONCE).try_collect().await?;
     if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {
+        if let Some(line) = skipped.first() {
+            return Err(unsupported::error(line));
+        }
         let (path, item) = unnamed.first().ok_or(RestoreError::NothingMatches)?;
         let words = format!("{path} is {}", config_items::selection_hint(path, item));
         return Err(refusal(
@@ -220,6 +228,7 @@ pub(super) async fn plan<'p>(
             "pass its full path to --include",
         ));
     }
+    lines.extend(skipped.into_iter().map(|line| (line, None)));
     let (cluster_id, mounts) = (node.standing.cluster_id, chosen.mounts);
     Ok(VaultSecretsRestore {
         share,

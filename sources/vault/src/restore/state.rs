@@ -6,6 +6,7 @@
 //! again resumes an interrupted restore at any step.
 
 mod plan;
+mod preview;
 mod raft_key;
 mod report;
 mod send;
@@ -14,8 +15,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use point::restore::{
-    ConflictPolicy, ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep,
-    ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    ConflictPolicy, ExtraItem, ItemDifference, PlannedItemView, RestoreAction, RestoreRun,
+    RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 use source_http::{BackedUpSource, KEYS, ServerPlanEntry, SnapshotSource};
 
@@ -114,7 +115,11 @@ impl TargetRestore for FullVaultRestore<'_> {
         let pods = self
             .restartable_pods(&self.reach)
             .map(|_| "the restore deletes a Vault pod if its node needs a restart".to_owned());
-        self.warnings.iter().cloned().chain(pods).collect()
+        self.warnings.iter().cloned().chain(self.comparison_warning()).chain(pods).collect()
+    }
+
+    fn extras(&self) -> Vec<ExtraItem> {
+        self.deletions()
     }
 
     fn is_untouched(&self) -> bool {
@@ -125,17 +130,8 @@ impl TargetRestore for FullVaultRestore<'_> {
         Box::pin(async move {
             let mut all: Vec<ItemDifference> =
                 self.lines().filter_map(ServerPlanEntry::difference).collect();
-            if let (InitialVaultState::Serving(serving), Some(last)) = (&self.start, all.last_mut())
-                && let Some(verdict) = comparison::compare(&self.past, &serving.now)
-            {
-                let moved = verdict.moved.into_iter().map(|path| (path, "differs"));
-                last.changes.extend(
-                    verdict
-                        .differing
-                        .into_iter()
-                        .chain(moved)
-                        .map(|(path, how)| format!("{path}: {how}")),
-                );
+            if let Some(snapshot) = all.last_mut() {
+                self.add_deletions(&mut snapshot.changes);
             }
             Ok(all)
         })

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::barrier::{SealWrappedValue, VaultPlaintext};
 use super::config_item::{ConfigItem, ConfigItemReader};
+use super::inventory::VaultInventory;
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::kv;
 use super::mounts::{self, VaultMount, split_namespace};
@@ -16,7 +17,7 @@ use super::namespaces::NamespaceBarriers;
 use super::outline::VaultOutline;
 use super::secret::{KvSecret, KvSecretVersion, KvVersionState};
 use super::unseal::{UnsealOutcome, VaultDecryptError};
-use crate::core_entries::CLUSTER;
+use crate::core_entries::{AUDIT_TABLES, CLUSTER};
 use crate::{ArchiveError, ContentFingerprint, fingerprint_parts};
 
 const UNDECRYPTABLE_ENTRY: ArchiveError =
@@ -56,6 +57,8 @@ impl VaultCatalog {
 /// A Vault snapshot that was decrypted and authenticated with its unseal keys or seal key.
 pub struct DecryptedVault {
     pub catalog: VaultCatalog,
+    /// Empty unless the snapshot was opened with [`VaultOutline::open_with_inventory`].
+    pub inventory: VaultInventory,
     /// The provided unseal keys that belong to this Vault. Empty with auto-unseal.
     pub shares: Vec<UnsealKeyShare>,
     /// The provided unseal keys that belong to namespaces with their own seal.
@@ -82,6 +85,22 @@ impl VaultOutline {
     ///
     /// Fails if the keys are wrong, or if any data cannot be decrypted with the correct keys.
     pub fn open(&self, keys: &UnsealKeySet) -> Result<DecryptedVault, VaultDecryptError> {
+        self.decrypt(keys, false)
+    }
+
+    /// Like [`Self::open`], but also lists the entries of all engines, which needs more memory.
+    pub fn open_with_inventory(
+        &self,
+        keys: &UnsealKeySet,
+    ) -> Result<DecryptedVault, VaultDecryptError> {
+        self.decrypt(keys, true)
+    }
+
+    fn decrypt(
+        &self,
+        keys: &UnsealKeySet,
+        with_inventory: bool,
+    ) -> Result<DecryptedVault, VaultDecryptError> {
         let UnsealOutcome { barrier, key, shares } = self.unseal(keys)?;
         let archive = &self.snapshot.archive;
         if let Some(sealed) = &archive.sealed_sums
@@ -98,6 +117,8 @@ impl VaultOutline {
         let barrier = NamespaceBarriers::unseal(&self.core, barrier, keys)?;
         let mut reading =
             VaultCatalogBuilder::new(mounts::read(&self.core, &barrier)?, archive.taken);
+        reading.inventory =
+            with_inventory.then(|| VaultInventory::new(&barrier.namespaces, archive.taken));
         self.for_each_entry(&mut |key, value| {
             if barrier.is_sealed(key) {
                 reading.catalog.unopened += 1;
@@ -106,11 +127,12 @@ impl VaultOutline {
             }
             Ok(())
         })?;
-        let (mut catalog, salts) = reading.finish();
+        let (mut catalog, inventory, salts) = reading.finish();
         catalog.terms = barrier.terms();
         catalog.sealed_namespaces.clone_from(&barrier.sealed);
         Ok(DecryptedVault {
             catalog,
+            inventory,
             shares,
             namespace_shares: barrier.shares.clone(),
             unseal_key: key,
@@ -130,12 +152,21 @@ fn lines(sums: &[u8]) -> BTreeSet<&[u8]> {
 struct VaultCatalogBuilder {
     catalog: VaultCatalog,
     config_items: ConfigItemReader,
+    inventory: Option<VaultInventory>,
     /// Index into the mounts, by storage prefix.
     by_storage: HashMap<String, usize>,
     salts: HashMap<String, VaultPlaintext>,
     /// Fingerprints of version values, keyed by the fingerprint of mount path and entry name.
     values: HashMap<ContentFingerprint, ContentFingerprint>,
     taken: u64,
+}
+
+/// Adds stored content to a secret in the inventory. Unlike [`KvSecret::mark`], the result does not
+/// change when the time of a scheduled deletion passes.
+fn add_secret(inventory: &mut Option<VaultInventory>, path: &str, content: &[u8]) {
+    if let Some(inventory) = inventory {
+        inventory.add(path.to_owned(), "secret", content);
+    }
 }
 
 impl VaultCatalogBuilder {
@@ -147,6 +178,7 @@ impl VaultCatalogBuilder {
         Self {
             catalog,
             config_items,
+            inventory: None,
             by_storage,
             salts: HashMap::new(),
             values: HashMap::new(),
@@ -155,8 +187,11 @@ impl VaultCatalogBuilder {
     }
 
     fn add(&mut self, key: &str, plain: &VaultPlaintext) -> Result<(), ArchiveError> {
-        if ["core/audit", "core/local-audit"].contains(&key) {
+        if AUDIT_TABLES.contains(&key) {
             self.catalog.audit_files.extend(mounts::audit_files(plain));
+        }
+        if let Some(inventory) = &mut self.inventory {
+            inventory.add_setting(key, plain);
         }
         let VaultCatalog { mounts, secrets, opened, cluster_id, .. } = &mut self.catalog;
         *opened += 1;
@@ -173,7 +208,12 @@ impl VaultCatalogBuilder {
         mount.entries += 1;
         self.config_items.add(mount, name, plain);
         match (mount.kv_version, name.strip_prefix(&mount.inner)) {
-            (None, _) => mount.mark = fingerprint_parts(&[&mount.mark, name.as_bytes(), plain]),
+            (None, _) => {
+                mount.mark = fingerprint_parts(&[&mount.mark, name.as_bytes(), plain]);
+                if let Some(inventory) = &mut self.inventory {
+                    inventory.add_entry(mount, name, plain);
+                }
+            }
             (Some(1), _) => {
                 let only = KvSecretVersion {
                     number: 1,
@@ -190,7 +230,9 @@ impl VaultCatalogBuilder {
                     mark: fingerprint_parts(&[plain]),
                     ..KvSecret::default()
                 };
-                secrets.insert(format!("{}{name}", mount.path), secret);
+                let path = format!("{}{name}", mount.path);
+                add_secret(&mut self.inventory, &path, plain);
+                secrets.insert(path, secret);
             }
             (_, Some("config")) => {
                 mount.keeping = kv::config(plain)?;
@@ -199,7 +241,9 @@ impl VaultCatalogBuilder {
             (_, Some("salt")) => drop(self.salts.insert(mount.path.clone(), plain.clone())),
             (_, Some(name)) if name.starts_with("metadata/") => {
                 let (path, secret) = kv::metadata(plain, &mount.path, self.taken)?;
-                secrets.insert(format!("{}{path}", mount.path), secret);
+                let path = format!("{}{path}", mount.path);
+                add_secret(&mut self.inventory, &path, plain);
+                secrets.insert(path, secret);
             }
             (_, Some(name)) if name.starts_with("versions/") => {
                 let name = fingerprint_parts(&[mount.path.as_bytes(), name.as_bytes()]);
@@ -210,7 +254,7 @@ impl VaultCatalogBuilder {
         Ok(())
     }
 
-    fn finish(mut self) -> (VaultCatalog, HashMap<String, VaultPlaintext>) {
+    fn finish(mut self) -> (VaultCatalog, VaultInventory, HashMap<String, VaultPlaintext>) {
         let versioned =
             self.catalog.secrets.iter_mut().filter(|(_, secret)| secret.kv_version == 2);
         for (path, secret) in versioned {
@@ -229,11 +273,15 @@ impl VaultCatalogBuilder {
                     Some(_) | None => version.state = KvVersionState::Destroyed,
                 }
             }
+            add_secret(&mut self.inventory, path, values.as_flattened());
             let about = serde_json::to_vec(&*secret).unwrap_or_default();
             secret.mark = fingerprint_parts(&[&about, values.as_flattened()]);
         }
         self.catalog.config_items = self.config_items.finish(&self.catalog.mounts);
-        (self.catalog, self.salts)
+        if let Some(inventory) = &mut self.inventory {
+            inventory.add_catalog(&self.catalog);
+        }
+        (self.catalog, self.inventory.unwrap_or_default(), self.salts)
     }
 }
 

@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::barrier::VaultPlaintext;
 use super::config_item::{ConfigFields, is_unset};
 use super::namespaces::{Namespace, NamespaceBarriers};
+use super::roles;
 use super::secret::KvSettings;
 use crate::core_entries::TABLES;
 use crate::{ArchiveError, ContentFingerprint};
@@ -61,6 +62,23 @@ pub struct VaultMount {
 }
 
 impl VaultMount {
+    pub(super) fn is_auth_method(&self) -> bool {
+        self.path.strip_prefix(&self.namespace).is_some_and(|path| path.starts_with("auth/"))
+    }
+
+    /// Returns whether a pattern below this mount cannot match anything that can be restored
+    /// individually.
+    pub fn needs_full_restore(&self, pattern: &str) -> bool {
+        let folders = match self.engine.trim_start_matches("ns_") {
+            _ if self.kv_version.is_some() => return false,
+            "system" => vec!["policies/acl/"],
+            "identity" => vec!["entity/", "group/"],
+            _ => Vec::from_iter(roles::folder(self)),
+        };
+        let literal = pattern.split(['*', '?', '[', '{']).next().unwrap_or_default();
+        !folders.iter().any(|folder| folder.starts_with(literal) || literal.starts_with(folder))
+    }
+
     /// Returns whether Vault continually writes to this mount during normal operation.
     pub fn is_volatile(&self) -> bool {
         ["cubbyhole", "identity", "token"].contains(&self.engine.trim_start_matches("ns_"))

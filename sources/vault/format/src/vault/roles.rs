@@ -41,10 +41,15 @@ const DEFAULTS: [(&str, &str); 3] = [
 /// Token types, indexed by their stored number.
 const TOKEN_TYPES: [&str; 5] = ["default", "service", "batch", "default-service", "default-batch"];
 
-pub(super) fn is_role(mount: &VaultMount, name: &str) -> bool {
+/// Returns the folder of a mount's roles, if they can be restored individually.
+pub(super) fn folder(mount: &VaultMount) -> Option<&'static str> {
     let engine = mount.engine.trim_start_matches("ns_");
-    mount.path.strip_prefix(&mount.namespace).is_some_and(|path| path.starts_with("auth/"))
-        && ROLE_FOLDERS.iter().any(|(of, folder)| *of == engine && name.starts_with(folder))
+    let found = ROLE_FOLDERS.iter().find(|(of, _)| *of == engine && mount.is_auth_method());
+    found.map(|(_, folder)| *folder)
+}
+
+pub(super) fn is_role(mount: &VaultMount, name: &str) -> bool {
+    folder(mount).is_some_and(|folder| name.starts_with(folder))
 }
 
 pub(super) fn decode(mount: &VaultMount, plain: &[u8]) -> Option<ConfigItem> {

@@ -230,11 +230,7 @@ impl FullVaultRestore<'_> {
             return Ok(());
         }
         self.line.bytes = outline.snapshot().archive.meta.size;
-        let verdict = serving.and_then(|serving| comparison::compare(&self.past, &serving.now));
-        let differing = verdict.map(|of| match of.differing.len() + of.moved.len() {
-            0 => "the backup's secrets and mounts are equal, but other data may differ".to_owned(),
-            count => format!("{count} of the secrets and mounts"),
-        });
+        let (differing, changes) = (self.change_summary(), self.other_changes());
         let keys = changes_keys
             .then(|| format!("unseal keys of generation {}", outline.short_generation()));
         let doubt = preflight::check_size(
@@ -256,7 +252,7 @@ impl FullVaultRestore<'_> {
             }
         };
         self.warnings = seal.into_iter().chain(version).chain(audit).collect();
-        self.line.changes = [differing, keys, doubt].into_iter().flatten().collect();
+        self.line.changes = [differing, keys, doubt].into_iter().flatten().chain(changes).collect();
         Ok(())
     }
 }

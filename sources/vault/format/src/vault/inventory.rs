@@ -1,0 +1,313 @@
+//! Lists everything that a full restore replaces, by API path and without values, and compares two
+//! such lists. Tokens, leases and the data that Vault derives from other entries are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::barrier::VaultPlaintext;
+use super::catalog::VaultCatalog;
+use super::config_item::ConfigItemKind;
+use super::mounts::{self, VaultMount, split_namespace};
+use super::namespaces::Namespace;
+use super::roles;
+use crate::core_entries::{AUDIT_TABLES, is_canary, is_setting};
+use crate::{ContentFingerprint, fingerprint_parts};
+
+/// Storage folders whose API path differs: engine, storage folder, API folder.
+const API_FOLDERS: [(&str, &str, &str); 18] = [
+    ("transit", "policy/", "keys/"),
+    ("transit", "archive/", "keys/"),
+    ("pki", "role/", "roles/"),
+    ("pki", "config/issuer/", "issuer/"),
+    ("pki", "config/key/", "key/"),
+    ("pki", "certs/", "cert/"),
+    ("database", "role/", "roles/"),
+    ("database", "static-role/", "static-roles/"),
+    ("totp", "key/", "keys/"),
+    ("userpass", "user/", "users/"),
+    ("ldap", "user/", "users/"),
+    ("ldap", "group/", "groups/"),
+    ("cert", "cert/", "certs/"),
+    ("identity", "oidc_tokens/named_keys/", "oidc/key/"),
+    ("identity", "oidc_tokens/roles/", "oidc/role/"),
+    ("identity", "oidc_provider/", "oidc/"),
+    ("system", "sys/password_policy/", "sys/policies/password/"),
+    ("system", "core/plugin-catalog/", "sys/plugins/catalog/"),
+];
+
+/// Prefixes of the indexes, caches and timestamps that an engine maintains.
+const DERIVED: [(&str, &str); 11] = [
+    ("approle", "role_id/"),
+    ("approle", "accessor"),
+    ("identity", "packer/"),
+    ("identity", "casesensitivity"),
+    ("identity", "oidc_tokens/public_keys/"),
+    ("pki", "crl"),
+    ("pki", "unified-crls/"),
+    ("pki", "delta-wal/"),
+    ("pki", "unified-delta-wal/"),
+    ("pki", "config/auto-tidy-last-run"),
+    ("pki", "config/legacyMigrationBundleLog"),
+];
+
+/// Prefixes of the entries that clients add in normal operation.
+const ROUTINE: [(&str, &str); 6] = [
+    ("approle", "secret_id"),
+    ("cubbyhole", ""),
+    ("pki", "certs/"),
+    ("pki", "revoked/"),
+    ("pki", "acme/"),
+    ("ssh", "otp/"),
+];
+
+/// Paths that Vault creates at startup if they are missing, as in a snapshot from an older version.
+const BUILT_IN: [&str; 7] = [
+    "agent-registry/",
+    "identity/oidc/assignment/allow_all",
+    "identity/oidc/key/default",
+    "identity/oidc/provider/default",
+    "sys/policies/acl/control-group",
+    "sys/policies/acl/default-ceiling",
+    "sys/policies/acl/response-wrapping",
+];
+
+/// A mount, secret, policy or other entry of a Vault.
+#[derive(Debug, Clone, Default)]
+pub struct InventoryItem {
+    /// The kind of the item, such as `pki mount` or `ACL policy`.
+    pub description: String,
+    pub mark: ContentFingerprint,
+    /// Whether clients add such items in normal operation, as with issued certificates.
+    pub is_routine: bool,
+    /// Unix time from which Vault may remove the item.
+    expires: Option<u64>,
+}
+
+/// The effect of a full restore on one item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreEffect {
+    Delete,
+    Overwrite,
+    Create,
+}
+
+/// An item that differs between a backup and the live Vault.
+pub struct InventoryChange<'i> {
+    pub path: &'i str,
+    pub effect: RestoreEffect,
+    /// The live item, or the backed-up one if the restore creates it.
+    pub item: &'i InventoryItem,
+}
+
+/// The items of a Vault by path.
+#[derive(Default)]
+pub struct VaultInventory {
+    items: BTreeMap<String, InventoryItem>,
+    /// Paths of the namespaces, by storage prefix.
+    namespaces: BTreeMap<String, String>,
+    /// Unix time of the snapshot.
+    taken: u64,
+}
+
+fn api_name(engine: &str, name: &str) -> String {
+    let mut folders = API_FOLDERS.iter().filter(|(of, ..)| *of == engine);
+    let renamed =
+        folders.find_map(|(_, from, to)| Some(format!("{to}{}", name.strip_prefix(from)?)));
+    renamed.unwrap_or_else(|| name.to_owned())
+}
+
+/// Parses a JSON object, and returns it without the given fields.
+fn json_without(plain: &[u8], fields: &[&str]) -> Option<Vec<u8>> {
+    let mut object: BTreeMap<String, Value> = serde_json::from_slice(plain).ok()?;
+    object.retain(|name, _| !fields.contains(&name.as_str()));
+    serde_json::to_vec(&object).ok()
+}
+
+fn secret_id_expiry(plain: &[u8]) -> Option<u64> {
+    let entry: Value = serde_json::from_slice(plain).ok()?;
+    let time: prost_types::Timestamp = entry["expiration_time"].as_str()?.parse().ok()?;
+    // A secret ID that does not expire has the year 1.
+    u64::try_from(time.seconds).ok()
+}
+
+impl VaultInventory {
+    pub(super) fn new(namespaces: &[Namespace], taken: u64) -> Self {
+        let mut inventory = Self { taken, ..Self::default() };
+        for Namespace { uuid, path, .. } in namespaces {
+            inventory.namespaces.insert(format!("namespaces/{uuid}/"), path.clone());
+            inventory.add(path.clone(), "namespace", &[]);
+        }
+        inventory
+    }
+
+    /// Adds content to the item at `path`, which may consist of several storage entries.
+    pub(super) fn add(
+        &mut self,
+        path: String,
+        description: &str,
+        content: &[u8],
+    ) -> &mut InventoryItem {
+        let item = self.items.entry(path).or_default();
+        description.clone_into(&mut item.description);
+        item.mark = fingerprint_parts(&[&item.mark, content]);
+        item
+    }
+
+    /// Adds the audit devices or the server-wide setting in a storage entry, if it has any.
+    pub(super) fn add_setting(&mut self, key: &str, plain: &VaultPlaintext) {
+        let (prefix, name) = split_namespace(key);
+        let namespace = self.namespaces.get(prefix).map_or(prefix, String::as_str).to_owned();
+        if AUDIT_TABLES.contains(&name) {
+            let table: Value = mounts::json(plain).unwrap_or_default();
+            for entry in table["entries"].as_array().into_iter().flatten() {
+                let path = entry["path"].as_str().unwrap_or_default();
+                let settings = ["type", "description", "options", "local"].map(|of| &entry[of]);
+                let settings = json!(settings).to_string();
+                let path = format!("{namespace}sys/audit/{path}");
+                self.add(path, "audit device", settings.as_bytes());
+            }
+        } else if is_setting(name) {
+            self.add(format!("{namespace}{}", api_name("system", name)), "setting", plain);
+        }
+    }
+
+    /// Adds a storage entry of a mount that is not a KV engine.
+    pub(super) fn add_entry(&mut self, mount: &VaultMount, name: &str, plain: &[u8]) {
+        let engine = mount.engine.trim_start_matches("ns_");
+        let is_in = |list: &[(&str, &str)]| {
+            list.iter().any(|(of, prefix)| *of == engine && name.starts_with(prefix))
+        };
+        // Policies and roles are added from the catalog.
+        let is_skipped = ["system", "token"].contains(&engine)
+            || roles::is_role(mount, name)
+            || is_in(&DERIVED)
+            || name == "salt"
+            || name.starts_with("wal/")
+            || is_canary(name);
+        if is_skipped {
+            return;
+        }
+        let (stable, expires) = match engine {
+            // A login counts down the remaining uses.
+            "approle" if name.starts_with("secret_id") => (
+                json_without(plain, &["secret_id_num_uses", "last_updated_time"]),
+                secret_id_expiry(plain),
+            ),
+            "identity" if name.starts_with("oidc_tokens/named_keys/") => {
+                let rotated = ["key_ring", "signing_key", "next_signing_key", "next_rotation"];
+                (json_without(plain, &rotated), None)
+            }
+            // A cubbyhole is removed with its token.
+            "cubbyhole" => (None, Some(0)),
+            _ => (None, None),
+        };
+        let path = format!("{}{}", mount.path, api_name(engine, name));
+        let item = self.add(path, &format!("{engine} entry"), stable.as_deref().unwrap_or(plain));
+        (item.is_routine, item.expires) = (is_in(&ROUTINE), expires);
+    }
+
+    /// Adds the mounts and the configuration items.
+    pub(super) fn add_catalog(&mut self, catalog: &VaultCatalog) {
+        for mount in &catalog.mounts {
+            let kind = if mount.is_auth_method() { "auth method" } else { "mount" };
+            let mut settings = VaultMount { entries: 0, ..mount.clone() };
+            if mount.engine.trim_start_matches("ns_") == "identity" {
+                // Vault sets these at startup, depending on its version.
+                settings.tuning.retain(|name, _| !name.ends_with("_headers"));
+            }
+            let settings = serde_json::to_vec(&settings).unwrap_or_default();
+            self.add(mount.path.clone(), &format!("{} {kind}", mount.engine), &settings);
+        }
+        for (path, item) in &catalog.config_items {
+            let content = [&item.mark()[..], &[u8::from(item.unsupported.is_some())]].concat();
+            // The first login of a client creates an entity with a generated name.
+            self.add(path.clone(), &item.description(), &content).is_routine =
+                item.kind == ConfigItemKind::Entity && path.contains("/name/entity_");
+        }
+    }
+
+    /// Returns the fingerprint of the item at `path`.
+    pub fn mark(&self, path: &str) -> Option<ContentFingerprint> {
+        self.items.get(path).map(|item| item.mark)
+    }
+
+    /// Returns the changes that restoring this inventory makes to `live`, sorted by path.
+    pub fn changes_to<'i>(&'i self, live: &'i Self) -> Vec<InventoryChange<'i>> {
+        let is_built_in = |path: &str| {
+            let namespaces = live.namespaces.values().map(String::as_str).chain([""]);
+            namespaces.filter_map(|of| path.strip_prefix(of)).any(|path| BUILT_IN.contains(&path))
+        };
+        let paths: BTreeSet<&String> = self.items.keys().chain(live.items.keys()).collect();
+        let mut changes = Vec::new();
+        for path in paths {
+            let (effect, item) = match (self.items.get(path), live.items.get(path)) {
+                (Some(past), Some(now)) if past.mark != now.mark => (RestoreEffect::Overwrite, now),
+                (None, Some(now)) if !is_built_in(path) => (RestoreEffect::Delete, now),
+                (Some(past), None) if past.expires.is_none_or(|time| time > live.taken) => {
+                    (RestoreEffect::Create, past)
+                }
+                _ => continue,
+            };
+            changes.push(InventoryChange { path, effect, item });
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds an inventory from engine types, entry names and values.
+    fn inventory(entries: &[(&str, &str, &str)]) -> VaultInventory {
+        let mut inventory = VaultInventory::new(&[], 1_800_000_000);
+        for (engine, name, value) in entries {
+            let mount = json!({
+                "path": format!("{engine}/"), "type": engine, "description": "", "namespace": "",
+                "local": false, "keeping": crate::vault::KvSettings::default(), "entries": 0,
+            });
+            inventory.add_entry(&serde_json::from_value(mount).unwrap(), name, value.as_bytes());
+        }
+        inventory
+    }
+
+    #[test]
+    fn vault_inventory_ignores_only_automatic_changes() {
+        let past = inventory(&[
+            (
+                "approle",
+                "secret_id/expired",
+                r#"{"expiration_time":"2020-01-01T00:00:00.5+01:00"}"#,
+            ),
+            ("approle", "secret_id/revoked", r#"{"expiration_time":"0001-01-01T00:00:00Z"}"#),
+            ("approle", "secret_id/used", r#"{"secret_id_num_uses":9}"#),
+            ("cubbyhole", "expired/note", "1"),
+            ("identity", "oidc_tokens/named_keys/app", r#"{"next_rotation":1}"#),
+            ("pki", "crls/config", "1"),
+            ("transit", "archive/pay", "1"),
+            ("transit", "policy/pay", "1"),
+        ]);
+        let live = inventory(&[
+            ("approle", "secret_id/used", r#"{"secret_id_num_uses":8}"#),
+            ("cubbyhole", "agent/strongroom-0123456789abcdef0123456789abcdef", "1"),
+            ("cubbyhole", "user/note", "1"),
+            ("identity", "oidc_provider/provider/default", "1"),
+            ("identity", "oidc_tokens/named_keys/app", r#"{"next_rotation":2}"#),
+            ("pki", "crls/config", "2"),
+            ("plugin", "crls/config", "1"),
+            ("transit", "archive/pay", "2"),
+            ("transit", "policy/pay", "1"),
+        ]);
+        let changes = past.changes_to(&live);
+        assert_eq!(
+            changes.iter().map(|change| (change.path, change.effect)).collect::<Vec<_>>(),
+            [
+                ("approle/secret_id/revoked", RestoreEffect::Create),
+                ("cubbyhole/user/note", RestoreEffect::Delete),
+                ("plugin/crls/config", RestoreEffect::Delete),
+                ("transit/keys/pay", RestoreEffect::Overwrite),
+            ]
+        );
+    }
+}

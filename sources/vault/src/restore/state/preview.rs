@@ -1,0 +1,112 @@
+//! Describes the data that a full Vault restore deletes, overwrites or recreates.
+
+use point::escape::plain;
+use point::restore::{ExtraItem, RestoreAction};
+use proto_types::count;
+use vault_format::vault::{InventoryChange, RestoreEffect};
+
+use super::{FullVaultRestore, InitialVaultState};
+use crate::restore::comparison;
+use crate::restore::preflight::InspectedSnapshot;
+
+fn describe(change: &InventoryChange<'_>) -> String {
+    let effect = match change.effect {
+        RestoreEffect::Delete => "not in the backup",
+        RestoreEffect::Overwrite => "differs",
+        RestoreEffect::Create => "only in the backup",
+    };
+    format!("{}: {effect}", change.path)
+}
+
+impl FullVaultRestore<'_> {
+    fn live(&self) -> Option<&InspectedSnapshot> {
+        match &self.start {
+            InitialVaultState::Serving(serving) => Some(&serving.now),
+            _ => None,
+        }
+    }
+
+    fn changes(&self) -> Vec<InventoryChange<'_>> {
+        self.live().and_then(|now| comparison::changes(&self.past, now)).unwrap_or_default()
+    }
+
+    /// Returns whether a change has its own line in the plan. A confirmation fails if such a line
+    /// is new, so routine items are listed with the snapshot: a busy Vault adds them constantly.
+    fn has_own_line(&self, change: &InventoryChange<'_>) -> bool {
+        change.effect == RestoreEffect::Delete
+            && !change.item.is_routine
+            && self.line.action.writes()
+    }
+
+    pub(super) fn deletions(&self) -> Vec<ExtraItem> {
+        let deleted = self.changes().into_iter().filter(|change| self.has_own_line(change));
+        deleted
+            .map(|change| ExtraItem {
+                path: change.path.to_owned(),
+                is_deleted: true,
+                reason: format!("{}, not in the backup", change.item.description),
+            })
+            .collect()
+    }
+
+    /// Returns the changes that end the snapshot's plan line: all except [`Self::deletions`].
+    pub(super) fn other_changes(&self) -> Vec<String> {
+        self.changes().iter().filter(|change| !self.has_own_line(change)).map(describe).collect()
+    }
+
+    /// Adds the deletions to the changes of the snapshot's plan line.
+    pub(super) fn add_deletions(&self, changes: &mut Vec<String>) {
+        changes.truncate(changes.len().saturating_sub(self.other_changes().len()));
+        changes.extend(self.changes().iter().map(describe));
+    }
+
+    /// Summarizes the comparison with a serving Vault.
+    pub(super) fn change_summary(&self) -> Option<String> {
+        let now = self.live()?;
+        Some(match self.changes().len() {
+            0 if comparison::is_same_data(&self.past, now) => {
+                "only tokens and leases are replaced".to_owned()
+            }
+            0 => "the differences cannot be listed".to_owned(),
+            number => count(number as u64, "difference"),
+        })
+    }
+
+    /// Returns a warning if the plan may not list everything that the restore deletes or changes.
+    pub(super) fn comparison_warning(&self) -> Option<String> {
+        if !matches!(self.line.action, RestoreAction::Overwrite | RestoreAction::Conflict) {
+            return None;
+        }
+        let (cause, remedy) = match self.live() {
+            None => ("Vault is sealed".to_owned(), "unseal it"),
+            Some(now) if comparison::is_same_data(&self.past, now) => return None,
+            Some(now) => match (&self.past.opened, &now.opened) {
+                (None, _) => ("the backup cannot be decrypted".to_owned(), key_remedy(&self.past)),
+                (_, None) => ("its current data cannot be decrypted".to_owned(), key_remedy(now)),
+                (Some(past), Some(now)) => {
+                    let mut sealed = past.catalog.sealed_namespaces.clone();
+                    sealed.extend_from_slice(&now.catalog.sealed_namespaces);
+                    sealed.sort();
+                    sealed.dedup();
+                    if sealed.is_empty() {
+                        return None;
+                    }
+                    let cause =
+                        format!("these namespaces are sealed: {}", plain(&sealed.join(", ")));
+                    (cause, "pass their unseal keys with --vault-keys")
+                }
+            },
+        };
+        Some(format!(
+            "cannot compare Vault with the backup, because {cause}. The restore may delete or \
+             change mounts, secrets and policies that are not listed; to list them, {remedy}"
+        ))
+    }
+}
+
+fn key_remedy(snapshot: &InspectedSnapshot) -> &'static str {
+    match snapshot.outline.seal.is_shamir() {
+        true => "pass its unseal keys with --vault-keys",
+        false => snapshot.outline.seal.decryption_hint(),
+    }
+}

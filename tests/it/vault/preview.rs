@@ -1,0 +1,111 @@
+//! Tests the plan of a full Vault restore, and selections that need a full restore.
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::vault::{Vault, VaultClusterOptions};
+
+use crate::vault::backup::{back_up, enroll_agent, restore, table, text};
+
+fn strings<'v>(values: impl IntoIterator<Item = &'v Value>) -> Vec<&'v str> {
+    values.into_iter().filter_map(Value::as_str).collect()
+}
+
+#[tokio::test]
+async fn vault_full_restore_plan_lists_every_change() {
+    let test = "vault_full_restore_plan_lists_every_change";
+    let Some(vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
+    let post = async |path: &str, body: Value| vault.call("POST", path, body).await;
+    // One source has a static token and no keys. The other logs in and has the unseal keys.
+    let keyed = table(&vault).await;
+    let (keyless, keys) = keyed.split_at(keyed.find("keys_file").expect("a key file"));
+    post("sys/auth/approle", json!({"type": "approle"})).await;
+    let role = json!({"role_id": "the-role", "token_policies": "backup", "secret_id_num_uses": 99});
+    post("auth/approle/role/backup", role).await;
+    let secret = post("auth/approle/role/backup/secret-id", json!({})).await;
+    let secret_id = secret["data"]["secret_id"].as_str().expect("an ID");
+    let login = json!({"role_id": "the-role", "secret_id": secret_id});
+    post("auth/approle/login", login.clone()).await;
+    post("sys/mounts/transit", json!({"type": "transit"})).await;
+    post("transit/keys/pay", json!({})).await;
+    post("sys/auth/userpass", json!({"type": "userpass"})).await;
+    post("auth/userpass/users/mara", json!({"password": "hunter-old"})).await;
+    let sources = format!(
+        "{keyless}name = \"keyless\"\n[[sources]]\nkind = \"vault\"\nname = \"keyed\"\n\
+         address = {:?}\n{keys}\
+         auth = {{ method = \"approle\", role_id = \"the-role\", secret_id_file = {:?} }}\n",
+        vault.address(0),
+        vault.file("secret-id", secret_id)
+    );
+    let (_fleet, agent) = enroll_agent(&sources).await;
+    let (point, root) = (back_up(&agent).await.0, vault.file("root", &vault.root));
+    let run = async |source: &str, more: &[&str]| {
+        let target = ["--to-vault", "--vault-token-file", text(&root), "--source", source];
+        restore(&agent, point, &[&target[..], more].concat()).await
+    };
+    let plan = async |source: &str, more: &[&str]| run(source, more).await.success().json();
+
+    post("auth/approle/login", login).await;
+    for source in ["keyed", "keyless"] {
+        let plan = plan(source, &["--diff"]).await;
+        assert_eq!(plan["totals"]["unchanged"], 1, "{plan}");
+    }
+
+    for path in ["transit/keys/pay", "transit/keys/deleted", "auth/userpass/users/mara"] {
+        let refused = run("keyed", &["--include", path]).await;
+        refused.assert_refused(path, Code::InvalidArgument, &[path, "full restore"]);
+    }
+    let mixed = ["--include", "transit/keys/pay", "--include", "secret/first", "--dry-run"];
+    let totals = plan("keyed", &mixed).await["totals"].take();
+    assert_eq!([&totals["skip"], &totals["unchanged"]], [1, 1]);
+
+    // An empty mount has no entries, but is still a difference.
+    post("sys/mounts/ssh", json!({"type": "ssh"})).await;
+    let blind = plan("keyless", &["--dry-run"]).await;
+    assert_eq!(blind["totals"]["conflict"], 1, "{blind}");
+    assert!(blind["warnings"].to_string().contains("--vault-keys"), "{blind}");
+
+    post("sys/auth/cert", json!({"type": "cert"})).await;
+    post("sys/audit/log", json!({"type": "file", "options": {"file_path": "discard"}})).await;
+    post("sys/mounts/legacy/tune", json!({"max_lease_ttl": "900h"})).await;
+    post("sys/policies/acl/admin", json!({"policy": r#"path "*" { capabilities = ["sudo"] }"#}))
+        .await;
+    post("sys/quotas/rate-limit/all", json!({"rate": 9999})).await;
+    post("auth/approle/role/ci", json!({"token_policies": "admin"})).await;
+    post("identity/entity/name/ada", json!({"disabled": false})).await;
+    post("transit/keys/new", json!({})).await;
+    post("transit/keys/pay/rotate", json!({})).await;
+    vault.call("DELETE", "auth/userpass/users/mara", Value::Null).await;
+    vault.put("secret/later", json!({"is": "hunter-new"})).await;
+    let deleted = [
+        "auth/cert/",
+        "ssh/",
+        "sys/audit/log/",
+        "auth/approle/role/ci",
+        "identity/entity/name/ada",
+        "secret/later",
+        "sys/policies/acl/admin",
+        "sys/quotas/rate-limit/all",
+        "transit/keys/new",
+    ];
+    let changed = [
+        "legacy/: differs",
+        "auth/userpass/users/mara: only in the backup",
+        "transit/keys/pay: differs",
+    ];
+    let conflict = plan("keyed", &["--dry-run"]).await;
+    let listed = conflict["plan"][0]["changes"].as_array().expect("changes");
+    assert_eq!(listed.len(), 1 + deleted.len() + changed.len(), "{conflict}");
+    for mode in [&["--dry-run"][..], &["--diff"], &[]] {
+        let plan = plan("keyed", &[&["--on-conflict", "overwrite"], mode].concat()).await;
+        let extras = plan["extras"].as_array().expect("deletions");
+        assert_eq!(strings(extras.iter().map(|extra| &extra["path"])), deleted);
+        if let Some(changes) = plan["plan"][0]["changes"].as_array() {
+            assert_eq!(strings(&changes[1..]), changed);
+        }
+        assert!(!plan.to_string().contains("hunter"), "{plan}");
+    }
+    for source in ["keyed", "keyless"] {
+        let plan = plan(source, &["--diff"]).await;
+        assert_eq!(plan["totals"]["unchanged"], 1, "{plan}");
+    }
+}
