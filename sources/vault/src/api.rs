@@ -61,6 +61,8 @@ pub(super) struct VaultSealStatus {
     pub(super) cluster_id: String,
     #[serde(default)]
     pub(super) cluster_name: String,
+    #[serde(default)]
+    pub(super) removed_from_cluster: bool,
 }
 
 impl VaultSealStatus {

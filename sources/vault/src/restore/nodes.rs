@@ -150,7 +150,7 @@ impl<'a> NodeWait<'a> {
     /// Deletes a node's pod if that is allowed, or else asks the user to restart the node.
     async fn restart(&self, node: &VaultNode, reason: RestartReason) {
         let instruction = reason.instruction(node.server.address());
-        let deleted = match self.pods {
+        let deleted = match self.pods.filter(|_| reason != RestartReason::Removed) {
             Some(cluster) => delete_pod(cluster, node).await,
             None => None,
         };

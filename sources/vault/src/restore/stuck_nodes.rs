@@ -19,6 +19,7 @@ pub(super) enum RestartReason {
     BlocksJoin,
     Isolated,
     Sealed,
+    Removed,
 }
 
 impl RestartReason {
@@ -35,6 +36,10 @@ impl RestartReason {
             }
             Self::Isolated => "it has no connection to the active node",
             Self::Sealed => "it has not unsealed automatically",
+            Self::Removed => {
+                "it was removed from the cluster, so empty its storage first. This happens if it \
+                 can reach the Vault that was backed up"
+            }
         };
         format!("restart {node}: {why}")
     }
@@ -58,7 +63,9 @@ pub(super) fn restart_reasons(
     let has_leader = nodes.iter().any(|node| node.is_serving && !is_stale(node.status));
     let is_join_blocked = nodes.iter().any(|node| node.status.initialized && is_empty(node.status));
     let reason = |&NodeState { status, is_serving }: &NodeState<'_>| {
-        if !status.initialized || is_empty(status) {
+        if status.removed_from_cluster {
+            Some(RestartReason::Removed)
+        } else if !status.initialized || is_empty(status) {
             None
         } else if status.sealed {
             (!status.is_shamir()).then_some(RestartReason::Sealed)
@@ -110,6 +117,10 @@ mod tests {
         assert_eq!(reasons("shamir", [(5, "other", true), waiting]), [Some(MissedSnapshot), None]);
         assert_eq!(reasons("shamir", [serving, (5, "", false)]), [None, None]);
         assert_eq!(reasons("shamir", [waiting, waiting]), [None, None]);
+        let status = r#"{"initialized": true, "sealed": true, "removed_from_cluster": true}"#;
+        let status: VaultSealStatus = serde_json::from_str(status).unwrap();
+        let removed = NodeState { status: &status, is_serving: false };
+        assert_eq!(restart_reasons(&[removed], None), [Some(RestartReason::Removed)]);
     }
 
     #[test]
