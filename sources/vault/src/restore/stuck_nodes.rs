@@ -27,7 +27,7 @@ impl RestartReason {
     pub(super) fn instruction(self, node: &str) -> String {
         let why = match self {
             Self::MissedSnapshot => {
-                "it still has the data of the replaced Vault. If it stays sealed after the \
+                "it still has the data of the replaced Vault. If it does not serve after the \
                  restart, empty its storage and restart it again"
             }
             Self::BlocksJoin => {
