@@ -304,7 +304,12 @@ impl AgentFixture {
 
     pub(crate) async fn restore(&self, sequence: u64, to: &Path) -> TestRestoreSummary {
         let point = self.open(sequence).await;
-        restore(&point, &options(to)).await.unwrap()
+        let summary = restore(&point, &options(to)).await.unwrap();
+        // The release must not appear among the calls of the caller's next step.
+        let lease = point.store().lease().unwrap().clone();
+        drop(point);
+        tests::wait::until_true("the lease is released", async || lease.is_released()).await;
+        summary
     }
 }
 
