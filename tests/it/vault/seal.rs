@@ -133,7 +133,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     until_true("the root key uses version 2", async || {
         save_snapshot(&vault).await;
         let verified = run("verify backup.snap --seal-config node-0.hcl", &[]).await;
-        verified.success().json()["seal"]["key_id"] == "v2"
+        verified.success().json()["seal"]["key_id"] == "transit/v2"
     })
     .await;
     let oldest = |version: u64| json!({"min_decryption_version": version});
