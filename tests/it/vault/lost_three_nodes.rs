@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use proto_types::Code;
-use serde_json::json;
+use serde_json::{Value, json};
 use tests::ports::Port;
 use tests::vault::{Vault, VaultClusterOptions};
 use tests::wait::until;
@@ -16,16 +16,18 @@ use tests::{Runbook, web};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::vault::backup::{back_up_complete, enroll_agent, policy, restore, text};
+use crate::vault::kubevault::{PREFIX, binding, cluster, put, put_all, source};
 use crate::vault::lost::transit_seal;
 
 const TEST: &str = "operations_vault_lost_ends_with_three_serving_nodes";
-const CASES: [&str; 6] = [
+const CASES: [&str; 7] = [
     "transit-empty",
     "transit-initialized",
     "shamir-empty",
     "shamir-initialized",
     "transit-empty-retry-join",
     "transit-empty-no-recovery-keys",
+    "transit-kubevault-pod",
 ];
 
 /// Starts a load balancer that sends each request to the next node, and returns its address.
@@ -130,7 +132,7 @@ async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> 
         done.assert_refused("a node with other data", Code::InvalidArgument, &[&advice]);
     }
 
-    let written: serde_json::Value =
+    let written: Value =
         serde_json::from_slice(&std::fs::read(&keys).expect("keys")).expect("JSON");
     fresh.keys = serde_json::from_value(written["unseal_keys_hex"].clone()).unwrap_or_default();
     (0..3).for_each(|node| fresh.kill(node));
@@ -153,6 +155,71 @@ async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> 
     Some(())
 }
 
+/// Forwards a port to a node, which then reports that it is the pod `vault-0` while it is active.
+async fn forward_to_pod(port: &Port, node: String) -> AbortOnDropHandle<()> {
+    let client = web::client(None);
+    web::serve(port, move |request| {
+        let (head, body) = request.into_parts();
+        let mut request = client.request(head.method, format!("{node}{}", head.uri)).body(body);
+        if let Some(token) = head.headers.get("x-vault-token") {
+            request = request.header("x-vault-token", token);
+        }
+        async move {
+            let answer = request.send().await.ok()?;
+            let (status, mut body) = (answer.status().as_u16(), answer.bytes().await.ok()?);
+            if head.uri.path() == "/v1/sys/leader" {
+                let mut leader: Value = serde_json::from_slice(&body).ok()?;
+                leader["leader_cluster_address"] = "https://vault-0.vault-internal:8201".into();
+                body = leader.to_string().into();
+            }
+            Some(web::complete_response(status, body))
+        }
+    })
+    .await
+}
+
+/// Without recovery keys, the first node needs a restart, so the restore deletes its pod.
+async fn restore_with_stuck_pod(seal: &VaultClusterOptions) -> Option<()> {
+    const PODS: &str = "/api/v1/namespaces/demo/pods";
+    let (server, lost) = (cluster(TEST).await?, Vault::start(TEST, seal.clone()).await?);
+    put_all(&server, &lost, &lost.address(0)).await;
+    let (_fleet, agent) = enroll_agent(&source(&server, "")).await;
+    let (sequence, root) = (agent.backup().await, lost.root.clone());
+    drop(lost);
+
+    let mut fresh = Vault::empty(TEST, VaultClusterOptions { nodes: 3, ..seal.clone() }).await?;
+    put(&server, &binding(&fresh.address(0), PREFIX, "raft")).await;
+    for name in ["vault-0", "vault-1", "vault-2"] {
+        let spec = json!({"containers": [{"name": "vault", "image": "vault"}]});
+        server.create(PODS, &json!({"metadata": {"name": name}, "spec": spec})).await;
+    }
+    let port = Port::reserve();
+    let _forward = forward_to_pod(&port, fresh.address(0)).await;
+    let nodes = format!("http://{},{},{}", port.address(), fresh.address(1), fresh.address(2));
+    let admin = server.kubeconfig("admin");
+    let flags = "--to-vault --app-binding demo/vault --into-other-vault --on-conflict overwrite";
+    let mut flags: Vec<&str> = flags.split(' ').collect();
+    flags.extend(["--vault-address", &nodes, "--kubeconfig", text(&admin)]);
+    let kubelet = async {
+        while server.has(&format!("{PODS}/vault-0")).await {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        fresh.kill(0);
+        fresh.start_node(0).await;
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        done = restore(&agent, sequence, &flags) => drop(done.success()),
+        () = kubelet => unreachable!(),
+    }
+    for (name, exists) in [("vault-0", false), ("vault-1", true), ("vault-2", true)] {
+        assert_eq!(server.has(&format!("{PODS}/{name}")).await, exists, "{name}");
+    }
+    fresh.root = root;
+    assert_eq!(fresh.get("secret/first").await["is"], "there");
+    Some(())
+}
+
 #[tokio::test]
 async fn operations_vault_lost_ends_with_three_serving_nodes() {
     let wanted = std::env::var("STRONGROOM_VAULT_RUNBOOKS").unwrap_or(CASES[0].to_owned());
@@ -164,7 +231,11 @@ async fn operations_vault_lost_ends_with_three_serving_nodes() {
     for case in cases {
         assert!(CASES.contains(&case), "{case} is not one of {CASES:?}");
         let seal = if case.starts_with("transit") { &transit } else { &shamir };
-        Box::pin(lose_and_restore(case, seal)).await.expect("Vault started once");
+        let done = match case {
+            "transit-kubevault-pod" => Box::pin(restore_with_stuck_pod(seal)).await,
+            _ => Box::pin(lose_and_restore(case, seal)).await,
+        };
+        done.expect("the servers started");
         println!("runbook case {case} passed");
     }
 }
