@@ -148,10 +148,13 @@ impl<'a> NodeWait<'a> {
     }
 
     /// Deletes a node's pod if that is allowed, or else asks the user to restart the node.
-    async fn restart(&self, node: &VaultNode, reason: RestartReason) {
+    async fn restart(&self, node: &VaultNode, pod: Option<&str>, reason: RestartReason) {
         let instruction = reason.instruction(node.server.address());
-        let deleted = match self.pods.filter(|_| reason != RestartReason::Removed) {
-            Some(cluster) => delete_pod(cluster, node).await,
+        let deleted = match self.pods.zip(pod).filter(|_| reason != RestartReason::Removed) {
+            Some((cluster, pod)) => {
+                let deleted = cluster.delete_pod(pod).await;
+                Some(deleted.map(|()| format!("{}/{pod}", cluster.name.namespace)))
+            }
             None => None,
         };
         self.progress.on_wait(&match deleted {
@@ -162,12 +165,8 @@ impl<'a> NodeWait<'a> {
     }
 }
 
-/// Deletes a node's pod and returns its name, or returns `None` if the pod is unknown. Behind a
-/// port forward, only the active node reveals its host name.
-async fn delete_pod(
-    cluster: &VaultKubernetesAccess,
-    node: &VaultNode,
-) -> Option<Result<String, String>> {
+/// Returns the name of a node's pod. Behind a port forward, only the active node reveals it.
+async fn find_pod(cluster: &VaultKubernetesAccess, node: &VaultNode) -> Option<String> {
     let (server, namespace) = (cluster.binding.server.as_deref()?, &cluster.name.namespace);
     let answer = node.server.probe("sys/leader").await;
     let status: Value = answer.and_then(|answer| answer.json()).unwrap_or_default();
@@ -175,8 +174,7 @@ async fn delete_pod(
         status["leader_cluster_address"].as_str().filter(|_| status["is_self"] == true);
     let mut addresses = [node.server.address()].into_iter().chain(advertised);
     let pod = addresses.find_map(|address| stuck_nodes::pod_name(address, server, namespace))?;
-    let deleted = cluster.delete_pod(pod).await;
-    Some(deleted.map(|()| format!("{namespace}/{pod}")).map_err(|failure| failure.to_string()))
+    Some(pod.to_owned())
 }
 
 /// Advances all nodes until they are all serving at the same time. Tries each set of keys on sealed
@@ -189,6 +187,13 @@ pub(super) async fn wait_until_serving(
     let (began, mut given, mut leader) = (Instant::now(), vec![None; nodes.len()], None);
     let mut stuck: Vec<Option<(RestartReason, Instant)>> = vec![None; nodes.len()];
     let (mut reported, mut restarted) = (began, Vec::new());
+    // Identify the pods first, because a stuck node may no longer be active.
+    let mut pods: Vec<Option<String>> = vec![None; nodes.len()];
+    if let Some(cluster) = wait.pods {
+        for (pod, node) in pods.iter_mut().zip(&*nodes) {
+            *pod = find_pod(cluster, node).await;
+        }
+    }
     loop {
         let (mut missing, mut serving) = (Vec::new(), Vec::new());
         for (node, given) in nodes.iter_mut().zip(&mut given) {
@@ -214,7 +219,7 @@ pub(super) async fn wait_until_serving(
                 instructions.push(reason.instruction(address));
                 if !restarted.iter().any(|other| other == address) {
                     restarted.push(address.to_owned());
-                    wait.restart(node, reason).await;
+                    wait.restart(node, pods[at].as_deref(), reason).await;
                     reported = Instant::now();
                 }
             }
