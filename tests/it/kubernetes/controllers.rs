@@ -136,7 +136,8 @@ async fn invariant_e1_a_controller_is_restored_once() {
 
     // The backup named in the finding has the state from before the restore, and the restore ran
     // only once.
-    let safety = message.rsplit(' ').next().expect("a number").to_owned();
+    let (_, safety) = message.split_once("before the restore is in backup ").expect(&message);
+    let safety: String = safety.chars().take_while(char::is_ascii_digit).collect();
     let held = agent.cli.json(&["backup", "holds"]).await;
     let point = format!("{}@{safety}", agent.cluster);
     let mut held = held.as_array().expect("a list").iter();
