@@ -286,8 +286,8 @@ mod tests {
 
     /// Returns a fleet whose cluster `c1` has backups, none of which is both complete and intact.
     fn fleet() -> State {
-        let fixture: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
-        crate::snapshot_file::inspect(fixture).unwrap().state
+        let fixture: &[u8] = include_bytes!("../snapshot/tests/fixtures/v4.snapshot");
+        coordinator_snapshot::inspect(fixture).unwrap().state
     }
 
     #[test]

@@ -131,8 +131,8 @@ mod tests {
 
     #[test]
     fn killed_agent_counts_as_stopped_after_a_minute() {
-        let fleet = include_bytes!("../tests/fixtures/v4.snapshot");
-        let state = crate::snapshot_file::inspect(&fleet[..]).unwrap().state;
+        let fleet = include_bytes!("../snapshot/tests/fixtures/v4.snapshot");
+        let state = coordinator_snapshot::inspect(&fleet[..]).unwrap().state;
         let cluster = state.clusters().next().unwrap();
         let start = state.last_heard(cluster).plus_millis(3_600_000);
         let heartbeats = Heartbeats::new(0);

@@ -7,8 +7,8 @@ use proto::ApiError;
 use proto_types::Code;
 
 use crate::config::Config;
-use crate::policy_file::PolicyFile;
 use crate::raft::{RaftNode, core_request};
+use coordinator_policy::PolicyFile;
 
 /// Returns whether the initial policies from this coordinator's config still have to be installed.
 pub(crate) fn needs_initial_policies(config: &Config, state: &State) -> bool {
@@ -23,7 +23,7 @@ pub(crate) async fn install_initial_policies(
     let state = raft.local().state;
     let is_due = needs_initial_policies(config, &state) && state.level() >= RETENTION_LEVEL;
     let Some(path) = config.fleet.policy.as_ref().filter(|_| is_due) else { return Ok(()) };
-    let text = crate::policy_file::LIMIT.read_text(path).map_err(|error| {
+    let text = coordinator_policy::LIMIT.read_text(path).map_err(|error| {
         ApiError::new(Code::InvalidConfig, format!("fleet.policy: {}: {error}", path.display()))
     })?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -45,7 +45,6 @@ mod peers;
 mod policy_enforcement;
 #[cfg(test)]
 mod policy_enforcement_tests;
-pub mod policy_file;
 mod raft;
 pub mod recover;
 mod redundancy;
@@ -57,7 +56,6 @@ mod scheduled_snapshots;
 mod server;
 mod service;
 mod silent_agents;
-pub mod snapshot_file;
 mod startup_checks;
 mod storage_findings;
 mod streams;
@@ -66,6 +64,8 @@ mod update_feed;
 
 pub use applied_state::AppliedStateObserver;
 pub use coordinator_core::{PROTECTION_LEVEL, finding_kinds};
+pub use coordinator_policy as policy_file;
+pub use coordinator_snapshot as snapshot_file;
 pub use open_storage::StorageBackends;
 pub use scheduled_snapshots::{NewestSnapshot, SnapshotRepository};
 pub use server::{RunError, run, run_on, run_with_control};

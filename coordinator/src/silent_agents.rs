@@ -138,7 +138,7 @@ mod tests {
     use crate::authority::tests::run_at;
 
     /// Snapshot of a fleet with one cluster that has backups.
-    const FLEET: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
+    const FLEET: &[u8] = include_bytes!("../snapshot/tests/fixtures/v4.snapshot");
 
     #[test]
     fn silence_becomes_critical_at_three_times_the_threshold() {
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn silence_is_reported_while_log_time_is_paused() {
-        let state = crate::snapshot_file::inspect(FLEET).unwrap().state;
+        let state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let heard = state.last_heard(state.clusters().next().unwrap());
         let at = |hours: u64| heard.plus_millis(hours * HOUR_MS);
         let mut watch = SilenceWatch { flows_since: at(480), ..SilenceWatch::default() };
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn agent_silence_restarts_after_leader_change_or_restore() {
-        let mut state = crate::snapshot_file::inspect(FLEET).unwrap().state;
+        let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let cluster = state.clusters().next().unwrap();
         let (id, heard) = (cluster.id, state.last_heard(cluster));
         let at = |hours: u64| heard.plus_millis(hours * HOUR_MS);
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn agent_silence_finding_clears_after_backup_or_time_freeze() {
-        let mut state = crate::snapshot_file::inspect(FLEET).unwrap().state;
+        let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let cluster = state.clusters().next().unwrap();
         let heard = state.last_heard(cluster);
         let at = |hours: u64| heard.plus_millis(hours * HOUR_MS);

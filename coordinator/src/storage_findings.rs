@@ -78,7 +78,7 @@ mod tests {
     use crate::config::HostCluster;
 
     /// Snapshot of a fleet that stores its bundles on disk.
-    const FLEET: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
+    const FLEET: &[u8] = include_bytes!("../snapshot/tests/fixtures/v4.snapshot");
     const BUCKET: &str = "[bucket]\nurl = 's3://b'\n";
     const INSIDE: &str = BACKUPS_INSIDE_CLUSTER.name;
 
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn backups_are_inside_until_they_reach_an_outside_bucket() {
-        let mut state = crate::snapshot_file::inspect(FLEET).unwrap().state;
+        let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let now = state.log_time();
         assert!(raised(&config(false, ""), &state).is_empty());
         assert_eq!(raised(&config(true, ""), &state), [INSIDE]);
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn exposed_coordinators_recognize_their_cluster_by_its_ca() {
-        let mut state = crate::snapshot_file::inspect(FLEET).unwrap().state;
+        let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let (now, exposed) = (state.log_time(), config(true, "external_address = 'a.example:443'"));
         assert!(raised(&exposed, &state).is_empty());
         let cluster = state.clusters().find(|it| it.head.manifest.is_some()).unwrap().id;

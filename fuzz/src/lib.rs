@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn fuzz_fixtures_and_their_mutations() {
-        fuzz_with_mutations(super::snapshot_file, &files("coordinator/tests/fixtures"));
+        fuzz_with_mutations(super::snapshot_file, &files("coordinator/snapshot/tests/fixtures"));
         fuzz_with_mutations(super::export_file, &files("tests/fixtures/export"));
         fuzz_with_mutations(
             super::archive_file,

@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use read_only::ReadOnlyDisk;
-pub use real::{METRIC_SYNC_SECONDS, RealDisk, reopen_from_disk};
+pub use real::{METRIC_SYNC_SECONDS, RealDisk};
 pub use reserved::ReservedDisk;
 
 /// A real or simulated file system. Paths may be absolute or relative to the working directory. All

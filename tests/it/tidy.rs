@@ -48,17 +48,21 @@ fn invariant_l1_edges_between_packages_point_down_only() {
     let agent = [&sources[..], &["sources"]].concat();
     // Reading a bucket without coordinators needs only these, which use neither Raft nor sled.
     let bucket_reader = ["coordinator-core", "coordinator-messages", "storage-bucket"];
-    let client = [&agent[..], &formats, &bucket_reader, &["agent", "coordinator"]].concat();
+    let coordinator_files = ["coordinator-policy", "coordinator-snapshot"];
+    let servers = ["agent", "coordinator"];
+    let client = [&agent[..], &formats, &bucket_reader, &coordinator_files, &servers].concat();
+    let state = ["coordinator-core", "proto", "proto-types"];
+    let coordinator =
+        [&state[..], &coordinator_files, &["coordinator-messages", "storage"]].concat();
     let cli = [&agent[..], &formats, &["agent", "coordinator", "strongroom-client", "ui"]].concat();
     let allowed: BTreeMap<&str, Vec<&str>> = BTreeMap::from([
         ("strongroom", cli),
         ("ui", vec!["strongroom-client", "point", "proto", "proto-types"]),
         ("strongroom-client", client),
-        (
-            "coordinator",
-            vec!["coordinator-core", "coordinator-messages", "storage", "proto", "proto-types"],
-        ),
-        ("coordinator-messages", vec!["coordinator-core", "proto", "proto-types"]),
+        ("coordinator", coordinator),
+        ("coordinator-messages", state.to_vec()),
+        ("coordinator-policy", state.to_vec()),
+        ("coordinator-snapshot", state.to_vec()),
         ("agent", agent),
         ("sources", sources),
         ("source-neuvector", [&server_source[..], &["neuvector-format"]].concat()),

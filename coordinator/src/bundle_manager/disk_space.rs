@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn the_suggested_policy_matches_the_default() {
-        use crate::policy_file::{DEFAULT, PolicyFile};
+        use coordinator_policy::{DEFAULT, PolicyFile};
         let topic = FindingHandle::of_fleet(&DISK_FILLING);
         let remedy = disk_filling_finding(&topic, 2, DiskResource::Files, 0, &State::new()).remedy;
         assert!(remedy.contains("`strongroom policy show`"), "without clusters nothing is kept");

@@ -408,7 +408,7 @@ mod tests {
     use crate::authority::tests::run_at;
 
     /// Snapshot of a fleet that stores its bundles on disk.
-    const FLEET: &[u8] = include_bytes!("../../tests/fixtures/v4.snapshot");
+    const FLEET: &[u8] = include_bytes!("../../snapshot/tests/fixtures/v4.snapshot");
 
     /// Starts a migration to the bucket, reverses it, and finishes the reverse migration.
     fn move_there_and_back(state: &mut State, mut each: impl FnMut(&State)) {
@@ -431,7 +431,7 @@ mod tests {
 
     #[test]
     fn invariant_b1_last_copy_in_bucket_survives_restore() {
-        let mut state = crate::snapshot_file::inspect(FLEET).unwrap().state;
+        let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         move_there_and_back(&mut state, |_| {});
         let given_up: Vec<BundleId> = state.objects_to_delete().map(|(_, id)| id).collect();
         assert!(given_up.len() > 1);
@@ -449,7 +449,7 @@ mod tests {
 
     #[test]
     fn bucket_is_needed_until_released_objects_are_deleted() {
-        let mut state = crate::snapshot_file::inspect(FLEET).unwrap().state;
+        let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let now = state.log_time();
         let all = state.bundles().map(|(id, _)| *id).collect();
         let voters = record_held_on_node_1(&mut state, all);

@@ -7,7 +7,7 @@ use coordinator_core::State;
 use proto_types::{FleetId, LogTime};
 
 use crate::generation;
-use crate::snapshot_file::SnapshotHeader;
+use coordinator_snapshot::SnapshotHeader;
 
 /// Identifies a fleet across snapshot restores, which keep its ID and creation time.
 ///

@@ -12,7 +12,7 @@ use super::ownership::FleetIdentity;
 use super::plan;
 use super::target::{ScheduledSnapshotTarget, io_error};
 use crate::config::SnapshotsConfig;
-use crate::snapshot_file::peek_state;
+use coordinator_snapshot::peek_state;
 
 /// The snapshot to recover from.
 #[derive(Debug, PartialEq, Eq)]

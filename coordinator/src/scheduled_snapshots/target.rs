@@ -10,14 +10,13 @@ use proto::ApiError;
 use proto::v1::snapshot_part::Part;
 use proto_types::{Code, FleetId, LogTime};
 use storage::bucket::{Bucket, BucketError, READ_ONLY_ADVICE};
-use storage::disk::reopen_from_disk;
 
 use super::plan;
 use crate::config::SnapshotsConfig;
 use crate::errors::error_chain;
-use crate::snapshot_file::{
+use coordinator_snapshot::{
     HEADER_FILE_BYTES, META, Sha256Reader, SnapshotFileError, SnapshotFileMeta, SnapshotHeader,
-    VerifyingSnapshotWriter, WrittenSnapshot,
+    VerifyingSnapshotWriter, WrittenSnapshot, reopen_from_disk,
 };
 
 const PARTIAL: &str = ".partial";

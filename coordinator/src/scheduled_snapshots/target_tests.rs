@@ -18,7 +18,7 @@ use proto::v1;
 use proto_types::{FleetId, LogIndex, Sha256};
 
 use super::*;
-use crate::snapshot_file::{ChecksumList, STATE};
+use coordinator_snapshot::{ChecksumList, STATE};
 
 const FLEET: FleetId = FleetId::from_bytes([0xf1; 16]);
 const NAME: &str = "fleet-41-7-20261121T023000Z.snapshot";

@@ -12,8 +12,8 @@ use proto::{ApiError, v1};
 use proto_types::{Code, FleetId, KeyFingerprint};
 
 use super::{ServiceContext, members};
-use crate::policy_file::PolicyFile;
 use crate::raft::core_request;
+use coordinator_policy::PolicyFile;
 
 /// A handle to a running coordinator. Its operations are replicated and audited like any other.
 #[derive(Clone)]

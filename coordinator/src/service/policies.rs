@@ -19,8 +19,8 @@ use super::selection;
 use super::{ServiceContext, cluster_limit, convert};
 use crate::applied_state::AppliedStateView;
 use crate::initial_policies;
-use crate::policy_file::PolicyFile;
 use crate::streams::ReceiverStreamOf;
+use coordinator_policy::PolicyFile;
 use verdicts::ProposedRetentionChange;
 
 /// Maximum number of messages buffered between retention evaluation and the network.

@@ -21,11 +21,11 @@ use tonic::Status;
 use super::ServiceContext;
 use crate::audit_store::ENTRIES_PER_SEGMENT;
 use crate::raft::core_request;
-use crate::snapshot_file::{
+use crate::streams::ReceiverStreamOf;
+use coordinator_snapshot::{
     BUNDLES, ChecksumList, META, STATE, SnapshotFileMeta, SnapshotFileSeal, audit_entry_name,
     require_restorable,
 };
-use crate::streams::ReceiverStreamOf;
 
 /// Maximum number of data bytes per message.
 const CHUNK_BYTES: usize = 1 << 20;

@@ -17,17 +17,6 @@ use super::{Disk, DiskEntry, DiskFile, DiskLock, EntryKind};
 /// `filesystem`).
 pub const METRIC_SYNC_SECONDS: &str = "strongroom_disk_sync_seconds";
 
-/// Reopens a synced file after evicting it from the page cache, so that reads come from the disk.
-/// This is best effort: the kernel may still serve them from memory.
-pub fn reopen_from_disk(synced: File, path: &Path) -> io::Result<File> {
-    let _ = rustix::fs::fadvise(&synced, 0, None, rustix::fs::Advice::DontNeed);
-    drop(synced);
-    let file = File::open(path)?;
-    // Increase readahead, so that I/O overlaps with processing.
-    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Sequential);
-    Ok(file)
-}
-
 /// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;

@@ -16,7 +16,7 @@ use super::{AUDIT, SnapshotFileError};
 pub(super) const SEGMENT_BYTES_MAX: u64 = 2 << 20;
 
 /// Returns the archive entry name for a segment.
-pub(crate) fn entry_name(segment: u64) -> String {
+pub fn entry_name(segment: u64) -> String {
     format!("{AUDIT}{segment:016x}")
 }
 

@@ -14,9 +14,9 @@ pub use coordinator_core::{DRILL_INTERVALS, RetentionRule, RetentionRuleSet};
 use expectations::PolicyExpectation;
 
 /// The policy file that the name `default` selects.
-pub const DEFAULT: &str = include_str!("policy_file/default.yaml");
+pub const DEFAULT: &str = include_str!("default.yaml");
 /// JSON schema for completion of policy files in editors.
-pub const SCHEMA: &str = include_str!("../../deploy/policy.schema.json");
+pub const SCHEMA: &str = include_str!("../../../deploy/policy.schema.json");
 /// Maximum size of a policy file.
 pub const BYTES_MAX: usize = 256 << 10;
 /// The size limit for reading a policy file from disk.
@@ -59,7 +59,7 @@ impl PolicyFile {
     }
 
     /// Runs the file's tests against the fleet's clusters.
-    pub(crate) fn test(&self, state: &coordinator_core::State) -> Result<(), ApiError> {
+    pub fn test(&self, state: &coordinator_core::State) -> Result<(), ApiError> {
         let failed = self.tests.iter().filter_map(|test| test.failure(&self.policies, state));
         let failed: Vec<PolicyFileProblem> = failed.collect();
         if failed.is_empty() { Ok(()) } else { Err(refusal(&self.policies.file, failed)) }

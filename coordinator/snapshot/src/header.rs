@@ -11,26 +11,26 @@ use super::reader::TEXT_BYTES_MAX;
 use super::{META, STATE};
 
 /// Number of bytes at the start of a file that contain its header: two zstd blocks.
-pub(crate) const HEADER_FILE_BYTES: usize = 256 << 10;
+pub const HEADER_FILE_BYTES: usize = 256 << 10;
 
 /// The fields of `meta.json` that identify a snapshot. Every format version has them.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct SnapshotHeader {
-    pub(crate) fleet: FleetId,
-    pub(crate) fleet_name: String,
-    pub(crate) index: u64,
-    pub(crate) log_time_ms: u64,
+pub struct SnapshotHeader {
+    pub fleet: FleetId,
+    pub fleet_name: String,
+    pub index: u64,
+    pub log_time_ms: u64,
 }
 
 impl SnapshotHeader {
     /// Returns `None` if the start of the file is unreadable.
-    pub(crate) fn peek(file: impl Read) -> Option<Self> {
+    pub fn peek(file: impl Read) -> Option<Self> {
         peek_entry(file, META, |entry| serde_json::from_reader(entry.take(TEXT_BYTES_MAX)).ok())
     }
 }
 
 /// Decodes the state without reading the bundles. Returns `None` if it is unreadable.
-pub(crate) fn peek_state(file: impl Read) -> Option<State> {
+pub fn peek_state(file: impl Read) -> Option<State> {
     peek_entry(file, STATE, |entry| codec::read_state(&mut BufReader::new(entry)).ok())
 }
 

@@ -439,18 +439,18 @@ fn text(name: &str, entry: &mut dyn Read, limit: u64) -> Result<Vec<u8>, Snapsho
 }
 
 /// A reader that computes the SHA-256 of the data read.
-pub(crate) struct Sha256Reader<R> {
+pub struct Sha256Reader<R> {
     inner: R,
     hash: Sha256,
 }
 
 impl<R: Read> Sha256Reader<R> {
-    pub(crate) fn new(inner: R) -> Self {
+    pub fn new(inner: R) -> Self {
         Self { inner, hash: Sha256::new() }
     }
 
     /// Returns the SHA-256 of all data read.
-    pub(crate) fn finalize(self) -> [u8; 32] {
+    pub fn finalize(self) -> [u8; 32] {
         self.hash.finalize()
     }
 }

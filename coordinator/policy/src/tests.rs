@@ -1,11 +1,13 @@
 //! Tests for parsing retention policy files.
 
-use coordinator_core::{Command, Labels, RegisterCluster, RetentionPlan};
+use coordinator_core::{
+    Command, InitFleet, Labels, LogContext, RaiseLevel, RecoveryPublicKey, RegisterCluster,
+    Request, RetentionPlan, State, Voters, apply,
+};
 use proptest::prelude::*;
-use proto_types::{ClusterId, SigningPublicKey};
+use proto_types::{ClusterId, FleetId, Level, LogIndex, LogTime, NodeId, SigningPublicKey};
 
 use super::*;
-use crate::authority::tests::{initialized_state, run_at};
 
 const FLEET: &str = "\
 # What is promised.
@@ -186,7 +188,18 @@ fn within_explains_why_a_bare_m_is_rejected() {
 
 #[test]
 fn a_test_that_fails_refuses_the_file() {
-    let (mut state, now) = initialized_state();
+    let mut state = State::new();
+    let voters = Voters::of([NodeId::new(1)].into());
+    let log = LogContext { index: LogIndex::new(1), voters: &voters };
+    let mut run = |command| {
+        let time = LogTime::from_millis(1_795_219_200_000);
+        let request = Request { session: None, time, sender: None, command };
+        assert!(apply(&mut state, &request, &log).outcome.refusal().is_none());
+    };
+    let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
+    let fleet = FleetId::from_bytes([7; 16]);
+    run(Command::InitFleet(InitFleet { fleet, name: "home".to_owned(), recovery }));
+    run(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
     for (n, name, with) in [(1, "harbour", "env=prod tier=gold"), (2, "quay", "env=prod")] {
         let register = RegisterCluster {
             cluster: ClusterId::from_bytes([n; 16]),
@@ -195,7 +208,7 @@ fn a_test_that_fails_refuses_the_file() {
             labels: labels(with),
             kube_system_uid: None,
         };
-        run_at(&mut state, now, Command::RegisterCluster(register));
+        run(Command::RegisterCluster(register));
     }
     for (test, fails) in [
         ("{cluster: harbour, expect: {keep: {hourly: 48, daily: 14, yearly: 0}}}", None),

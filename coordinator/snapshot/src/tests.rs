@@ -284,9 +284,9 @@ fn snapshot_of_a_future_level_is_a_version_error() {
 /// Fixtures built independently from `docs/formats-snapshot.md`, so that they also check that page.
 /// Add new ones, but never change existing ones.
 pub(super) const FROZEN: [&[u8]; 3] = [
-    include_bytes!("../../tests/fixtures/v2.snapshot"),
-    include_bytes!("../../tests/fixtures/v3.snapshot"),
-    include_bytes!("../../tests/fixtures/v4.snapshot"),
+    include_bytes!("../tests/fixtures/v2.snapshot"),
+    include_bytes!("../tests/fixtures/v3.snapshot"),
+    include_bytes!("../tests/fixtures/v4.snapshot"),
 ];
 
 #[test]

@@ -21,31 +21,32 @@ mod verifying_writer;
 mod writer;
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::Path;
 
 use coordinator_core::{RETENTION_LEVEL, State, limits};
 use proto_types::{ByteCount, Code, FleetId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use audit::entry_name as audit_entry_name;
+pub use audit::entry_name as audit_entry_name;
 pub use audit::{SnapshotAuditSummary, audit_entries};
 pub use catalog::SnapshotCatalog;
 pub use coordinator_core::RecoveredCluster;
-pub(crate) use header::{HEADER_FILE_BYTES, SnapshotHeader, peek_state};
+pub use header::{HEADER_FILE_BYTES, SnapshotHeader, peek_state};
 pub use partial_recovery::{RestorableSnapshot, SnapshotDamage, intact_entries, salvage};
-pub(crate) use reader::Sha256Reader;
+pub use reader::Sha256Reader;
 pub use reader::{
     SnapshotFileEntry, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts, entries, inspect,
 };
-pub use storage::disk::reopen_from_disk;
 pub use verifying_writer::{VerifiedSnapshot, VerifyingSnapshotWriter, WrittenSnapshot};
 use writer::SnapshotArchiveWriter;
 
-pub(crate) const META: &str = "meta.json";
-pub(crate) const STATE: &str = "state.bin";
-pub(crate) const SUMS: &str = "SHA256SUMS";
-pub(crate) const SEAL: &str = "seal.json";
-pub(crate) const BUNDLES: &str = "bundles/";
-pub(crate) const AUDIT: &str = "audit/";
+pub const META: &str = "meta.json";
+pub const STATE: &str = "state.bin";
+const SUMS: &str = "SHA256SUMS";
+const SEAL: &str = "seal.json";
+pub const BUNDLES: &str = "bundles/";
+const AUDIT: &str = "audit/";
 const FORMAT: &str = "strongroom snapshot";
 /// Newest format version. Version 2 has no audit log segments. Up to version 3, a file that
 /// includes bundles has all of them. Version 5 adds the state's feature level.
@@ -91,7 +92,7 @@ pub struct SnapshotFileMeta {
 impl SnapshotFileMeta {
     /// Builds the metadata for a snapshot of `state`. Returns `None` if the fleet is not
     /// initialized.
-    pub(crate) fn new(
+    pub fn new(
         state: &State,
         (leader, term): (u64, u64),
         (confirmed_index, index): (u64, u64),
@@ -126,7 +127,7 @@ impl SnapshotFileMeta {
     }
 
     /// Records the state's feature level, so that older readers report a version error instead of damage.
-    pub(crate) fn with_level(self, level: Level) -> Self {
+    pub fn with_level(self, level: Level) -> Self {
         Self { version: VERSION, level: Some(level.get()), ..self }
     }
 }
@@ -258,21 +259,32 @@ impl SnapshotFileError {
 
 /// Fails with [`SnapshotFileError::TooLarge`] if the state is too large to restore. Saving,
 /// inspecting and restoring share this limit, so that every saved snapshot can be restored.
-pub(crate) fn require_restorable(state_bytes: u64) -> Result<(), SnapshotFileError> {
+pub fn require_restorable(state_bytes: u64) -> Result<(), SnapshotFileError> {
     match state_bytes {
         bytes if bytes > limits::RESTORE_BYTES_MAX => Err(SnapshotFileError::TooLarge { bytes }),
         _ => Ok(()),
     }
 }
 
+/// Reopens a synced file after evicting it from the page cache, so that reads come from the disk.
+/// This is best effort: the kernel may still serve them from memory.
+pub fn reopen_from_disk(synced: File, path: &Path) -> std::io::Result<File> {
+    let _ = rustix::fs::fadvise(&synced, 0, None, rustix::fs::Advice::DontNeed);
+    drop(synced);
+    let file = File::open(path)?;
+    // Increase readahead, so that I/O overlaps with processing.
+    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Sequential);
+    Ok(file)
+}
+
 /// The lines of `SHA256SUMS`, in entry order.
 #[derive(Debug, Default)]
-pub(crate) struct ChecksumList {
+pub struct ChecksumList {
     text: String,
 }
 
 impl ChecksumList {
-    pub(crate) fn add(&mut self, name: &str, sha256: &[u8]) {
+    pub fn add(&mut self, name: &str, sha256: &[u8]) {
         self.text.push_str(&format!("{}  {name}\n", hex::encode(sha256)));
     }
 
@@ -281,11 +293,11 @@ impl ChecksumList {
         self.text.push_str(line);
     }
 
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         &self.text
     }
 
-    pub(crate) fn sha256(&self) -> String {
+    pub fn sha256(&self) -> String {
         hex::encode(Sha256::digest(&self.text))
     }
 }
