@@ -51,6 +51,8 @@ pub struct VaultTarget {
     pub version: Option<u64>,
     /// Whether the target may differ from the Vault that was backed up.
     pub may_be_another: bool,
+    /// Whether a full restore may delete the pod of a stuck KubeVault node.
+    pub may_restart_pods: bool,
 }
 
 fn is_vault_origin(origin: &SnapshotOrigin) -> bool {

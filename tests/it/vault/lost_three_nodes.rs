@@ -200,6 +200,12 @@ async fn restore_with_stuck_pod(seal: &VaultClusterOptions) -> Option<()> {
     let flags = "--to-vault --app-binding demo/vault --into-other-vault --on-conflict overwrite";
     let mut flags: Vec<&str> = flags.split(' ').collect();
     flags.extend(["--vault-address", &nodes, "--kubeconfig", text(&admin)]);
+    for is_allowed in [false, true] {
+        flags.extend(is_allowed.then_some("--allow-pod-restart"));
+        let plan = restore(&agent, sequence, &[&flags[..], &["--dry-run"]].concat()).await;
+        let warnings = plan.success().json()["warnings"].to_string();
+        assert_eq!(warnings.contains("deletes a Vault pod"), is_allowed, "{warnings}");
+    }
     let kubelet = async {
         while server.has(&format!("{PODS}/vault-0")).await {
             tokio::time::sleep(Duration::from_millis(250)).await;

@@ -56,6 +56,10 @@ pub(super) struct VaultArgs {
     /// Allow restoring into a Vault other than the backed-up one
     #[arg(long, requires = "to_vault")]
     into_other_vault: bool,
+    /// Allow deleting the pod of a KubeVault node that is stuck after a full restore into another
+    /// or an empty Vault
+    #[arg(long, requires = "to_vault")]
+    allow_pod_restart: bool,
 }
 
 impl VaultArgs {
@@ -82,6 +86,7 @@ impl VaultArgs {
             keys_to: self.keys_to.clone(),
             version: self.secret_version,
             may_be_another: self.into_other_vault,
+            may_restart_pods: self.allow_pod_restart,
         })))
     }
 }

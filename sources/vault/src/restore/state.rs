@@ -15,8 +15,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use point::restore::{
-    ConflictPolicy, ExtraItem, ItemDifference, PlannedItemView, RestoreAction, RestoreRun,
-    RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    ExtraItem, ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep,
+    ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 use source_http::{BackedUpSource, KEYS, ServerPlanEntry, SnapshotSource};
 
@@ -76,14 +76,13 @@ impl FullVaultRestore<'_> {
         self.secret.iter().chain([&self.line])
     }
 
-    /// Returns the cluster in which pods may be deleted: that of a KubeVault server which the user
-    /// overwrites with another Vault's data.
+    /// Returns the cluster in which pods may be deleted: that of a KubeVault server which receives
+    /// another Vault's data, if the user allows it.
     fn restartable_pods<'r>(
         &self,
         reach: &'r VaultConnection,
     ) -> Option<&'r VaultKubernetesAccess> {
-        let is_allowed = self.share.request.on_conflict == ConflictPolicy::Overwrite
-            && self.replaces_other_vault();
+        let is_allowed = self.vault.may_restart_pods && self.replaces_other_vault();
         reach.cluster.as_ref().filter(|cluster| is_allowed && cluster.binding.server.is_some())
     }
 
