@@ -10,7 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::activity::Activity;
 use crate::params::Params;
-use crate::state::{UiState, lock, run_detached};
+use crate::state::{UiOptions, UiState, lock, run_detached};
 
 /// Number of previews, and of finished restores, that are kept.
 const KEPT_MAX: usize = 20;
@@ -48,6 +48,14 @@ pub(crate) struct JobStage {
 }
 
 impl RestoreJob {
+    /// Returns the flags that give the CLI the keys for this restore.
+    pub(crate) fn key_args(&self, options: &UiOptions) -> Vec<String> {
+        let is_vault = self.form.get("target") == "to-vault";
+        let seal = options.seal_args.iter().filter(|_| is_vault);
+        // The backup's key comes last, because other suggested commands repeat the rest of the line.
+        seal.chain(&options.key_args[self.key_index]).cloned().collect()
+    }
+
     pub(crate) fn status(&self) -> &'static str {
         match self.run.get().map(|run| run.summary.get()) {
             None => "preview",
@@ -152,7 +160,7 @@ async fn run_stage(state: Arc<UiState>, stage: Arc<JobStage>, job: Arc<RestoreJo
         let (request, key) =
             ((state.options.parse_restore)(&job.args)?, &state.options.keys[job.key_index]);
         // The first argument is the backup.
-        let args = [&job.args[1..], &state.options.key_args[job.key_index][..]].concat();
+        let args = [&job.args[1..], &job.key_args(&state.options)[..]].concat();
         let preview = job.preview.summary.get();
         Ok(restore::summarize(&session, &job.location, key, request, preview, &args).await)
     });

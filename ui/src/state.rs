@@ -21,6 +21,8 @@ pub struct UiOptions {
     pub keys: Vec<PointKey>,
     /// For each key, the flags that pass it to the CLI.
     pub key_args: Vec<Vec<String>>,
+    /// The flags that pass the session's Vault seal key to the CLI.
+    pub seal_args: Vec<String>,
     /// The kubeconfig for restores, if it is not the default one.
     pub kubeconfig: Option<PathBuf>,
     /// The absolute path against which a relative restore directory is resolved.

@@ -70,6 +70,10 @@ pub(crate) async fn run(arguments: UiArgs, context: &Context) -> Result<()> {
         session: context.session.with_observer(Arc::new(TerminalMessages)),
         keys,
         key_args: arguments.keys.to_args(),
+        seal_args: arguments
+            .seal
+            .flag()
+            .map_or(Vec::new(), |(flag, value)| vec![flag.into(), value]),
         kubeconfig: arguments
             .kubeconfig
             .or_else(|| std::env::var_os("KUBECONFIG").map(PathBuf::from)),

@@ -23,6 +23,7 @@ impl Demo<'_> {
             session: session.with_time_zone(context.now.time_zone().clone()),
             keys: vec![LoadedRecoveryKey::from_file(&key)?.into()],
             key_args: vec![vec!["--recovery-key".to_owned(), key.display().to_string()]],
+            seal_args: Vec::new(),
             kubeconfig: None,
             working_dir: self.state.root().to_owned(),
             parse_restore: crate::commands::restore::parse_request,

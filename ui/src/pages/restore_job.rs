@@ -190,7 +190,7 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         activity: stage.activity.snapshot(),
         rows,
         pager,
-        command: shell::restore_command(&job.args, &request.state.options.key_args[job.key_index]),
+        command: shell::restore_command(&job.args, &job.key_args(&request.state.options)),
     };
     Reply::page(title, &page, summary.is_none().then_some(IN_PROGRESS))
 }
