@@ -338,10 +338,16 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
     assert!(words.contains("PARTIAL") && !words.contains("rule-1"), "{words}");
     // Everything except the rejected object has been restored.
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
-    until_with_timeout(DEADLINE, "the rest is back", async || {
+    let message = until_with_timeout(DEADLINE, "the rest is back", async || {
         finding_message(&agent, "controller-restored").await
     })
     .await;
+    // The finding names the backups that were taken after the loss.
+    let number_after = |words: &str| -> u64 {
+        let (_, rest) = message.split_once(words).expect(&message);
+        rest.split(|c: char| !c.is_ascii_digit()).find_map(|it| it.parse().ok()).expect(&message)
+    };
+    assert_eq!(number_after(". Skipped backup"), number_after("from backup") + 1, "{message}");
     assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
     until_with_timeout(DEADLINE, "the failure is over", async || {
         finding_message(&agent, "controller-restore-failed").await.is_none().then_some(())
