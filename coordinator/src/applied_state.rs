@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coordinator_core::{State, Voters};
 use proto_types::{LogIndex, NodeId};
 
-use crate::config::Member;
+use coordinator_config::Member;
 
 /// An immutable, consistent view of the replicated state. Cheap to clone.
 #[derive(Clone)]

@@ -18,9 +18,9 @@ use proto_types::{Code, LogTime, Severity, count};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use crate::config::AuthorityFiles;
 use crate::first_admin::FirstAdmin;
 use crate::raft::{RaftNode, core_request};
+use coordinator_config::AuthorityFiles;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

@@ -12,7 +12,7 @@ use proto_types::Code;
 use storage::bucket::{Bucket, BucketSettings};
 use zeroize::Zeroizing;
 
-use crate::config::BucketConfig;
+use coordinator_config::BucketConfig;
 
 /// Polling interval, short enough to pick up a renewed token before the old one expires.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,8 +11,8 @@ use proto_types::{Code, FleetId, LogTime};
 use storage::bucket::Bucket;
 
 use crate::bundle_manager::bucket_owner;
-use crate::config::{BackupLocations, BucketConfig};
 use crate::scheduled_snapshots::SnapshotRepository;
+use coordinator_config::{BackupLocations, BucketConfig};
 
 const HELM_RUNBOOK: &str = "docs/helm.md#recovering-from-the-loss-of-all-volumes";
 

@@ -20,9 +20,9 @@ use proto_types::{Code, LogTime, Severity};
 
 use crate::authority::Authority;
 use crate::ca_rotation;
-use crate::config::Config;
 use crate::peers::Peers;
 use crate::raft::{RaftNode, core_request};
+use coordinator_config::Config;
 
 /// Maximum number of findings that the leader changes in one round.
 const FINDINGS_PER_ROUND_MAX: usize = 32;

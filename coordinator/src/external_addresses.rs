@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use proto::v1;
 use proto_types::NodeId;
 
-use crate::config::Member;
+use coordinator_config::Member;
 
 /// The address to give to agents and users for one coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 use proto::ApiError;
 use proto_types::Code;
 
-use crate::config::Limits;
+use coordinator_config::Limits;
 
 /// Minimum open file limit required to start.
 const OPEN_FILES_MIN: u64 = 64;

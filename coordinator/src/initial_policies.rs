@@ -6,8 +6,8 @@ use coordinator_core::{Command, RETENTION_LEVEL, SetPolicies, State};
 use proto::ApiError;
 use proto_types::Code;
 
-use crate::config::Config;
 use crate::raft::{RaftNode, core_request};
+use coordinator_config::Config;
 use coordinator_policy::PolicyFile;
 
 /// Returns whether the initial policies from this coordinator's config still have to be installed.

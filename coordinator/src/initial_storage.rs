@@ -5,9 +5,9 @@ use coordinator_core::{BundleHome, Command, FindingHandle, SetBundleHome, limits
 use proto::ApiError;
 
 use crate::bucket_occupancy::{Installation, cannot_initialize, find_own_data};
-use crate::config::Config;
 use crate::initialization::FIRST_NODE;
 use crate::service::ServiceContext;
+use coordinator_config::Config;
 
 /// Claims the bucket for a fleet that is about to be initialized. Returns the command that has to
 /// follow the initialization.

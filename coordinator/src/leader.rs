@@ -15,7 +15,6 @@ use proto_types::Code;
 
 use crate::bundle_manager;
 use crate::certificates;
-use crate::config::Config;
 use crate::initial_policies;
 use crate::initial_storage;
 use crate::initialization::{FIRST_NODE, is_initialized, waits_for_restore};
@@ -30,6 +29,7 @@ use crate::service::ServiceContext;
 use crate::silent_agents::SilenceWatch;
 use crate::storage_findings;
 use crate::telemetry;
+use coordinator_config::Config;
 
 /// Interval between rounds. An expired lease may last this much longer, which is harmless.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);

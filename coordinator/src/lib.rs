@@ -15,7 +15,6 @@ pub mod bucket_occupancy;
 mod bundle_manager;
 mod ca_rotation;
 mod certificates;
-pub mod config;
 mod connections;
 pub mod divergence;
 mod errors;
@@ -63,6 +62,7 @@ pub mod telemetry;
 mod update_feed;
 
 pub use applied_state::AppliedStateObserver;
+pub use coordinator_config as config;
 pub use coordinator_core::{PROTECTION_LEVEL, finding_kinds};
 pub use coordinator_policy as policy_file;
 pub use coordinator_snapshot as snapshot_file;

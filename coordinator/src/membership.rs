@@ -10,8 +10,8 @@ use coordinator_core::{
 use proto::ApiError;
 use proto_types::NodeId;
 
-use crate::config::{Config, Member};
 use crate::raft::{RaftMembershipView, RaftNode, core_request};
+use coordinator_config::{Config, Member};
 
 /// Returns whether there is work to do, in which case the next round should follow soon.
 pub(crate) fn needs_reconciliation(raft: &RaftNode, state: &State) -> bool {

@@ -19,9 +19,10 @@ use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
 use crate::applied_state::AppliedStateObserver;
-use crate::config::Config;
 use crate::divergence;
 use crate::errors::error_chain;
+use crate::feature_levels::FeatureLevelRange;
+use coordinator_config::Config;
 
 /// The opened storage components, which together hold the directory's lock.
 pub(crate) struct OpenedStorage {
@@ -95,7 +96,7 @@ pub(crate) async fn open(
 fn open_blocking(config: &Config, machine: StorageBackends) -> Result<OpenedStorage, ApiError> {
     let StorageBackends { disk, driver, log: options, open_ledger, .. } = machine;
     let identity = DataDirIdentity { fleet: config.fleet.id, node: config.node_id };
-    let max = config.upgrade.levels().max;
+    let max = FeatureLevelRange::up_to(config.upgrade.level_max()).max;
     let reserve_bytes = config.limits.disk_reserve_bytes;
     let room = ReservedDisk::new(disk, &config.data_dir, reserve_bytes / EMERGENCY_RESERVE_DIVISOR);
     let home = DataDir::open_or_create_at(Arc::new(room.clone()), &config.data_dir, identity, max)

@@ -22,13 +22,13 @@ use proto_types::{Code, Level, NodeId};
 use storage::log_marks::AcknowledgedMark;
 
 use crate::applied_state::AppliedStateView;
-use crate::config::{FindingsConfig, Member};
 use crate::external_addresses::ExternalAddresses;
 use crate::peer_heartbeat::log_clock::{self, ClockRoundResult, LogTimeEstimate};
 use crate::peer_heartbeat::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
 use crate::peers::Peers;
 use crate::raft::{RaftNode, core_request};
 use crate::telemetry;
+use coordinator_config::{FindingsConfig, Member};
 use debounce::NodeConditionDebouncer;
 use findings::{behind, rolled_back, silent, skewed, slow};
 use slow_disk::VoterDiskStats;

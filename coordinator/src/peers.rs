@@ -21,9 +21,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::config::Member;
 use crate::feature_levels::FeatureLevelRange;
 use crate::telemetry;
+use coordinator_config::Member;
 
 const FLEET: &str = "strongroom-fleet";
 const FROM: &str = "strongroom-from-node";

@@ -21,13 +21,14 @@ use storage::raft_types::LogId;
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
-use crate::config::{Config, Member};
 use crate::divergence;
 use crate::errors::error_chain;
+use crate::feature_levels::FeatureLevelRange;
 use crate::peers::Peers;
 use crate::raft::{ReplayedState, replay, single_voter_entries};
 use crate::server::load_tls;
 use crate::startup_checks;
+use coordinator_config::{Config, Member};
 
 /// Maximum number of holder update commands written with the recovery. Further updates are recorded
 /// once the node runs.
@@ -202,7 +203,7 @@ fn connect_peers(config: &Config, env: &Env) -> Result<Peers, ApiError> {
     let tls = load_tls(config)?;
     let connect = Duration::from_millis(config.raft.election_timeout_min_ms);
     let peers = Peers::new(env, config.fleet.id, config.node_id, &config.members, &tls, connect)?;
-    peers.advertise_levels(config.upgrade.levels());
+    peers.advertise_levels(FeatureLevelRange::up_to(config.upgrade.level_max()));
     Ok(peers)
 }
 

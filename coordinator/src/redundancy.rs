@@ -10,8 +10,8 @@ use coordinator_core::finding_kinds::FEW_VOTERS;
 use coordinator_core::{Command, FindingHandle, State};
 use proto_types::{LogTime, NodeId};
 
-use crate::config::{FindingsConfig, Member};
 use crate::raft::RaftMembershipView;
+use coordinator_config::{FindingsConfig, Member};
 
 /// Minimum number of voters that tolerates one failure.
 const VOTERS_MIN: usize = 3;

@@ -9,10 +9,11 @@ use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::Code;
 
-use crate::config::Config;
+use crate::feature_levels::FeatureLevelRange;
 use crate::peers::Peers;
 use crate::raft::core_request;
 use crate::server::load_tls;
+use coordinator_config::Config;
 
 /// Timeout for a call to one coordinator.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
     let tls = load_tls(config)?;
     let connect = Duration::from_millis(config.raft.election_timeout_min_ms);
     let peers = Peers::new(env, config.fleet.id, config.node_id, &config.members, &tls, connect)?;
-    peers.advertise_levels(config.upgrade.levels());
+    peers.advertise_levels(FeatureLevelRange::up_to(config.upgrade.level_max()));
     let command = Command::MoveNode(MoveNode {
         node: config.node_id,
         name: config.name.clone(),

@@ -26,11 +26,11 @@ use tokio::sync::mpsc;
 
 pub use repository::{NewestSnapshot, SnapshotRepository};
 
-use crate::config::{Config, SnapshotsConfig};
 use crate::initialization::{FIRST_NODE, is_initialized, waits_for_restore};
 use crate::raft::core_request;
 use crate::service::ServiceContext;
 use crate::telemetry;
+use coordinator_config::{Config, SnapshotsConfig};
 use monitor::LastSnapshotMonitor;
 use ownership::{FleetIdentity, PruningScope};
 use target::{SavedScheduledSnapshot, ScheduledSnapshotTarget};

@@ -46,9 +46,9 @@ use crate::bundle_manager::{
     BundleManager, NodeStores, classify_disk_full_exit, maintain_bucket, run_erasures,
     run_housekeeping,
 };
-use crate::config::Config;
 use crate::external_addresses::ExternalAddresses;
 use crate::fatal_error::fatal;
+use crate::feature_levels::FeatureLevelRange;
 use crate::initialization::{InitializationBlocker, is_initialized};
 use crate::inline_bundles::InlineBundleWriter;
 use crate::open_storage::StorageBackends;
@@ -67,6 +67,7 @@ use crate::{
     bucket_credentials, ca_rotation, certificates, connections, leader, open_storage, peer_monitor,
     scheduled_snapshots, startup_checks, telemetry,
 };
+use coordinator_config::Config;
 
 /// The error that stopped a coordinator or prevented it from starting.
 pub type RunError = ApiError;
@@ -151,7 +152,7 @@ async fn serve(
         &tls,
         Duration::from_millis(config.raft.election_timeout_min_ms),
     )?;
-    let levels = config.upgrade.levels();
+    let levels = FeatureLevelRange::up_to(config.upgrade.level_max());
     peers.advertise_levels(levels);
     let last_of_log = opened.log.bounds().last.map(|id| id.index);
     let last_of_snapshot = opened.snapshots.newest().map(|newest| newest.last_index().unwrap_or(0));

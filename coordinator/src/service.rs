@@ -66,7 +66,6 @@ use crate::audit_store::AuditStore;
 use crate::auth::{Caller, ClientCertificateCache};
 use crate::authority::Authority;
 use crate::bundle_manager::BundleManager;
-use crate::config::Config;
 use crate::external_addresses::{ClientAddress, ExternalAddresses};
 use crate::feature_levels::FeatureLevelRange;
 use crate::generation;
@@ -77,6 +76,7 @@ use crate::raft::{RAFT_MESSAGES_VERSION, RaftNode, core_request};
 use crate::streams::ReceiverStreamOf;
 use crate::telemetry;
 use crate::update_feed::UpdateFeed;
+use coordinator_config::Config;
 
 use cluster_limit::LimitedUsers;
 

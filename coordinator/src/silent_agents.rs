@@ -11,7 +11,7 @@ use coordinator_core::{
 };
 use proto_types::{ClusterId, LogTime, Severity, count};
 
-use crate::config::FindingsConfig;
+use coordinator_config::FindingsConfig;
 
 /// The finding becomes critical after this multiple of the configured threshold.
 const CRITICAL_FACTOR: u64 = 3;

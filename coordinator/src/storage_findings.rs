@@ -4,7 +4,7 @@
 use coordinator_core::finding_kinds::{BACKUPS_INSIDE_CLUSTER, BUCKET_OCCUPIED, BUCKET_UNUSED};
 use coordinator_core::{BundleHome, Cluster, Command, FindingHandle, State};
 
-use crate::config::{BucketConfig, Config};
+use coordinator_config::{BucketConfig, Config};
 
 /// Returns the commands that raise or clear these findings.
 pub(crate) fn due_commands(
@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
     use crate::authority::tests::run_at;
-    use crate::config::HostCluster;
+    use coordinator_config::HostCluster;
 
     /// Snapshot of a fleet that stores its bundles on disk.
     const FLEET: &[u8] = include_bytes!("../snapshot/tests/fixtures/v4.snapshot");

@@ -15,8 +15,8 @@ use proto_types::{
     BundleId, ClusterId, Code, LeaseId, Level, LogIndex, LogTime, NodeId, Sequence, Severity,
 };
 
-use crate::config::Member;
 use crate::node_status::{LeaderStats, RaftStatus};
+use coordinator_config::Member;
 
 pub use proto::metric::{Metric, MetricKind};
 

@@ -48,7 +48,7 @@ fn invariant_l1_edges_between_packages_point_down_only() {
     let agent = [&sources[..], &["sources"]].concat();
     // Reading a bucket without coordinators needs only these, which use neither Raft nor sled.
     let bucket_reader = ["coordinator-core", "coordinator-messages", "storage-bucket"];
-    let coordinator_files = ["coordinator-policy", "coordinator-snapshot"];
+    let coordinator_files = ["coordinator-config", "coordinator-policy", "coordinator-snapshot"];
     let servers = ["agent", "coordinator"];
     let client = [&agent[..], &formats, &bucket_reader, &coordinator_files, &servers].concat();
     let state = ["coordinator-core", "proto", "proto-types"];
@@ -60,6 +60,7 @@ fn invariant_l1_edges_between_packages_point_down_only() {
         ("ui", vec!["strongroom-client", "point", "proto", "proto-types"]),
         ("strongroom-client", client),
         ("coordinator", coordinator),
+        ("coordinator-config", [&state[..], &["storage-bucket"]].concat()),
         ("coordinator-messages", state.to_vec()),
         ("coordinator-policy", state.to_vec()),
         ("coordinator-snapshot", state.to_vec()),

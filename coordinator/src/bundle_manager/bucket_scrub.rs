@@ -7,8 +7,8 @@ use proto::ApiError;
 use proto_types::{BundleId, LogIndex};
 
 use super::{BundleManager, lock};
-use crate::config::ScrubConfig;
 use crate::telemetry;
+use coordinator_config::ScrubConfig;
 
 /// Interval between checks of whether this node is the leader and a pass is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);

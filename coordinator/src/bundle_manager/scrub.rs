@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::BundleManager;
-use crate::config::ScrubConfig;
 use crate::streams::ReceiverStreamOf;
 use crate::telemetry;
+use coordinator_config::ScrubConfig;
 
 /// Number of progress messages buffered for a slow reader.
 const MESSAGES_IN_FLIGHT: usize = 64;

@@ -14,9 +14,9 @@ use proto_types::{BundleId, Code, LogIndex};
 use storage::bundles::BundleError;
 
 use super::{BundleManager, BundleManagerInner, lock, store_error};
-use crate::config::ScrubConfig;
 use crate::errors::error_chain;
 use crate::raft::core_request;
+use coordinator_config::ScrubConfig;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 /// Number of consecutive failed retries after which an object is unreadable.

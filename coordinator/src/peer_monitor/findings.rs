@@ -7,7 +7,7 @@ use coordinator_core::{FindingHandle, RaiseFinding};
 use proto_types::{NodeId, count};
 
 use super::slow_disk::VoterDiskStats;
-use crate::config::Member;
+use coordinator_config::Member;
 
 pub(super) fn behind(topic: &FindingHandle, behind_ms: u64) -> RaiseFinding {
     topic.raise(format!(

@@ -13,7 +13,7 @@ use storage::raft_types::{
     Membership, Vote, log_id,
 };
 
-use crate::config::Member;
+use coordinator_config::Member;
 
 /// Returns a vote for this node in a term above any that it knows, and the entries to append: the
 /// membership, then the commands.

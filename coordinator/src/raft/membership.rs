@@ -19,7 +19,7 @@ use super::forwarding::LeaderTarget;
 use super::node::RaftNode;
 use super::state_machine::members;
 use super::successor::{FollowerProgress, successor};
-use crate::config::Member;
+use coordinator_config::Member;
 
 /// Number of entries that a learner may lag behind and still count as caught up.
 const LAG_MAX: u64 = 64;

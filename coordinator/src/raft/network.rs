@@ -27,8 +27,8 @@ use super::history_guard::HistoryGuard;
 use super::snapshot_data::SnapshotData;
 use super::stats::ElectionCounter;
 use super::wire;
-use crate::config;
 use crate::peers::{Peer, Peers};
+use coordinator_config as config;
 
 /// Number of 1 MiB snapshot chunks in flight.
 const SNAPSHOT_PIECES_IN_FLIGHT: usize = 4;

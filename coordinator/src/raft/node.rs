@@ -32,10 +32,10 @@ use super::state_machine::StateMachine;
 use super::stats::ElectionCounter;
 use super::write_batcher::WriteBatcher;
 use crate::applied_state::AppliedStateView;
-use crate::config::{Config, RaftConfig};
 use crate::node_status::RaftStatus;
 use crate::peer_heartbeat::PeerHeartbeat;
 use crate::peers::Peers;
+use coordinator_config::{Config, RaftConfig};
 
 /// A handle to this node's Raft instance.
 #[derive(Clone)]

@@ -12,7 +12,7 @@ use storage::raft_types::{EntryPayload, LogId, StoredMembership};
 use storage::snapshots::StoredSnapshot;
 
 use super::state_machine::{members, voters};
-use crate::config::Member;
+use coordinator_config::Member;
 
 /// The result of [`replay`].
 pub(crate) struct ReplayedState {

@@ -4,7 +4,7 @@ use openraft::{Config as OpenraftConfig, SnapshotPolicy};
 use proto::ApiError;
 use proto_types::{Code, FleetId};
 
-use crate::config::RaftConfig;
+use coordinator_config::RaftConfig;
 
 pub(super) fn settings(timing: &RaftConfig, fleet: FleetId) -> Result<OpenraftConfig, ApiError> {
     let config = OpenraftConfig {

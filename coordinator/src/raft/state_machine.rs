@@ -30,10 +30,10 @@ use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
 use crate::applied_state::{AppliedStateObserver, AppliedStateView};
 use crate::audit_store::AuditStore;
-use crate::config::Member;
 use crate::inline_bundles::InlineBundleWriter;
 use crate::telemetry;
 use crate::update_feed::{FeedEntry, UpdateFeed};
+use coordinator_config::Member;
 
 /// Side effects to perform after applying a batch of entries.
 #[derive(Default)]

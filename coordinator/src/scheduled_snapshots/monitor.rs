@@ -6,8 +6,8 @@ use std::sync::Arc;
 use coordinator_core::SnapshotRow;
 
 use super::target::ScheduledSnapshotTarget;
-use crate::config::SnapshotsConfig;
 use crate::service::ServiceContext;
+use coordinator_config::SnapshotsConfig;
 
 /// Interval between checks.
 const CHECK_INTERVAL_MS: u64 = 10_000;

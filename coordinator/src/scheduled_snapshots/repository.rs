@@ -11,7 +11,7 @@ use proto_types::{Code, FleetId, LogTime, count};
 use super::ownership::FleetIdentity;
 use super::plan;
 use super::target::{ScheduledSnapshotTarget, io_error};
-use crate::config::SnapshotsConfig;
+use coordinator_config::SnapshotsConfig;
 use coordinator_snapshot::peek_state;
 
 /// The snapshot to recover from.

@@ -12,8 +12,8 @@ use proto_types::{Code, FleetId, LogTime};
 use storage::bucket::{Bucket, BucketError, READ_ONLY_ADVICE};
 
 use super::plan;
-use crate::config::SnapshotsConfig;
 use crate::errors::error_chain;
+use coordinator_config::SnapshotsConfig;
 use coordinator_snapshot::{
     HEADER_FILE_BYTES, META, Sha256Reader, SnapshotFileError, SnapshotFileMeta, SnapshotHeader,
     VerifyingSnapshotWriter, WrittenSnapshot, reopen_from_disk,

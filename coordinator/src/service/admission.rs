@@ -11,7 +11,7 @@ use coordinator_core::{BundleRow, State};
 use proto::ApiError;
 use proto_types::{BundleId, ByteCount, ClusterId, Code};
 
-use crate::config::Limits;
+use coordinator_config::Limits;
 
 /// Tracks the uploads in progress. Clones share the counters.
 #[derive(Clone)]

@@ -21,8 +21,8 @@ use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, cluster_limit, convert};
 use crate::auth::Caller;
 use crate::bundle_manager::IncomingBundle;
-use crate::config::Config;
 use crate::raft::core_request;
+use coordinator_config::Config;
 
 /// TTL of the upload lease for a wrapped keys file. It can be short because the coordinator uploads
 /// the file itself.

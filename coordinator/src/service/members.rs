@@ -12,7 +12,7 @@ use proto_types::{Code, NodeId};
 
 use super::ServiceContext;
 use crate::applied_state::AppliedStateView;
-use crate::config::Member;
+use coordinator_config::Member;
 
 fn require_settled_voters(view: &AppliedStateView) -> Result<&BTreeSet<NodeId>, ApiError> {
     view.voters.single_set().ok_or_else(|| {

@@ -9,7 +9,7 @@ use proto_types::Code;
 
 use super::ServiceContext;
 use crate::auth::Caller;
-use crate::config::RECOVERY_ADMIN;
+use coordinator_config::RECOVERY_ADMIN;
 
 fn recovering_error() -> ApiError {
     ApiError::new(

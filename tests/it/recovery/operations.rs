@@ -666,6 +666,7 @@ fn sources() -> String {
         "point/src",
         "sources",
         "coordinator/src",
+        "coordinator/config/src",
         "coordinator/core/src",
         "coordinator/messages/src",
         "proto/src",

@@ -14,8 +14,10 @@ use super::{BucketConfig, SnapshotsConfig};
 /// The locations of a fleet's bundles and scheduled snapshots outside the coordinators' disks.
 #[derive(Debug, Clone)]
 pub struct BackupLocations {
-    pub(crate) bucket: Option<BucketConfig>,
-    pub(crate) snapshots: Option<SnapshotsConfig>,
+    /// The bucket for bundles.
+    pub bucket: Option<BucketConfig>,
+    /// The scheduled snapshots.
+    pub snapshots: Option<SnapshotsConfig>,
 }
 
 #[derive(Deserialize)]
@@ -76,7 +78,7 @@ impl BackupLocations {
 impl SnapshotsConfig {
     /// Loads the location of the snapshots from the `[snapshots]` or `[bucket]` section of a file,
     /// even if their schedule is disabled.
-    pub(crate) fn load(path: &Path) -> Result<Self, ApiError> {
+    pub fn load(path: &Path) -> Result<Self, ApiError> {
         load(path, |text, directory| {
             let found = Sections::parse(text)?.locations(directory)?.snapshots;
             found

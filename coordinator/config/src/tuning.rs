@@ -6,8 +6,6 @@ use std::time::Duration;
 use proto_types::{ByteCount, Level};
 use serde::Deserialize;
 
-use crate::feature_levels::FeatureLevelRange;
-
 /// Raft timing, in milliseconds.
 ///
 /// Failover takes `election_timeout_max` plus the smallest random timeout among the surviving
@@ -167,9 +165,9 @@ pub struct UpgradeConfig {
 }
 
 impl UpgradeConfig {
-    /// Returns the feature levels that this coordinator supports.
-    pub(crate) fn levels(self) -> FeatureLevelRange {
-        FeatureLevelRange::up_to(self.level_max.map(Level::new))
+    /// Returns the configured maximum as a feature level.
+    pub fn level_max(self) -> Option<Level> {
+        self.level_max.map(Level::new)
     }
 }
 

@@ -95,7 +95,7 @@ pub struct Config {
     /// The Kubernetes cluster in which this coordinator runs. `coordinator up` sets it.
     pub host_cluster: Option<HostCluster>,
     /// The config file, if there is one.
-    pub(crate) file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
     /// The sections shared by all coordinators, as written in the file.
     sections: toml::Table,
     /// Base directory for the relative paths in those sections.
@@ -216,7 +216,7 @@ impl Config {
 
     /// Returns the scheduled snapshots that are in effect. The default begins when the fleet stores
     /// its backups in the bucket, and continues if they leave it, as they do after a restore.
-    pub(crate) fn scheduled_snapshots(&self, state: &State) -> Option<&SnapshotsConfig> {
+    pub fn scheduled_snapshots(&self, state: &State) -> Option<&SnapshotsConfig> {
         let is_in_effect = |default: &&SnapshotsConfig| {
             let has_begun = state.last_snapshot().is_some_and(|row| row.target == default.to.url);
             state.level() >= DEFAULT_SNAPSHOTS_LEVEL
@@ -226,20 +226,20 @@ impl Config {
     }
 
     /// Returns whether `fleet recover` created this coordinator.
-    pub(crate) fn is_for_recovery(&self) -> bool {
+    pub fn is_for_recovery(&self) -> bool {
         let sealed = self.authority.as_ref().and_then(|files| files.sealed.as_ref());
         sealed.is_some_and(|path| path.with_file_name(RECOVERING_FILE).exists())
     }
 
     /// Returns the locations that this coordinator would write to.
-    pub(crate) fn locations(&self) -> BackupLocations {
+    pub fn locations(&self) -> BackupLocations {
         let snapshots = self.snapshots.clone().or_else(|| self.default_snapshots.clone());
         BackupLocations { bucket: self.bucket.clone(), snapshots }
     }
 
     /// Returns the shared settings that a new coordinator inherits, with the current contents of
     /// the files that they name.
-    pub(crate) fn settings(&self) -> SharedFleetSettings {
+    pub fn settings(&self) -> SharedFleetSettings {
         SharedFleetSettings::read(self.sections.clone(), &self.directory)
     }
 }
@@ -265,5 +265,4 @@ fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
 }
 
 #[cfg(test)]
-#[path = "config_tests.rs"]
 mod tests;

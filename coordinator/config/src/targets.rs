@@ -10,7 +10,7 @@ use proto::input_file::InputLimit;
 use proto::schedule::Schedule;
 use proto_types::{Code, file_text};
 use serde::Deserialize;
-use storage::bucket::{Bucket, BucketSettings};
+use storage_bucket::{Bucket, BucketSettings};
 
 /// The `[bucket]` section: where a new fleet stores its bundles, and an existing one after an admin
 /// runs `fleet bundles --to bucket`.
@@ -39,7 +39,7 @@ pub struct BucketConfig {
 
 impl BucketConfig {
     /// Builds the bucket settings from the current contents of the files.
-    pub(crate) fn settings(&self) -> Result<BucketSettings, ApiError> {
+    pub fn settings(&self) -> Result<BucketSettings, ApiError> {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
         let read = |limit: InputLimit, path: &Path| {
             limit
@@ -69,7 +69,7 @@ impl BucketConfig {
     }
 
     /// Opens the bucket without sending a request.
-    pub(crate) fn open(&self, key: &str) -> Result<Bucket, ApiError> {
+    pub fn open(&self, key: &str) -> Result<Bucket, ApiError> {
         Bucket::open(&self.settings()?, tokio::runtime::Handle::current())
             .map_err(|error| ApiError::new(Code::InvalidConfig, format!("{key}.{error}")))
     }
@@ -158,12 +158,12 @@ pub struct SnapshotsConfig {
 
 impl SnapshotsConfig {
     /// Returns whether the destination is a directory of the fleet's own bucket.
-    pub(crate) const fn is_in_bucket(&self) -> bool {
+    pub const fn is_in_bucket(&self) -> bool {
         self.bucket_url.is_some()
     }
 
     /// Opens the destination as an object store, without sending a request.
-    pub(crate) fn open(&self) -> Result<Bucket, ApiError> {
+    pub fn open(&self) -> Result<Bucket, ApiError> {
         let Some(url) = self.bucket_url.clone() else { return self.to.open("snapshots") };
         // A `file://` URL could not name the directory before it exists.
         let bucket = BucketConfig { url, ..self.to.clone() }.open("bucket")?;
