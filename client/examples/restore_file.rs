@@ -1,18 +1,13 @@
-// Lists a cluster's backups, then restores one file from the newest backup to a directory.
+// Restores one file from a cluster's newest backup to a directory.
 
-use client::backup::{BackupLocation, ListOptions, PointKey};
+use client::backup::{BackupLocation, PointKey};
 use client::restore::RestoreRequest;
 use client::{Client, Result};
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // The directory with operator.toml, as written by `strongroom operator enroll`.
+    // The directory with operator.toml, as written by `strongroom user enroll`.
     let client = Client::connect("operator")?;
-
-    let options = ListOptions { cluster: Some("harbour".into()), ..Default::default() };
-    for backup in client.list_backups(&options).await?.backups {
-        println!("{}  {}  {}", backup.point, backup.committed, backup.status());
-    }
 
     // Backups are decrypted here. The coordinators never see the key.
     let key = PointKey::from_cluster_key_file("harbour.key")?;

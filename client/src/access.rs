@@ -1,5 +1,10 @@
-//! Manages who can decrypt backups with a personal key: signers, grants and revocations
+//! Manages users, enrollment tokens, the fleet's keys and CA, and the audit log. The types in this
+//! module control who can decrypt backups with a personal key: signers, grants and revocations
 //! (decision 0037).
+//!
+//! ```no_run
+#![doc = include_str!("../examples/invite_user.rs")]
+//! ```
 
 mod agents;
 mod grant;
@@ -24,7 +29,7 @@ pub use self::list::{AccessListView, GrantView};
 pub use self::review::AccessReviewView;
 pub use self::signers::{SignerPlan, SignersView};
 use crate::access_log::{AccessLog, Tolerance};
-use crate::recovery::LoadedRecoveryKey;
+pub use crate::recovery::LoadedRecoveryKey;
 use crate::{Client, Error, Result};
 
 /// The keys with which a user signs changes and passes on read keys.

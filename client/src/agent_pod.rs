@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::config::AgentPodConfig;
 use self::enroller::Enroller;
 pub use self::fingerprint::signing_key_fingerprint;
-use crate::enrollment::{CONFIG, STATE};
+use crate::agent_enrollment::{CONFIG, STATE};
 use crate::{Error, Result, private_file};
 
 /// An empty file that marks a directory whose content is only a copy of the Secrets.

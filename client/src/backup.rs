@@ -3,6 +3,10 @@
 //! Operations that need the coordinators are methods of [`Client`](crate::Client). Those that also
 //! work on a bucket are methods of [`Repository`]. Those that work on local files too are functions
 //! that take a [`Session`](crate::Session).
+//!
+//! ```no_run
+#![doc = include_str!("../examples/verify_backup.rs")]
+//! ```
 
 mod browse;
 mod bucket_catalog;
@@ -17,7 +21,9 @@ mod info;
 mod item_id;
 pub(crate) mod list;
 mod now;
+#[cfg(feature = "server")]
 mod offline;
+#[cfg(feature = "server")]
 mod offline_store;
 mod open;
 pub(crate) mod reader;
@@ -44,6 +50,7 @@ pub use self::info::{BundleView, PointView, ProofView, status_word};
 pub use self::item_id::ItemId;
 pub use self::list::{BackupList, ListOptions};
 pub use self::now::{BackupOptions, BackupReport, request_backup};
+#[cfg(feature = "server")]
 pub use self::offline::{
     ExportedView, IncompleteView, MissingBundleView, OfflineExportRequest, OfflineView,
     export_offline,
@@ -61,3 +68,5 @@ pub use self::trust::TrustView;
 pub use self::verify::{
     ClusterVerification, ErrorView, VerifyOutcome, VerifySummary, VerifyView, verify,
 };
+pub use crate::bucket_reader::BucketReader;
+pub use crate::datetime::TimeArgument;

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use coordinator::snapshot_file::RestorableSnapshot;
 use coordinator_core::State;
+use coordinator_snapshot::RestorableSnapshot;
 use point::escape;
 use proto::ca_rotation::FormerRoot;
 use proto::env::Env;

@@ -6,7 +6,6 @@
 //! The pods exchange requests and tokens through the chart's bootstrap Secret, and record the fleet
 //! ID in a ConfigMap that the chart does not manage.
 
-pub(crate) mod blocker;
 mod bootstrap;
 mod check;
 mod config;
@@ -18,6 +17,8 @@ mod upgrade_check;
 
 pub use bootstrap::{host_cluster, prepare};
 pub use check::check;
-pub use config::{Pod, PodConfig};
+pub use config::Pod;
 pub use supervisor::supervise;
 pub use upgrade_check::check_upgrade;
+
+pub use crate::helm_chart::PodConfig;

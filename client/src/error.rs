@@ -228,14 +228,11 @@ macro_rules! from_errors {
     };
 }
 
-from_errors!(
-    agent::AgentError,
-    agent::config::ConfigError,
-    point::export::ExportError,
-    point::pin_store::HeadsError,
-    point::files::HomeError,
-);
+#[cfg(feature = "server")]
+from_errors!(agent::AgentError, agent::config::ConfigError);
+from_errors!(point::export::ExportError, point::pin_store::HeadsError, point::files::HomeError,);
 
+#[cfg(feature = "server")]
 impl From<coordinator::config::ConfigError> for Error {
     fn from(error: coordinator::config::ConfigError) -> Self {
         Self::new(error.code(), format_chain(&error)).with_key_suggestion()

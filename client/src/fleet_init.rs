@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use coordinator::bucket_occupancy::{Installation, require_vacant};
 use coordinator::config::{BackupLocations, Config, SharedFleetSettings};
-use coordinator::policy_file::PolicyFile;
+use coordinator_policy::PolicyFile;
 use point::escape;
 use proto_types::Code;
 use serde::Serialize;

@@ -17,8 +17,8 @@ mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinator::finding_kinds::RESTORED;
 use coordinator_core::RECOVERY_LEVEL;
+use coordinator_core::finding_kinds::RESTORED;
 pub use helm::HelmTarget;
 pub use machine::{MachineOptions, MachineTarget};
 pub use options::{RecoveryOptions, RecoveryPlan, RecoveryPrompt};

@@ -23,7 +23,7 @@ use serde::Serialize;
 use crate::coordinator_files::{CONFIG, CoordinatorFiles, NODE_KEY, TLS, advertised_address};
 use crate::join_token::JoinToken;
 use crate::staging::StagingDir;
-use crate::{Error, Result, private_file};
+use crate::{Error, Result};
 
 /// Join options that are not part of the token.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ async fn join_with_token(
     let absolute = |path| std::path::absolute(path).map_err(|error| Error::io("use", path, &error));
     let data_dir = options.data_dir.as_deref().map(absolute).transpose()?;
     let staging = StagingDir::resume(directory, CONFIG)?;
-    let key = load_or_generate_key(&staging, KEY)?;
+    let key = staging.load_or_generate_key(KEY)?;
     let answer = redeem(token, options, &key, env).await?;
     let certified = verify_response(token, &answer)?;
     let files = answer.settings_files.iter();
@@ -163,20 +163,6 @@ async fn join_with_token(
 
 /// File in the staging directory that holds the key until its certificate is issued.
 const KEY: &str = ".node.key";
-
-/// Loads the staged key `name`, or generates one and saves it before it is used.
-pub(crate) fn load_or_generate_key(staging: &StagingDir, name: &str) -> Result<PrivateKey> {
-    let path = staging.path().join(name);
-    match std::fs::read_to_string(&path).map(zeroize::Zeroizing::new) {
-        Ok(pem) => Ok(PrivateKey::from_pem(&pem)?),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let key = PrivateKey::generate()?;
-            private_file::create(&path, key.to_pem().as_bytes())?;
-            Ok(key)
-        }
-        Err(error) => Err(Error::io("read", &path, &error)),
-    }
-}
 
 async fn redeem(
     token: &JoinToken,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use coordinator::policy_file::PolicyFile;
+use coordinator_policy::PolicyFile;
 use proto::v1::judge_points_request::Change;
 use proto::v1::policies_client::PoliciesClient;
 use proto::{ApiError, v1};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::PROTECTION_LEVEL;
+use coordinator_core::PROTECTION_LEVEL;
 use proto::v1;
 use proto_types::DrillDepth;
 use serde::Serialize;

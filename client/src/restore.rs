@@ -1,6 +1,10 @@
 //! Restores all or part of a backup, from the coordinators, a bucket or an export file, to any
 //! number of targets. The plan is built and passed to the observer before anything is modified
 //! (invariant P1). `RestoreContext::run` has all the steps, in order.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/restore_file.rs")]
+//! ```
 
 mod absent;
 mod audit;

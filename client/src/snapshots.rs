@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use coordinator::snapshot_file::{
+use coordinator_snapshot::{
     SnapshotFileError, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
     VerifiedSnapshot, VerifyingSnapshotWriter, reopen_from_disk,
 };

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use point::{escape, git_ignore};
+use proto::authority::PrivateKey;
 use proto_types::Code;
 
 use crate::error::{Error, Result};
@@ -40,6 +41,20 @@ impl StagingDir {
         staging.clear()?;
         private_file::make_directory(&staging.partial)?;
         Ok(staging)
+    }
+
+    /// Loads the staged key `name`, or generates one and saves it before it is used.
+    pub(crate) fn load_or_generate_key(&self, name: &str) -> Result<PrivateKey> {
+        let path = self.path().join(name);
+        match std::fs::read_to_string(&path).map(zeroize::Zeroizing::new) {
+            Ok(pem) => Ok(PrivateKey::from_pem(&pem)?),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                let key = PrivateKey::generate()?;
+                private_file::create(&path, key.to_pem().as_bytes())?;
+                Ok(key)
+            }
+            Err(error) => Err(Error::io("read", &path, &error)),
+        }
     }
 
     /// Starts or resumes staging inside `target`. Unlike with [`StagingDir::begin`], staged files

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::finding_kinds::{CLOCK_BEHIND, CLOCK_JUMPED};
+use coordinator_core::finding_kinds::{CLOCK_BEHIND, CLOCK_JUMPED};
 use proto::v1;
 use proto_types::verdict::{BackupFacts, ClusterFacts, FindingFacts, SourceFacts, evaluate};
 pub use proto_types::verdict::{Reason, Verdict, kind};

@@ -4,4 +4,5 @@ mod clients;
 mod frozen;
 mod lists;
 mod random_requests;
+mod sdk_examples;
 mod watch;

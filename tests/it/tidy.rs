@@ -35,8 +35,15 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 /// Packages that only test or measure the product. The dependency rules do not apply to them.
-const TEST_PACKAGES: [&str; 6] =
-    ["tests", "test-macros", "test-features", "benches", "storage-testing", "strongroom-fuzz"];
+const TEST_PACKAGES: [&str; 7] = [
+    "tests",
+    "test-client-core",
+    "test-macros",
+    "test-features",
+    "benches",
+    "storage-testing",
+    "strongroom-fuzz",
+];
 
 #[test]
 fn invariant_l1_edges_between_packages_point_down_only() {
@@ -167,15 +174,30 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
     }
 }
 
+/// Returns the packages that `cargo tree` lists, each with its features.
+fn features(arguments: &[&str]) -> BTreeSet<String> {
+    let mut cargo = std::process::Command::new(env!("CARGO"));
+    cargo.args(["tree", "--offline", "--prefix=none", "--format={p} [{f}]"]).args(arguments);
+    let output = cargo.current_dir(root()).output().expect("cargo tree runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|l| l.replace(" (*)", "")).collect()
+}
+
+/// `tests/client-core` checks that this configuration compiles.
+#[test]
+fn invariant_l1_client_core_links_no_server() {
+    for package in ["strongroom-client", "test-client-core"] {
+        let tree = features(&["--edges=normal", "--no-default-features", "--package", package]);
+        let names: Vec<&str> = tree.iter().filter_map(|line| line.split(' ').next()).collect();
+        assert!(names.contains(&"storage-bucket"), "{names:?}");
+        for server in ["agent", "coordinator", "storage", "openraft", "sled"] {
+            assert!(!names.contains(&server), "{package} links {server} without `server`");
+        }
+    }
+}
+
 #[test]
 fn tidy_run_and_test_share_one_build() {
-    let features = |arguments: &[&str]| -> BTreeSet<String> {
-        let mut cargo = std::process::Command::new(env!("CARGO"));
-        cargo.args(["tree", "--offline", "--prefix=none", "--format={p} [{f}]"]).args(arguments);
-        let output = cargo.current_dir(root()).output().expect("cargo tree runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).lines().map(|l| l.replace(" (*)", "")).collect()
-    };
     let run = features(&["--edges=normal,no-proc-macro"]);
     let test = features(&["--edges=normal,dev,no-proc-macro", "--workspace"]);
     // A build-time dependency gets other compiler flags if tests also link it.
@@ -220,18 +242,6 @@ fn invariant_l1_openraft_stays_in_the_raft_modules() {
             inside || !text.contains("openraft::"),
             "{shown} names openraft: only coordinator/src/raft may"
         );
-    }
-}
-
-/// Other modules of `client` depend on `coordinator`, so the rules for packages do not cover this.
-#[test]
-fn invariant_l1_bucket_reader_uses_neither_raft_nor_sled() {
-    for module in ["bucket_reader", "bucket_env", "backup/bucket_catalog", "backup/bucket_store"] {
-        let path = format!("client/src/{module}.rs");
-        let text = std::fs::read_to_string(root().join(&path)).expect("a source file is readable");
-        for package in ["coordinator::", "agent::"] {
-            assert!(!text.contains(package), "{path} must not use {package}");
-        }
     }
 }
 

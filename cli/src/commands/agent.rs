@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use client::agent_enrollment::{self, AgentEnrollOptions};
 use client::enroll_token::{EnrollToken, TokenKind};
-use client::enrollment::{self, AgentEnrollOptions};
 use client::{Error, Result, datetime, key_files};
 use point::escape;
 use serde::Serialize;
@@ -231,7 +231,7 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
         return Err(Error::usage("this token is for a user, not an agent")
             .with_remedy("use it with `strongroom operator enroll`"));
     }
-    let again = arguments.dir.join(enrollment::CONFIG).exists();
+    let again = arguments.dir.join(agent_enrollment::CONFIG).exists();
     if token.kind == TokenKind::Agents && arguments.name.is_none() && !again {
         return Err(Error::usage(
             "the cluster name is missing: this token is for several clusters, so it contains no \
@@ -247,7 +247,8 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
         wait: Duration::from_millis(arguments.wait),
     };
     let note = |line: &str| context.screen.note(line);
-    let enrolled = enrollment::agent(&token, &new, &arguments.dir, &context.env, note).await?;
+    let enrolled =
+        agent_enrollment::agent(&token, &new, &arguments.dir, &context.env, note).await?;
     context.screen.show(&enrolled, |enrolled| {
         let next = match enrolled.again {
             true => {
@@ -256,7 +257,7 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
             false => format!(
                 "Add [[sources]] to {}, keep a copy of {}/kek.key, then start the agent:\n  {}",
                 escape::path(&enrolled.config),
-                escape::path(arguments.dir.join(enrollment::STATE)),
+                escape::path(arguments.dir.join(agent_enrollment::STATE)),
                 ServerUnit::Agent.start_command(&enrolled.config)
             ),
         };

@@ -1,6 +1,6 @@
 //! Shows and confirms the review of access that is due after the coordinators have lost changes.
 
-use coordinator::finding_kinds::ACCESS_UNREVIEWED;
+use coordinator_core::finding_kinds::ACCESS_UNREVIEWED;
 use point::escape::plain;
 use proto::v1;
 use proto::v1::access_client::AccessClient;

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use source_kubernetes::{KubeConnection, SecretLocation};
 
-use crate::enrollment::{CONFIG, STATE};
+use crate::agent_enrollment::{CONFIG, STATE};
 use crate::{Error, Result};
 
 const METRICS_PORT: u16 = 9464;

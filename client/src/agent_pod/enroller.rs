@@ -24,8 +24,8 @@ use source_kubernetes::{ApiFailure, SecretLocation};
 
 use super::config::{AgentPodConfig, invalid_value};
 use super::record::{EnrollmentRecord, TokenAction};
+use crate::agent_enrollment::{self, AgentCredentials, AgentEnrollOptions, AgentResponse};
 use crate::enroll_token::{EnrollToken, TokenKind};
-use crate::enrollment::{self, AgentCredentials, AgentEnrollOptions, AgentResponse};
 use crate::{Error, Result, key_files};
 
 /// Interval between checks for a new token and for approval.
@@ -263,8 +263,9 @@ impl<'a> Enroller<'a> {
         let options = self.options().await?;
         let mut addressed = EnrollToken::from_text(&token.to_text())?;
         addressed.coordinators = self.pod.coordinators().unwrap_or(addressed.coordinators);
-        let request =
-            enrollment::request_agent_certificate(&addressed, &key, attempt.1, &options, self.env);
+        let request = agent_enrollment::request_agent_certificate(
+            &addressed, &key, attempt.1, &options, self.env,
+        );
         match request.await {
             Ok(AgentResponse::Enrolled(credentials)) => {
                 self.finish(token, &key, &signing, *credentials).await?;

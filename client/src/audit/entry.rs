@@ -1,6 +1,6 @@
 //! Audit log entries in their JSON form, from which the hash chain can be recomputed.
 
-use coordinator::audit::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
+use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
 use proto::v1;
 use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 use serde::{Deserialize, Serialize};

@@ -14,8 +14,9 @@ use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use coordinator::audit::{AuditHead, encode_audit_entry};
-use coordinator::snapshot_file::{self, SnapshotFileError};
+use coordinator_core::AuditHead;
+use coordinator_core::codec::encode_audit_entry;
+use coordinator_snapshot::SnapshotFileError;
 use proto::env::Env;
 use proto::{input_file, v1};
 use proto_types::{Code, FleetId, LogTime};
@@ -96,10 +97,10 @@ fn snapshot(
 ) -> Result<AuditFileSummary> {
     let bad =
         |error: SnapshotFileError| Error::new(error.code(), format!("{}: {error}", path.display()));
-    let found = snapshot_file::inspect(reader).map_err(bad)?;
+    let found = coordinator_snapshot::inspect(reader).map_err(bad)?;
     let file = File::open(path).map_err(|error| Error::io("open", path, &error))?;
     let names = found.state.clusters().map(|c| (c.id.to_string(), c.name.clone())).collect();
-    snapshot_file::audit_entries(BufReader::new(file), &found.state, |entry, hash| {
+    coordinator_snapshot::audit_entries(BufReader::new(file), &found.state, |entry, hash| {
         each(&EntryView::of_entry(entry, hash));
     })
     .map_err(bad)?;

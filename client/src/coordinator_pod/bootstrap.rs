@@ -8,21 +8,20 @@ use std::time::Duration;
 use bundle::RecoverySecret;
 use coordinator::bucket_occupancy::{Installation, helm_recovery_advice, require_vacant};
 use coordinator::config::{BackupLocations, HostCluster, SharedFleetSettings};
-use coordinator::policy_file;
 use proto::ApiError;
 use proto::env::Env;
 use proto::serving::wildcard_address;
 use proto_types::Code;
 use source_kubernetes::{KubeApi, KubeConnection};
 
-use super::blocker::{self, BLOCKED};
-use super::config::{GRPC_PORT, Pod};
+use super::config::Pod;
 use super::handoff::{self, HANDOFF, ONE_TIME_KEY};
-use super::objects::{Entries, FLEET_ID, JOIN_PREFIX, REQUESTED, ReleaseObjects, STILL_MEMBER};
+use super::objects::{FLEET_ID, JOIN_PREFIX, REQUESTED, ReleaseObjects, STILL_MEMBER};
 use super::settings;
 use crate::bootstrap_from_snapshot::DEFAULT_ADMIN_NAME;
 use crate::coordinator_files::{CONFIG, TLS};
 use crate::fleet_bootstrap::{self, FirstNode, FleetSeed};
+use crate::helm_chart::{BLOCKED, Entries, GRPC_PORT, decode_blocker};
 use crate::join_token::JoinToken;
 use crate::joining::{self, JoinOptions};
 use crate::staging::StagingDir;
@@ -211,7 +210,7 @@ async fn take_step(
             ),
         )),
         Step::AwaitToken => Some(match seen.bootstrap.get(BLOCKED) {
-            Some(value) => (true, blocker::decode(value).message().to_owned()),
+            Some(value) => (true, decode_blocker(value).message().to_owned()),
             None => (false, "waiting for a join token from the leader".to_owned()),
         }),
         Step::AwaitRemoval => Some((
@@ -319,7 +318,7 @@ fn initialize(pod: &Pod, directory: &Path, env: &Env) -> Result<()> {
     let recovery = key_files::recovery_public(&config.recovery_key())?;
     let policy = match config.policy() {
         Some(path) => policies::file::read(&path)?.0.text,
-        None => policy_file::DEFAULT.to_owned(),
+        None => coordinator_policy::DEFAULT.to_owned(),
     };
     let seed = FleetSeed::generate(&config.fleet, recovery, env)?;
     let node = FirstNode { policy: Some(policy), ..first_node(pod, 1) };
@@ -389,8 +388,8 @@ fn restrict_permissions(directory: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::config::PodConfig;
     use super::*;
+    use crate::helm_chart::PodConfig;
 
     fn pod(ordinal: usize, replicas: usize) -> Pod {
         let json = serde_json::json!({"name": "sr", "namespace": "ns", "fleet": "f", "replicas": replicas});

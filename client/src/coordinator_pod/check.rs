@@ -8,7 +8,8 @@ use proto_types::Code;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::config::{PodConfig, STATUS_PORT};
+use super::config::STATUS_PORT;
+use crate::helm_chart::PodConfig;
 use crate::{Error, Result};
 
 /// Time for all replicas to pass. It exceeds the usual DNS cache lifetime of 30 seconds.

@@ -1,43 +1,18 @@
-//! `pod.json`, which the Helm chart renders, and the names and addresses that follow from it.
+//! Loads and validates `pod.json`, and selects one of its pods.
 
 use std::path::{Path, PathBuf};
 
 use point::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, check_advertised, check_cluster_name};
-use serde::Deserialize;
 
 use super::settings;
+use crate::helm_chart::PodConfig;
 use crate::{Error, Result, key_files, policies};
 
-pub(super) const GRPC_PORT: u16 = 7401;
 pub(super) const STATUS_PORT: u16 = 9464;
 /// Name of the policy file, both next to `pod.json` and in the chart's ConfigMap.
 pub(super) const POLICY_FILE: &str = "policy.yaml";
-
-/// The configuration that all pods of a release share.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PodConfig {
-    /// Name of the StatefulSet, and the prefix of all other objects.
-    pub(super) name: String,
-    pub(crate) namespace: String,
-    /// Name of the fleet.
-    pub(super) fleet: String,
-    pub(crate) replicas: usize,
-    /// One `host:port` per pod, or none.
-    #[serde(default)]
-    pub(crate) external_addresses: Vec<String>,
-    /// Whether each pod's external address is that of its Service's load balancer.
-    #[serde(default)]
-    pub(crate) external_from_load_balancer: bool,
-    /// Sections of `coordinator.toml`.
-    #[serde(default)]
-    pub(super) settings: toml::Table,
-    /// The path of `pod.json`.
-    #[serde(skip)]
-    path: PathBuf,
-}
 
 /// Returns the error for a Helm value that is not valid.
 pub(super) fn invalid_value(problem: &str) -> Error {
@@ -103,17 +78,6 @@ impl PodConfig {
     pub(super) fn ordinal_of(&self, pod: &str) -> Option<usize> {
         let ordinal = pod.rsplit_once('-')?.1.parse().ok()?;
         (self.pod_name(ordinal) == pod).then_some(ordinal)
-    }
-
-    /// Returns the name of a pod, which is also the name of its Service and its coordinator.
-    pub(crate) fn pod_name(&self, ordinal: usize) -> String {
-        format!("{}-{ordinal}", self.name)
-    }
-
-    /// Returns a pod's Raft address. Unlike the pod's IP address, its Service's never changes, so
-    /// DNS caches cannot keep the other coordinators from reaching a restarted pod.
-    pub(crate) fn raft_address(&self, ordinal: usize) -> String {
-        format!("{}.{}.svc:{GRPC_PORT}", self.pod_name(ordinal), self.namespace)
     }
 
     /// Returns the name of the headless Service.

@@ -1,15 +1,13 @@
 //! The Kubernetes objects through which the pods of a release coordinate.
 
-use std::collections::BTreeMap;
-
 use proto::ApiError;
 use source_kubernetes::{
     AgentSecret, ApiFailure, KubeApi, KubeConnection, NamespaceObjects, SecretData, SecretLocation,
 };
 
-use super::blocker::{self, BLOCKED};
-use super::config::{POLICY_FILE, PodConfig};
+use super::config::POLICY_FILE;
 use super::handoff::{HANDOFF, ONE_TIME_KEY};
+use crate::helm_chart::{BLOCKED, Entries, PodConfig, encode_blocker, entries_of};
 use crate::{Error, Result};
 
 /// Key of the fleet ID in the fleet ConfigMap.
@@ -26,14 +24,6 @@ pub(crate) const JOIN_PREFIX: &str = "join.";
 pub(super) const REQUESTED: &str = "requested";
 /// The leader's response to a pod whose name still belongs to a coordinator.
 pub(super) const STILL_MEMBER: &str = "still-member";
-
-/// The data of the bootstrap Secret or of a ConfigMap.
-pub(crate) type Entries = BTreeMap<String, String>;
-
-/// Converts a Secret's data to text.
-pub(crate) fn entries_of(data: SecretData) -> Entries {
-    data.into_iter().map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into())).collect()
-}
 
 /// A client for the objects of one release.
 pub(super) struct ReleaseObjects {
@@ -121,7 +111,7 @@ impl ReleaseObjects {
         bootstrap: &Entries,
         reason: Option<&ApiError>,
     ) -> Result<()> {
-        let value = reason.map(blocker::encode);
+        let value = reason.map(encode_blocker);
         if bootstrap.get(BLOCKED) == value.as_ref() {
             return Ok(());
         }

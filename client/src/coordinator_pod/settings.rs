@@ -9,7 +9,8 @@ use proto::serving::wildcard_address;
 use proto_types::Code;
 use toml::{Table, Value};
 
-use super::config::{GRPC_PORT, STATUS_PORT};
+use super::config::STATUS_PORT;
+use crate::helm_chart::GRPC_PORT;
 use crate::{Error, Result};
 
 /// The keys that `fleet init` and `coordinator join` write, and that the values cannot set.

@@ -4,8 +4,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use coordinator::policy_file::PolicyFile;
 use coordinator::{FirstAdminState, FleetFacts, LocalControl};
+use coordinator_policy::PolicyFile;
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, FleetId, Sha256};
@@ -13,10 +13,11 @@ use proto_types::{Code, FleetId, Sha256};
 use super::config::{POLICY_FILE, Pod};
 use super::handoff::ONE_TIME_KEY;
 use super::objects::{
-    APPLIED_POLICY, Entries, FLEET_ID, JOIN_PREFIX, LOGIN, LOGIN_USED, REQUESTED, ReleaseObjects,
+    APPLIED_POLICY, FLEET_ID, JOIN_PREFIX, LOGIN, LOGIN_USED, REQUESTED, ReleaseObjects,
     STILL_MEMBER,
 };
 use crate::enroll_token::{EnrollToken, TokenKind};
+use crate::helm_chart::Entries;
 use crate::join_token::JoinToken;
 use crate::{Error, Result, key_files};
 

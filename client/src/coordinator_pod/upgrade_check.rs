@@ -9,7 +9,7 @@ use std::time::Duration;
 use proto_types::Code;
 use source_kubernetes::{KubeApi, KubeConnection, NamespaceObjects};
 
-use super::config::PodConfig;
+use crate::helm_chart::PodConfig;
 use crate::{Error, Result};
 
 /// Time for a restarting pod to become ready.

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use coordinator::snapshot_file::RestorableSnapshot;
+use coordinator_snapshot::RestorableSnapshot;
 use point::escape::{self, plain};
 use proto::authority::{certificate_digest, certificates_of};
 use proto::identity::{Identity, Principal, Role};

@@ -9,11 +9,10 @@ use source_kubernetes::SecretData;
 use tokio::time::Instant;
 
 use super::target::{RecoveryTarget, TargetAddresses};
-use crate::coordinator_pod::PodConfig;
-use crate::coordinator_pod::blocker::{self, BLOCKED};
 use crate::coordinator_pod::handoff::{self, HANDOFF, ONE_TIME_KEY};
-use crate::coordinator_pod::objects::{Entries, JOIN_PREFIX};
+use crate::coordinator_pod::objects::JOIN_PREFIX;
 use crate::fleet_bootstrap::FleetHandoff;
+use crate::helm_chart::{BLOCKED, Entries, PodConfig, decode_blocker};
 use crate::login::helm_release::HelmRelease;
 use crate::port_forward::PortForwardConfig;
 use crate::{Client, Error, Result, Session};
@@ -111,7 +110,7 @@ impl HelmTarget {
             return Ok(());
         }
         let (pod, namespace) = (self.config.pod_name(0), &self.config.namespace);
-        let blocker = seen.bootstrap.get(BLOCKED).map(|value| blocker::decode(value));
+        let blocker = seen.bootstrap.get(BLOCKED).map(|value| decode_blocker(value));
         let cause = blocker.filter(|it| it.code() == Code::Unavailable);
         let cause = cause.map(|it| format!(": {}", it.message())).unwrap_or_default();
         let message = format!("pod {pod} did not start a coordinator within five minutes{cause}");

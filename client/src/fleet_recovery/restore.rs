@@ -1,7 +1,7 @@
 //! Claims the bucket, merges its catalog into the lost fleet's state, and restores the result.
 
-use coordinator::snapshot_file::{RestorableSnapshot, SnapshotCatalog};
 use coordinator_core::{ACCESS_DIRECTORY, AccessRecord, AccessRecordName, AccessSubject};
+use coordinator_snapshot::{RestorableSnapshot, SnapshotCatalog};
 use futures::{StreamExt, TryStreamExt, stream};
 use point::escape::plain;
 use proto_types::Code;

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use coordinator::snapshot_file::RestorableSnapshot;
 use coordinator_core::{
     CLAIMS_DIRECTORY, FLEET_RECORD_DIRECTORY, FleetRecord, FleetRecordName, PrincipalId,
     RecordedMember, State, newest_claim,
 };
+use coordinator_snapshot::RestorableSnapshot;
 use point::escape::{self, plain};
 use proto::authority::certificate_digest;
 use proto::ca_rotation::{CaHistory, resolve_trusted_roots};

@@ -1,6 +1,6 @@
 //! Warns that a revocation or rotation has not reached the fleet record.
 
-use coordinator::finding_kinds::{FLEET_RECORD_OUTDATED, FLEET_SUPERSEDED};
+use coordinator_core::finding_kinds::{FLEET_RECORD_OUTDATED, FLEET_SUPERSEDED};
 use point::escape::plain;
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;

@@ -14,10 +14,8 @@ use source_kubernetes::{
 };
 use zeroize::Zeroizing;
 
-use crate::coordinator_pod::PodConfig;
-use crate::coordinator_pod::blocker::{self, BLOCKED};
-use crate::coordinator_pod::objects::{Entries, entries_of};
 use crate::enroll_token::EnrollToken;
+use crate::helm_chart::{BLOCKED, Entries, PodConfig, decode_blocker, entries_of};
 use crate::port_forward::PortForwardConfig;
 use crate::{Error, Result};
 
@@ -47,7 +45,7 @@ impl DataObject {
         let encoded = self.data.remove("login").filter(|encoded| !encoded.is_empty());
         let Some(encoded) = encoded.map(Zeroizing::new) else {
             let reason = self.data.get(BLOCKED).and_then(|it| BASE64_STANDARD.decode(it).ok());
-            let reason = reason.map(|bytes| blocker::decode(&String::from_utf8_lossy(&bytes)));
+            let reason = reason.map(|bytes| decode_blocker(&String::from_utf8_lossy(&bytes)));
             return Ok(reason.map_or(BootstrapState::Empty, BootstrapState::Blocked));
         };
         let text = Zeroizing::new(BASE64_STANDARD.decode(&*encoded).unwrap_or_default());

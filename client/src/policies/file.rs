@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coordinator::policy_file::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
+use coordinator_policy::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
 use point::escape;
 use proto::{input_file, v1};
 use proto_types::{Code, file_text};

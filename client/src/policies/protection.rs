@@ -1,7 +1,7 @@
 //! Builds the warning that coordinators or agents need an upgrade, because their version may let
 //! retention prune the last backup from before a data loss.
 
-use coordinator::PROTECTION_LEVEL;
+use coordinator_core::PROTECTION_LEVEL;
 use proto::v1;
 
 use crate::name_list::first_names;

@@ -1,6 +1,6 @@
 //! Warns about policy selectors that match no cluster.
 
-use coordinator::policy_file::PolicyFile;
+use coordinator_policy::PolicyFile;
 use proto::v1;
 
 /// Returns the warning for a policy that applies to no cluster.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator::policy_file::{DRILL_INTERVALS, PolicyFile};
+use coordinator_policy::{DRILL_INTERVALS, PolicyFile};
 use proto::v1;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator::policy_file::{RetentionRule, RetentionRuleSet};
+use coordinator_policy::{RetentionRule, RetentionRuleSet};
 use proto::v1;
 use serde::Serialize;
 

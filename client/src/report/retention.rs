@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::policy_file::RetentionRule;
+use coordinator_policy::RetentionRule;
 use proto::v1;
 
 use crate::policies::views::RuleView;

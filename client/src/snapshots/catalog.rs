@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordinator::snapshot_file::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
+use coordinator_snapshot::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
 use point::escape::plain;
 use proto::v1::restore_client::RestoreClient;
 use proto::{ApiError, v1};

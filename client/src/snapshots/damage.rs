@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-use coordinator::snapshot_file::{self, RestorableSnapshot, SnapshotFileError, SnapshotInspection};
+use coordinator_snapshot::{RestorableSnapshot, SnapshotFileError, SnapshotInspection};
 use proto::env::Env;
 use proto::input_file;
 use proto_types::{BundleId, Code, count};
@@ -108,7 +108,7 @@ pub(super) fn inspect(path: &Path) -> Result<SnapshotInspection> {
 
 fn read(path: &Path) -> std::result::Result<SnapshotInspection, SnapshotFileError> {
     let file = File::open(path).map_err(|source| SnapshotFileError::Io { what: "open", source })?;
-    snapshot_file::inspect(BufReader::with_capacity(1 << 20, file))
+    coordinator_snapshot::inspect(BufReader::with_capacity(1 << 20, file))
 }
 
 /// Returns the error to report, and the salvageable part of the file if there is one.
@@ -117,8 +117,9 @@ fn diagnose(error: &SnapshotFileError, path: &Path) -> (Error, Option<Restorable
     if !error.is_damage() {
         return (refused, None);
     }
-    let salvaged =
-        input_file::open_regular(path).ok().and_then(|file| snapshot_file::salvage(file).ok());
+    let salvaged = input_file::open_regular(path)
+        .ok()
+        .and_then(|file| coordinator_snapshot::salvage(file).ok());
     let Some(usable) = salvaged else {
         let remedy =
             "use another copy or an older snapshot: nothing can be restored from this file";

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use coordinator::snapshot_file::RestorableSnapshot;
+use coordinator_snapshot::RestorableSnapshot;
 use proto::env::Env;
 use proto_types::{BundleId, Code};
 

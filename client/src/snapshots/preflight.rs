@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coordinator::snapshot_file::RestorableSnapshot;
+use coordinator_snapshot::RestorableSnapshot;
 use proto::identity::Principal;
 use proto::tls::TlsMaterial;
 use proto::v1;

@@ -1,7 +1,7 @@
 //! Uses the audit log to detect whether a fleet has already been restored from a given coordinator
 //! snapshot.
 
-use coordinator::snapshot_file::RestorableSnapshot;
+use coordinator_snapshot::RestorableSnapshot;
 use proto::v1;
 
 use crate::audit::entry::EntryView;

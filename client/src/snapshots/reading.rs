@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use coordinator::snapshot_file::{self, SnapshotFileEntry, SnapshotFileError};
+use coordinator_snapshot::{SnapshotFileEntry, SnapshotFileError};
 use proto::env::Env;
 use proto::input_file;
 use proto_types::BundleId;
@@ -107,8 +107,8 @@ pub(super) fn read_snapshot(
             pump(env, content, &pieces).map_err(io)
         };
         let read = match whole {
-            None => snapshot_file::entries(BufReader::with_capacity(1 << 20, file), each),
-            Some(whole) => snapshot_file::intact_entries(file, whole, each),
+            None => coordinator_snapshot::entries(BufReader::with_capacity(1 << 20, file), each),
+            Some(whole) => coordinator_snapshot::intact_entries(file, whole, each),
         };
         match read {
             Ok(()) => {}

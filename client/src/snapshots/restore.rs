@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordinator::snapshot_file::{RestorableSnapshot, SnapshotFileEntry};
+use coordinator_snapshot::{RestorableSnapshot, SnapshotFileEntry};
 use futures::{Stream, StreamExt, stream};
 use proto::v1::restore_client::RestoreClient;
 use proto::{ApiError, v1};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator::finding_kinds::{COORDINATOR_SILENT, RPO_MISSED};
+use coordinator_core::finding_kinds::{COORDINATOR_SILENT, RPO_MISSED};
 use jiff::tz::TimeZone;
 use proto_types::verdict::DEFAULT_RPO_MS;
 use proto_types::{LogTime, count};

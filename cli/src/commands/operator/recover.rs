@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::enrollment::EnrolledOperator;
-use client::{Result, users};
+use client::{Result, admin_recovery};
 use coordinator::config::Config;
 
 use crate::commands::key_args::RecoveryArgs;
@@ -39,5 +39,6 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
         Some(directory) => directory,
         None => context.session.operator_dir()?,
     };
-    users::recover_admin(&arguments.name, &config, &recovery, &directory, &context.env).await
+    admin_recovery::recover_admin(&arguments.name, &config, &recovery, &directory, &context.env)
+        .await
 }
