@@ -5,7 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::name::KindName;
-use super::{decide, normalize, volume_snapshot};
+use super::{normalize, volume_snapshot};
 
 /// Returns whether two normalized objects are equal, ignoring cluster-assigned fields.
 pub(crate) fn is_same(kind: &KindName, there: &[u8], wanted: &[u8]) -> bool {
@@ -18,7 +18,7 @@ pub(crate) fn is_same(kind: &KindName, there: &[u8], wanted: &[u8]) -> bool {
     remove_absent_owners(&there, &mut wanted);
     // Older servers write `null` for some fields that newer ones omit. For custom kinds, `null` and
     // absent may differ.
-    if !decide::is_extension_kind(kind) {
+    if !kind.is_extension() {
         drop_nulls(&mut there);
         drop_nulls(&mut wanted);
     }

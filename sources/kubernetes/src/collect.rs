@@ -15,8 +15,7 @@ use super::inventory::{ClusterInventory, entry};
 use super::issues::{self, API_UNAVAILABLE, KIND_VANISHED};
 use super::kinds::{ServedKind, ServedKinds, name_of};
 use super::list::{ListEvent, Lister};
-use super::name::KindName;
-use super::select::ANY_KIND;
+use super::name::{ANY_KIND, KindName};
 use super::source::{
     ANOTHER_VERSION, GROUP_UNAVAILABLE, KIND_DELETED, ListingCache, NOT_FOUND, ObjectFingerprint,
     backup_content,

@@ -91,30 +91,6 @@ pub(crate) fn generated_kind(kind: &KindName) -> Option<KindName> {
     }
 }
 
-/// Returns whether a kind comes from a CRD or an aggregated API server.
-pub(crate) fn is_extension_kind(kind: &KindName) -> bool {
-    const OWN: [&str; 17] = [
-        "admissionregistration.k8s.io",
-        "apiextensions.k8s.io",
-        "apiregistration.k8s.io",
-        "authentication.k8s.io",
-        "authorization.k8s.io",
-        "certificates.k8s.io",
-        "coordination.k8s.io",
-        "discovery.k8s.io",
-        "events.k8s.io",
-        "flowcontrol.apiserver.k8s.io",
-        "internal.apiserver.k8s.io",
-        "networking.k8s.io",
-        "node.k8s.io",
-        "rbac.authorization.k8s.io",
-        "resource.k8s.io",
-        "scheduling.k8s.io",
-        "storage.k8s.io",
-    ];
-    kind.group.contains('.') && !OWN.contains(&kind.group.as_str())
-}
-
 /// Returns whether an object describes its own cluster's configuration or node bootstrap, and would
 /// be wrong in another cluster. Covers kubeadm, EKS and k3s.
 pub(crate) fn is_cluster_specific(name: &ObjectName) -> bool {

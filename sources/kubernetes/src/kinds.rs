@@ -9,10 +9,9 @@ use serde_json::Value;
 
 use super::api::{ApiFailure, KubeApi, RequestDescription};
 use super::catalog::{ApiResource, KindCatalog};
-use super::name::{KindName, ObjectName};
-use super::select::ANY_KIND;
+use super::discovery;
+use super::name::{ANY_KIND, KindName, ObjectName};
 use super::stored_versions::EarlierStoredVersion;
-use super::{decide, discovery};
 
 /// A kind in one API version that the server serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,12 +90,12 @@ impl ServedKind {
     /// Returns whether `status` is ordinary content that no controller recomputes. This is the case
     /// for custom kinds without a `status` subresource.
     pub(crate) fn has_status_as_content(&self) -> bool {
-        !self.has_status && decide::is_extension_kind(&self.name)
+        !self.has_status && self.name.is_extension()
     }
 
     /// Returns whether `status` may be ordinary content in this or any other version of the kind.
     pub(crate) fn may_have_status_as_content(&self) -> bool {
-        self.has_status_as_content() || self.is_mixed && decide::is_extension_kind(&self.name)
+        self.has_status_as_content() || self.is_mixed && self.name.is_extension()
     }
 
     /// Returns whether the kind supports `list` and `get`.

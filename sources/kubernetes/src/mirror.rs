@@ -19,8 +19,8 @@ use super::inventory::ClusterInventory;
 use super::issues::FORBIDDEN;
 use super::kinds::{ServedKind, ServedKinds};
 use super::monitored_controller::{MonitoredController, ObjectPresence};
-use super::name::{KindName, ObjectName};
-use super::select::{ANY_KIND, KubeSelectionPolicy, may_match};
+use super::name::{ANY_KIND, KindName, ObjectName};
+use super::select::{KubeSelectionPolicy, may_match};
 use super::source::{CACHE_BYTES_MAX, ObjectFingerprint};
 use super::stored_versions::EarlierStoredVersion;
 

@@ -9,6 +9,9 @@ use std::fmt;
 /// The spelling of the core group, whose real name is empty.
 const CORE: &str = "core";
 
+/// A placeholder for all kinds of a group whose discovery is unavailable.
+pub(crate) const ANY_KIND: &str = "*";
+
 /// An API group and kind, without a version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KindName {
@@ -23,6 +26,30 @@ impl KindName {
     pub fn new(group: &str, kind: &str) -> Self {
         let group = if group == CORE { "" } else { group };
         Self { group: group.to_owned(), kind: kind.to_owned() }
+    }
+
+    /// Returns whether this kind comes from a CRD or an aggregated API server.
+    pub(crate) fn is_extension(&self) -> bool {
+        const OWN: [&str; 17] = [
+            "admissionregistration.k8s.io",
+            "apiextensions.k8s.io",
+            "apiregistration.k8s.io",
+            "authentication.k8s.io",
+            "authorization.k8s.io",
+            "certificates.k8s.io",
+            "coordination.k8s.io",
+            "discovery.k8s.io",
+            "events.k8s.io",
+            "flowcontrol.apiserver.k8s.io",
+            "internal.apiserver.k8s.io",
+            "networking.k8s.io",
+            "node.k8s.io",
+            "rbac.authorization.k8s.io",
+            "resource.k8s.io",
+            "scheduling.k8s.io",
+            "storage.k8s.io",
+        ];
+        self.group.contains('.') && !OWN.contains(&self.group.as_str())
     }
 
     /// Returns whether this is the given group and kind.

@@ -11,7 +11,6 @@ use self::text::{
     LEGACY_NAME_LABEL, has_certificate_for, is_definite_reference, is_label_comparison, is_list,
     is_name_label, is_namespace_key, is_other_name, is_possible_reference, is_value, occurrences,
 };
-use super::decide;
 use super::name::KindName;
 
 mod text;
@@ -141,7 +140,7 @@ impl NamespaceRewriter<'_> {
         let is_free = || {
             let is_text = path.starts_with("data.") || path.contains("annotations.");
             let is_of_program = path.ends_with(".value") || path.contains(".args[");
-            is_text || is_of_program || key.starts_with('-') || decide::is_extension_kind(self.kind)
+            is_text || is_of_program || key.starts_with('-') || self.kind.is_extension()
         };
         selects_namespaces(path)
             || is_label && self.kind.is("", "Namespace")

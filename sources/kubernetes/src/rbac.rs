@@ -54,7 +54,7 @@ pub fn rbac<'a>(
         let is_kept = kind.has_status
             && (globs.any(|glob| may_match(glob, &kind.name))
                 || crate::operator_rules::BUILT_IN.keeps_status_of(&kind.name));
-        decide::is_extension_kind(&kind.name) && (is_kept || kind.is_mixed)
+        kind.name.is_extension() && (is_kept || kind.is_mixed)
     };
     let is_restored = |kind: &ServedKind| {
         let mut controllers = account.controllers.iter();
@@ -71,7 +71,7 @@ pub fn rbac<'a>(
             restored.entry(&kind.name.group).or_default().insert(&kind.plural);
         }
         // Any custom kind may record a finished run only in its status.
-        let may_run = account.restores && kind.has_status && decide::is_extension_kind(&kind.name);
+        let may_run = account.restores && kind.has_status && kind.name.is_extension();
         if may_run || (account.restores || is_restored(kind)) && keeps_status(kind) {
             let part = format!("{}/status", kind.plural);
             statuses.entry(&kind.name.group).or_default().insert(part);

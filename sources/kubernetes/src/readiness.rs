@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::json_fields::{condition, elements, text};
 use crate::name::KindName;
-use crate::{custom_readiness, decide, rollout};
+use crate::{custom_readiness, rollout};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Readiness {
@@ -30,9 +30,7 @@ pub(crate) fn is_awaited(kind: &KindName) -> bool {
         "ReplicaSet",
         "ReplicationController",
     ];
-    decide::is_extension_kind(kind)
-        || rollout::has_rollouts(kind)
-        || BUILT_IN.contains(&&*kind.kind)
+    kind.is_extension() || rollout::has_rollouts(kind) || BUILT_IN.contains(&&*kind.kind)
 }
 
 /// Evaluates a live object. `required` lists conditions that must be true.
@@ -49,7 +47,7 @@ fn check(kind: &KindName, object: &Value, required: &[String]) -> Result<(), Rea
         false => Ok(()),
     };
     wait_unless(metadata["deletionTimestamp"].is_null(), "it is being deleted")?;
-    if decide::is_extension_kind(kind) {
+    if kind.is_extension() {
         return custom_readiness::check(object, required);
     }
     let observed = status["observedGeneration"].as_i64();

@@ -1,12 +1,9 @@
 //! The agent's selection as each backup records it, so that a restore can tell an object that was
 //! added later from one that the backup left out.
 
-use point::label_selector::LabelSelector;
-use point::patterns::{Patterns, Selection};
 use serde::{Deserialize, Serialize};
 
-use super::name::KindName;
-use super::select::{ANY_KIND, KubeSelectionPolicy};
+use super::name::{ANY_KIND, KindName};
 
 /// The settings that selected a backup's objects. Its JSON form is stored in manifests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,24 +19,6 @@ pub(crate) struct RecordedSelection {
 }
 
 impl RecordedSelection {
-    /// Returns the policy and its label selector, or `None` if this version cannot evaluate them.
-    pub(crate) fn policy(&self) -> Option<(KubeSelectionPolicy, LabelSelector)> {
-        let include = Patterns::new(&self.include).ok()?;
-        let exclude = Patterns::new(&self.exclude).ok()?;
-        let labels = match self.labels.trim() {
-            "" => LabelSelector::default(),
-            // The API server also accepts numeric comparisons.
-            labels if labels.contains(['<', '>']) => return None,
-            labels => labels.parse().ok()?,
-        };
-        let policy = KubeSelectionPolicy {
-            selection: Selection { include, exclude },
-            everything: self.everything,
-            ..KubeSelectionPolicy::default()
-        };
-        Some((policy, labels))
-    }
-
     /// Returns whether the backup may lack objects of this kind that existed at its time.
     pub(crate) fn is_unlisted(&self, kind: &KindName) -> bool {
         let names = [kind.to_string(), KindName::new(&kind.group, ANY_KIND).to_string()];

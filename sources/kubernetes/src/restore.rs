@@ -33,6 +33,7 @@ mod ownership;
 mod patch_schemas;
 mod pause;
 mod plan;
+mod planner;
 mod prerequisites;
 mod recreate;
 mod recreate_journal;
@@ -194,7 +195,7 @@ impl KubernetesTarget {
             rules: self.rules.clone(),
             is_automatic: self.is_automatic,
         };
-        let mut plan = plan::plan(point, &options).await?;
+        let mut plan = planner::plan(point, &options).await?;
         let kept_extras = extras::plan_extras(&mut plan, point, &options, self.extras).await;
         Ok(KubernetesRestore {
             point,
@@ -254,7 +255,7 @@ impl TargetRestore for KubernetesRestore<'_> {
     }
 
     fn extras(&self) -> Vec<ExtraItem> {
-        let deleted = self.plan.deletions.iter().map(deletions::PlannedDeletion::view);
+        let deleted = self.plan.deletions.iter().map(plan::PlannedDeletion::view);
         let mut extras: Vec<ExtraItem> = deleted.chain(self.kept_extras.iter().cloned()).collect();
         extras.sort_by(|a, b| a.path.cmp(&b.path));
         extras

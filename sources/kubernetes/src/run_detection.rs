@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
+use super::generated;
 use super::name::KindName;
-use super::{decide, generated};
 
 /// Suffixes of the kind names of runs.
 const RUN_KIND_SUFFIXES: [&str; 10] = [
@@ -60,7 +60,7 @@ const TERMINAL_CONDITIONS: [&str; 5] = ["Complete", "Completed", "Failed", "Fini
 /// and a terminal state.
 pub(crate) fn is_finished(kind: &KindName, object: &Value) -> bool {
     let (spec, status) = (&object["spec"], &object["status"]);
-    if !decide::is_extension_kind(kind) || !status.is_object() {
+    if !kind.is_extension() || !status.is_object() {
         return generated::is_finished(kind, object);
     }
     let is_for_ever = RECURRING_KIND_PREFIXES.iter().any(|word| kind.kind.starts_with(word))

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use point::label_selector::LabelSelector;
 use point::patterns::{Patterns, Selection};
 use point::source::StorageClass;
 use serde_json::Value;
@@ -10,7 +11,8 @@ use serde_json::Value;
 use super::generated;
 use super::kinds::ServedKind;
 use super::list::ListSelector;
-use super::name::{KindName, ObjectName};
+use super::name::{ANY_KIND, KindName, ObjectName};
+use super::recorded_selection::RecordedSelection;
 use super::secret::is_agent_secret;
 
 /// Kinds that report cluster state or that cluster components rewrite constantly. `*` matches every
@@ -169,9 +171,6 @@ pub(crate) fn names_kind(glob: &str, kind: &KindName) -> bool {
     }
 }
 
-/// A placeholder for all kinds of a group whose discovery is unavailable.
-pub(crate) const ANY_KIND: &str = "*";
-
 /// Returns whether a pattern can match any object of a kind. If in doubt, returns `true` so that
 /// the objects are checked individually.
 pub(crate) fn may_match(glob: &str, kind: &KindName) -> bool {
@@ -205,6 +204,26 @@ pub(crate) fn names_object(patterns: &Patterns, name: &ObjectName) -> bool {
         (is_its_name || names_kind(glob, &name.kind))
             && Patterns::new(&[glob]).is_ok_and(|one| one.matches(&name.path()))
     })
+}
+
+impl RecordedSelection {
+    /// Returns the policy and its label selector, or `None` if this version cannot evaluate them.
+    pub(crate) fn policy(&self) -> Option<(KubeSelectionPolicy, LabelSelector)> {
+        let include = Patterns::new(&self.include).ok()?;
+        let exclude = Patterns::new(&self.exclude).ok()?;
+        let labels = match self.labels.trim() {
+            "" => LabelSelector::default(),
+            // The API server also accepts numeric comparisons.
+            labels if labels.contains(['<', '>']) => return None,
+            labels => labels.parse().ok()?,
+        };
+        let policy = KubeSelectionPolicy {
+            selection: Selection { include, exclude },
+            everything: self.everything,
+            ..KubeSelectionPolicy::default()
+        };
+        Some((policy, labels))
+    }
 }
 
 #[cfg(test)]

@@ -15,10 +15,10 @@ use serde_json::Value;
 use self::mappings::NameMappings;
 use self::modifiers::ResourceModifier;
 pub(crate) use self::schema::Schema;
+use crate::json_fields;
 use crate::name::{KindName, ObjectName};
 use crate::operator_rules::OperatorRule;
 use crate::yaml_file::{self, YamlFileError};
-use crate::{decide, json_fields};
 
 /// The fields that identify an object.
 pub(crate) const IDENTITY_FIELDS: [&str; 4] =
@@ -90,7 +90,7 @@ impl RestoreTransforms {
         let matching: Vec<_> =
             self.modifiers.iter().filter(|it| it.matches(name, resource, object)).collect();
         let identity = |object: &Value| IDENTITY_FIELDS.map(|it| object.pointer(it).cloned());
-        let strategies = schema.filter(|_| !decide::is_extension_kind(&name.kind));
+        let strategies = schema.filter(|_| !name.kind.is_extension());
         for modifier in matching {
             let failed =
                 |problem: &str| format!("cannot apply {} to {name}: {problem}", modifier.name);

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::name::ObjectName;
 use crate::order::{self, KubeRestorePhase};
-use crate::{decide, json_fields, yaml_file};
+use crate::{json_fields, yaml_file};
 
 /// Object names can have 253 bytes, which leaves no room for an extension.
 const FILE_STEM_MAX: usize = 200;
@@ -107,7 +107,7 @@ fn phase_directory(name: &ObjectName, object: &Value) -> &'static str {
     let phase = match order::account_of(name, object) {
         // Kubernetes deletes a token Secret whose ServiceAccount does not exist.
         Some(_) => KubeRestorePhase::Rest,
-        None => order::phase(&name.kind, decide::is_extension_kind(&name.kind)),
+        None => order::phase(&name.kind, name.kind.is_extension()),
     };
     match phase {
         KubeRestorePhase::Namespaces => "1-namespaces",

@@ -8,7 +8,7 @@ use crate::catalog::KindCatalog;
 use crate::name::{KindName, ObjectName};
 use crate::operator_rules::BUILT_IN;
 use crate::volume_snapshot::{self, SnapshotProvisioning};
-use crate::{assigned_fields, decide, json_fields, normalize, order, restore};
+use crate::{assigned_fields, json_fields, normalize, order, restore};
 
 const CRD_GROUP: &str = "apiextensions.k8s.io";
 
@@ -29,7 +29,7 @@ pub(super) fn requirements(
     if name.kind.is("", "PersistentVolumeClaim") && !volume.is_empty() {
         required.push(cluster_scoped("", "PersistentVolume", volume));
     }
-    if decide::is_extension_kind(&name.kind) {
+    if name.kind.is_extension() {
         let plural = catalog.get(&name.kind).map(|it| &it.plural).filter(|it| !it.is_empty());
         let crd = format!("{}.{}", plural.unwrap_or(&name.kind.kind), name.kind.group);
         required.push(cluster_scoped(CRD_GROUP, "CustomResourceDefinition", &crd));

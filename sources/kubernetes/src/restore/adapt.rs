@@ -8,56 +8,19 @@ use point::opened::OpenedPoint;
 use point::restore::RestoreAction;
 use proto_types::count;
 use serde_json::Value;
-use zeroize::Zeroizing;
 
 use super::copies::NamespaceMapper;
 use super::patch_schemas::PatchSchemas;
-use super::pause::{TemporaryPatch, is_patched};
-use super::plan::PlannedObject;
+use super::pause::is_patched;
+use super::plan::{ObjectAdaptation, PlannedObject, TemporaryPatch};
 use super::{KubeOptions, KubeRestoreError, rollouts};
 use crate::api::KubeApi;
 use crate::catalog::KindCatalog;
 use crate::helm_record::{self, HelmRecord};
 use crate::kinds::ServedKinds;
 use crate::name::{KindName, ObjectName};
-use crate::operator_rules::{self, OperatorRule, OperatorRules, RelatedObjects, status_fields};
+use crate::operator_rules::{self, OperatorRule, OperatorRules, status_fields};
 use crate::{decide, json_fields, normalize, transform};
-
-/// The effects of transforms and rules on one object.
-#[derive(Debug, Clone, Default)]
-pub(super) struct ObjectAdaptation {
-    pub rules: Vec<String>,
-    pub transforms: BTreeSet<String>,
-    /// The object without the transforms, if any applied.
-    pub untransformed: Option<Arc<Zeroizing<Vec<u8>>>>,
-    /// The reason to skip the object.
-    pub skip: Option<String>,
-    /// Warnings that apply if the object is written.
-    pub warnings: Vec<String>,
-    /// Warnings that apply if the object is created.
-    pub creation_warnings: Vec<String>,
-    /// Fields that comparisons ignore.
-    pub volatile: Vec<String>,
-    pub order: u8,
-    pub before_owners: bool,
-    pub pause: Option<TemporaryPatch>,
-    /// Whether the pause is reverted even if other objects were not restored.
-    pub always_resume: bool,
-    pub stays_paused: bool,
-    /// For a pause that remains, a merge patch that removes its fields. Comparisons ignore them, because
-    /// the live object may never have been paused or may have been resumed.
-    pub without_pause: Option<Value>,
-    /// The status fields that are restored even if a controller has already written others.
-    pub kept_status: Vec<String>,
-    /// The status field that records the generation that the operator has processed.
-    pub status_generation: Option<String>,
-    pub related: Vec<RelatedObjects>,
-    /// Whether the backup was taken while the object had a temporary patch.
-    pub is_backed_up_paused: bool,
-    pub ready_conditions: Vec<String>,
-    /// The namespace and name of the object's Helm release in the backup.
-    pub helm_release: Option<(String, String)>,
-}
 
 /// The inputs for adapting the objects of one restore.
 pub(super) struct ObjectAdapter<'a> {
@@ -414,7 +377,7 @@ pub(super) fn warnings(objects: &[PlannedObject], options: &KubeOptions) -> Vec<
         if object.action == RestoreAction::Create
             && object.status.is_none()
             && object.adapted.rules.is_empty()
-            && decide::is_extension_kind(&object.name.kind)
+            && object.name.kind.is_extension()
             && object.kind.as_ref().is_none_or(|kind| kind.has_status)
         {
             *without_status.entry(&object.name.kind).or_default() += 1;

@@ -13,9 +13,8 @@ use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::Value;
 
 use super::apply::{ObjectResult, PlanExecutor};
-use super::compare::LiveObject;
 use super::crd_validation;
-use super::plan::{KubePlan, PlannedObject, served};
+use super::plan::{KubePlan, LiveObject, PlannedObject, served};
 use crate::api::KubeApi;
 use crate::kinds::{ServedKinds, name_of};
 use crate::list::{ListEvent, ListSelector, Lister};

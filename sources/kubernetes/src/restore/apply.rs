@@ -17,8 +17,8 @@ use zeroize::Zeroizing;
 
 use super::admission::{self, MissingObjects};
 use super::compare::{self, ObjectObservation, owner_uids};
-use super::deletions::{DeletionResults, DeletionTime};
-use super::plan::{KubePlan, PlannedObject, served};
+use super::deletions::DeletionResults;
+use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 use super::prerequisites::EarlierWrites;
 use super::recreate::Dependent;
 use super::rejections::{NO_PERMISSION, describe_failure, explain, is_immutable};

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::plan::PlannedObject;
+use super::plan::{LiveObject, PlannedObject};
 use super::{status, tokens};
 use crate::api::{ApiFailure, KubeApi};
 use crate::decide::{LiveObjectState, differing_fields};
@@ -28,20 +28,6 @@ const MAX_CONCURRENT_GETS: usize = 8;
 const MAX_CONCURRENT_KINDS: usize = 4;
 /// Maximum number of differing fields to name.
 const FIELDS_MAX: usize = 5;
-
-/// A live object in the cluster.
-#[derive(Debug, Clone)]
-pub(super) struct LiveObject {
-    /// The normalized object, without the status if that is a subresource.
-    pub(super) bytes: Zeroizing<Vec<u8>>,
-    /// The normalized object plus the status and field managers that a backup would store.
-    pub(super) whole: Option<Zeroizing<Vec<u8>>>,
-    /// The field managers, as a backup would store them.
-    pub(super) managers: Option<Value>,
-    /// The resource version, used to detect concurrent changes.
-    pub(super) version: String,
-    pub(super) uid: String,
-}
 
 impl LiveObject {
     pub(super) fn of(kind: &ServedKind, mut object: Value) -> Self {

@@ -18,7 +18,7 @@ use crate::api::ApiFailure;
 use crate::kinds::ServedKind;
 use crate::managed_fields::UNFINISHED_MANAGER;
 use crate::name::{KindName, ObjectName};
-use crate::{decide, normalize};
+use crate::normalize;
 
 /// Timeout for a schema change to take effect, which normally takes a second or two.
 const SCHEMA_DEADLINE: Duration = Duration::from_secs(20);
@@ -50,7 +50,7 @@ impl PlanExecutor<'_> {
             let object = &self.plan.objects[*place];
             let is_by_rules = result.outcome == ItemOutcome::Failed
                 && object.action == RestoreAction::Create
-                && decide::is_extension_kind(&object.name.kind)
+                && object.name.kind.is_extension()
                 && is_schema_rejection(&result.note);
             let kind = served(&*self.kinds.read().await, object).filter(|_| is_by_rules);
             let Some(kind) = kind else { continue };

@@ -10,8 +10,7 @@ use ::kube::api::{PatchParams, PostParams, Request, ValidationDirective};
 use http::header::ACCEPT;
 use serde_json::Value;
 
-use super::compare::LiveObject;
-use super::plan::PlannedObject;
+use super::plan::{LiveObject, PlannedObject};
 use super::rejections::is_quota_held_by_predecessor;
 use super::writer::{KubeObjectWriter, METADATA_ONLY};
 use crate::api::ApiFailure;

@@ -5,8 +5,7 @@ use futures::{StreamExt, stream};
 use point::restore::{ExtraItem, ItemOutcome, ItemReport, TargetReport};
 use serde_json::Value;
 
-use super::compare::LiveObject;
-use super::plan::KubePlan;
+use super::plan::{DeletionTime, KubePlan, LiveObject, PlannedDeletion};
 use super::writer::CONFLICTS_MAX;
 use crate::api::{ApiFailure, KubeApi};
 use crate::kinds::ServedKind;
@@ -14,27 +13,6 @@ use crate::name::ObjectName;
 use crate::{KubeSelectionPolicy, decide, source};
 
 const MAX_CONCURRENT_DELETIONS: usize = 16;
-
-/// When an object is deleted, relative to the plan's writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DeletionTime {
-    BeforeWrites,
-    AfterWrites,
-}
-
-/// A live object that the restore saves and then deletes, along with its dependents.
-#[derive(Debug, Clone)]
-pub(super) struct PlannedDeletion {
-    pub(super) name: ObjectName,
-    pub(super) kind: ServedKind,
-    /// The object at the time of planning.
-    pub(super) live: LiveObject,
-    pub(super) time: DeletionTime,
-    /// Human-readable reason for the deletion.
-    pub(super) reason: String,
-    /// The restored objects for which an operator rule requires the deletion, if any.
-    pub(super) causes: Vec<ObjectName>,
-}
 
 impl PlannedDeletion {
     /// Plans the deletion of `object`, as the server returned it. The caller first checks

@@ -10,14 +10,13 @@ use point::restore::{ExtraItem, OmissionReason, RestoreAction};
 use serde_json::{Value, json};
 
 use super::KubeOptions;
-use super::deletions::{DeletionTime, PlannedDeletion};
 use super::extra_rules::{
     AGENT_SECRET, BackupScope, ExtraScope, ExtraVerdict, ExtraVerdicts, OWN_OBJECT, SourceScope,
 };
 use super::own_permissions::CallerIdentity;
 use super::own_releases::{OwnRelease, has_own_label};
 use super::ownership::{OwnershipGraph, may_be_dependent};
-use super::plan::{KubePlan, PlannedObject};
+use super::plan::{DeletionTime, KubePlan, PlannedDeletion, PlannedObject};
 use crate::api::ApiFailure;
 use crate::helm_record::HelmRecord;
 use crate::json_fields::text;

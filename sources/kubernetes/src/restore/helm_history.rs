@@ -12,8 +12,7 @@ use point::restore::{ConflictPolicy, JournalRecord};
 use serde_json::Value;
 
 use super::KubeOptions;
-use super::compare::LiveObject;
-use super::plan::PlannedObject;
+use super::plan::{LiveObject, PlannedObject};
 use crate::api::{ApiFailure, KubeApi};
 use crate::helm_record::{HelmRecord, revision_of};
 use crate::json_fields::text;

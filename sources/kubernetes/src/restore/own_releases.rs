@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::KubeOptions;
 use super::agent_secrets::key_secret_name;
-use super::plan::PlannedObject;
+use super::plan::{PlannedObject, SkippedReleases};
 use super::scratch::AGENT_CERTIFICATE_KEY;
 use crate::api::KubeApi;
 use crate::helm_record::{HelmRecord, revision_of};
@@ -227,16 +227,6 @@ pub async fn agent_release(point: &OpenedPoint) -> Result<Option<AgentRelease>, 
         Some(release) => release.to_agent_release(point).await.map(Some),
         None => Ok(None),
     }
-}
-
-/// The objects of strongroom that a restore skips, and the consequences.
-#[derive(Default)]
-pub(super) struct SkippedReleases {
-    objects: HashSet<ObjectName>,
-    pub(super) warnings: Vec<String>,
-    /// Notes for the report.
-    pub(super) notes: Vec<String>,
-    pub(super) missing_agent: Option<MissingAgent>,
 }
 
 impl SkippedReleases {

@@ -8,8 +8,8 @@ use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::Value;
 
 use super::apply::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
-use super::compare::{LiveObject, ObjectObservation, owner_uids};
-use super::plan::{PlannedObject, served};
+use super::compare::{ObjectObservation, owner_uids};
+use super::plan::{LiveObject, PlannedObject, served};
 use super::rejections::describe_failure;
 use crate::api::ApiFailure;
 use crate::decide::{self, LiveObjectState};

@@ -129,7 +129,7 @@ impl OwnershipGraph {
     pub(super) fn controller(&self, name: &ObjectName) -> Option<&ObjectName> {
         let (kind, uid) = self.nodes.get(name)?.controller.as_ref()?;
         let owner = self.names.get(uid)?;
-        let creates = decide::is_extension_kind(kind)
+        let creates = kind.is_extension()
             || decide::generated_kind(kind).as_ref() == Some(&name.kind)
             || kind.group == "apps" && name.kind.is("apps", "ControllerRevision")
             || kind.is("", "Node") && decide::is_pod(name);
@@ -155,9 +155,9 @@ impl OwnershipGraph {
     ) -> Option<String> {
         let root = self.names.get(uid)?;
         // Operators chain their custom resources, and add finalizers to them.
-        let is_custom = decide::is_extension_kind(&root.kind);
+        let is_custom = root.kind.is_extension();
         let may_depend = |kind: &&KindName| {
-            kind.is("", "PersistentVolumeClaim") || is_custom && decide::is_extension_kind(kind)
+            kind.is("", "PersistentVolumeClaim") || is_custom && kind.is_extension()
         };
         if let Some(kind) = self.unlisted.keys().find(may_depend) {
             return Some(format!("it may own objects of kind {kind}, which cannot be listed"));

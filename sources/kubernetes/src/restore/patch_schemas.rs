@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use super::KubeRestoreError;
 use crate::api::{ApiFailure, KubeApi, RequestDescription};
-use crate::decide;
 use crate::kinds::ServedKind;
 use crate::name::KindName;
 use crate::transform::Schema;
@@ -68,7 +67,7 @@ impl PatchSchemas {
         api_version: &str,
     ) -> Option<Schema<'_>> {
         let published = served.and_then(|it| self.published.get(&it.api_version()));
-        let definition = self.definitions.get(resource).filter(|_| decide::is_extension_kind(kind));
+        let definition = self.definitions.get(resource).filter(|_| kind.is_extension());
         published
             .and_then(|it| Schema::in_openapi(it, kind))
             .or_else(|| Schema::in_definition(definition?, api_version))

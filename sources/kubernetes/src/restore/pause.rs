@@ -12,7 +12,7 @@ use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::{Value, json};
 
 use super::apply::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
-use super::plan::{PlannedObject, served};
+use super::plan::{PlannedObject, TemporaryPatch, served};
 use super::writer::CONFLICTS_MAX;
 use crate::api::ApiFailure;
 use crate::json_fields::{merge_patch_between, remove_empty_metadata};
@@ -24,17 +24,6 @@ const MARKER: &str = "strongroom.internal/restoring";
 /// Timeout for a controller to process a new workload, which normally takes under a second.
 const CONTROLLER_DEADLINE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// A JSON merge patch and its inverse.
-#[derive(Debug, Clone)]
-pub(super) struct TemporaryPatch {
-    forward: Value,
-    inverse: Value,
-    /// Whether the patch recreates a rollout state. It is then never applied to an existing workload.
-    pub is_rollout: bool,
-    /// Whether this restore writes the patch. Otherwise it only reverts that of an earlier run.
-    pub is_applied: bool,
-}
 
 impl TemporaryPatch {
     pub(super) fn between(object: &Value, patched: &Value, is_rollout: bool) -> Self {

@@ -11,8 +11,7 @@ use point::restore::{ConflictPolicy, RestoreAction};
 use serde_json::{Value, json};
 
 use super::apply::{ObjectResult, PlanExecutor};
-use super::compare::LiveObject;
-use super::plan::PlannedObject;
+use super::plan::{LiveObject, PlannedObject};
 use super::writer::CONFLICTS_MAX;
 use crate::api::ApiFailure;
 use crate::decide;

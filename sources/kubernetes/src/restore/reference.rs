@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::api::ApiFailure;
 use crate::kubeconfig::{self, KubeconfigLocation};
-use crate::{KindCatalog, KindName, KubeConnection, ObjectName, decide};
+use crate::{KindCatalog, KindName, KubeConnection, ObjectName};
 
 /// One object, such as `secret/db` or `deployments.apps/web`. The name is never a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,10 +33,8 @@ impl ObjectReference {
     pub fn matches(&self, object: &ObjectName, catalog: &KindCatalog) -> bool {
         let is_named = |kind: &KindName| catalog.matches_kind(kind, &self.kind);
         let is_hidden = || {
-            decide::is_extension_kind(&object.kind)
-                && catalog
-                    .iter()
-                    .any(|(kind, _)| !decide::is_extension_kind(kind) && is_named(kind))
+            object.kind.is_extension()
+                && catalog.iter().any(|(kind, _)| !kind.is_extension() && is_named(kind))
         };
         object.name == self.name && is_named(&object.kind) && !is_hidden()
     }

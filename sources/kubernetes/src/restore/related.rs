@@ -10,8 +10,7 @@ use point::restore::RestoreAction;
 use serde_json::Value;
 
 use super::apply::{AppliedPlan, MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
-use super::deletions::{DeletionTime, PlannedDeletion};
-use super::plan::KubePlan;
+use super::plan::{DeletionTime, KubePlan, PlannedDeletion, StatusPause};
 use super::writer::CONFLICTS_MAX;
 use crate::api::{ApiFailure, KubeApi};
 use crate::kinds::{ServedKind, name_of};
@@ -23,16 +22,6 @@ use crate::{decide, json_fields};
 /// Time for an operator to see a change. It watches each kind separately, so it could otherwise see a
 /// later change to another kind first.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
-
-/// A patch to a live object's status that lasts for the duration of the restore.
-#[derive(Debug, Clone)]
-pub(super) struct StatusPause {
-    name: ObjectName,
-    kind: ServedKind,
-    patch: Value,
-    /// The restored object that needs the pause.
-    cause: ObjectName,
-}
 
 /// Adds the deletions and status pauses that the written objects need, and their warnings. An automatic
 /// restore only warns, because it may change nothing except the objects that it is configured for.

@@ -5,8 +5,7 @@ use point::restore::contents;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::adapt::ObjectAdaptation;
-use super::pause::TemporaryPatch;
+use super::plan::{ObjectAdaptation, TemporaryPatch};
 use crate::api::KubeApi;
 use crate::json_fields;
 use crate::kinds::ServedKinds;

@@ -13,8 +13,7 @@ use point::restore::{JournalRecord, RestoreError, SafetyFile};
 use point::source::StorageClass;
 use serde_json::json;
 
-use super::compare::LiveObject;
-use super::plan::{KubePlan, PlannedObject};
+use super::plan::{KubePlan, LiveObject, PlannedObject};
 use crate::name::ObjectName;
 use crate::{CLUSTER_ITEM, normalize};
 

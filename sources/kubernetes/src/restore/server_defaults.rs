@@ -11,13 +11,13 @@ use futures::{StreamExt, stream};
 use point::restore::ConflictPolicy;
 use serde_json::Value;
 
-use super::compare::{LiveObject, ObjectObservation, ObservationResult};
+use super::compare::{ObjectObservation, ObservationResult};
 use super::create::needs_full_response;
-use super::plan::PlannedObject;
+use super::plan::{LiveObject, PlannedObject};
 use super::status;
 use super::writer::KubeObjectWriter;
 use crate::api::KubeApi;
-use crate::decide::{self, LiveObjectState};
+use crate::decide::LiveObjectState;
 use crate::kinds::{ServedKind, ServedKinds};
 use crate::name::ObjectName;
 use crate::{assigned_fields, normalize, schema_defaults, versions};
@@ -52,9 +52,7 @@ pub(super) async fn ignore_new_defaults(
             Some(place) if overwrites && is_different(&looks[place]) => {
                 serde_json::from_slice(&objects[place].bytes).ok()
             }
-            _ if decide::is_extension_kind(&kind.name) => {
-                versions::definition(api, kinds, &kind).await
-            }
+            _ if kind.name.is_extension() => versions::definition(api, kinds, &kind).await,
             _ => None,
         };
         let schema =

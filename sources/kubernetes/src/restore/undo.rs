@@ -13,9 +13,8 @@ use point::restore::{
 };
 use serde_json::Value;
 
-use super::deletions::{DeletionTime, PlannedDeletion};
 use super::journal::{self, ClusterChanges, ObjectChange, ObjectForms};
-use super::plan::PlannedObject;
+use super::plan::{DeletionTime, PlannedDeletion, PlannedObject};
 use super::undo_deletions::{CreatedObjects, DeletionSurvey, is_container};
 use super::{KubernetesRestore, KubernetesTarget, safety};
 use crate::api::{ApiFailure, KubeApi};

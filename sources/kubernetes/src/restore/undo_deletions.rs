@@ -90,7 +90,7 @@ impl DeletionSurvey {
         let mut graph = OwnershipGraph::default();
         let objects = graph.add_kinds(api, wanted, &namespaces.unwrap_or_default(), inspect).await;
         let is_contained = |kind: &&KindName| {
-            kinds.get(kind).is_none_or(|it| it.namespaced) || decide::is_extension_kind(kind)
+            kinds.get(kind).is_none_or(|it| it.namespaced) || kind.is_extension()
         };
         let unlisted = graph
             .unlisted

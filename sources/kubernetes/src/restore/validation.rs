@@ -11,9 +11,8 @@ use proto_types::count;
 use serde_json::Value;
 
 use super::apply::{self, AppliedPlan, ObjectResult, PlanExecutor};
-use super::compare::LiveObject;
 use super::pause::is_patched;
-use super::plan::{KubePlan, PlannedObject, served};
+use super::plan::{KubePlan, KubeValidation, LiveObject, PlannedObject, served};
 use super::rejections::{NO_PERMISSION, describe_failure};
 use crate::api::ApiFailure;
 use crate::kinds::ServedKind;
@@ -22,18 +21,6 @@ use crate::{decide, normalize, schema_defaults, versions};
 
 /// Maximum number of objects or fields that a warning names.
 const NAMES_MAX: usize = 5;
-
-/// The result of validating a plan.
-#[derive(Default)]
-pub(super) struct KubeValidation {
-    is_done: bool,
-    /// Whether the user may write none of the objects, so that no write is sent.
-    pub(super) is_read_only: bool,
-    pub(super) unvalidated_reason: Option<String>,
-    pub(super) warnings: Vec<String>,
-    /// The action and reason to show, for objects on which validation has more information.
-    pub(super) refined: HashMap<ObjectName, (RestoreAction, String)>,
-}
 
 /// The findings of a dry run for one object, in addition to its outcome and notes.
 #[derive(Default)]
@@ -302,7 +289,7 @@ impl PlanExecutor<'_> {
 /// Returns a note if the server would not store a custom resource as it was sent, for example
 /// because its schema no longer has a field.
 pub(super) fn altered_fields(kind: &ServedKind, sent: &Value, response: &Value) -> Option<String> {
-    if !decide::is_extension_kind(&kind.name) {
+    if !kind.name.is_extension() {
         return None;
     }
     let (mut sent, mut stored) = (sent.clone(), LiveObject::of(kind, response.clone()).value());

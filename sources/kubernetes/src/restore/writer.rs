@@ -14,8 +14,8 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
-use super::compare::{LiveObject, owner_uids};
-use super::plan::PlannedObject;
+use super::compare::owner_uids;
+use super::plan::{LiveObject, PlannedObject};
 use crate::api::{ApiFailure, KubeApi};
 use crate::kinds::{ServedKind, ServedKinds, name_of};
 use crate::list::{ListEvent, ListSelector, Lister};

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::{TransformOutcome, image_reference};
-use crate::decide;
 use crate::name::KindName;
 use crate::operator_rules::OperatorRule;
 
@@ -93,7 +92,7 @@ impl NameMappings {
         if kind.is("", "Secret") || kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
             return unmapped;
         }
-        let is_custom = decide::is_extension_kind(kind);
+        let is_custom = kind.is_extension();
         visit_strings(object, &mut Vec::new(), &mut |path, text| {
             let is_field = !path.is_in_free_form_map();
             let image_rule = rules.iter().find(|it| is_field && path.is_among(&it.images));
