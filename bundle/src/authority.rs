@@ -13,10 +13,11 @@ use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::SealError;
-use crate::keys::{RecoveryKem, RecoverySecret};
+use crate::key_file::FieldReader;
+use crate::keys::{RecoveryKem, RecoverySecret, hpke_suite};
 use crate::record::{TAG_BYTES, associated_data};
 use crate::recovery_public::RecoveryPublic;
-use crate::wraps::{FieldReader, RngAdapter, hpke_suite};
+use crate::secret::RngAdapter;
 
 /// Maximum size of the private key. A PKCS#8 document for any common curve is much smaller.
 pub const MAX_AUTHORITY_KEY_BYTES: usize = 512;

@@ -1,5 +1,5 @@
-//! Errors from encrypting and decrypting bundles, each with a stable code. Key file errors are in
-//! `key_file`, and manifest validation errors are in `manifest`.
+//! Errors from encrypting and decrypting bundles and from validating manifests, each with a stable
+//! code. Key file errors are in `key_file`.
 
 use std::io;
 
@@ -9,7 +9,6 @@ use proto_types::{
 };
 
 use crate::blob::BlobId;
-use crate::manifest::ManifestError;
 
 /// An error encrypting or writing a bundle.
 #[derive(Debug, thiserror::Error)]
@@ -336,6 +335,70 @@ impl OpenError {
             | Self::Sealed { .. }
             | Self::Contents { .. } => Code::Damaged,
             Self::Manifest(source) => source.code(),
+        }
+    }
+}
+
+/// A manifest validation error. Items are identified by index instead of path, because errors are
+/// logged and paths are plaintext (invariant K1).
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ManifestError {
+    /// An item is inconsistent.
+    #[error("item {index} of the manifest is not valid: {what}")]
+    Item {
+        /// Zero-based index in the list.
+        index: usize,
+        /// Description of the problem.
+        what: &'static str,
+    },
+    /// A list is not sorted by source and path, or has a duplicate key.
+    #[error(
+        "the backup's item index is invalid: {list} number {index} is out of order or duplicated"
+    )]
+    Order {
+        /// "item" or "removed item".
+        list: &'static str,
+        /// Zero-based index in the list.
+        index: usize,
+    },
+    /// A field outside the lists is invalid.
+    #[error("the manifest is not valid: {what}")]
+    Field {
+        /// Description of the problem.
+        what: &'static str,
+    },
+    /// The totals do not match the items.
+    #[error("the totals in the backup's item index do not match its items")]
+    Totals,
+    /// A delta was merged with a manifest other than its base.
+    #[error(
+        "the incremental backup builds on item index {expected}, but was combined with item index \
+         {found}"
+    )]
+    WrongBase {
+        /// The base that the delta names.
+        expected: BundleId,
+        /// The manifest that was provided.
+        found: BundleId,
+    },
+    /// A full manifest was provided instead of a delta, or vice versa.
+    #[error("found a {found} manifest, but expected a {expected} manifest")]
+    WrongForm {
+        /// "full" or "delta".
+        expected: &'static str,
+        /// "full" or "delta".
+        found: &'static str,
+    },
+}
+
+impl ManifestError {
+    /// Returns the stable error code.
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::Item { .. } | Self::Order { .. } | Self::Field { .. } | Self::Totals => {
+                Code::Damaged
+            }
+            Self::WrongBase { .. } | Self::WrongForm { .. } => Code::InvalidArgument,
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::file::{FileWriter, SealedBundle};
 use crate::identity::{BundleExpectation, BundleIdentity, blank_header};
 use crate::keyring::Keyring;
 use crate::keys::{ContentKey, Kek};
-use crate::manifest::{BlobLocation, Item, Piece};
+use crate::manifest::{BlobLocation, Item, Manifest, Piece};
 use crate::record::{self, MAX_BLOB_BYTES, associated_data};
 use crate::recovery_public::RecoveryPublic;
 use crate::secret::Secret32;
@@ -267,4 +267,12 @@ fn record_aad(header: &ClearHeader, index: u32) -> Vec<u8> {
         &index.to_le_bytes(),
         &header.blob_count.to_le_bytes(),
     ])
+}
+
+impl Manifest {
+    /// Returns the keys and secrets that the listed items require. The DEKs of the manifest files,
+    /// including a delta's base, are also required: see [`KeyRequirements::add_file`].
+    pub fn key_needs(&self) -> KeyRequirements {
+        KeyRequirements::of(&self.items)
+    }
 }

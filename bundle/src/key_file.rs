@@ -331,3 +331,14 @@ fn read_hex(
     }
     hex::decode_to_slice(digits, value).map_err(|_| KeyFileError::Damaged { what, part })
 }
+
+/// Reads fixed-size fields from the start of a byte string.
+pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
+
+impl FieldReader<'_> {
+    pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (field, rest) = self.0.split_first_chunk::<N>()?;
+        self.0 = rest;
+        Some(*field)
+    }
+}

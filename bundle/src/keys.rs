@@ -197,3 +197,14 @@ fn one_part(kind: &KeyFileKind, text: &str) -> Result<Secret32, KeyFileError> {
     values[0].zeroize();
     Ok(secret)
 }
+
+/// RFC 9180 identifiers of X25519-HKDF-SHA256, HKDF-SHA256 and AES-256-GCM.
+const HPKE_SUITE: [u16; 3] = [0x0020, 0x0001, 0x0002];
+
+pub(crate) fn hpke_suite() -> [u8; 6] {
+    let mut bytes = [0; 6];
+    for (place, id) in bytes.chunks_exact_mut(2).zip(HPKE_SUITE) {
+        place.copy_from_slice(&id.to_le_bytes());
+    }
+    bytes
+}

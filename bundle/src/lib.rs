@@ -61,7 +61,7 @@ pub use blob::{BlobId, BlobOpener, BlobRef, BlobSealer, PlainBlob, SealedBlob, S
 pub use config::ConfigSealer;
 pub use dictionary::{Dictionary, DictionaryRef};
 pub use encoding::Encoding;
-pub use error::{OpenError, SealError};
+pub use error::{ManifestError, OpenError, SealError};
 pub use file::SealedBundle;
 pub use identity::{BundleExpectation, BundleIdentity, BundleOrigin, Freshness, check_freshness};
 pub use key_bundle::{
@@ -72,8 +72,8 @@ pub use key_file::{KeyFileError, MAX_KEY_FILE_BYTES};
 pub use keyring::{DEK_LIFETIME_MILLIS, Keyring};
 pub use keys::{ContentKey, Kek, RecoverySecret, SigningKey};
 pub use manifest::{
-    BlobLocation, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest, ManifestError,
-    ManifestForm, ManifestTotals, Piece, Proof, ProofState, SourceMetadata, Xattr,
+    BlobLocation, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest, ManifestForm,
+    ManifestTotals, Piece, Proof, ProofState, SourceMetadata, Xattr,
 };
 pub use manifest_file::{OpenedManifest, open_manifest, seal_list, seal_manifest};
 pub use manifest_merge::{ManifestDiff, ManifestItemChange, delta, diff, merge};

@@ -6,78 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto_types::{BundleId, Code, DekId, LEAD_BYTES, Sequence};
+use proto_types::{BundleId, DekId, LEAD_BYTES, Sequence};
 
+use crate::ManifestError;
 use crate::blob::{BlobId, BlobRef};
-use crate::key_bundle::KeyRequirements;
 use crate::record::{MAX_BLOB_BYTES, MAX_SEALED_BYTES, MIN_SEALED_BYTES};
 
 /// Maximum length of a source label in bytes.
 pub const MAX_SOURCE_BYTES: usize = 255;
-
-/// A manifest validation error. Items are identified by index instead of path, because errors are
-/// logged and paths are plaintext (invariant K1).
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ManifestError {
-    /// An item is inconsistent.
-    #[error("item {index} of the manifest is not valid: {what}")]
-    Item {
-        /// Zero-based index in the list.
-        index: usize,
-        /// Description of the problem.
-        what: &'static str,
-    },
-    /// A list is not sorted by source and path, or has a duplicate key.
-    #[error(
-        "the backup's item index is invalid: {list} number {index} is out of order or duplicated"
-    )]
-    Order {
-        /// "item" or "removed item".
-        list: &'static str,
-        /// Zero-based index in the list.
-        index: usize,
-    },
-    /// A field outside the lists is invalid.
-    #[error("the manifest is not valid: {what}")]
-    Field {
-        /// Description of the problem.
-        what: &'static str,
-    },
-    /// The totals do not match the items.
-    #[error("the totals in the backup's item index do not match its items")]
-    Totals,
-    /// A delta was merged with a manifest other than its base.
-    #[error(
-        "the incremental backup builds on item index {expected}, but was combined with item index \
-         {found}"
-    )]
-    WrongBase {
-        /// The base that the delta names.
-        expected: BundleId,
-        /// The manifest that was provided.
-        found: BundleId,
-    },
-    /// A full manifest was provided instead of a delta, or vice versa.
-    #[error("found a {found} manifest, but expected a {expected} manifest")]
-    WrongForm {
-        /// "full" or "delta".
-        expected: &'static str,
-        /// "full" or "delta".
-        found: &'static str,
-    },
-}
-
-impl ManifestError {
-    /// Returns the stable error code.
-    pub const fn code(&self) -> Code {
-        match self {
-            Self::Item { .. } | Self::Order { .. } | Self::Field { .. } | Self::Totals => {
-                Code::Damaged
-            }
-            Self::WrongBase { .. } | Self::WrongForm { .. } => Code::InvalidArgument,
-        }
-    }
-}
 
 /// The items of a backup, either as a full list or as a delta against a full manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -469,12 +405,6 @@ impl Manifest {
     /// its base.
     pub fn config_bundles(&self) -> BTreeSet<BundleId> {
         self.pieces().filter_map(Piece::config_blob).map(|(bundle, _)| bundle).collect()
-    }
-
-    /// Returns the keys and secrets that the listed items require. The DEKs of the manifest files,
-    /// including a delta's base, are also required: see [`KeyRequirements::add_file`].
-    pub fn key_needs(&self) -> KeyRequirements {
-        KeyRequirements::of(&self.items)
     }
 
     fn pieces(&self) -> impl Iterator<Item = &Piece> {

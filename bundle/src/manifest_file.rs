@@ -13,11 +13,11 @@ use crate::encoding::{Decoder, Encoder, Encoding};
 use crate::file::{FileWriter, SealedBundle};
 use crate::identity::{BundleExpectation, BundleIdentity, bad_field, blank_header};
 use crate::keyring::{Dek, Keyring};
-use crate::manifest::{Item, Manifest, ManifestError};
+use crate::manifest::{Item, Manifest};
 use crate::manifest_wire::{ManifestReader, ManifestWriter};
 use crate::record::{self, associated_data};
 use crate::verify::{VerifiedBundle, records, verify_bytes};
-use crate::{OpenError, SealError, check_lineage};
+use crate::{ManifestError, OpenError, SealError, check_lineage};
 
 /// Plaintext size of every record except the last.
 const PIECE_BYTES: usize = 1 << 20;

@@ -5,7 +5,8 @@ use std::cmp::Ordering;
 
 use proto_types::BundleId;
 
-use crate::manifest::{Item, ItemKey, Manifest, ManifestError, ManifestForm, ManifestTotals};
+use crate::ManifestError;
+use crate::manifest::{Item, ItemKey, Manifest, ManifestForm, ManifestTotals};
 
 /// Applies a delta to its base and returns the full manifest. The result has the delta's sequence
 /// number, key bundle and source statuses, and must match the delta's totals.

@@ -10,10 +10,11 @@ use std::hash::Hash;
 use prost::Message;
 use proto_types::{BundleId, DekId, Sequence};
 
+use crate::ManifestError;
 use crate::blob::BlobId;
 use crate::manifest::{
-    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestError, ManifestForm,
-    ManifestTotals, Piece, Proof, ProofState, Xattr,
+    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm, ManifestTotals, Piece,
+    Proof, ProofState, Xattr,
 };
 
 /// Maximum size of one message. It is enough for a 4 TiB item in 1 MiB blobs.

@@ -2,7 +2,10 @@
 //! deliberately implements neither `Clone` nor `Debug`, and has no comparison: callers compare
 //! commitments instead.
 
+use std::convert::Infallible;
+
 use hkdf::Hkdf;
+use hpke::rand_core::{TryCryptoRng, TryRng};
 use proto_types::env::Random;
 use sha2::Sha256;
 use zeroize::Zeroizing;
@@ -50,3 +53,24 @@ pub(crate) fn expand(hkdf: &Hkdf<Sha256>, info: &[&[u8]]) -> Secret32 {
     hkdf.expand_multi_info(info, &mut key.0[..]).expect("32 bytes are within HKDF's limit");
     key
 }
+
+/// Adapts the caller's randomness source to the `rand_core` traits.
+pub(crate) struct RngAdapter<'a>(pub(crate) &'a dyn Random);
+
+impl TryRng for RngAdapter<'_> {
+    type Error = Infallible;
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        let mut bytes = [0; 4];
+        self.0.fill(&mut bytes);
+        Ok(u32::from_le_bytes(bytes))
+    }
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(self.0.next_u64())
+    }
+    fn try_fill_bytes(&mut self, buffer: &mut [u8]) -> Result<(), Infallible> {
+        self.0.fill(buffer);
+        Ok(())
+    }
+}
+
+impl TryCryptoRng for RngAdapter<'_> {}

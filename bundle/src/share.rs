@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use crate::key_file::MAX_KEY_FILE_BYTES;
+use crate::key_file::{FieldReader, MAX_KEY_FILE_BYTES};
 use crate::secret::Secret32;
 
 /// Maximum number of shares in a set. This is enough in practice, and keeps `recovery.pub` small.
@@ -299,7 +299,7 @@ impl RecoveryShare {
 
     fn from_bytes(bytes: &[u8; SHARE_BYTES]) -> Result<Self, ShareError> {
         let impossible = |what| ShareError::Contents { what };
-        let mut fields = crate::wraps::FieldReader(bytes);
+        let mut fields = FieldReader(bytes);
         let short = || impossible("length");
         let [version] = fields.take().ok_or_else(short)?;
         if version != VERSION {

@@ -8,9 +8,8 @@ use vsss_rs::Gf256;
 use zeroize::Zeroizing;
 
 use crate::keys::RecoverySecret;
-use crate::secret::Secret32;
+use crate::secret::{RngAdapter, Secret32};
 use crate::share::{MAX_SHARES, MIN_THRESHOLD, RecoveryShare, ShareSet};
-use crate::wraps::RngAdapter;
 
 /// The threshold or the number of shares is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -11,7 +11,6 @@ use proto_types::{
 use crate::OpenError;
 use crate::identity::{BundleExpectation, BundleOrigin, bad_field};
 use crate::record::{MAX_SEALED_BYTES, MIN_SEALED_BYTES, NONCE_BYTES};
-use crate::wraps::max_wrap_bytes;
 use proto_types::{HeaderError, Sha256};
 
 /// A file whose contents, header and signature are consistent and meet the reader's expectations.
@@ -237,4 +236,9 @@ impl BodyScanner {
             _ => Ok(VerifiedBundle { id, header: signed, bytes: file_bytes, origin }),
         }
     }
+}
+
+/// Returns the maximum length of a record in a wrapped keys file, excluding its length field.
+fn max_wrap_bytes(format: BundleFormat) -> u32 {
+    if format < BundleFormat::V4 { 1024 } else { 4 << 20 }
 }

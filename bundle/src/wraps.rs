@@ -5,14 +5,12 @@
 //! distinguished from damage before decryption. The file can be replaced without rewriting the key
 //! bundle. In format version 4, it also has a [`ReaderRecord`].
 
-use std::convert::Infallible;
 use std::io::Write;
 
 use aes_gcm::aead::AeadInOut;
 use aes_gcm::{Nonce, Tag};
 use hpke::aead::AesGcm256;
 use hpke::kdf::HkdfSha256;
-use hpke::rand_core::{TryCryptoRng, TryRng};
 use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable, setup_receiver};
 use proto_types::env::Random;
 use proto_types::{
@@ -24,24 +22,18 @@ use zeroize::{Zeroize, Zeroizing};
 
 use crate::file::{FileWriter, SealedBundle};
 use crate::identity::{BundleExpectation, BundleIdentity, bad_field, blank_header};
+use crate::key_file::FieldReader;
 use crate::keyring::Keyring;
-use crate::keys::{ContentKey, Kek, RecoveryKem, RecoverySecret};
+use crate::keys::{ContentKey, Kek, RecoveryKem, RecoverySecret, hpke_suite};
 use crate::reader_record::ReaderRecord;
 use crate::record::{NONCE_BYTES, TAG_BYTES, associated_data, cipher};
 use crate::recovery_public::RecoveryPublic;
-use crate::secret::Secret32;
+use crate::secret::{RngAdapter, Secret32};
 use crate::verify::{VerifiedBundle, records, verify_bytes};
 use crate::{OpenError, SealError, check_lineage};
 
-/// Returns the maximum length of a record in this file, excluding its length field.
-pub(crate) fn max_wrap_bytes(format: BundleFormat) -> u32 {
-    if format < BundleFormat::V4 { 1024 } else { 4 << 20 }
-}
-
 const KEK_WRAP: u8 = 1;
 const RECOVERY_WRAP: u8 = 2;
-/// RFC 9180 identifiers of X25519-HKDF-SHA256, HKDF-SHA256 and AES-256-GCM.
-const HPKE_SUITE: [u16; 3] = [0x0020, 0x0001, 0x0002];
 
 const KEK_DOMAIN: &[u8] = b"strongroom kek wrap v1";
 const KEK_KEY_INFO: &[u8] = b"strongroom kek wrap key v1";
@@ -340,14 +332,6 @@ fn recovery_context(header: &ClearHeader) -> Vec<u8> {
     ])
 }
 
-pub(crate) fn hpke_suite() -> [u8; 6] {
-    let mut bytes = [0; 6];
-    for (place, id) in bytes.chunks_exact_mut(2).zip(HPKE_SUITE) {
-        place.copy_from_slice(&id.to_le_bytes());
-    }
-    bytes
-}
-
 fn framed(wrap: &[u8]) -> Vec<u8> {
     let len = u32::try_from(wrap.len()).expect("a wrap is short");
     [&len.to_le_bytes()[..], wrap].concat()
@@ -444,34 +428,3 @@ fn read_recovery_wrap(wrap: &[u8], header: &ClearHeader) -> Option<RecoveryWrap>
     };
     (known && fields.0.is_empty()).then_some(wrap)
 }
-
-pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
-
-impl FieldReader<'_> {
-    pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (field, rest) = self.0.split_first_chunk::<N>()?;
-        self.0 = rest;
-        Some(*field)
-    }
-}
-
-/// Adapts the caller's randomness source to the `rand_core` traits.
-pub(crate) struct RngAdapter<'a>(pub(crate) &'a dyn Random);
-
-impl TryRng for RngAdapter<'_> {
-    type Error = Infallible;
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        let mut bytes = [0; 4];
-        self.0.fill(&mut bytes);
-        Ok(u32::from_le_bytes(bytes))
-    }
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        Ok(self.0.next_u64())
-    }
-    fn try_fill_bytes(&mut self, buffer: &mut [u8]) -> Result<(), Infallible> {
-        self.0.fill(buffer);
-        Ok(())
-    }
-}
-
-impl TryCryptoRng for RngAdapter<'_> {}
