@@ -18,6 +18,7 @@ pub use cluster::{cluster_rows, revoked_line};
 pub(crate) use fleet::StatusText;
 pub use fleet::finding_rows;
 pub use health_summary::{describe_health, describe_problems};
+pub(crate) use point::hold_rows;
 pub use point::{describe_backup, point_rows, time_skew_warning};
 
 use client::Result;

@@ -1,6 +1,6 @@
 //! Text and JSON output for backups.
 
-use client::backup::{BundleView, PointView, status_word};
+use client::backup::{BundleView, HoldView, PointView, status_word};
 use client::datetime;
 use jiff::tz::TimeZone;
 use point::escape::plain;
@@ -133,6 +133,24 @@ pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String
             size(point.logical_bytes),
             size(point.added_bytes),
             point.condition().to_owned(),
+        ]);
+    }
+    rows.render()
+}
+
+pub(crate) fn hold_rows(views: &[HoldView], zone: &TimeZone) -> String {
+    if views.is_empty() {
+        return "no holds\n".to_owned();
+    }
+    let mut rows = TextTable::new(&["BACKUP", "UNTIL", "BY"]);
+    for view in views {
+        rows.push([
+            view.point.clone(),
+            match &view.finding {
+                Some(kind) => format!("the finding {kind} is cleared"),
+                None => super::local(&view.until, zone),
+            },
+            view.by.clone().unwrap_or_default(),
         ]);
     }
     rows.render()

@@ -3,14 +3,11 @@
 
 use clap::Args;
 use client::Result;
-use client::backup::HoldView;
 use client::datetime::TimeArgumentUsage;
-use jiff::tz::TimeZone;
 use proto_types::PointName;
 
 use crate::commands::key_args::point_name;
 use crate::context::Context;
-use crate::output::TextTable;
 use crate::selector::ClusterArgs;
 use crate::views;
 
@@ -59,23 +56,5 @@ pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()>
     let client = context.connect()?;
     let names = arguments.clusters.names(&client, arguments.stale).await?;
     let views = client.list_holds(names.as_ref(), arguments.stale).await?;
-    context.screen.show(&views, |views| hold_rows(views, context.now.time_zone()))
-}
-
-pub(crate) fn hold_rows(views: &[HoldView], zone: &TimeZone) -> String {
-    if views.is_empty() {
-        return "no holds\n".to_owned();
-    }
-    let mut rows = TextTable::new(&["BACKUP", "UNTIL", "BY"]);
-    for view in views {
-        rows.push([
-            view.point.clone(),
-            match &view.finding {
-                Some(kind) => format!("the finding {kind} is cleared"),
-                None => views::local(&view.until, zone),
-            },
-            view.by.clone().unwrap_or_default(),
-        ]);
-    }
-    rows.render()
+    context.screen.show(&views, |views| views::hold_rows(views, context.now.time_zone()))
 }

@@ -10,7 +10,6 @@ use jiff::tz::TimeZone;
 use point::escape::plain;
 use proto_types::{ByteCount, LogTime};
 
-use crate::commands::backup::hold::hold_rows;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::views::policy::{ClusterVerdictText, labels_text};
@@ -105,5 +104,5 @@ fn describe(view: &ClusterDetailView, zone: &TimeZone, now: LogTime) -> String {
             verdict.describe_rule_origins(file.as_deref().unwrap_or_default(), zone)
         );
     }
-    text + "\nHolds:\n" + &hold_rows(&view.holds, zone)
+    text + "\nHolds:\n" + &views::hold_rows(&view.holds, zone)
 }
