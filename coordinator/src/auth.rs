@@ -1,5 +1,5 @@
 //! Authentication by mTLS client certificate, and the role checks that handlers run before doing
-//! any work.
+//! any work. The submodules issue, renew and revoke certificates, and limit requests.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

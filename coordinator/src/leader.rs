@@ -1,5 +1,5 @@
 //! The leader's maintenance loop: initializes the fleet in an empty log, and expires leases and
-//! sessions.
+//! sessions. The submodules contain the leader's other periodic work.
 //!
 //! Every expiry is a log entry, which `apply` validates again.
 

@@ -1,4 +1,4 @@
-//! The leader's heartbeat loop: polls every member, records the responses in `peer_heartbeat`, and
+//! The leader's heartbeat loop: polls every member, records the responses in `PeerHeartbeat`, and
 //! acts on the decisions of the submodules.
 //!
 //! Every action is a log entry or a leadership transfer. A new leader starts with fresh tracking

@@ -1,4 +1,4 @@
-//! gRPC channels to the other coordinators.
+//! gRPC channels to the other coordinators. The submodules track their heartbeats and addresses.
 //!
 //! Every call carries the fleet ID and both node IDs, which are checked so that a node at another
 //! node's address is not mistaken for it.

@@ -1,4 +1,4 @@
-//! The coordinator's gRPC services, one per file, and their shared code: caller authentication,
+//! The coordinator's gRPC services, one per module, and their shared code: caller authentication,
 //! linearizable and stale reads, Raft writes, audit recording and error conversion.
 
 mod access;

@@ -1,5 +1,5 @@
 //! The openraft type configuration. Commands and outcomes are opaque bytes that coordinator-core
-//! interprets. `raft_codec` defines the disk and wire encoding.
+//! interprets. `raft::codec` defines the disk and wire encoding.
 
 use std::fmt;
 

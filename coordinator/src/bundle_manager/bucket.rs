@@ -1,5 +1,5 @@
 //! Bucket operations that any coordinator performs: uploading bundles, verifying them for a commit,
-//! and reading them. Garbage collection in the bucket is left to the leader.
+//! and reading them. The submodules maintain the bucket's catalog, ownership and integrity.
 //!
 //! An object counts as stored only after this node has read it back intact, regardless of the
 //! store's response to the write (invariant B1).

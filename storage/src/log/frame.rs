@@ -71,7 +71,7 @@ pub(crate) struct WalRecord {
     pub(crate) kind: WalRecordKind,
     /// The log index that the record refers to, or 0 if it has none.
     pub(crate) index: u64,
-    /// The payload, encoded by `raft_codec`.
+    /// The payload, encoded by `raft::codec`.
     pub(crate) payload: Vec<u8>,
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct RecoveredLog {
 pub(crate) struct RecoveredEntry {
     /// The entry's index in the Raft log.
     pub(crate) index: u64,
-    /// The payload, encoded by `raft_codec`.
+    /// The payload, encoded by `raft::codec`.
     pub(crate) payload: Vec<u8>,
     /// The entry's location on disk.
     pub(crate) location: RecordLocation,

@@ -1,6 +1,6 @@
 //! Handlers for key management commands: rotating the recovery key, requesting the rotation of a
 //! cluster's keys, starting over with new keys after a loss (a new lineage), and recording that a
-//! share of the recovery key still exists (an attestation).
+//! share of the recovery key still exists (an attestation). The submodules also manage the CA.
 
 mod rotation;
 
