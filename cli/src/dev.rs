@@ -4,8 +4,7 @@
 //! The same driver runs the interactive tour and `--once`. It holds every key, so it is only for
 //! evaluation and testing.
 
-pub mod compare;
-mod configs;
+mod compare;
 mod copy;
 mod demo;
 mod disaster_recovery;
@@ -16,11 +15,11 @@ mod failover;
 mod fleet;
 mod keyless_commit;
 mod once;
-mod pki;
 mod ports;
 mod process;
 mod progress;
 mod runner;
+mod setup;
 mod state;
 mod steps;
 mod tour;

@@ -149,7 +149,7 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
         ("tonic", &["proto", "coordinator", "point", "agent", "strongroom-client", "strongroom"]),
         ("ed25519-dalek", &["proto-types", "bundle"]),
         ("imbl", &["coordinator-core"]),
-        ("rcgen", &["proto", "strongroom-client", "strongroom"]),
+        ("rcgen", &["proto", "strongroom-client"]),
     ];
     let dependencies = dependencies();
     for (library, allowed) in allowed {

@@ -16,7 +16,7 @@ use proto_types::Sha256;
 
 /// A snapshot of a directory tree, keyed by relative path. The root is the empty path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TreeSnapshot {
+pub(super) struct TreeSnapshot {
     entries: BTreeMap<Vec<u8>, TreeEntry>,
     skipped: u64,
     bytes: u64,
@@ -47,16 +47,16 @@ enum TreeEntryKind {
 
 /// A difference between two trees.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TreeDifference {
+pub(super) struct TreeDifference {
     /// Path relative to the root.
-    pub path: String,
+    pub(super) path: String,
     /// Description of the difference.
-    pub what: String,
+    pub(super) what: String,
 }
 
 impl TreeSnapshot {
     /// Reads the entire tree under `root`.
-    pub fn read(root: &Path) -> Result<Self> {
+    pub(super) fn read(root: &Path) -> Result<Self> {
         let mut reader = TreeScanner { root, links: BTreeMap::new(), tree: Self::empty() };
         reader.read_all()?;
         Ok(reader.tree)
@@ -67,27 +67,22 @@ impl TreeSnapshot {
     }
 
     /// Returns the number of files, directories and symlinks, including the root.
-    pub fn len(&self) -> u64 {
+    pub(super) fn len(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    /// Returns `true` if the tree contains only its root.
-    pub fn is_empty(&self) -> bool {
-        self.entries.len() <= 1
-    }
-
     /// Returns the total size of all files, in bytes.
-    pub const fn bytes(&self) -> u64 {
+    pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Returns the number of sockets, pipes and devices, which backups skip.
-    pub const fn skipped(&self) -> u64 {
+    pub(super) const fn skipped(&self) -> u64 {
         self.skipped
     }
 
     /// Returns the path of the smallest regular file. Ties go to the first path.
-    pub fn smallest_file(&self) -> Option<PathBuf> {
+    pub(super) fn smallest_file(&self) -> Option<PathBuf> {
         let sizes = self.entries.iter().filter_map(|(path, entry)| match &entry.kind {
             TreeEntryKind::File { size, .. } => Some((*size, path)),
             TreeEntryKind::Directory | TreeEntryKind::Symlink { .. } => None,
@@ -97,7 +92,7 @@ impl TreeSnapshot {
     }
 
     /// Returns all differences of `other` from this tree, which is the expected state.
-    pub fn differences(&self, other: &Self) -> Vec<TreeDifference> {
+    pub(super) fn differences(&self, other: &Self) -> Vec<TreeDifference> {
         let mut found = Vec::new();
         for (path, expected) in &self.entries {
             match other.entries.get(path) {
@@ -114,7 +109,7 @@ impl TreeSnapshot {
     }
 
     /// Returns the differences at `path` only.
-    pub fn differences_at(&self, other: &Self, path: &Path) -> Vec<TreeDifference> {
+    pub(super) fn differences_at(&self, other: &Self, path: &Path) -> Vec<TreeDifference> {
         let bytes = path.as_os_str().as_bytes();
         let pick = |tree: &Self| {
             let entry = tree.entries.get_key_value(bytes);

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::DemoMode;
 use super::fleet::DemoFleet;
-use super::pki::DemoPki;
 use super::process::ServerProcess;
 use super::progress::{DemoReporter, DemoStepRecord};
 use super::runner::CliRunner;
@@ -24,7 +23,6 @@ pub(super) struct Demo<'a> {
     pub(super) context: &'a Context,
     pub(super) reporter: DemoReporter<'a>,
     pub(super) state: DemoStateDir,
-    pub(super) pki: DemoPki,
     pub(super) exe: PathBuf,
     pub(super) runner: CliRunner,
     pub(super) fleet: Option<DemoFleet>,
@@ -62,13 +60,11 @@ impl<'a> Demo<'a> {
             Error::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
         })?;
         let state = DemoStateDir::open(data, context, is_tour)?;
-        let pki = DemoPki::open(&state.path("pki"), state.saved.fleet, context.now.date())?;
         Ok(Self {
             context,
             reporter: DemoReporter::new(context, is_tour),
             runner: CliRunner::new(exe.clone(), state.path("operator")),
             state,
-            pki,
             exe,
             fleet: None,
             agent: None,

@@ -11,10 +11,10 @@ use client::{Error, Result};
 use jiff::Timestamp;
 use proto_types::{ByteCount, Code};
 
-use super::configs::COORDINATORS;
 use super::demo::Demo;
 use super::events::{POINT_COMMITTED, ServerLogEvent, ServerLogs, UPLOAD_PROGRESS, UPLOAD_STARTED};
 use super::runner::RunningCliCommand;
+use super::state::COORDINATORS;
 use super::steps::DemoPoint;
 use super::wait;
 

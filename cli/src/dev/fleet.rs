@@ -4,18 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bundle::RecoveryPublic;
+use client::coordinator_files::CONFIG;
 use client::{Error, Result};
 use proto::fleet_client::{FleetClient, RetryPolicy};
-use proto::identity::{Identity, Principal, Role};
-use proto::tls::TlsFiles;
 use proto::v1;
-use proto_types::{Code, NodeId};
+use proto_types::Code;
 
-use super::configs::{self, COORDINATORS};
-use super::pki::DemoPki;
 use super::process::ServerProcess;
-use super::state::DemoStateDir;
+use super::state::{COORDINATORS, DemoStateDir};
 use super::wait;
 use crate::context::Context;
 
@@ -34,25 +30,9 @@ pub(super) struct DemoFleet {
 }
 
 impl DemoFleet {
-    /// Issues certificates and writes all config files, without starting any process.
-    pub(super) fn prepare(
-        context: &Context,
-        state: &DemoStateDir,
-        pki: &DemoPki,
-        recovery: &RecoveryPublic,
-        exe: &Path,
-    ) -> Result<Self> {
-        let fleet = state.saved.fleet;
-        let mut paths = Vec::new();
-        for (at, name) in COORDINATORS.iter().enumerate() {
-            let party = Principal::Coordinator(NodeId::new(at as u64 + 1));
-            let tls = pki.issue(name, &Identity { fleet, party })?;
-            paths.push(configs::coordinator(state, at, &tls, recovery)?);
-        }
-        let party = Principal::Operator { name: "dev".to_owned(), role: Role::Admin };
-        let tls = pki.issue("operator", &Identity { fleet, party })?;
-        configs::operator(state, &tls)?;
-        let tls = TlsFiles { ca: tls.ca, certificate: tls.certificate, key: tls.key }.load()?;
+    /// Loads the admin's certificate, without starting any process.
+    pub(super) fn new(context: &Context, state: &DemoStateDir, exe: &Path) -> Result<Self> {
+        let tls = client::Config::load(&state.path("operator"))?.tls.load()?;
         // Use short timeouts, because callers poll.
         let policy = RetryPolicy {
             call_timeout: Duration::from_secs(2),
@@ -61,10 +41,10 @@ impl DemoFleet {
         };
         Ok(Self {
             exe: exe.to_owned(),
-            configs: paths,
+            configs: COORDINATORS.iter().map(|name| state.path(name).join(CONFIG)).collect(),
             logs: COORDINATORS.iter().map(|name| state.log(name)).collect(),
             servers: COORDINATORS.iter().map(|_| None).collect(),
-            client: FleetClient::new(context.env.clone(), configs::addresses(state), &tls, policy)?,
+            client: FleetClient::new(context.env.clone(), state.addresses(), &tls, policy)?,
         })
     }
 

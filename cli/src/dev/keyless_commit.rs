@@ -5,7 +5,6 @@ use bundle::{ConfigSealer, Encoding, Keyring, SealedBundle, SigningKey};
 use bytes::Bytes;
 use client::{Error, Result};
 use proto::fleet_client::{FleetClient, RetryPolicy};
-use proto::tls::TlsFiles;
 use proto::v1;
 use proto::v1::backup_client::BackupClient;
 use proto_types::env::Random;
@@ -36,15 +35,8 @@ impl Demo<'_> {
 
     async fn probe(&self) -> Result<[Code; 2]> {
         let signing = client::key_files::signing(&self.state.path("agent").join("signing.key"))?;
-        let pki = self.state.path("pki");
-        let name = format!("agent-{}", self.cluster.name);
-        let tls = TlsFiles {
-            ca: pki.join("ca.pem"),
-            certificate: pki.join(format!("{name}.pem")),
-            key: pki.join(format!("{name}.key")),
-        };
-        let env = self.context.env.clone();
-        let addresses = super::configs::addresses(&self.state);
+        let tls = super::setup::agent_tls(self.state.root());
+        let (env, addresses) = (self.context.env.clone(), self.state.addresses());
         let client = FleetClient::new(env, addresses, &tls.load()?, RetryPolicy::default())?;
         let random = &*self.context.env.random;
         let request = v1::OpenAgentSessionRequest {

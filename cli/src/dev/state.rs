@@ -1,10 +1,9 @@
 //! The demo fleet's state directory, which records its files, ports and progress. It contains:
 //!
 //! - `dev.json`: the persisted demo state
-//! - `coordinator-1` to `coordinator-3`: each coordinator's config and data
-//! - `agent`: config, KEK, signing key and cache
-//! - `operator`: `operator.toml`, pins and the recovery key
-//! - `pki`: certificates
+//! - `coordinator-1` to `coordinator-3`: each coordinator's config, certificates and data
+//! - `agent`: config, certificate, cluster key, signing key and cache
+//! - `operator`: `operator.toml`, the admin's certificate, pins and the recovery key
 //! - `logs`: one JSON log per process
 //! - `exports`: exported backups
 //! - `source`: the files that the agent backs up
@@ -21,6 +20,10 @@ use serde::{Deserialize, Serialize};
 use super::ports;
 use crate::context::Context;
 
+/// Coordinator names in node ID order, starting at 1.
+pub(super) const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
+/// The CA and certificates of a demo that version 0.2.0 or earlier created.
+pub(super) const LEGACY_PKI: &str = "pki";
 /// The entries that the demo creates. It removes nothing else.
 const MANAGED_ENTRIES: [&str; 12] = [
     "coordinator-1",
@@ -28,7 +31,7 @@ const MANAGED_ENTRIES: [&str; 12] = [
     "coordinator-3",
     "agent",
     "operator",
-    "pki",
+    LEGACY_PKI,
     "logs",
     "exports",
     "examples",
@@ -48,6 +51,7 @@ const VERSION: u32 = 1;
 pub(super) struct PersistedDemoState {
     /// Format version.
     pub(super) version: u32,
+    /// Zero until the fleet is created.
     pub(super) fleet: FleetId,
     /// Three gRPC ports, then three metrics ports.
     pub(super) ports: [u16; 6],
@@ -89,7 +93,7 @@ impl DemoStateDir {
             None => {
                 let saved = PersistedDemoState {
                     version: VERSION,
-                    fleet: FleetId::random(&*context.env.random),
+                    fleet: FleetId::ZERO,
                     ports: ports::choose(&*context.env.random, usual_ports)?,
                     stories: 0,
                     live_cluster: None,
@@ -100,7 +104,7 @@ impl DemoStateDir {
         };
         ports::require_free(&saved.ports)?;
         let state = Self { root, saved, is_used_again, _lock: lock };
-        for name in ["operator", "pki", "logs", "exports", "restored"] {
+        for name in ["logs", "exports", "restored"] {
             private_file::make_directory(&state.path(name))?;
         }
         state.save()?;
@@ -119,6 +123,16 @@ impl DemoStateDir {
     /// Returns the path of a process's log file.
     pub(super) fn log(&self, name: &str) -> PathBuf {
         self.root.join("logs").join(format!("{name}.log"))
+    }
+
+    /// Returns each coordinator's `host:port`.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.saved.ports[..3].iter().map(|port| format!("127.0.0.1:{port}")).collect()
+    }
+
+    /// Returns the `host:port` of each coordinator's metrics endpoint.
+    pub(super) fn metrics_addresses(&self) -> Vec<String> {
+        self.saved.ports[3..].iter().map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
     /// Atomically writes the persisted state.
@@ -255,12 +269,11 @@ mod tests {
         let first = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(!first.is_used_again);
         assert_eq!(DemoStateDir::open(&root, &context(), false).err().unwrap().code(), Code::Busy);
-        let fleet = first.saved.fleet;
         let ports = first.saved.ports;
         drop(first);
         let second = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(second.is_used_again);
-        assert_eq!((second.saved.fleet, second.saved.ports), (fleet, ports));
+        assert_eq!(second.saved.ports, ports);
         second.remove().unwrap();
         assert!(!root.exists());
     }

@@ -4,10 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bundle::RecoveryPublic;
-use client::operator_files::RECOVERY_PUB;
 use client::{Error, Result};
-use proto::identity::{Identity, Principal};
 use proto_types::{ByteCount, ClusterId, Code};
 use serde_json::Value;
 
@@ -15,8 +12,8 @@ use super::compare::TreeSnapshot;
 use super::demo::{Demo, DemoCluster};
 use super::fleet::DemoFleet;
 use super::process::ServerProcess;
-use super::state::RECOVERY_KEY;
-use super::{configs, wait};
+use super::state::{COORDINATORS, LEGACY_PKI, RECOVERY_KEY};
+use super::{setup, wait};
 use crate::output::count;
 
 /// Timeout for the agent to open its session and respond on its socket.
@@ -48,18 +45,18 @@ pub(super) enum DemoRestoreKey {
 }
 
 impl Demo<'_> {
-    /// Creates any missing keys and configs, starts the coordinators and waits for a leader.
+    /// Creates the fleet unless it exists, starts the coordinators and waits for a leader.
     pub(super) async fn start_fleet(&mut self) -> Result<()> {
         self.reporter.begin("starting the fleet");
         let operator = self.state.path("operator");
-        if self.state.is_used_again {
-            let root = self.state.root().display().to_string();
-            self.reporter.detail(&format!("Reusing the fleet in {root}."))?;
-        } else {
-            let root = self.state.root().display().to_string();
-            self.reporter.detail(&format!("Creating a fleet in {root}."))?;
-        }
-        if !operator.join(RECOVERY_PUB).exists() {
+        let verb = if self.state.is_used_again { "Reusing the" } else { "Creating a" };
+        self.reporter.detail(&format!("{verb} fleet in {}.", self.state.root().display()))?;
+        if self.state.saved.stories == 0 && !operator.join(client::config::FILE).exists() {
+            // An interrupted start may have left some of the files, but no data.
+            for name in COORDINATORS.into_iter().chain(["operator", LEGACY_PKI]) {
+                self.state.destroy(name)?;
+            }
+            client::private_file::make_directory(&operator)?;
             let seed = operator.join(RECOVERY_KEY);
             let [key, init, out, seed_file] =
                 ["key", "init", "--out", "--seed-file"].map(OsStr::new);
@@ -67,11 +64,10 @@ impl Demo<'_> {
             self.runner.run(arguments).await?;
             self.reporter.detail("Created the recovery key as five shares, any three of which rebuild it. The coordinators \
                  get only the public key. The demo also saves the private key in recovery.key.")?;
+            setup::create_fleet(&mut self.state, &self.context.env)?;
         }
-        let recovery = self.recovery_public()?;
         // Store the fleet before starting it, so that an interrupt can stop its processes.
-        self.fleet =
-            Some(DemoFleet::prepare(self.context, &self.state, &self.pki, &recovery, &self.exe)?);
+        self.fleet = Some(DemoFleet::new(self.context, &self.state, &self.exe)?);
         let fleet = self.fleet()?;
         let status = fleet.start_all().await?;
         let leader = status.nodes.iter().find(|node| node.leader);
@@ -79,15 +75,6 @@ impl Demo<'_> {
         self.reporter.report(&format!(
             "Started three coordinators, the servers that store backups. The leader is {leader}."
         ))
-    }
-
-    fn recovery_public(&self) -> Result<RecoveryPublic> {
-        let path = self.state.path("operator").join(RECOVERY_PUB);
-        let text =
-            std::fs::read_to_string(&path).map_err(|error| Error::io("read", &path, &error))?;
-        RecoveryPublic::from_text(&text).map_err(|error| {
-            Error::new(error.code(), format!("{}: {error}", point::escape::path(&path)))
-        })
     }
 
     /// Returns a cluster name that this fleet has not used yet.
@@ -134,19 +121,19 @@ impl Demo<'_> {
         let labels = labels.iter().flat_map(|label| ["--label", label]).map(OsStr::new);
         let registered = self.runner.run(arguments.into_iter().chain(labels)).await?;
         let id = string_field(&registered, "cluster_id")?;
-        let party = Principal::Agent(id.parse::<ClusterId>().map_err(|error| {
+        let cluster = id.parse::<ClusterId>().map_err(|error| {
             Error::new(
                 Code::Internal,
                 format!("the coordinators returned an invalid cluster ID: {error}"),
             )
-        })?);
-        let identity = Identity { fleet: self.state.saved.fleet, party };
-        let tls = self.pki.issue(&format!("agent-{name}"), &identity)?;
+        })?;
+        setup::certify_agent(&self.state, cluster, root, &self.context.env)?;
         let socket = self.socket_path(root)?;
         // List the leader first, to exercise the hardest case: killing the coordinator that
         // receives the upload.
         let (leader, _) = self.fleet()?.leader().await?;
-        let agent_config = configs::agent(&self.state, leader, name, &tls, &socket, root, keys)?;
+        let agent_config =
+            setup::write_agent_config(&self.state, leader, name, &socket, root, keys)?;
         Ok(DemoCluster { name: name.to_owned(), id, agent_config, socket })
     }
 

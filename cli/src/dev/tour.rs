@@ -12,9 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::compare::TreeSnapshot;
 use super::demo::Demo;
-use super::state::RECOVERY_KEY;
+use super::state::{COORDINATORS, RECOVERY_KEY};
 use super::steps::{DemoPoint, DemoRestoreKey};
-use super::{configs, copy, examples};
+use super::{copy, examples};
 use crate::commands::ui::TerminalMessages;
 use crate::output::count;
 
@@ -201,9 +201,9 @@ impl Demo<'_> {
             return Ok(());
         }
         let mut text = String::from("\nThe coordinators are running:\n");
-        let places = configs::addresses(&self.state);
-        let metrics = configs::metrics_addresses(&self.state);
-        for ((name, grpc), metrics) in configs::COORDINATORS.iter().zip(places).zip(metrics) {
+        let places = self.state.addresses();
+        let metrics = self.state.metrics_addresses();
+        for ((name, grpc), metrics) in COORDINATORS.iter().zip(places).zip(metrics) {
             text.push_str(&format!("  {name}  gRPC {grpc}  http://{metrics}/metrics\n"));
         }
         let root = self.state.root().to_string_lossy();

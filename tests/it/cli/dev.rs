@@ -1,4 +1,4 @@
-//! Tests that the commands printed by `strongroom dev` work as shown.
+//! Tests that `strongroom dev` prints commands that work as shown, and reuses its directory.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -69,4 +69,22 @@ async fn dev_prints_commands_that_work_verbatim() {
     kill_process(Pid::from_raw(process).expect("not 0"), Signal::INT).expect("an own process");
     read_until(&mut lines, "Stopped").await;
     assert!(dev.wait().await.expect("it ends").success());
+}
+
+#[tokio::test]
+async fn dev_reuses_the_directory_of_a_release() {
+    let releases = tests::released::all("dev_reuses_the_directory_of_a_release");
+    let Some(release) = releases.last() else { return };
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let source = binary::workspace().join("deploy/examples/harbour");
+    for (program, out, expected) in
+        [(release.program.clone(), "first", "once@1"), (binary::strongroom(), "second", "once-2@1")]
+    {
+        let mut command = std::process::Command::new(program);
+        clear_inherited_env(&mut command);
+        command.args(["dev", "--once", "--restore-to", out, "--source"]).arg(&source);
+        command.current_dir(&directory);
+        let done = tests::Cli::finish(command).await;
+        assert!(done.exit == 0 && done.stdout.contains(expected), "{}{}", done.stdout, done.stderr);
+    }
 }

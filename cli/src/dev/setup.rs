@@ -1,0 +1,156 @@
+//! Writes the certificates and config files of the demo's coordinators, admin and agents.
+//!
+//! The CA and the file layout are those of `fleet init`. The demo issues each certificate itself
+//! instead of using tokens, so that all three coordinators are voters from the start, and so that
+//! no certificate expires between runs.
+
+use std::path::{Path, PathBuf};
+
+use client::coordinator_files::{CoordinatorFiles, TLS};
+use client::fleet_bootstrap::FleetSeed;
+use client::operator_files::{OperatorFiles, RECOVERY_PUB};
+use client::{Error, Result, key_files, private_file};
+use coordinator::config::SharedFleetSettings;
+use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey};
+use proto::env::Env;
+use proto::identity::{Identity, Principal, Role};
+use proto::tls::TlsFiles;
+use proto_types::{ClusterId, Code, FleetId, NodeId};
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::state::{COORDINATORS, DemoStateDir, LEGACY_PKI};
+
+/// Ten years, which the CA's own expiry limits.
+const TERMS: CertificateTerms = CertificateTerms { generation: 0, life_ms: 3650 * 86_400_000 };
+
+/// Creates a fleet for the recovery key in the operator directory, and writes `operator.toml` last.
+pub(super) fn create_fleet(state: &mut DemoStateDir, env: &Env) -> Result<()> {
+    let operator = state.path("operator");
+    let recovery = key_files::recovery_public(&operator.join(RECOVERY_PUB))?;
+    let fleet = FleetSeed::generate("dev", recovery, env)?.handoff(env)?;
+    state.saved.fleet = fleet.id;
+    state.save()?;
+    let members: Vec<(u64, String, String)> = (1..)
+        .zip(COORDINATORS)
+        .zip(state.addresses())
+        .map(|((id, name), at)| (id, name.into(), at))
+        .collect();
+    for ((id, name, address), metrics) in members.iter().zip(state.metrics_addresses()) {
+        let party = Principal::Coordinator(NodeId::new(*id));
+        let (certificate, key) = issue(&fleet.intermediate, fleet.id, party, env)?;
+        CoordinatorFiles {
+            node_id: *id,
+            name,
+            data_dir: None,
+            listen: address,
+            metrics_listen: Some(&metrics),
+            join: false,
+            fleet: fleet.id,
+            fleet_name: &fleet.name,
+            recovery,
+            members: members.clone(),
+            root: &fleet.roots,
+            certificate: &certificate,
+            key: Some(&key),
+            authority: fleet.intermediate.chain(),
+            authority_key: &fleet.intermediate.key().to_pem(),
+            // Any of them may become the first leader, which records the CA.
+            sealed: Some(&fleet.sealed),
+            admin: None,
+            policy: None,
+            settings: &SharedFleetSettings::default(),
+        }
+        .write(&state.path(name))?;
+    }
+    let admin = Principal::Operator { name: "dev".to_owned(), role: Role::Admin };
+    let (certificate, key) = issue(&fleet.intermediate, fleet.id, admin, env)?;
+    // `OperatorFiles` writes its own `recovery.pub`. Only the original has the digests of the shares.
+    let public = operator.join(RECOVERY_PUB);
+    let original = read(&public)?;
+    state.destroy(&format!("operator/{RECOVERY_PUB}"))?;
+    let (coordinators, root) = (state.addresses(), &fleet.roots);
+    OperatorFiles { coordinators, root, certificate: &certificate, key: &key, recovery }
+        .write(&operator)?;
+    std::fs::write(&public, original.as_bytes())
+        .map_err(|error| Error::io("write", &public, &error))
+}
+
+/// Returns the TLS files of the agent whose directory is in `root`.
+pub(super) fn agent_tls(root: &Path) -> TlsFiles {
+    let file = |name: &str| root.join("agent").join(name);
+    TlsFiles { ca: file("ca.pem"), certificate: file("agent.pem"), key: file("agent.key") }
+}
+
+/// Issues the certificate of the agent whose directory is in `root`.
+pub(super) fn certify_agent(
+    state: &DemoStateDir,
+    cluster: ClusterId,
+    root: &Path,
+    env: &Env,
+) -> Result<()> {
+    let (legacy, tls) = (state.path(LEGACY_PKI), state.path(COORDINATORS[0]).join(TLS));
+    let (roots, chain, key) = if legacy.join("ca.key").exists() {
+        // This root issues certificates directly, so it is also its own intermediate.
+        let ca = read(&legacy.join("ca.pem"))?;
+        (ca.clone(), ca.repeat(2), read(&legacy.join("ca.key"))?)
+    } else {
+        let chain = read(&tls.join("authority.pem"))?.to_string();
+        (read(&tls.join("ca.pem"))?, chain, read(&tls.join("authority.key"))?)
+    };
+    let ca = IntermediateCa::from_pem(chain.as_bytes(), &key)?;
+    let (certificate, key) = issue(&ca, state.saved.fleet, Principal::Agent(cluster), env)?;
+    let files = agent_tls(root);
+    private_file::create(&files.ca, roots.as_bytes())?;
+    private_file::create(&files.certificate, certificate.as_bytes())?;
+    private_file::create(&files.key, key.as_bytes())
+}
+
+/// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`
+/// as long as it responds. `root` contains its `agent` and `source` directories.
+pub(super) fn write_agent_config(
+    state: &DemoStateDir,
+    first: usize,
+    cluster: &str,
+    socket: &Path,
+    root: &Path,
+    keys: &[&str],
+) -> Result<PathBuf> {
+    let mut coordinators = state.addresses();
+    coordinators.rotate_left(first);
+    let config = json!({
+        "cluster": cluster,
+        "coordinators": coordinators,
+        "state_dir": ".",
+        "socket": socket.to_string_lossy(),
+        "recovery_key": state.path("operator").join(RECOVERY_PUB).to_string_lossy(),
+        "tls": {"ca": "ca.pem", "certificate": "agent.pem", "key": "agent.key"},
+        // The demo triggers each backup explicitly.
+        "backups": {"schedule": "never"},
+        "sources": [{"kind": "directory", "path": root.join("source").to_string_lossy(), "keys": keys}],
+    });
+    let text = toml::to_string(&config).map_err(|error| {
+        Error::new(Code::Internal, format!("cannot encode agent.toml as TOML: {error}"))
+    })?;
+    let path = root.join("agent/agent.toml");
+    private_file::create(&path, text.as_bytes())?;
+    Ok(path)
+}
+
+/// Returns a new certificate chain and its private key, both as PEM.
+fn issue(
+    ca: &IntermediateCa,
+    fleet: FleetId,
+    party: Principal,
+    env: &Env,
+) -> Result<(String, Zeroizing<String>)> {
+    let (identity, key) = (Identity { fleet, party }, PrivateKey::generate()?);
+    let issued = ca.certify(&identity, &key, &TERMS, env.clock.now(), &*env.random)?;
+    Ok((issued.chain, key.to_pem()))
+}
+
+fn read(path: &Path) -> Result<Zeroizing<String>> {
+    std::fs::read_to_string(path)
+        .map(Zeroizing::new)
+        .map_err(|error| Error::io("read", path, &error))
+}
