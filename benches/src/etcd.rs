@@ -7,11 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use proto::identity::coordinator_server_name;
 use proto::tls::TlsFiles;
 use serde_json::Value;
+use tests::pki::Pki;
+use tests::ports::Port;
 
-use crate::pki::Pki;
-use crate::ports;
 use crate::process::{self, ServerProcess};
 use crate::strongroom::{ELECTION_TIMEOUT_MAX_MS, FLEET_ID, HEARTBEAT_MS, NODES};
 
@@ -32,8 +33,8 @@ pub(crate) struct EtcdCluster {
     etcd: EtcdBinaries,
     directory: PathBuf,
     tls: TlsFiles,
-    client_ports: [u16; NODES],
-    peer_ports: [u16; NODES],
+    client_ports: [Port; NODES],
+    peer_ports: [Port; NODES],
     servers: [Option<ServerProcess>; NODES],
 }
 
@@ -45,15 +46,15 @@ impl EtcdBinaries {
 
     /// Starts a cluster with its data in `directory` and waits until it has a leader.
     pub(crate) fn start(&self, directory: &Path) -> Result<EtcdCluster> {
-        std::fs::create_dir_all(directory)
-            .with_context(|| format!("cannot create {}", directory.display()))?;
-        let ports = ports::free::<{ 2 * NODES }>()?;
+        // With a coordinator's name, the same client code connects to both systems.
+        let names = vec![coordinator_server_name(FLEET_ID), "127.0.0.1".to_owned()];
         let mut cluster = EtcdCluster {
             etcd: self.clone(),
             directory: directory.to_owned(),
-            tls: Pki::new(&directory.join("pki"), FLEET_ID)?.peer("etcd")?.tls(),
-            client_ports: std::array::from_fn(|at| ports[at]),
-            peer_ports: std::array::from_fn(|at| ports[NODES + at]),
+            tls: Pki::create(&directory.join("pki"), FLEET_ID)
+                .issue_names("etcd", "etcd", names, 4096),
+            client_ports: std::array::from_fn(|_| Port::reserve()),
+            peer_ports: std::array::from_fn(|_| Port::reserve()),
             servers: std::array::from_fn(|_| None),
         };
         for at in 0..NODES {
@@ -67,19 +68,19 @@ impl EtcdBinaries {
 impl EtcdCluster {
     /// Starts the node at the zero-based index `at`.
     pub(crate) fn start_node(&mut self, at: usize) -> Result<()> {
-        let url = |port: u16| format!("https://127.0.0.1:{port}");
+        let url = |port: &Port| format!("https://{}", port.address());
         let name = |at: usize| format!("etcd-{}", at + 1);
         let members: Vec<String> =
-            (0..NODES).map(|at| format!("{}={}", name(at), url(self.peer_ports[at]))).collect();
+            (0..NODES).map(|at| format!("{}={}", name(at), url(&self.peer_ports[at]))).collect();
         let mut command = Command::new(&self.etcd.server);
         command
             .args(["--name", &name(at)])
             .arg("--data-dir")
             .arg(self.directory.join(name(at)))
-            .args(["--listen-client-urls", &url(self.client_ports[at])])
-            .args(["--advertise-client-urls", &url(self.client_ports[at])])
-            .args(["--listen-peer-urls", &url(self.peer_ports[at])])
-            .args(["--initial-advertise-peer-urls", &url(self.peer_ports[at])])
+            .args(["--listen-client-urls", &url(&self.client_ports[at])])
+            .args(["--advertise-client-urls", &url(&self.client_ports[at])])
+            .args(["--listen-peer-urls", &url(&self.peer_ports[at])])
+            .args(["--initial-advertise-peer-urls", &url(&self.peer_ports[at])])
             .args(["--initial-cluster", &members.join(",")])
             .args(["--initial-cluster-state", "new"])
             // The state of a 10x run exceeds the default quota of 2 GiB.
@@ -124,16 +125,13 @@ impl EtcdCluster {
     }
 
     /// Suspends one node with SIGSTOP.
-    pub(crate) fn freeze(&self, at: usize) -> Result<()> {
-        self.servers[at]
-            .as_ref()
-            .context("that node is not running")?
-            .signal(rustix::process::Signal::STOP)
+    pub(crate) fn freeze(&mut self, at: usize) -> Result<()> {
+        self.servers[at].as_mut().map(ServerProcess::freeze).context("that node is not running")
     }
 
     /// Kills one node with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) -> Result<()> {
-        self.servers[at].take().context("that etcd node is not running")?.kill()
+        self.servers[at].take().map(ServerProcess::kill).context("that etcd node is not running")
     }
 
     /// Returns a command that writes a small value through any node except `without`.
@@ -146,7 +144,7 @@ impl EtcdCluster {
 
     /// Returns the `host:port` of every node.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.client_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect()
+        self.client_ports.iter().map(Port::address).collect()
     }
 
     /// Returns the TLS files that both the nodes and their clients use.
@@ -163,7 +161,7 @@ impl EtcdCluster {
 
     fn client(&self, nodes: impl Iterator<Item = usize>) -> Command {
         let endpoints: Vec<String> =
-            nodes.map(|at| format!("https://127.0.0.1:{}", self.client_ports[at])).collect();
+            nodes.map(|at| format!("https://{}", self.client_ports[at].address())).collect();
         let mut command = Command::new(&self.etcd.client);
         command.env("ETCDCTL_API", "3").args(["--endpoints", &endpoints.join(",")]);
         command.arg("--cacert").arg(&self.tls.ca);

@@ -13,7 +13,7 @@ use crate::etcd::{self, EtcdBinaries};
 use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::interrupt;
 use crate::memory::MemoryPeaks;
-use crate::process::{self, BackgroundCommand, POLL_INTERVAL};
+use crate::process::{self, POLL_INTERVAL, ServerProcess};
 use crate::progress::print_progress;
 use crate::strongroom::{BenchFleet, StrongroomBinary};
 
@@ -108,17 +108,21 @@ pub(crate) fn measure(
 /// output is appended to `log`.
 fn next_write(log: &Path, writer: impl Fn(usize) -> Result<Command>) -> Result<Duration> {
     let start = Instant::now();
-    let mut attempts: Vec<BackgroundCommand> = Vec::new();
+    let mut attempts: Vec<ServerProcess> = Vec::new();
     let mut started = 0;
     loop {
         interrupt::check()?;
         if start.elapsed() >= WRITER_EVERY * started {
-            attempts.push(BackgroundCommand::start(&mut writer(usize::try_from(started)?)?, log)?);
+            attempts.push(ServerProcess::start(
+                "a writer",
+                &mut writer(usize::try_from(started)?)?,
+                log,
+            )?);
             started += 1;
         }
         let mut running = Vec::new();
         for mut attempt in attempts {
-            match attempt.ended()? {
+            match attempt.succeeded() {
                 Some(true) => return Ok(start.elapsed()),
                 // This writer failed, and the next one will retry.
                 Some(false) => {}

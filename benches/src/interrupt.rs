@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
-use std::process::Child;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -55,23 +54,16 @@ pub(crate) fn check() -> Result<()> {
 #[derive(Debug)]
 pub(crate) struct ChildRegistration(u64);
 
-/// Registers a child that was just started and has not been waited for.
-pub(crate) fn register(child: &mut Child) -> Result<ChildRegistration> {
-    let registered = (|| {
-        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        let pid = pid.context("a child process has no id")?;
-        let handle = pidfd_open(pid, PidfdFlags::empty())?;
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        children().insert(number, handle);
-        let registration = ChildRegistration(number);
-        check()?;
-        Ok(registration)
-    })();
-    if registered.is_err() {
-        // Nothing else will kill the child.
-        child.kill().and_then(|()| child.wait()).context("cannot stop a child process")?;
-    }
-    registered
+/// Registers a child that was just started and has not been waited for. If this fails, the caller
+/// must kill the child.
+pub(crate) fn register(id: u32) -> Result<ChildRegistration> {
+    let pid =
+        i32::try_from(id).ok().and_then(Pid::from_raw).context("a child process has no id")?;
+    let handle = pidfd_open(pid, PidfdFlags::empty())?;
+    let registration = ChildRegistration(NEXT.fetch_add(1, Ordering::Relaxed));
+    children().insert(registration.0, handle);
+    check()?;
+    Ok(registration)
 }
 
 impl Drop for ChildRegistration {

@@ -50,7 +50,7 @@ const fn figure(name: &'static str, unit: &'static str, target: f64, peer: &'sta
 fn source(server: &BenchApiServer, on_change: bool) -> String {
     format!(
         "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {:?}\non_change = {on_change}\n",
-        server.kubeconfig()
+        server.kubeconfig
     )
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn measure(
         clear()?;
         restore.peer.push(load.apply(0..OBJECTS)?.as_secs_f64());
         clear()?;
-        let ours = fleet.restore_kubernetes(&agent, server.kubeconfig())?.wall.as_secs_f64();
+        let ours = fleet.restore_kubernetes(&agent, &server.kubeconfig)?.wall.as_secs_f64();
         restore.ours.push(ours);
         load.require(OBJECTS)?;
         clear()?;
@@ -177,7 +177,7 @@ pub(crate) fn measure_ui(
                 "backup history cm/object-05000 KEY",
             ),
         ];
-        crate::ui::measure(server.runtime(), &fleet, &directory, &size, &pages, report)?;
+        crate::ui::measure(&server.runtime, &fleet, &directory, &size, &pages, report)?;
     }
     agent.stop(&mut MemoryPeaks::default())?;
     fleet.stop(&mut MemoryPeaks::default())?;
@@ -194,8 +194,8 @@ fn measure_idle(
     fleet.wait_for_point(agent)?;
     // Let the activity after the first backup subside.
     process::pause(Duration::from_secs(10))?;
-    let (lists, cpu) = (server.lists()?, agent.cpu()?);
+    let (lists, cpu) = (server.lists(), agent.cpu()?);
     process::pause(IDLE_DURATION)?;
     let cpu = (agent.cpu()? - cpu).as_secs_f64() / IDLE_DURATION.as_secs_f64();
-    Ok((vec![bytes(server.lists()? - lists)], vec![cpu]))
+    Ok((vec![bytes(server.lists() - lists)], vec![cpu]))
 }

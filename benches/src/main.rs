@@ -18,8 +18,6 @@ mod kubernetes;
 mod large_file;
 mod machine;
 mod memory;
-mod pki;
-mod ports;
 mod process;
 mod progress;
 mod restic;

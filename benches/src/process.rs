@@ -1,13 +1,13 @@
 //! Child process helpers: timed commands that run to completion, and servers that are stopped
 //! through their own handle on every exit path. CPU time is measured the same way for both.
 
-use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ::tests::process::Process;
 use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::interrupt::{self, ChildRegistration};
 
@@ -35,7 +35,8 @@ pub(crate) fn run(command: &mut Command) -> Result<CommandResult> {
     let cpu_before = reaped_children_cpu()?;
     let start = Instant::now();
     let mut child = command.spawn().with_context(|| format!("cannot start {shown}"))?;
-    let registration = interrupt::register(&mut child)?;
+    let registration =
+        interrupt::register(child.id()).inspect_err(|_| drop((child.kill(), child.wait())))?;
     let output = child.wait_with_output().with_context(|| format!("cannot wait for {shown}"))?;
     let wall = start.elapsed();
     drop(registration);
@@ -47,65 +48,32 @@ pub(crate) fn run(command: &mut Command) -> Result<CommandResult> {
     Ok(CommandResult { wall, cpu, stdout: output.stdout })
 }
 
-/// A background command that is killed on drop.
-#[derive(Debug)]
-pub(crate) struct BackgroundCommand {
-    child: Child,
-    _registration: ChildRegistration,
-}
-
-impl BackgroundCommand {
-    /// Starts a command whose exit status matters. Its output is appended to `log`.
-    pub(crate) fn start(command: &mut Command, log: &Path) -> Result<Self> {
-        let output = append_to(log)?;
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        let mut child =
-            command.spawn().with_context(|| format!("cannot start {}", command_line(command)))?;
-        let registration = interrupt::register(&mut child)?;
-        Ok(Self { child, _registration: registration })
-    }
-
-    /// Returns whether the command succeeded, or `None` if it is still running.
-    pub(crate) fn ended(&mut self) -> Result<Option<bool>> {
-        Ok(self.child.try_wait()?.map(|status| status.success()))
-    }
-}
-
-impl Drop for BackgroundCommand {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// A running server that is killed on drop.
+/// A server or other background process that is killed on drop and on an interrupt.
 #[derive(Debug)]
 pub(crate) struct ServerProcess {
     name: String,
-    child: Child,
-    log: PathBuf,
+    child: Process,
     _registration: ChildRegistration,
 }
 
 impl ServerProcess {
-    /// Starts a server whose output is appended to `log`.
+    /// Starts a process whose output is appended to `log`.
     pub(crate) fn start(name: &str, command: &mut Command, log: &Path) -> Result<Self> {
-        let output = append_to(log)?;
-        command
-            // Servers that watch their standard input exit when this program does.
-            .stdin(Stdio::piped())
-            .stdout(output.try_clone()?)
-            .stderr(output);
-        let mut child = command.spawn().with_context(|| format!("cannot start {name}"))?;
-        let registration = interrupt::register(&mut child)?;
-        Ok(Self { name: name.to_owned(), child, log: log.to_owned(), _registration: registration })
+        let child = Process::start(name, command, log);
+        let registration = interrupt::register(child.id())?;
+        Ok(Self { name: name.to_owned(), child, _registration: registration })
+    }
+
+    /// Returns whether the process succeeded, or `None` if it is still running.
+    pub(crate) fn succeeded(&mut self) -> Option<bool> {
+        self.child.exit_status().map(|status| status.success())
     }
 
     /// Fails with the end of the server's log if it has exited.
     pub(crate) fn require_alive(&mut self) -> Result<()> {
         interrupt::check()?;
-        if let Some(status) = self.child.try_wait()? {
-            bail!("{} exited unexpectedly ({status}): {}", self.name, log_tail(&self.log));
+        if let Some(status) = self.child.exit_status() {
+            bail!("{} exited unexpectedly ({status}): {}", self.name, log_tail(self.child.log()));
         }
         Ok(())
     }
@@ -127,31 +95,20 @@ impl ServerProcess {
     }
 
     /// Kills the server with SIGKILL, so that it cannot flush data or notify its peers.
-    pub(crate) fn kill(mut self) -> Result<()> {
-        self.child.kill().with_context(|| format!("cannot kill {}", self.name))?;
-        self.child.wait().with_context(|| format!("cannot wait for {}", self.name))?;
-        Ok(())
+    pub(crate) fn kill(self) {
+        self.child.kill();
     }
 
-    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
-        // The child has not been reaped, so its PID cannot have been reused.
-        kill_process(Pid::from_child(&self.child), signal)
-            .with_context(|| format!("cannot signal {}", self.name))
+    /// Suspends the server with SIGSTOP.
+    pub(crate) fn freeze(&mut self) {
+        self.child.signal(Signal::STOP);
     }
 
     /// Sends SIGTERM and waits for the server to exit.
     pub(crate) fn stop(mut self) -> Result<()> {
-        self.signal(Signal::TERM)?;
-        let child = &mut self.child;
+        self.child.signal(Signal::TERM);
         let what = format!("shutdown of {} after SIGTERM", self.name);
-        until(&what, STOP_DEADLINE, || Ok(child.try_wait()?.map(|_| ())))
-    }
-}
-
-impl Drop for ServerProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        until(&what, STOP_DEADLINE, || Ok(self.succeeded().map(drop)))
     }
 }
 
@@ -210,11 +167,6 @@ fn cpu_fields(path: &str, first: usize) -> Result<Duration> {
 fn command_line(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
-}
-
-fn append_to(log: &Path) -> Result<File> {
-    let open = OpenOptions::new().create(true).append(true).open(log);
-    open.with_context(|| format!("cannot open {}", log.display()))
 }
 
 /// Returns the last lines of a log file.

@@ -54,9 +54,9 @@ fn process_server_is_measured_and_killed_on_drop() {
 fn process_in_background_reports_its_exit_status() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
-    let mut attempt = BackgroundCommand::start(&mut shell("exit 0"), &log).unwrap();
-    assert!(until("the end", Duration::from_secs(60), || attempt.ended()).unwrap());
-    let mut attempt = BackgroundCommand::start(&mut shell("echo refused; exit 1"), &log).unwrap();
-    assert!(!until("the end", Duration::from_secs(60), || attempt.ended()).unwrap());
+    let mut attempt = ServerProcess::start("sh", &mut shell("exit 0"), &log).unwrap();
+    assert!(until("the end", Duration::from_secs(60), || Ok(attempt.succeeded())).unwrap());
+    let mut attempt = ServerProcess::start("sh", &mut shell("echo refused; exit 1"), &log).unwrap();
+    assert!(!until("the end", Duration::from_secs(60), || Ok(attempt.succeeded())).unwrap());
     assert_eq!(log_tail(&log), "refused");
 }

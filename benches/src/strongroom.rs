@@ -3,23 +3,27 @@
 //! commands, as a user would.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use bundle::RecoveryPublic;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
+use proto::identity::{Principal, Role};
 use proto::tls::TlsFiles;
+use proto_types::{FleetId, NodeId};
 use serde_json::Value;
+use tests::pki::Pki;
+use tests::ports::Port;
 
+use crate::files;
 use crate::memory::MemoryPeaks;
-use crate::pki::Pki;
 use crate::process::{self, CommandResult, ServerProcess};
 use crate::progress::print_progress;
-use crate::{files, ports};
 
 /// Number of coordinators, and of nodes in a baseline cluster.
 pub(crate) const NODES: usize = 3;
@@ -30,7 +34,7 @@ const ELECTION_TIMEOUT_MIN_MS: u64 = 600;
 pub(crate) const ELECTION_TIMEOUT_MAX_MS: u64 = 1200;
 
 /// Fleet ID used by every benchmark.
-pub(crate) const FLEET_ID: &str = "62656e6368657362656e636865736265";
+pub(crate) const FLEET_ID: FleetId = FleetId::from_bytes(*b"benchesbenchesbe");
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 /// Timeout for the fleet to become healthy. A node that was down may have to fetch 1 GiB.
 const HEALTHY_DEADLINE: Duration = Duration::from_secs(180);
@@ -89,10 +93,9 @@ pub(crate) struct BenchFleet {
     program: StrongroomBinary,
     directory: PathBuf,
     operator_files: TlsFiles,
-    operator_tls: String,
     pki: Pki,
-    ports: [u16; NODES],
-    metrics_ports: [u16; NODES],
+    ports: [Port; NODES],
+    metrics_ports: [Port; NODES],
     servers: [Option<ServerProcess>; NODES],
 }
 
@@ -103,23 +106,19 @@ impl BenchFleet {
         std::fs::create_dir_all(&operator)
             .with_context(|| format!("cannot create {}", operator.display()))?;
         process::run(program.command().args(["key", "init", "--out"]).arg(&operator))?;
-        let pki = Pki::new(&directory.join("pki"), FLEET_ID)?;
-        let files = pki.operator()?;
-        let free: [u16; 2 * NODES] = ports::free()?;
-        let (ports, metrics_ports) =
-            (std::array::from_fn(|at| free[at]), std::array::from_fn(|at| free[NODES + at]));
+        let pki = Pki::create(&directory.join("pki"), FLEET_ID);
+        let admin = Principal::Operator { name: "benches".to_owned(), role: Role::Admin };
         let mut fleet = Self {
             program: program.clone(),
             directory: directory.to_owned(),
-            operator_files: files.tls(),
-            operator_tls: files.table(),
+            operator_files: pki.issue("operator", admin),
             pki,
-            ports,
-            metrics_ports,
+            ports: std::array::from_fn(|_| Port::reserve()),
+            metrics_ports: std::array::from_fn(|_| Port::reserve()),
             servers: std::array::from_fn(|_| None),
         };
         fleet.write_coordinator_configs()?;
-        write_operator_config(&operator, &fleet.addresses(), &fleet.operator_tls)?;
+        write_operator_config(&operator, &fleet.addresses(), &fleet.operator_files)?;
         for at in 0..NODES {
             fleet.start_node(at)?;
         }
@@ -129,7 +128,7 @@ impl BenchFleet {
 
     /// Returns the `host:port` of every coordinator.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.ports.iter().map(|port| format!("127.0.0.1:{port}")).collect()
+        self.ports.iter().map(Port::address).collect()
     }
 
     fn coordinator(&self, at: usize) -> PathBuf {
@@ -142,15 +141,17 @@ impl BenchFleet {
     }
 
     fn write_coordinator_configs(&self) -> Result<()> {
-        let recovery = RecoveryPublicHex::read(&self.directory.join("operator/recovery.pub"))?;
+        let recovery = std::fs::read_to_string(self.directory.join("operator/recovery.pub"))?;
+        let recovery = RecoveryPublic::from_text(&recovery)?;
         // All agents connect from one address.
         let mut common = format!(
-            "[fleet]\nid = {FLEET_ID:?}\nname = \"benches\"\nrecovery_hpke = {:?}\n\
+            "[fleet]\nid = \"{FLEET_ID}\"\nname = \"benches\"\nrecovery_hpke = {:?}\n\
              recovery_signing = {:?}\n[raft]\nheartbeat_ms = {HEARTBEAT_MS}\n\
              election_timeout_min_ms = {ELECTION_TIMEOUT_MIN_MS}\n\
              election_timeout_max_ms = {ELECTION_TIMEOUT_MAX_MS}\n\
              [limits]\nconnections_per_address_max = 8192\n",
-            recovery.hpke, recovery.signing
+            hex::encode(recovery.hpke),
+            hex::encode(recovery.signing)
         );
         for (at, address) in self.addresses().iter().enumerate() {
             let id = at + 1;
@@ -160,13 +161,14 @@ impl BenchFleet {
         }
         for (at, address) in self.addresses().iter().enumerate() {
             let id = at + 1;
-            let tls = self.pki.coordinator(id)?.table();
+            let node = Principal::Coordinator(NodeId::new(id as u64));
+            let tls = tls_table(&self.pki.issue(&format!("coordinator-{id}"), node));
             let directory = self.coordinator(at);
             std::fs::create_dir_all(&directory)?;
             let config = format!(
                 "node_id = {id}\nname = \"coordinator-{id}\"\ndata_dir = \"data\"\n\
-                 listen = {address:?}\nmetrics_listen = \"127.0.0.1:{}\"\n{tls}{common}",
-                self.metrics_ports[at]
+                 listen = {address:?}\nmetrics_listen = {:?}\n{tls}{common}",
+                self.metrics_ports[at].address()
             );
             write(&directory.join("coordinator.toml"), &config)?;
         }
@@ -215,18 +217,16 @@ impl BenchFleet {
     }
 
     /// Suspends one node with SIGSTOP.
-    pub(crate) fn freeze(&self, at: usize) -> Result<()> {
-        self.servers[at]
-            .as_ref()
-            .context("that node is not running")?
-            .signal(rustix::process::Signal::STOP)
+    pub(crate) fn freeze(&mut self, at: usize) -> Result<()> {
+        self.servers[at].as_mut().map(ServerProcess::freeze).context("that node is not running")
     }
 
     /// Kills one coordinator with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize, memory: &mut MemoryPeaks) -> Result<()> {
         let server = self.servers[at].take().context("that coordinator is not running")?;
         memory.record_coordinator(&server)?;
-        server.kill()
+        server.kill();
+        Ok(())
     }
 
     /// Returns a command that makes a small write (registering a cluster) through any coordinator
@@ -238,7 +238,7 @@ impl BenchFleet {
             .with_context(|| format!("cannot create {}", operator.display()))?;
         let mut survivors = self.addresses();
         survivors.remove(without);
-        write_operator_config(&operator, &survivors, &self.operator_tls)?;
+        write_operator_config(&operator, &survivors, &self.operator_files)?;
         let mut command = self.program.command();
         command
             .arg("--operator-dir")
@@ -298,12 +298,13 @@ impl BenchFleet {
         socket: &Path,
         coordinators: &[String],
     ) -> Result<()> {
+        let agent = Principal::Agent(cluster_id.parse()?);
         let config = format!(
             "cluster = {name:?}\ncoordinators = {coordinators:?}\nstate_dir = \".\"\n\
              socket = {socket:?}\nrecovery_key = {:?}\n{}\
              [backups]\nschedule = \"never\"\n{sources}",
             self.directory.join("operator/recovery.pub"),
-            self.pki.agent(cluster_id)?.table(),
+            tls_table(&self.pki.issue(&format!("agent-{cluster_id}"), agent)),
         );
         write(&directory.join("agent.toml"), &config)
     }
@@ -327,7 +328,7 @@ impl BenchFleet {
     /// Returns the number of observations above `bound` in a histogram of the coordinator at index
     /// `at`. `bound` must be a bucket boundary.
     pub(crate) fn observations_above(&self, at: usize, metric: &str, bound: &str) -> Result<u64> {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.metrics_ports[at]))?;
+        let mut stream = TcpStream::connect(self.metrics_ports[at].address())?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
         let mut page = String::new();
         stream.read_to_string(&mut page)?;
@@ -429,7 +430,8 @@ impl BenchFleet {
     pub(crate) fn add_viewer(&self, user: &str) -> Result<String> {
         let directory = self.directory.join(user);
         std::fs::create_dir_all(&directory)?;
-        write_operator_config(&directory, &self.addresses(), &self.pki.viewer(user)?.table())?;
+        let viewer = Principal::Operator { name: user.to_owned(), role: Role::Viewer };
+        write_operator_config(&directory, &self.addresses(), &self.pki.issue(user, viewer))?;
         let mut command = self.program.command();
         command.arg("--operator-dir").arg(directory);
         let key = json(&process::run(command.args(["-o", "json", "access", "fingerprint"]))?)?;
@@ -489,31 +491,6 @@ pub(crate) fn directory_source(path: &Path) -> String {
     format!("[[sources]]\nkind = \"directory\"\npath = {path:?}\n")
 }
 
-/// The public recovery keys for the coordinators' configuration.
-struct RecoveryPublicHex {
-    hpke: String,
-    signing: String,
-}
-
-impl RecoveryPublicHex {
-    fn read(path: &Path) -> Result<Self> {
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read {}", path.display()))?;
-        Self::parse(&text)
-            .with_context(|| format!("{} is not a public recovery key", path.display()))
-    }
-
-    /// Parses lines that have a name and 64 hexadecimal digits.
-    fn parse(text: &str) -> Option<Self> {
-        let value = |name: &str| {
-            let words = text.lines().filter_map(|line| line.split_once(' '));
-            let found = words.into_iter().find(|(word, _)| *word == name);
-            found.map(|(_, value)| value.trim().to_owned()).filter(|value| value.len() == 64)
-        };
-        Some(Self { hpke: value("hpke")?, signing: value("signing")? })
-    }
-}
-
 /// Parses the last line of a command's output as JSON.
 pub(crate) fn json(finished: &CommandResult) -> Result<Value> {
     let line = finished.stdout.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
@@ -524,8 +501,14 @@ fn number(value: &Value, name: &str) -> Option<u64> {
     value.get(name).and_then(Value::as_u64)
 }
 
-fn write_operator_config(directory: &Path, coordinators: &[String], tls: &str) -> Result<()> {
-    write(&directory.join("operator.toml"), &format!("coordinators = {coordinators:?}\n{tls}"))
+/// Returns the `[tls]` table for a configuration file.
+fn tls_table(TlsFiles { ca, certificate, key }: &TlsFiles) -> String {
+    format!("[tls]\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n")
+}
+
+fn write_operator_config(directory: &Path, coordinators: &[String], tls: &TlsFiles) -> Result<()> {
+    let config = format!("coordinators = {coordinators:?}\n{}", tls_table(tls));
+    write(&directory.join("operator.toml"), &config)
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
+use tests::ports::Port;
 
 use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
-use crate::ports;
 use crate::process::{self, ServerProcess};
 use crate::progress::print_progress;
 use crate::strongroom::StrongroomBinary;
@@ -32,13 +32,15 @@ struct ScratchVault {
     address: String,
     /// The file with the output of `vault operator init`.
     keys_file: PathBuf,
+    _ports: [Port; 2],
 }
 
 impl ScratchVault {
     /// Starts and initializes a Vault in a new directory, and waits until it is active.
     fn start(program: &Path, directory: &Path) -> Result<(Self, VaultInitOutput)> {
         std::fs::create_dir(directory)?;
-        let [api, cluster] = ports::free()?;
+        let ports = [Port::reserve(), Port::reserve()];
+        let [api, cluster] = ports.each_ref().map(Port::number);
         let address = format!("http://127.0.0.1:{api}");
         let config = serde_json::json!({
             "disable_mlock": true,
@@ -57,7 +59,8 @@ impl ScratchVault {
         command.env_clear().args(["server", "-config"]).arg(file);
         let server = ServerProcess::start("vault", &mut command, &directory.join("log"))?;
         let keys_file = directory.join("init.json");
-        let mut vault = Self { server, program: program.to_owned(), address, keys_file };
+        let mut vault =
+            Self { server, program: program.to_owned(), address, keys_file, _ports: ports };
         let init = ["operator", "init", "-key-shares=1", "-key-threshold=1", "-format=json"];
         let output = vault.retry("", &init)?;
         std::fs::write(&vault.keys_file, &output)?;
@@ -132,7 +135,7 @@ fn sample(
     let snapshot = work.join("vault.snap");
     let snapshot = snapshot.to_str().context("the working directory is not UTF-8")?;
     source.run(token, &["operator", "raft", "snapshot", "save", snapshot])?;
-    source.server.kill()?;
+    source.server.kill();
 
     let mut samples = RunSamples::default();
     for run in 0..RUNS {
@@ -155,7 +158,7 @@ fn sample(
         })?;
         samples.peer.push(start.elapsed().as_secs_f64());
         ensure!(read.trim_ascii() == value.as_bytes(), "Vault read a wrong value");
-        scratch.server.kill()?;
+        scratch.server.kill();
         std::fs::remove_dir_all(directory)?;
     }
     Ok(samples)

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::peers;
 use crate::process::Process;
 use crate::wait::{until_true, until_with_timeout};
-use control_plane::{ControlPlane, command};
+use control_plane::ControlPlane;
 
 /// A start takes about five seconds of CPU time, which a busy machine may grant very slowly. A
 /// server that exits fails its test at once.
@@ -72,6 +72,16 @@ impl KubeServer {
         let (contents, groups) = (server.plane().etcd().save().await, server.api_groups().await);
         server.plane_mut().initial = flags.is_empty().then_some((contents, groups));
         Some(server)
+    }
+
+    /// Starts a new server for a benchmark, with all its data in `directory` and without the tests'
+    /// tuning. Fails if a program is not installed.
+    pub async fn start_untuned(directory: &Path, flags: &[&str]) -> Result<Self, String> {
+        peers::program("etcd").and(peers::program("kube-apiserver"))?;
+        let plane = ControlPlane::in_directory(directory.join("control-plane"), None, flags);
+        let mut server = Self::connect(plane, directory).await;
+        server.start_server().await;
+        Ok(server)
     }
 
     async fn connect(plane: ControlPlane, directory: &Path) -> Self {
@@ -151,7 +161,7 @@ impl KubeServer {
     /// and Service CIDRs.
     pub fn start_controllers(&mut self) {
         let key = self.plane().path("accounts.key");
-        let mut command = command("kube-controller-manager");
+        let mut command = self.plane().command("kube-controller-manager");
         command.args([
             format!("--kubeconfig={}", self.kubeconfig(ADMIN).display()),
             "--leader-elect=false".to_owned(),

@@ -1,5 +1,5 @@
-//! Generates a CA and mTLS certificates as PEM files, for test fleets and the gRPC fuzz target. The
-//! CA signs every certificate directly, with no intermediate CA.
+//! Generates a CA and mTLS certificates as PEM files, for tests, benchmarks and the gRPC fuzz
+//! target. The CA signs every certificate directly, with no intermediate CA.
 
 use std::path::{Path, PathBuf};
 
@@ -47,15 +47,25 @@ impl Pki {
 
     /// Issues a certificate that expires at the start of `year`.
     pub fn issue_until(&self, name: &str, identity: &Identity, year: i32) -> TlsFiles {
+        self.issue_names(name, &identity.party.to_string(), identity.dns_names(), year)
+    }
+
+    /// Like `issue_until`, for any common name, and any DNS names or IP addresses.
+    pub fn issue_names(
+        &self,
+        name: &str,
+        subject: &str,
+        names: Vec<String>,
+        year: i32,
+    ) -> TlsFiles {
         let files = TlsFiles {
             ca: self.ca(),
             certificate: self.directory.join(format!("{name}.pem")),
             key: self.directory.join(format!("{name}.key")),
         };
         let key = KeyPair::generate().expect("a key can be made");
-        let mut leaf =
-            CertificateParams::new(identity.dns_names()).expect("identities are DNS names");
-        leaf.distinguished_name.push(DnType::CommonName, identity.party.to_string());
+        let mut leaf = CertificateParams::new(names).expect("the names are valid");
+        leaf.distinguished_name.push(DnType::CommonName, subject);
         leaf.not_after = rcgen::date_time_ymd(year, 1, 1);
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages =

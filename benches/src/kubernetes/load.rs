@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::server::{BenchApiServer, find_binary};
 use crate::data::small_text;
-use crate::process;
+use crate::{interrupt, process};
 
 const NAMESPACE: &str = "load";
 /// Request concurrency, equal to strongroom's.
@@ -52,7 +52,7 @@ impl<'a> KubernetesLoad<'a> {
             "metadata": {"name": NAMESPACE}});
         let request = Request::new("/api/v1/namespaces")
             .create(&Default::default(), namespace.to_string().into_bytes())?;
-        server.runtime().block_on(server.client().request_text(request))?;
+        server.runtime.block_on(server.client.request_text(request))?;
         Ok(Self { server })
     }
 
@@ -62,13 +62,14 @@ impl<'a> KubernetesLoad<'a> {
 
     /// Creates objects with server-side apply, at the same concurrency as strongroom.
     pub(super) fn apply(&self, numbers: Range<usize>) -> Result<Duration> {
-        let client = self.server.client();
+        let client = &self.server.client;
         let objects: Vec<(usize, Value)> = numbers.map(|number| (number, object(number))).collect();
         let parameters = PatchParams::apply("benches").force();
         let begun = Instant::now();
         let sending = stream::iter(&objects).map(|(number, object)| {
             let parameters = &parameters;
             async move {
+                interrupt::check()?;
                 let (_, plural) = kind(*number);
                 let name = object["metadata"]["name"].as_str().unwrap_or_default();
                 let request = Request::new(collection(plural));
@@ -78,20 +79,20 @@ impl<'a> KubernetesLoad<'a> {
             }
         });
         let done = sending.buffer_unordered(CONCURRENCY).try_collect::<()>();
-        self.server.runtime().block_on(done)?;
+        self.server.runtime.block_on(done)?;
         Ok(begun.elapsed())
     }
 
     /// Lists all objects page by page, checks their count, and returns the elapsed time.
     pub(super) fn list(&self, expected: usize) -> Result<Duration> {
         let begun = Instant::now();
-        let count = self.server.runtime().block_on(async {
+        let count = self.server.runtime.block_on(async {
             let mut count = 0;
             for plural in ["configmaps", "secrets"] {
                 let mut parameters = ListParams::default().limit(PAGE);
                 loop {
                     let request = Request::new(collection(plural)).list(&parameters)?;
-                    let page: Value = self.server.client().request(request).await?;
+                    let page: Value = self.server.client.request(request).await?;
                     count += page["items"].as_array().map_or(0, Vec::len);
                     match page["metadata"]["continue"].as_str().filter(|token| !token.is_empty()) {
                         Some(token) => parameters = parameters.continue_token(token),
@@ -115,7 +116,7 @@ impl<'a> KubernetesLoad<'a> {
     pub(super) fn remove(&self) -> Result<()> {
         for plural in ["configmaps", "secrets"] {
             let request = http::Request::delete(collection(plural)).body(Vec::new())?;
-            self.server.runtime().block_on(self.server.client().request_text(request))?;
+            self.server.runtime.block_on(self.server.client.request_text(request))?;
         }
         self.require(0)
     }
@@ -133,7 +134,7 @@ impl<'a> KubernetesLoad<'a> {
         std::fs::write(&file, list.to_string()).context("cannot write the objects")?;
         let mut command = Command::new(kubectl);
         command.args(["apply", "--server-side", "-f"]).arg(&file);
-        command.env("KUBECONFIG", self.server.kubeconfig()).env("HOME", directory);
+        command.env("KUBECONFIG", &self.server.kubeconfig).env("HOME", directory);
         Ok(process::run(&mut command)?.wall)
     }
 }

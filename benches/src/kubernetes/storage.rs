@@ -30,7 +30,7 @@ pub(crate) fn measure_storage(
         let server = BenchApiServer::start(&directory.join("cluster"))?;
         let kubectl = |arguments: &str| {
             let mut command = Command::new(&kubectl);
-            command.env("KUBECONFIG", server.kubeconfig()).env("HOME", &directory);
+            command.env("KUBECONFIG", &server.kubeconfig).env("HOME", &directory);
             process::run(command.current_dir(manifests.unwrap_or(work)).args(arguments.split(' ')))
         };
         let (name, target) = if manifests.is_some() {

@@ -20,25 +20,29 @@ pub(super) struct ControlPlane {
     port: Port,
     etcd_ports: [Port; 2],
     arguments: Vec<String>,
-    directory: TestDirectory,
+    directory: PathBuf,
+    /// `None` for a benchmark, which chooses the disk and keeps Go's default garbage collection.
+    temporary: Option<TestDirectory>,
     /// The data and the API groups after the first start. `None` if the server must not be reused.
     pub(super) initial: Option<(EtcdContents, Vec<Value>)>,
 }
 
-/// Returns the command for a program that [`peers::prepare`] has found.
-pub(super) fn command(name: &'static str) -> Command {
-    let mut command = peers::command(name).unwrap_or_else(|why| panic!("{why}"));
-    // Collecting garbage only near a limit saves a third of the CPU time of a start.
-    command.env("GOGC", "off").env("GOMEMLIMIT", "600MiB");
-    command
-}
-
 impl ControlPlane {
-    /// Creates the files and starts etcd.
+    /// Creates the files of a test's server and starts etcd.
     pub(super) fn new(flags: &[&str]) -> Self {
-        let mut directory = TestDirectory::new("srk-");
-        directory.remove_at_exit();
-        make_files(directory.path());
+        let mut temporary = TestDirectory::new("srk-");
+        temporary.remove_at_exit();
+        Self::in_directory(temporary.path().to_owned(), Some(temporary), flags)
+    }
+
+    /// Creates the files in `directory` and starts etcd.
+    pub(super) fn in_directory(
+        directory: PathBuf,
+        temporary: Option<TestDirectory>,
+        flags: &[&str],
+    ) -> Self {
+        std::fs::create_dir_all(&directory).expect("a directory can be made");
+        make_files(&directory);
         let mut plane = Self {
             server: None,
             etcd: None,
@@ -46,14 +50,25 @@ impl ControlPlane {
             etcd_ports: [Port::reserve(), Port::reserve()],
             arguments: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             directory,
+            temporary,
             initial: None,
         };
         plane.start_etcd();
         plane
     }
 
+    /// Returns the command for a program that [`peers::prepare`] has found.
+    pub(super) fn command(&self, name: &'static str) -> Command {
+        let mut command = peers::command(name).unwrap_or_else(|why| panic!("{why}"));
+        if self.temporary.is_some() {
+            // Collecting garbage only near a limit saves a third of the CPU time of a start.
+            command.env("GOGC", "off").env("GOMEMLIMIT", "600MiB");
+        }
+        command
+    }
+
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
+        self.directory.join(name)
     }
 
     pub(super) fn address(&self) -> String {
@@ -71,7 +86,7 @@ impl ControlPlane {
 
     fn start_etcd(&mut self) {
         let [client, peer] = [0, 1].map(|at| format!("http://{}", self.etcd_ports[at].address()));
-        let mut command = command("etcd");
+        let mut command = self.command("etcd");
         command.arg("--data-dir").arg(self.path("etcd")).args([
             "--name=test".to_owned(),
             "--log-level=warn".to_owned(),
@@ -88,7 +103,7 @@ impl ControlPlane {
 
     pub(super) fn start_server(&mut self) {
         let file = |name: &str| self.path(name).display().to_string();
-        let mut command = command("kube-apiserver");
+        let mut command = self.command("kube-apiserver");
         command.args([
             format!("--etcd-servers=http://{}", self.etcd_ports[0].address()),
             format!("--secure-port={}", self.port.number()),
