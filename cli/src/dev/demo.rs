@@ -1,4 +1,4 @@
-//! The state of a demo run: its directory, processes and progress reporter. Sibling modules
+//! The state of a demo run: its directory, processes and progress reporter. The modules in `steps`
 //! implement the steps, and `once` and `tour` define their order.
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! The demo's basic steps: starting the fleet, enrolling a cluster, backup, restore and export.
+//! The demo's steps. The basic ones are here: starting the fleet, enrolling a cluster, backup,
+//! restore and export.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
