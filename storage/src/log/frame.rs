@@ -25,7 +25,7 @@ pub(super) enum WalFrameKind {
     /// A batch of records.
     Batch,
     /// The end marker of a segment that has a successor.
-    Seal,
+    End,
 }
 
 /// The type of a record.
@@ -116,7 +116,7 @@ pub(super) fn encode(
     out.push(LOG_VERSION);
     out.push(match kind {
         WalFrameKind::Batch => 1,
-        WalFrameKind::Seal => 2,
+        WalFrameKind::End => 2,
     });
     out.extend_from_slice(&[0; 2]);
     for number in [position.segment, position.offset, durable.segment, durable.offset] {
@@ -153,7 +153,7 @@ pub(super) fn parse(bytes: &[u8], position: WalPosition) -> Option<WalFrame<'_>>
     }
     let kind = match header[5] {
         1 => WalFrameKind::Batch,
-        2 => WalFrameKind::Seal,
+        2 => WalFrameKind::End,
         _ => return None,
     };
     let at = |i: usize| u64::from_le_bytes(header[i..i + 8].try_into().expect("eight bytes"));

@@ -39,9 +39,9 @@ fn log_bytes_of_version_1_are_frozen() {
         found,
         [(WalRecordKind::Vote, 0, &b"vote!"[..]), (WalRecordKind::Entry, 9, &b"entry"[..])]
     );
-    let (seal, _) = frame::encode(WalFrameKind::Seal, position, position, &[]);
+    let (end, _) = frame::encode(WalFrameKind::End, position, position, &[]);
     assert_eq!(
-        hex::encode(seal),
+        hex::encode(end),
         "5352574601020000050000000000000040000000000000000500000000000000400000000000000000000000000000009652e3f100000000"
     );
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use super::frame::{self, WalFrameKind, WalRecordKind, WalRecordRef};
 use super::marker::{WalMarker, WalMarkerSlot};
 use super::segment::{self, HEADER_BYTES, RecordLocation};
-use super::writer::{ActiveSegment, Checkpoint, SealedSegment, Writer};
+use super::writer::{ActiveSegment, Checkpoint, ClosedSegment, Writer};
 use super::{LogError, LogOptions, WalPosition};
 use crate::disk::{self, Disk, DiskFile, EntryKind};
 use crate::identity::DataDirIdentity;
@@ -75,7 +75,7 @@ pub(super) fn open(
     };
     let end = WalPosition { segment: active.number, offset: active.end };
     marker.renew(WalMarkerSlot { first_segment: mark.first_segment, durable: end })?;
-    if !active.is_sealed {
+    if !active.is_closed {
         // Extend only after the truncation is durable, because the added zeros would hide it from
         // the next process.
         segment::extend(&*active.file, &segment::path(dir, active.number), options.segment_bytes)?;
@@ -94,9 +94,9 @@ pub(super) fn open(
         purged: recovered.purged.clone(),
         committed: recovered.committed.clone(),
     };
-    let sealed = segments
+    let closed = segments
         .into_iter()
-        .map(|found| SealedSegment {
+        .map(|found| ClosedSegment {
             number: found.number,
             max_index: found.max_index,
             file: found.file,
@@ -106,11 +106,11 @@ pub(super) fn open(
         number: active.number,
         offset: active.end,
         max_index: active.max_index,
-        is_sealed: active.is_sealed,
+        is_closed: active.is_closed,
         file: active.file,
     };
     let mut writer =
-        Writer::new(Arc::clone(disk), dir, owner, options, marker, active, sealed, checkpoint);
+        Writer::new(Arc::clone(disk), dir, owner, options, marker, active, closed, checkpoint);
     if is_prepared {
         writer.mark_next_prepared();
     }
@@ -212,7 +212,7 @@ struct ScannedSegment {
     is_at_end_of_file: bool,
     /// The valid bytes between the marker's position and `end`, which are not known to be durable.
     tail: Vec<u8>,
-    is_sealed: bool,
+    is_closed: bool,
     max_index: Option<u64>,
 }
 
@@ -233,7 +233,7 @@ impl ScannedSegment {
         }
         // If the file ends here, it may have been truncated by a process whose sync then failed.
         let is_cut = self.cut_bytes > 0 || self.is_at_end_of_file;
-        if is_cut && !self.is_sealed {
+        if is_cut && !self.is_closed {
             self.file.truncate(self.end).map_err(LogError::io("truncate", &path))?;
         }
         if !self.tail.is_empty() {
@@ -241,7 +241,7 @@ impl ScannedSegment {
             let at = self.end - self.tail.len() as u64;
             self.file.write_at(at, &self.tail).map_err(LogError::io("write", &path))?;
         }
-        if !self.tail.is_empty() || !self.is_sealed {
+        if !self.tail.is_empty() || !self.is_closed {
             self.file.sync_data().map_err(LogError::io("sync", &path))?;
         }
         Ok(())
@@ -263,9 +263,9 @@ impl SegmentScanner<'_> {
         segment::check_header(&path, &bytes, self.number, self.owner)?;
 
         let mut at = HEADER_BYTES;
-        let mut is_sealed = false;
+        let mut is_closed = false;
         let mut max_index = None;
-        while !is_sealed {
+        while !is_closed {
             let position = WalPosition { segment: self.number, offset: at };
             let Some(frame) = frame::parse(rest_of(&bytes, at), position) else { break };
             for (record, offset) in &frame.records {
@@ -283,14 +283,14 @@ impl SegmentScanner<'_> {
                     what,
                 })?;
             }
-            is_sealed = frame.kind == WalFrameKind::Seal;
+            is_closed = frame.kind == WalFrameKind::End;
             at += frame.bytes as u64;
         }
 
         // The valid frames end here. Check for evidence that more data was durable.
         let damaged = |what| LogError::Damaged { path: path.clone(), offset: at, what };
         let end = WalPosition { segment: self.number, offset: at };
-        if !self.is_last && !is_sealed {
+        if !self.is_last && !is_closed {
             return Err(damaged("the segment has no end marker, but another segment follows it"));
         }
         if end < mark.durable && mark.durable.segment == self.number {
@@ -301,7 +301,7 @@ impl SegmentScanner<'_> {
         if later.is_some_and(|durable| durable > end) {
             return Err(damaged("a later frame shows that data beyond this offset was durable"));
         }
-        if is_sealed && garbage > 0 {
+        if is_closed && garbage > 0 {
             return Err(damaged("data follows the segment's end marker"));
         }
         let is_at_end_of_file = at == length;
@@ -320,7 +320,7 @@ impl SegmentScanner<'_> {
             cut_bytes: garbage,
             is_at_end_of_file,
             tail,
-            is_sealed,
+            is_closed,
             max_index,
         })
     }

@@ -24,13 +24,13 @@ pub(super) struct ActiveSegment {
     pub(super) offset: u64,
     /// Highest index of any entry ever written to this segment.
     pub(super) max_index: Option<u64>,
-    /// Set if a crash occurred after this segment was sealed but before its successor was created.
-    pub(super) is_sealed: bool,
+    /// Set if a crash occurred after this segment was closed but before its successor was created.
+    pub(super) is_closed: bool,
 }
 
 /// A segment that has a successor.
 #[derive(Debug)]
-pub(super) struct SealedSegment {
+pub(super) struct ClosedSegment {
     pub(super) number: u64,
     /// Highest index of any entry ever written to this segment. The segment can be deleted once
     /// this index is purged.
@@ -57,7 +57,7 @@ pub(super) struct Writer {
     options: LogOptions,
     marker: WalMarker,
     active: ActiveSegment,
-    sealed: VecDeque<SealedSegment>,
+    closed: VecDeque<ClosedSegment>,
     checkpoint: Checkpoint,
     files: SegmentFiles,
     preparation: Arc<Mutex<PreallocationState>>,
@@ -84,10 +84,10 @@ impl Writer {
         options: LogOptions,
         marker: WalMarker,
         active: ActiveSegment,
-        sealed: VecDeque<SealedSegment>,
+        closed: VecDeque<ClosedSegment>,
         checkpoint: Checkpoint,
     ) -> Self {
-        let files = sealed.iter().map(|s| (s.number, Arc::clone(&s.file)));
+        let files = closed.iter().map(|s| (s.number, Arc::clone(&s.file)));
         let files = files.chain([(active.number, Arc::clone(&active.file))]).collect();
         Self {
             disk,
@@ -96,7 +96,7 @@ impl Writer {
             options,
             marker,
             active,
-            sealed,
+            closed,
             checkpoint,
             files: Arc::new(Mutex::new(files)),
             preparation: Arc::new(Mutex::new(PreallocationState::None)),
@@ -134,10 +134,10 @@ impl Writer {
     ) -> Result<Vec<RecordLocation>, LogError> {
         let bytes = FRAME_HEADER_BYTES as u64
             + records.iter().map(|r| r.encoded_bytes() as u64).sum::<u64>()
-            + FRAME_HEADER_BYTES as u64 // room for the seal
+            + FRAME_HEADER_BYTES as u64 // room for the end frame
             + frame::ALIGNMENT;
         let is_first = self.active.offset == HEADER_BYTES;
-        if self.active.is_sealed
+        if self.active.is_closed
             || (!is_first && self.active.offset + bytes > self.options.segment_bytes)
         {
             self.rotate_segment()?;
@@ -216,16 +216,16 @@ impl Writer {
         }
     }
 
-    /// Seals the active segment and switches to the next one.
+    /// Closes the active segment and switches to the next one.
     ///
-    /// The seal is durable before the next segment gets its name, and the marker points into the
-    /// next segment before any frame is written to it. A missing or truncated segment is therefore
-    /// always detected.
+    /// The end frame is durable before the next segment gets its name, and the marker points into
+    /// the next segment before any frame is written to it. A missing or truncated segment is
+    /// therefore always detected.
     fn rotate_segment(&mut self) -> Result<(), LogError> {
-        if !self.active.is_sealed {
+        if !self.active.is_closed {
             let start = self.end();
-            let (seal, _) = frame::encode(WalFrameKind::Seal, start, start, &[]);
-            self.append(&seal)?;
+            let (end, _) = frame::encode(WalFrameKind::End, start, start, &[]);
+            self.append(&end)?;
         }
         let number = self.active.number + 1;
         let mut preparation = lock(&self.preparation);
@@ -243,9 +243,9 @@ impl Writer {
         self.disk.sync_dir(&self.dir).map_err(LogError::io("sync", &self.dir))?;
         lock(&self.files).insert(number, Arc::clone(&file));
         let next =
-            ActiveSegment { number, file, offset: HEADER_BYTES, max_index: None, is_sealed: false };
+            ActiveSegment { number, file, offset: HEADER_BYTES, max_index: None, is_closed: false };
         let old = std::mem::replace(&mut self.active, next);
-        self.sealed.push_back(SealedSegment {
+        self.closed.push_back(ClosedSegment {
             number: old.number,
             max_index: old.max_index,
             file: old.file,
@@ -258,16 +258,16 @@ impl Writer {
     fn delete_purged(&mut self) -> Result<(), LogError> {
         let Some((purged, _)) = &self.checkpoint.purged else { return Ok(()) };
         let gone = self
-            .sealed
+            .closed
             .iter()
             .take_while(|s| s.max_index.is_none_or(|index| index <= *purged))
             .count();
         if gone == 0 {
             return Ok(());
         }
-        let first_segment = self.sealed.get(gone).map_or(self.active.number, |s| s.number);
+        let first_segment = self.closed.get(gone).map_or(self.active.number, |s| s.number);
         self.marker.write(WalMarkerSlot { first_segment, durable: self.end() })?;
-        for old in self.sealed.drain(..gone).collect::<Vec<_>>() {
+        for old in self.closed.drain(..gone).collect::<Vec<_>>() {
             lock(&self.files).remove(&old.number);
             let path = segment::path(&self.dir, old.number);
             self.disk.remove(&path).map_err(LogError::io("remove", &path))?;

@@ -275,7 +275,7 @@ fn invariant_r2_lost_tail_truncation_is_repeated() {
     assert!(open(&disk, &mut is_made).is_err());
     disk.crash(CrashLoss::Nothing);
     let (dir, mut log) = open(&disk, &mut is_made).unwrap();
-    // This append rotates the segment, so any remains of the torn frame would follow the seal.
+    // This append rotates the segment, so any remains of the torn frame would follow the end frame.
     let second = LogStep::Append(1, 1, 500);
     second.perform(&mut log, &before).unwrap();
     drop((log, dir));
