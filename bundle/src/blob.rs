@@ -182,7 +182,7 @@ pub struct BlobSealer<'k> {
 }
 
 impl<'k> BlobSealer<'k> {
-    /// Creates a sealer for one cluster and bundle format.
+    /// Creates an encryptor for one cluster and bundle format.
     pub fn new(
         format: BundleFormat,
         keyring: &'k Keyring,

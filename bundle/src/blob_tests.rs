@@ -68,7 +68,7 @@ fn invariant_k2_a_blob_is_bound_to_its_kind() {
     }
 }
 
-/// A plaintext that a faulty sealer encrypted under another plaintext's ID is rejected.
+/// A plaintext that a faulty encryptor encrypted under another plaintext's ID is rejected.
 #[test]
 fn invariant_b3_blob_content_must_match_its_id() {
     let keyring = keyring_with_duplicate_keys();

@@ -96,6 +96,27 @@ pub struct KeyPackage {
     pub envelopes: Vec<(KeyFingerprint, Vec<u8>)>,
 }
 
+/// Returns the envelope from which `reader` can decrypt a package's key.
+fn wrap_key(
+    key: &Secret32,
+    reader: &PersonalPublicKey,
+    owner: (FleetId, ClusterId),
+    random: &dyn Random,
+) -> Option<Vec<u8>> {
+    let public = <RecoveryKem as Kem>::PublicKey::from_bytes(&reader.hpke).ok()?;
+    let context = envelope_context(owner, reader.fingerprint());
+    let (encapsulated, mut sender) = hpke::setup_sender_with_rng::<
+        AesGcm256,
+        HkdfSha256,
+        RecoveryKem,
+    >(
+        &OpModeS::Base, &public, &context, &mut RngAdapter(random)
+    )
+    .ok()?;
+    let sealed = sender.seal(key.expose(), &[]).ok()?;
+    Some([&encapsulated.to_bytes()[..], &sealed].concat())
+}
+
 impl KeyPackage {
     /// Encrypts read keys. A reader whose public key is not a valid curve point gets no envelope.
     pub fn seal<'a>(
@@ -106,18 +127,7 @@ impl KeyPackage {
     ) -> Result<Self, SealError> {
         let key = Secret32::random(random);
         let envelope = |reader: &PersonalPublicKey| {
-            let public = <RecoveryKem as Kem>::PublicKey::from_bytes(&reader.hpke).ok()?;
-            let context = envelope_context(owner, reader.fingerprint());
-            let (encapsulated, mut sender) =
-                hpke::setup_sender_with_rng::<AesGcm256, HkdfSha256, RecoveryKem>(
-                    &OpModeS::Base,
-                    &public,
-                    &context,
-                    &mut RngAdapter(random),
-                )
-                .ok()?;
-            let sealed = sender.seal(key.expose(), &[]).ok()?;
-            Some((reader.fingerprint(), [&encapsulated.to_bytes()[..], &sealed].concat()))
+            Some((reader.fingerprint(), wrap_key(&key, reader, owner, random)?))
         };
         let (mut encoder, aad) = (Encoder::new(BundleFormat::V1), package_context(owner));
         Ok(Self {

@@ -289,13 +289,13 @@ impl ServiceContext {
 
     /// Records an audit event for an action that has no command of its own. Call it before the
     /// action, so that no action goes unrecorded.
-    async fn record_act(&self, act: &str, subject: AuditSubject) -> Result<(), ApiError> {
+    async fn record_event(&self, action: &str, subject: AuditSubject) -> Result<(), ApiError> {
         // The audit log does not exist below this feature level.
         if !self.has_level(Level::new(2)).await? {
             return Ok(());
         }
-        let act = RecordAct { act: act.to_owned(), subject, refusal: String::new(), count: 1 };
-        let command = Command::RecordAct(Box::new(act));
+        let event = RecordAct { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
+        let command = Command::RecordAct(Box::new(event));
         match self.propose_checked(core_request(None, command)).await? {
             Outcome::ActRecorded { .. } => Ok(()),
             outcome => Err(unexpected(&outcome)),
@@ -313,7 +313,7 @@ impl ServiceContext {
         {
             return Ok(());
         }
-        self.record_act("read-bundle", AuditSubject::cluster(cluster)).await?;
+        self.record_event("read-bundle", AuditSubject::cluster(cluster)).await?;
         self.readers.mark_recorded(sender.actor, cluster, now_ms);
         Ok(())
     }

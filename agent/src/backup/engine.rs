@@ -169,7 +169,7 @@ fn prepare_sources(mut config: Config, env: &Env) -> (Config, ChangeWatchers) {
 }
 
 impl Engine {
-    /// Creates an engine for an opened home directory.
+    /// Creates an engine for an opened state directory.
     ///
     /// Fails if the cache directory is not writable or the record of the newest backup is damaged.
     pub fn new(

@@ -77,7 +77,7 @@ impl BundleManager {
                 Outcome::KeysNoted { .. } => tracing::info!(
                     event = "keys_erased",
                     cluster = %erasure.cluster,
-                    act = act.get(),
+                    "act" = act.get(),
                     "erased a deleted cluster's keys on this coordinator"
                 ),
                 // The erasure record was removed in the meantime, so no acknowledgment is needed.

@@ -159,7 +159,8 @@ impl RaftNode {
     /// audit log. Otherwise the first actions in a new fleet would not be recorded. There is no
     /// delay if a member is too old or unreachable.
     async fn await_audit_log(&self, request: &Request) -> Result<(), ApiError> {
-        let is_act = request.command.act().is_some_and(|act| act.when != AuditCondition::Refused);
+        let is_act =
+            request.command.audit_rule().is_some_and(|rule| rule.when != AuditCondition::Refused);
         let is_party =
             request.sender.as_ref().is_some_and(|s| !matches!(s.actor, Actor::Coordinator(_)));
         let mut published = self.published.clone();

@@ -26,10 +26,7 @@ const INDEFINITELY: LogTime = LogTime::from_millis(253_370_764_800_000);
 pub(crate) struct ActsService(pub(crate) ServiceContext);
 
 impl ServiceContext {
-    async fn request_act(
-        &self,
-        message: v1::RequestActRequest,
-    ) -> Result<v1::RequestActResponse, ApiError> {
+    async fn request_change(&self, message: v1::RequestActRequest) -> Result<LogIndex, ApiError> {
         let state = self.view(false).await?.state;
         let what = match (message.delete_cluster.as_str(), message.shorten_delay_ms) {
             (name, 0) if !name.is_empty() => {
@@ -47,7 +44,7 @@ impl ServiceContext {
         };
         let command = Command::RequestAct(RequestAct { what });
         match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::ActRequested { act } => Ok(v1::RequestActResponse { act: act.get() }),
+            Outcome::ActRequested { act } => Ok(act),
             outcome => Err(super::unexpected(&outcome)),
         }
     }
@@ -71,11 +68,11 @@ impl ServiceContext {
         }
     }
 
-    async fn decide_act(
+    async fn decide_change(
         &self,
+        act: LogIndex,
         message: v1::DecideActRequest,
     ) -> Result<v1::DecideActResponse, ApiError> {
-        let act = LogIndex::new(message.act);
         self.require_decidable(act).await?;
         let command = Command::DecideAct(DecideAct { act, approve: message.approve });
         match self.write(message.write_id.as_ref(), command).await? {
@@ -135,12 +132,11 @@ impl ServiceContext {
     }
 }
 
-fn waiting_act_message(
-    state: &State,
-    act: LogIndex,
-    row: &DelayedRow,
-    now: LogTime,
-) -> v1::WaitingAct {
+fn change_messages(state: &State, now: LogTime) -> Vec<v1::WaitingAct> {
+    state.acts().map(|(id, row)| change_message(state, id, row, now)).collect()
+}
+
+fn change_message(state: &State, id: LogIndex, row: &DelayedRow, now: LogTime) -> v1::WaitingAct {
     let (what, cluster, delay_ms) = match &row.what {
         DelayedAct::DeleteCluster { cluster } => ("delete-cluster", Some(cluster), 0),
         DelayedAct::ShortenDelay { delay_ms } => ("shorten-delay", None, *delay_ms),
@@ -149,7 +145,7 @@ fn waiting_act_message(
     };
     let named = cluster.and_then(|cluster| state.cluster(cluster));
     v1::WaitingAct {
-        act: act.get(),
+        act: id.get(),
         what: what.to_owned(),
         cluster_id: cluster.map(|id| convert::bytes_of(id.as_bytes())).unwrap_or_default(),
         cluster: named.map(|cluster| cluster.name.clone()).unwrap_or_default(),
@@ -190,7 +186,7 @@ fn holds_page(
     Ok(wanted.paginate(rows, |row| row))
 }
 
-fn erased_keys_message(state: &State, act: LogIndex, row: &Erasure) -> v1::ErasedKeys {
+fn erased_keys_message(state: &State, id: LogIndex, row: &Erasure) -> v1::ErasedKeys {
     let nodes = row.nodes.iter().map(|(node, acknowledged_at)| v1::ErasedOnNode {
         node_id: node.get(),
         acknowledged_ms: acknowledged_at.map_or(0, LogTime::as_millis),
@@ -198,7 +194,7 @@ fn erased_keys_message(state: &State, act: LogIndex, row: &Erasure) -> v1::Erase
     });
     let left = |object: &&(LogIndex, proto_types::BundleId)| state.has_object(object.0, &object.1);
     v1::ErasedKeys {
-        act: act.get(),
+        act: id.get(),
         cluster_id: convert::bytes_of(row.cluster.as_bytes()),
         cluster: row.name.clone(),
         registered_ms: row.registered.as_millis(),
@@ -265,7 +261,7 @@ impl ActsService {
         // The method is not refused by default, because a stale read must work without a quorum.
         cluster_limit::require_unlimited(state, "list erased keys")?;
         let erasures =
-            state.erasures().map(|(act, row)| erased_keys_message(state, act, row)).collect();
+            state.erasures().map(|(id, row)| erased_keys_message(state, id, row)).collect();
         Ok(v1::ListErasuresResponse { read: Some(self.0.read_info(&view, stale)), erasures })
     }
 
@@ -274,7 +270,7 @@ impl ActsService {
         request: Request<v1::RequestActRequest>,
     ) -> Result<v1::RequestActResponse, ApiError> {
         self.0.caller(&request)?.operator("request this change", Role::Admin)?;
-        self.0.request_act(request.into_inner()).await
+        Ok(v1::RequestActResponse { act: self.0.request_change(request.into_inner()).await?.get() })
     }
 
     async fn decide_act(
@@ -282,7 +278,7 @@ impl ActsService {
         request: Request<v1::DecideActRequest>,
     ) -> Result<v1::DecideActResponse, ApiError> {
         self.0.caller(&request)?.operator("approve or cancel a pending change", Role::Admin)?;
-        self.0.decide_act(request.into_inner()).await
+        self.0.decide_change(LogIndex::new(request.get_ref().act), request.into_inner()).await
     }
 
     async fn set_act_delay(
@@ -304,10 +300,7 @@ impl ActsService {
         let (delay, now) = (state.act_delay(), self.0.raft.log_time_now().await);
         Ok(v1::ListWaitingActsResponse {
             read: Some(self.0.read_info(&view, stale)),
-            acts: state
-                .acts()
-                .map(|(act, row)| waiting_act_message(state, act, row, now))
-                .collect(),
+            acts: change_messages(state, now),
             delay_ms: delay.delay_ms,
             floor: delay.has_floor,
             frozen: state.time_is_frozen(),

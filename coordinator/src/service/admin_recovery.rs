@@ -53,7 +53,7 @@ impl ServiceContext {
                 "the request is not signed by the fleet's recovery key; pass the shares of that key",
             ));
         }
-        self.record_act("recover-admin", AuditSubject::text(&name)).await?;
+        self.record_event("recover-admin", AuditSubject::text(&name)).await?;
         let message = format!(
             "admin {name} was granted access with the recovery key and the files of coordinator \
              {node}, not by another admin"

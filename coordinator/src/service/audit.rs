@@ -294,7 +294,7 @@ impl ServiceContext {
     }
 
     async fn export_audit(&self) -> Result<ReceiverStreamOf<v1::ExportAuditPart>, ApiError> {
-        self.record_act("export-audit", AuditSubject::default()).await?;
+        self.record_event("export-audit", AuditSubject::default()).await?;
         let view = self.view(false).await?;
         let (sender, receiver) = mpsc::channel(MESSAGES_IN_FLIGHT);
         let shared = self.clone();
@@ -416,11 +416,11 @@ impl AuditService {
         if self.0.view(false).await?.state.cluster(&cluster).is_none() {
             return Err(selection::unknown_cluster(&cluster.to_string()));
         }
-        let (act, text) = proto::backup_use::describe(message)?;
+        let (action, text) = proto::backup_use::describe(message)?;
         let sequence = Some(Sequence::new(message.sequence));
         let subject = AuditSubject { sequence, ..AuditSubject::cluster(cluster) }.with_text(&text);
-        let act = RecordAct { act: act.to_owned(), subject, refusal: String::new(), count: 1 };
-        match self.0.write(message.write_id.as_ref(), Command::RecordAct(Box::new(act))).await? {
+        let event = RecordAct { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
+        match self.0.write(message.write_id.as_ref(), Command::RecordAct(Box::new(event))).await? {
             Outcome::ActRecorded { .. } => Ok(v1::RecordBackupUseResponse {}),
             outcome => Err(super::unexpected(&outcome)),
         }

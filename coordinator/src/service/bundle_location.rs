@@ -1,7 +1,8 @@
 //! Handlers that set the bundle storage location (disks or bucket) and report the migration
 //! progress.
 
-use coordinator_core::{BundleHome, Command, Outcome, SetBundleHome, SnapshotRow, State};
+use coordinator_core::{BundleHomeState, Command, Outcome, SetBundleHome, SnapshotRow, State};
+use proto::v1::BundleHome as WireLocation;
 use proto::{ApiError, v1};
 use proto_types::{Code, LogTime};
 
@@ -13,10 +14,11 @@ impl ServiceContext {
         &self,
         message: v1::SetBundleHomeRequest,
     ) -> Result<v1::SetBundleHomeResponse, ApiError> {
+        use coordinator_core::BundleHome;
         let to = match message.home() {
-            v1::BundleHome::Disks => BundleHome::Disks,
-            v1::BundleHome::Bucket => BundleHome::Bucket,
-            v1::BundleHome::Unspecified => {
+            WireLocation::Disks => BundleHome::Disks,
+            WireLocation::Bucket => BundleHome::Bucket,
+            WireLocation::Unspecified => {
                 return Err(convert::invalid("home: specify either disks or bucket"));
             }
         };
@@ -93,7 +95,6 @@ impl ServiceContext {
     }
 
     fn bundle_home_of(&self, state: &State, look: &BucketListingResult) -> v1::BundleHomeStatus {
-        let home = state.home();
         let voters = self.raft.local().durable_on();
         let (mut bundles, mut bytes, mut in_bucket, mut bucket_bytes) = (0, 0, 0, 0);
         for (_, row) in state.bundles() {
@@ -105,13 +106,6 @@ impl ServiceContext {
             }
         }
         v1::BundleHomeStatus {
-            home: match home.to {
-                BundleHome::Disks => v1::BundleHome::Disks,
-                BundleHome::Bucket => v1::BundleHome::Bucket,
-            }
-            .into(),
-            settled: home.settled,
-            began_index: home.began.get(),
             bundles,
             bytes,
             in_bucket,
@@ -126,8 +120,19 @@ impl ServiceContext {
             } else {
                 look.confirmed_at(state.bundles().map(|(id, _)| id)).map_or(0, LogTime::as_millis)
             },
+            ..migration_status(state.home())
         }
     }
+}
+
+/// Returns a status with the storage location and the state of the migration, without counts.
+fn migration_status(location: &BundleHomeState) -> v1::BundleHomeStatus {
+    let to = match location.to {
+        coordinator_core::BundleHome::Disks => WireLocation::Disks,
+        coordinator_core::BundleHome::Bucket => WireLocation::Bucket,
+    };
+    let (settled, began_index) = (location.settled, location.began.get());
+    v1::BundleHomeStatus { home: to.into(), settled, began_index, ..Default::default() }
 }
 
 /// Converts the result of a scheduled snapshot to its API message.

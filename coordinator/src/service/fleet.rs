@@ -265,7 +265,7 @@ impl FleetService {
         self.0.caller(&request)?.operator("transfer leadership", Role::Admin)?;
         let node =
             self.0.resolve_node(request.get_ref().node_id, &request.get_ref().node_name).await?;
-        self.0.record_act("transfer-leader", AuditSubject::node(node)).await?;
+        self.0.record_event("transfer-leader", AuditSubject::node(node)).await?;
         self.0.raft.transfer(node).await?;
         Ok(v1::TransferLeaderResponse {})
     }
@@ -296,7 +296,7 @@ impl FleetService {
         }
         let include_bundles = request.get_ref().include_bundles;
         let what = if include_bundles { "state and bundles" } else { "state" };
-        self.0.record_act("save-snapshot", AuditSubject::text(what)).await?;
+        self.0.record_event("save-snapshot", AuditSubject::text(what)).await?;
         self.0.save_snapshot(*request.get_ref()).await
     }
 
@@ -389,7 +389,7 @@ impl FleetService {
         let message = request.get_ref();
         let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
         let node = if node.get() == 0 { self.0.config.node_id } else { node };
-        self.0.record_act("scrub-node", AuditSubject::node(node)).await?;
+        self.0.record_event("scrub-node", AuditSubject::node(node)).await?;
         self.0.scrub_stream(node).await
     }
 }

@@ -39,6 +39,18 @@ fn parse_and_test(
     Ok(file)
 }
 
+fn change_message(
+    id: Option<LogIndex>,
+    due: Option<proto_types::LogTime>,
+    withdrawn: Option<LogIndex>,
+) -> v1::RetentionChange {
+    v1::RetentionChange {
+        act: id.map_or(0, LogIndex::get),
+        due_ms: due.map_or(0, proto_types::LogTime::as_millis),
+        withdrawn_act: withdrawn.map_or(0, LogIndex::get),
+    }
+}
+
 impl ServiceContext {
     async fn change_retention(
         &self,
@@ -53,12 +65,7 @@ impl ServiceContext {
         let now = self.raft.log_time_now().await;
         let row = view.state.acts().find(|(number, _)| Some(*number) == act);
         let due = row.and_then(|(_, row)| view.state.due(row, now));
-        let change = v1::RetentionChange {
-            act: act.map_or(0, LogIndex::get),
-            due_ms: due.map_or(0, proto_types::LogTime::as_millis),
-            withdrawn_act: withdrawn.map_or(0, LogIndex::get),
-        };
-        Ok((change, view))
+        Ok((change_message(act, due, withdrawn), view))
     }
 
     async fn label_cluster(
@@ -104,8 +111,8 @@ impl ServiceContext {
             Some(Asked::File(file)) => ProposedRetentionChange::Policies(
                 parse_and_test(Some(file), &view)?.policies.into(),
             ),
-            Some(Asked::Act(act)) => {
-                ProposedRetentionChange::of_act(&view.state, LogIndex::new(*act))?
+            Some(Asked::Act(id)) => {
+                ProposedRetentionChange::of_act(&view.state, LogIndex::new(*id))?
             }
         };
         let mut clusters: Vec<_> = match message.cluster_name.as_str() {
@@ -183,7 +190,7 @@ impl PoliciesService {
             applied_by: in_force.map(|in_force| in_force.by.clone()).unwrap_or_default(),
             since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
             waiting: waiting.map(|(_, policies)| verdicts::policy_set(state, policies)),
-            act: waiting.map_or(0, |(act, _)| act.get()),
+            act: waiting.map_or(0, |(id, _)| id.get()),
             frozen: state.time_is_frozen(),
             restored: state.restored_at().is_some(),
         })

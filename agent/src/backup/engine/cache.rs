@@ -22,7 +22,7 @@ impl Engine {
             }
             let clearing = move || {
                 clear_spool(&spool);
-                // Hold the home directory's lock until now, because another agent's spools could
+                // Hold the state directory's lock until now, because another agent's spools could
                 // have the same names.
                 drop(home);
             };

@@ -63,7 +63,7 @@ macro_rules! commands {
             }
 
             /// Returns how the command is audited, or `None` if it carries its own action name.
-            pub fn act(&self) -> Option<Act> {
+            pub fn audit_rule(&self) -> Option<Act> {
                 match self { $(Self::$variant($command) => $audit,)* }
             }
 

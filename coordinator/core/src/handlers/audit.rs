@@ -32,10 +32,10 @@ pub(crate) fn record(
     outcome: &Outcome,
 ) {
     let Some(sender) = &request.sender else { return };
-    let Some(act) = request.command.act() else { return };
+    let Some(rule) = request.command.audit_rule() else { return };
     let is_machine = matches!(sender.actor, Actor::Coordinator(_));
     let draft =
-        |subject| AuditEntryDraft { sender: sender.clone(), act: act.word.to_owned(), subject };
+        |subject| AuditEntryDraft { sender: sender.clone(), action: rule.word.to_owned(), subject };
     match outcome.refusal() {
         // A coordinator retries its own commands, so their rejections are routine.
         Some(_) if is_machine => {}
@@ -45,7 +45,7 @@ pub(crate) fn record(
             record_refusal(state, context, draft(subject), code, 1);
         }
         None => {
-            let is_act = match act.when {
+            let is_act = match rule.when {
                 AuditCondition::Always => true,
                 AuditCondition::ByOthers => !is_machine,
                 AuditCondition::Refused => false,
@@ -91,7 +91,7 @@ pub(crate) fn record_act(
     let sender = sender.filter(|_| valid).ok_or(Refusal::InvalidField { field: Field::Act })?;
     let draft = AuditEntryDraft {
         sender: sender.clone(),
-        act: command.act.clone(),
+        action: command.act.clone(),
         subject: command.subject.clone(),
     };
     if command.refusal.is_empty() {
@@ -104,7 +104,7 @@ pub(crate) fn record_act(
 
 struct AuditEntryDraft {
     sender: AuditSender,
-    act: String,
+    action: String,
     subject: AuditSubject,
 }
 
@@ -117,7 +117,7 @@ fn record_refusal(
     code: String,
     count: u64,
 ) {
-    let alike = (draft.sender.actor.clone(), draft.act.clone(), code.clone());
+    let alike = (draft.sender.actor.clone(), draft.action.clone(), code.clone());
     let AuditEntryDraft { sender: AuditSender { certificate, via, .. }, subject, .. } = &draft;
     let pending = PendingRefusals {
         since: context.now,
@@ -170,9 +170,15 @@ fn write_pending(
     let Some(row) = state.audit.pending.get(alike).filter(|row| row.count > 0).cloned() else {
         return false;
     };
-    let (actor, act, code) = alike.clone();
+    let (actor, action, code) = alike.clone();
     let sender = AuditSender { actor, certificate: row.certificate, via: row.via };
-    append(state, context, AuditEntryDraft { sender, act, subject: row.subject }, code, row.count);
+    append(
+        state,
+        context,
+        AuditEntryDraft { sender, action, subject: row.subject },
+        code,
+        row.count,
+    );
     true
 }
 
@@ -196,7 +202,7 @@ fn append(
         time: context.now,
         index: context.log.index,
         sender: draft.sender,
-        act: draft.act,
+        act: draft.action,
         subject: draft.subject,
         refusal,
         count,

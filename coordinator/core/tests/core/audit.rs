@@ -269,11 +269,11 @@ fn audit_action_table_is_complete_and_stable() {
     let mut found: BTreeMap<&str, (&str, &str)> = BTreeMap::new();
     for (_, request) in crate::fixtures::requests() {
         let command = &request.command;
-        let Some(act) = command.act() else {
+        let Some(rule) = command.audit_rule() else {
             assert_eq!(command.name(), "record_act");
             continue;
         };
-        let when = match act.when {
+        let when = match rule.when {
             AuditCondition::Always => "always",
             AuditCondition::ByOthers => "by others",
             AuditCondition::Refused => "refused",
@@ -281,7 +281,7 @@ fn audit_action_table_is_complete_and_stable() {
         if command.name() == "record_snapshot" && when == "refused" {
             continue;
         }
-        found.insert(act.word, (command.name(), when));
+        found.insert(rule.word, (command.name(), when));
     }
     let expected = [
         ("init-fleet", "init_fleet", "always"),
