@@ -121,6 +121,19 @@ impl BackupError {
         }
     }
 
+    /// Converts the error for a client of the agent's socket, keeping its details.
+    pub(crate) fn to_api_error(&self) -> ApiError {
+        let error = ApiError::new(self.code(), self.to_string());
+        match self {
+            Self::Api(error) => error.clone(),
+            Self::Store(cause) => cause.api_error().unwrap_or(error),
+            Self::Sources(errors) if errors.first().is_some_and(SourceError::is_from_server) => {
+                error.with_metadata(proto::detail::UNREADABLE_SOURCE, errors[0].source_name())
+            }
+            _ => error,
+        }
+    }
+
     /// Returns whether this host's disk is full. Coordinators report their own full disks.
     pub(crate) fn is_local_disk_full(&self) -> bool {
         self.code() == Code::NoSpace && !matches!(self, Self::Api(_))

@@ -546,7 +546,7 @@ impl LocalAgent for LocalAgentService {
                     unconfirmed: is_unconfirmed,
                     ..v1::BackupProgress::default()
                 }),
-                Err(error) => Err(ApiError::new(error.code(), error.to_string()).into()),
+                Err(error) => Err(error.to_api_error().into()),
             };
             if let Err(error) = result
                 && error.code() == Code::StaleEpoch

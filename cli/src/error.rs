@@ -30,7 +30,7 @@ impl ErrorExt for Error {
         if self.is_cancelled() {
             return None;
         }
-        let (code, message, remedy) = (self.code(), self.message(), self.remedy());
+        let (code, message, remedy) = (self.code(), self.cli_message(), self.cli_remedy());
         // Many errors of a restore already state that it changed nothing.
         let writes = self.writes().filter(|it| !it.is_empty() || !message.contains("nothing was"));
         let writes = writes.map(|it| format!("  {}\n", it.summary())).unwrap_or_default();
@@ -146,7 +146,7 @@ mod tests {
             let json = error.render(Format::Json).unwrap();
             assert!(!json.trim_end().chars().any(char::is_control), "{json:?}");
             let read: serde_json::Value = serde_json::from_str(&json).unwrap();
-            assert_eq!(read["error"]["message"], error.message());
+            assert_eq!(read["error"]["message"], error.cli_message());
         }
     }
 

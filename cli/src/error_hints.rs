@@ -63,7 +63,7 @@ fn files(
 }
 
 fn mentions_path(error: &Error, path: &Path) -> bool {
-    error.message().contains(&escape::path(path))
+    error.cli_message().contains(&escape::path(path))
 }
 
 /// Returns a replacement error if `error` concerns a file that is clearly of the wrong kind.

@@ -52,7 +52,7 @@ impl OwnedDirectory {
 
     /// Adds a remedy to a permission error if a file in the directory belongs to another user.
     pub fn add_ownership_hint(&self, error: Error) -> Error {
-        if !error.message().contains("(os error 13)") {
+        if !error.cli_message().contains("(os error 13)") {
             return error;
         }
         let user = rustix::process::geteuid().as_raw();

@@ -26,7 +26,7 @@ pub fn handler(
         match check() {
             Err(error) => tracing::warn!(
                 event = "config_refused",
-                error = error.message(),
+                error = error.cli_message(),
                 "configuration is invalid; the server keeps running with its current settings, but would fail to restart"
             ),
             Ok(()) if read() == begun_with => {

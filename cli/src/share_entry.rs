@@ -107,7 +107,7 @@ fn prompt_for_shares(wanted: Option<usize>) -> Result<Vec<ProvidedShare>> {
                 if slips == MAX_INVALID_ENTRIES {
                     return Err(error);
                 }
-                slip = format!("{}; type it again\n", plain(error.message()));
+                slip = format!("{}; type it again\n", plain(error.cli_message()));
             }
         }
     }

@@ -180,8 +180,8 @@ impl Client {
     async fn log_for_revoking(&self) -> Result<AccessLog> {
         let log = self.initialized_log(Tolerance::LostEntries).await?;
         if let Some(error) = &log.rollback {
-            let remedy = error.remedy().unwrap_or_default();
-            self.observer().warn(&format!("{}; {remedy}", error.message()));
+            let remedy = error.cli_remedy().unwrap_or_default();
+            self.observer().warn(&format!("{}; {remedy}", error.cli_message()));
         }
         Ok(log)
     }

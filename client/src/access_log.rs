@@ -348,7 +348,7 @@ impl Client {
             self.observer().warn(&format!(
                 "the new key has not signed the grants: {}. New agents and users cannot verify \
                  them until you run `strongroom access init` with the new shares",
-                error.message()
+                error.cli_message()
             ));
         }
     }

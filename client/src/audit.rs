@@ -91,6 +91,7 @@ fn does_not_continue(before: &AuditPositionView) -> Error {
             before.number
         ),
     )
+    .with_flags()
     .with_remedy("keep that file, and investigate which of the two logs is authentic")
 }
 

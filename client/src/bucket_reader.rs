@@ -138,7 +138,10 @@ impl BucketReader {
                 "its object was just deleted, probably because running coordinators have pruned \
                  the backup",
             )),
-            read => read.map_err(|error| ApiError::new(Code::Unavailable, error.to_string())),
+            read => read.map_err(|error| {
+                ApiError::new(Code::Unavailable, error.to_string())
+                    .with_metadata(proto::detail::BUCKET_URL, self.url())
+            }),
         }
     }
 }

@@ -242,7 +242,7 @@ async fn verify_fingerprint(
                  match the agent's, from --fingerprint or its Secret",
                 plain(&cluster.name)
             ),
-        )
+        ).with_flags_in("--fingerprint")
         .with_remedy(
             "check that the kubeconfig, or the output of `strongroom agent keys`, is for this \
              cluster's current agent; if it is, someone is impersonating the agent, so do not approve or pin the key",

@@ -194,7 +194,9 @@ impl CoordinatorFiles<'_> {
 /// Returns the `host:port` to advertise, given the `--listen` and `--advertise` values. Fails if
 /// either is malformed or other hosts could not connect to the result, such as a wildcard address.
 pub fn advertised_address(listen: &str, advertise: Option<&str>) -> Result<String> {
-    let of = |flag: &str, error: AddressError| Error::usage(format!("{flag} {error}"));
+    let of = |flag: &str, error: AddressError| {
+        Error::usage(format!("{flag} {error}")).with_flags_in(flag)
+    };
     split_address(listen).map_err(|error| of("--listen", error))?;
     let address = advertise.unwrap_or(listen);
     let flag = if advertise.is_some() { "--advertise" } else { "--listen" };

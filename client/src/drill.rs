@@ -201,7 +201,7 @@ impl Client {
         let usage = [Code::WrongKey, Code::KeyMissing, Code::WrongCluster];
         match restored {
             Err(error) if is_backup_defect(error.code()) && !usage.contains(&error.code()) => {
-                self.observer().warn(error.message());
+                self.observer().warn(error.cli_message());
                 let error = error_text(error.code(), &[]);
                 Ok(RestoreDrillOutcome { error, ..RestoreDrillOutcome::default() })
             }

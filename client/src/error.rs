@@ -1,14 +1,15 @@
-//! The error type: a stable code, a message and a remedy. Errors from other crates are converted
-//! to text only here.
+//! The error type: a stable code, a message, a remedy and structured details. Errors from other
+//! crates are converted to text only here.
 
 use std::path::Path;
 use std::{fmt, io};
 
 use point::escape;
+use point::export::ExportError;
 use point::opened::PointError;
 use point::point_store::StoreError;
 use point::restore::{RestoreError, RestoreWrites};
-use proto::{ApiError, input_file};
+use proto::{ApiError, cli_flags, detail, input_file};
 use proto_types::Code;
 use source_neuvector::FileError;
 
@@ -17,12 +18,18 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 const SCRUB_REMEDY: &str = "run `strongroom node scrub` to find damaged copies and repair them from the other coordinators";
 
-/// An error with a stable code, a message and an optional remedy.
+/// An error with a stable code, a message, an optional remedy and structured details.
+///
+/// [`message`](Self::message), [`remedy`](Self::remedy) and `Display` are for programs, and leave
+/// out the flags of the `strongroom` command. [`cli_message`](Self::cli_message) and
+/// [`cli_remedy`](Self::cli_remedy) return the text that the command prints. To act on an error, use
+/// [`code`](Self::code) and [`detail`](Self::detail), because the text may change.
 #[derive(Debug, Clone)]
 pub struct Error {
-    code: Code,
-    message: String,
+    inner: ApiError,
     remedy: Option<String>,
+    /// Whether the remedy starts with [`SCRUB_REMEDY`].
+    suggests_scrub: bool,
     cancelled: bool,
     writes: Option<Box<RestoreWrites>>,
 }
@@ -30,7 +37,20 @@ pub struct Error {
 impl Error {
     /// Creates an error with the default remedy for `code`.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), remedy: None, cancelled: false, writes: None }
+        Self::from_api(ApiError::new(code, message))
+    }
+
+    /// Converts an API error. Unlike `From`, it does not assume that coordinators are running.
+    pub fn from_api(inner: ApiError) -> Self {
+        Self { inner, remedy: None, suggests_scrub: false, cancelled: false, writes: None }
+    }
+
+    /// Converts another crate's error, keeping the details of the API error that caused it.
+    fn from_chain(code: Code, error: &dyn std::error::Error, cause: Option<ApiError>) -> Self {
+        match cause {
+            Some(cause) => Self::from_api(cause.wrapped(code, format_chain(error))),
+            None => Self::new(code, format_chain(error)),
+        }
     }
 
     /// Creates an `INVALID_ARGUMENT` error.
@@ -54,14 +74,28 @@ impl Error {
     /// Replaces the code's default remedy.
     #[must_use]
     pub fn with_remedy(mut self, remedy: impl Into<String>) -> Self {
-        self.remedy = Some(remedy.into());
+        (self.remedy, self.suggests_scrub) = (Some(remedy.into()), false);
         self
+    }
+
+    pub(crate) fn with_detail(self, key: &'static str, value: &str) -> Self {
+        Self { inner: self.inner.with_metadata(key, value), ..self }
+    }
+
+    /// Declares the CLI flags in the message. See [`ApiError::with_flags`].
+    pub(crate) fn with_flags(self) -> Self {
+        Self { inner: self.inner.with_flags(), ..self }
+    }
+
+    /// Declares the CLI flags in `part` of the message. See [`ApiError::with_flags_in`].
+    pub(crate) fn with_flags_in(self, part: &str) -> Self {
+        Self { inner: self.inner.with_flags_in(part), ..self }
     }
 
     /// Appends to the current or default remedy.
     #[must_use]
     pub fn and_remedy(mut self, more: &str) -> Self {
-        let first = self.remedy.take().or_else(|| default_remedy(self.code).map(str::to_owned));
+        let first = self.remedy.take().or_else(|| default_remedy(self.code()).map(str::to_owned));
         self.remedy = Some(match first {
             Some(first) => format!("{first}; {more}"),
             None => more.to_owned(),
@@ -84,46 +118,43 @@ impl Error {
 
     /// Prefixes the message with the operation that failed.
     #[must_use]
-    pub fn during(mut self, what: &str) -> Self {
-        self.message = format!("{what}: {}", self.message);
-        self
+    pub fn during(self, what: &str) -> Self {
+        Self { inner: self.inner.during(what), ..self }
     }
 
     /// Adjusts an error about data on the coordinators. Only that data can be repaired by
     /// `node scrub`.
-    fn found_in_fleet(mut self) -> Self {
-        match self.code {
-            Code::Damaged | Code::DigestMismatch => self.with_remedy(SCRUB_REMEDY),
-            // Coordinators put the remedy in the message for API clients. Strip it, because the CLI
-            // prints it separately.
-            Code::ClusterNotFound | Code::PointNotFound => {
-                let lists = [" `strongroom cluster list`", " `strongroom backup list`"];
-                if let Some(at) = lists.iter().find_map(|list| self.message.find(list))
-                    && let Some(before) =
-                        self.message[..at].trim_end_matches(" run").strip_suffix([';', ':'])
-                {
-                    self.message.truncate(before.len());
-                }
-                self
+    fn found_in_fleet(self) -> Self {
+        match self.code() {
+            Code::Damaged | Code::DigestMismatch => {
+                Self { suggests_scrub: true, ..self.with_remedy(SCRUB_REMEDY) }
             }
+            // Coordinators put the remedy in the message, but the CLI prints it separately.
+            Code::ClusterNotFound | Code::PointNotFound => Self::new(self.code(), self.message()),
             _ => self,
         }
     }
 
+    fn instead_of_scrub(mut self, instead: &str) -> Self {
+        if let Some(remedy) = self.remedy.as_mut().filter(|_| self.suggests_scrub) {
+            remedy.replace_range(..SCRUB_REMEDY.len(), instead);
+        }
+        Self { suggests_scrub: false, ..self }
+    }
+
     /// Replaces the `node scrub` remedy when the damage is in a local file.
-    pub fn found_in_file(mut self) -> Self {
-        let instead = "use another copy of the file, or an older one";
-        self.remedy = self.remedy.map(|remedy| remedy.replace(SCRUB_REMEDY, instead));
-        self
+    pub fn found_in_file(self) -> Self {
+        self.instead_of_scrub("use another copy of the file, or an older one")
     }
 
     /// Adapts a remedy that assumes coordinators to a command that reads the bucket at `url`.
     pub fn found_in_bucket(self, url: &str) -> Self {
         let other = "select another backup from `strongroom backup list`";
-        let remedy = match (self.remedy.as_deref(), self.code) {
-            (Some(remedy), _) => remedy.replace(SCRUB_REMEDY, other),
+        let error = self.instead_of_scrub(other);
+        let remedy = match (error.remedy.as_deref(), error.code()) {
+            (Some(remedy), _) => remedy.to_owned(),
             (None, Code::BundleNotFound) => other.to_owned(),
-            (None, Code::Unavailable) if self.message.contains(url) => {
+            (None, Code::Unavailable) if error.detail(detail::BUCKET_URL).is_some() => {
                 format!("fix the access to the bucket and try again, or {other}")
             }
             (None, Code::Rollback) => format!(
@@ -133,14 +164,14 @@ impl Error {
             (None, Code::ClusterNotFound | Code::PointNotFound) => {
                 Code::PointNotFound.remedy().to_owned()
             }
-            (None, _) => return self,
+            (None, _) => return error,
         };
-        self.with_remedy(crate::shell::with_bucket(&remedy, url))
+        error.with_remedy(crate::shell::with_bucket(&remedy, url))
     }
 
-    /// Suggests the closest valid key if the message reports an unknown config key.
+    /// Suggests the closest valid key if serde reports an unknown config key.
     pub(crate) fn with_key_suggestion(self) -> Self {
-        let Some((_, details)) = self.message.split_once("unknown field ") else { return self };
+        let Some((_, details)) = self.message().split_once("unknown field ") else { return self };
         let mut quoted = details.split('`').skip(1).step_by(2);
         let meant = quoted.next().and_then(|key| point::closest_match(key, quoted));
         match meant.map(|meant| format!("did you mean `{meant}`?")) {
@@ -151,12 +182,22 @@ impl Error {
 
     /// Returns the stable error code.
     pub const fn code(&self) -> Code {
-        self.code
+        self.inner.code()
+    }
+
+    /// Returns a structured detail, if the error has it. [`detail`] lists the keys.
+    pub fn detail(&self, key: &str) -> Option<&str> {
+        self.inner.metadata(key)
     }
 
     /// Returns the message without the code and remedy.
     pub fn message(&self) -> &str {
-        &self.message
+        self.inner.cause()
+    }
+
+    /// Returns the message for users of the `strongroom` command, which may name its flags.
+    pub fn cli_message(&self) -> &str {
+        self.inner.message()
     }
 
     /// Returns whether the error was created by [`Error::cancelled`].
@@ -166,16 +207,22 @@ impl Error {
 
     /// Returns the suggested next step, unless the message already includes it.
     pub fn remedy(&self) -> Option<&str> {
-        self.remedy.as_deref().or_else(|| match self.code {
+        self.cli_remedy().and_then(cli_flags::steps_without_flags)
+    }
+
+    /// Returns the remedy for users of the `strongroom` command, including the steps with flags.
+    pub fn cli_remedy(&self) -> Option<&str> {
+        let section = self.detail(detail::CONFIG_SECTION);
+        self.remedy.as_deref().or_else(|| match self.code() {
             // An OS error is not a bug in strongroom.
-            Code::Internal if self.message.contains("(os error ") => Some(
+            Code::Internal if self.message().contains("(os error ") => Some(
                 "check free disk space, the open file limit and file permissions, then try again",
             ),
-            Code::Unavailable if self.message.contains("[bucket]") => Some(
+            Code::Unavailable if section == Some("bucket") => Some(
                 "check `url`, `endpoint`, `region` and `credentials` in the [bucket] section of every coordinator's \
                  config, and that the object store is reachable: docs/buckets.md",
             ),
-            Code::Unavailable if self.message.contains("[snapshots]") => Some(
+            Code::Unavailable if section == Some("snapshots") => Some(
                 "check `to`, `endpoint`, `region` and `credentials` in the [snapshots] section of the config, and \
                  that the object store is reachable: docs/buckets.md",
             ),
@@ -186,7 +233,7 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "error[{}]: {}", self.code, self.message)
+        write!(f, "error[{}]: {}", self.code(), self.message())
     }
 }
 
@@ -194,19 +241,27 @@ impl std::error::Error for Error {}
 
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Self {
-        Self::new(error.code(), error.message()).found_in_fleet()
+        Self::from_api(error).found_in_fleet()
     }
 }
 
 impl From<PointError> for Error {
     fn from(error: PointError) -> Self {
-        let converted = Self::new(error.code(), format_chain(&error));
+        let cause = if let PointError::Store(error) = &error { error.api_error() } else { None };
+        let converted = Self::from_chain(error.code(), &error, cause);
         match error {
             // These errors concern local files.
             PointError::Heads(_) => converted,
             PointError::Store(error) if matches!(*error, StoreError::Export(_)) => converted,
             _ => converted.found_in_fleet(),
         }
+    }
+}
+
+impl From<ExportError> for Error {
+    fn from(error: ExportError) -> Self {
+        let cause = if let ExportError::Store(error) = &error { error.api_error() } else { None };
+        Self::from_chain(error.code(), &error, cause)
     }
 }
 
@@ -230,7 +285,7 @@ macro_rules! from_errors {
 
 #[cfg(feature = "server")]
 from_errors!(agent::AgentError, agent::config::ConfigError);
-from_errors!(point::export::ExportError, point::pin_store::HeadsError, point::files::HomeError,);
+from_errors!(point::pin_store::HeadsError, point::files::HomeError,);
 
 #[cfg(feature = "server")]
 impl From<coordinator::config::ConfigError> for Error {
@@ -253,7 +308,9 @@ impl From<FileError> for Error {
     fn from(error: FileError) -> Self {
         let converted = Self::new(error.code(), error.to_string());
         match error {
-            FileError::Flawed { flaw, .. } => converted.with_remedy(flaw.remedy()),
+            FileError::Flawed { flaw, .. } => {
+                converted.with_flags_in(&flaw.to_string()).with_remedy(flaw.remedy())
+            }
             FileError::Unreadable { .. } | FileError::NoCredential { .. } => converted,
         }
     }
@@ -261,8 +318,8 @@ impl From<FileError> for Error {
 
 impl From<RestoreError> for Error {
     fn from(error: RestoreError) -> Self {
-        let converted = Self::new(error.code(), format_chain(&error)).found_in_fleet();
-        match (error.remedy(), converted.code) {
+        let converted = Self::from_chain(error.code(), &error, error.api_error()).found_in_fleet();
+        match (error.remedy(), converted.code()) {
             (Some(remedy), _) => converted.with_remedy(remedy),
             (None, Code::NoSpace) => {
                 converted.with_remedy("free up space at the target, then run the restore again")
@@ -305,4 +362,67 @@ const fn default_remedy(code: Code) -> Option<&'static str> {
             | Code::NoSpace
     );
     if has_remedy { Some(code.remedy()) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn over_grpc(error: ApiError) -> Error {
+        ApiError::from(tonic::Status::from(error)).into()
+    }
+
+    #[test]
+    fn remedies_for_programs_end_before_the_first_flag() {
+        for code in Code::ALL {
+            let error = Error::new(*code, "failed").with_remedy(code.remedy());
+            assert_eq!(error.cli_remedy(), Some(code.remedy()));
+            assert!(!error.remedy().unwrap_or_default().contains("--"), "{code}");
+        }
+        for (remedy, expected) in [
+            ("check the address. To restore anyway, pass --force", Some("check the address")),
+            ("wait, or run `strongroom cluster show a -o wide`", Some("wait")),
+            ("to restore a@1, run: strongroom restore --point a@1", None),
+            ("check `kubectl get pods -n a`", Some("check `kubectl get pods -n a`")),
+        ] {
+            assert_eq!(Error::usage("failed").with_remedy(remedy).remedy(), expected);
+        }
+    }
+
+    #[test]
+    fn a_message_names_its_option_and_omits_advice() {
+        let text = "--into-cluster is \"a --b\", not c: correct --into-cluster";
+        let code = Code::WrongCluster;
+        let source = RestoreError::Target { code, remedy: None, source: text.into() }.with_flags();
+        let (source, equal) = (Box::new(source), vec!["d".to_owned()]);
+        let error = Error::from(RestoreError::Unfinished { kept: Vec::new(), equal, source });
+        let error = error.during("restoring");
+        assert_eq!(error.cli_message(), format!("restoring: {text}; d was restored"));
+        assert_eq!(
+            error.to_string(),
+            "error[WRONG_CLUSTER]: restoring: `into_cluster` is \"a --b\", not c; d was restored"
+        );
+        assert_eq!(error.detail(detail::OPTIONS), Some("into_cluster"));
+    }
+
+    #[test]
+    fn a_file_named_like_a_flag_stays_in_messages() {
+        let error = Error::io("read", Path::new("--force"), &io::ErrorKind::NotFound.into());
+        assert!(error.message().starts_with("cannot read --force: "), "{error}");
+        let example = "--diff".to_owned();
+        let error = Error::from(RestoreError::Conflicts { count: 1, example, is_fixed: false });
+        assert!(error.message().ends_with("for example --diff; nothing was changed"), "{error}");
+        assert!(error.cli_message().contains("pass --on-conflict skip"));
+    }
+
+    #[test]
+    fn details_choose_the_remedy_and_words_do_not() {
+        let unavailable = || ApiError::new(Code::Unavailable, "check the [bucket] section");
+        assert_eq!(over_grpc(unavailable()).cli_remedy(), Some(Code::Unavailable.remedy()));
+        let detailed = unavailable().with_metadata(detail::CONFIG_SECTION, "snapshots");
+        let in_restore = RestoreError::Point(StoreError::Api(detailed.clone()).into());
+        for error in [over_grpc(detailed), in_restore.into()] {
+            assert!(error.remedy().unwrap().contains("in the [snapshots] section"), "{error}");
+        }
+    }
 }

@@ -332,8 +332,11 @@ mod tests {
                 (Ok(found), Ok(at)) => assert_eq!(*found, status.findings[at], "{key:?}"),
                 (Err(error), Err((code, parts))) => {
                     assert_eq!(error.code(), code, "{key:?}");
-                    let text =
-                        format!("{} {}", error.message(), error.remedy().unwrap_or_default());
+                    let text = format!(
+                        "{} {}",
+                        error.cli_message(),
+                        error.cli_remedy().unwrap_or_default()
+                    );
                     assert!(parts.iter().all(|part| text.contains(part)), "{key:?}: {text}");
                 }
                 (found, expected) => panic!("{key:?}: {found:?}, not {expected:?}"),

@@ -84,14 +84,15 @@ pub async fn initialize_fleet(
         ("--operator", options.operator.as_ref()),
     ] {
         let Some(name) = name else { continue };
-        proto_types::check_cluster_name(name)
-            .map_err(|error| Error::usage(format!("{what} {name:?}: {error}")))?;
+        proto_types::check_cluster_name(name).map_err(|error| {
+            Error::usage(format!("{what} {name:?}: {error}")).with_flags_in(what)
+        })?;
     }
     if options.partial && options.from_snapshot.is_none() {
-        return Err(Error::usage("--partial requires --from-snapshot FILE"));
+        return Err(Error::usage("--partial requires --from-snapshot FILE").with_flags());
     }
     if options.trial && options.from_snapshot.is_none() {
-        return Err(Error::usage("--trial requires --from-snapshot FILE"));
+        return Err(Error::usage("--trial requires --from-snapshot FILE").with_flags());
     }
     let policy = options.policy.as_deref().map(policies::file::read).transpose()?;
     let keeps =
@@ -124,13 +125,14 @@ pub async fn initialize_fleet(
                     "--recovery-key is missing: a new fleet needs only the public recovery key, \
                      not its shares",
                 )
+                .with_flags()
                 .with_remedy("pass recovery.pub with --recovery-key, and omit the shares")
             })?;
             let recovery = key_files::recovery_public(public)?;
             let operator = operator.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();
             (FleetSeed::generate(name, recovery, session.env())?, 1, operator)
         }
-        (None, None) => return Err(Error::usage("pass --name or --from-snapshot")),
+        (None, None) => return Err(Error::usage("pass --name or --from-snapshot").with_flags()),
     };
     let settings = match &options.settings {
         Some(file) => SharedFleetSettings::load(file)?,

@@ -162,7 +162,7 @@ async fn connect_first<T: RecoveryTarget>(
                     .with_remedy("install the same release as this command"));
             }
             Ok(status) => format!("it is at feature level {}", status.level),
-            Err(error) if error.code().is_retryable() => error.message().to_owned(),
+            Err(error) if error.code().is_retryable() => error.cli_message().to_owned(),
             Err(error) => return Err(error),
         };
         if Duration::from_millis(clock.elapsed_millis().saturating_sub(started)) >= START_TIMEOUT {

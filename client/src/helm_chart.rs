@@ -68,7 +68,10 @@ pub(crate) fn encode_blocker(reason: &ApiError) -> String {
 /// Returns `WRONG_FLEET` for an occupied bucket, and `UNAVAILABLE` for a reason that may pass.
 pub(crate) fn decode_blocker(value: &str) -> Error {
     let (code, message) = value.split_once(": ").unwrap_or(("", value));
-    let is_occupied = code == Code::WrongFleet.to_string();
-    let code = if is_occupied { Code::WrongFleet } else { Code::Unavailable };
-    Error::new(code, point::escape::plain(message))
+    let message = point::escape::plain(message);
+    match code == Code::WrongFleet.to_string() {
+        true => Error::new(Code::WrongFleet, message).with_flags(),
+        false => Error::new(Code::Unavailable, message)
+            .with_detail(proto::detail::CONFIG_SECTION, "bucket"),
+    }
 }

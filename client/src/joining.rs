@@ -102,7 +102,7 @@ async fn join_with_token(
     } else {
         // The advertised address comes from the token.
         split_address(&options.listen)
-            .map_err(|error| Error::usage(format!("--listen {error}")))?;
+            .map_err(|error| Error::usage(format!("--listen {error}")).with_flags_in("--listen"))?;
     }
     let absolute = |path| std::path::absolute(path).map_err(|error| Error::io("use", path, &error));
     let data_dir = options.data_dir.as_deref().map(absolute).transpose()?;

@@ -448,7 +448,7 @@ impl Client {
                             "cannot re-encrypt the keys of {}@{}: {}",
                             escape::plain(name),
                             key_bundle.sequence,
-                            error.message()
+                            error.cli_message()
                         ));
                     }
                 }

@@ -123,6 +123,8 @@ pub mod users;
 pub mod vault;
 pub mod verdict;
 
+pub use proto::detail;
+
 pub use self::client::Client;
 pub use self::config::Config;
 pub use self::error::{Error, Result};

@@ -144,6 +144,7 @@ impl LoginOptions {
                  at {}",
                 escape::plain(&addresses.join(", "))
             ))
+            .with_flags()
             .with_remedy("run the command without these flags")),
             (0, false) => Ok(None),
             (_, false) if recorded.is_some() => Ok(recorded),
@@ -386,9 +387,9 @@ mod tests {
         assert_eq!(options.select_cluster(&both[..1], None).unwrap(), None);
         assert_eq!(options.select_cluster(&both, None).unwrap(), None);
         let error = options.select_cluster(&both[1..], None).unwrap_err();
-        assert!(error.message().contains("only by port forwarding"), "{error}");
+        assert!(error.cli_message().contains("only by port forwarding"), "{error}");
         options.context = Some("hub".to_owned());
         let error = options.select_cluster(&both[..1], None).unwrap_err();
-        assert!(error.message().contains("do not apply"), "{error}");
+        assert!(error.cli_message().contains("do not apply"), "{error}");
     }
 }

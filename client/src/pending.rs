@@ -153,6 +153,7 @@ impl Client {
                     "cannot shorten the delay for pending changes and set its permanent minimum \
                      (--floor) in one command",
                 )
+                .with_flags()
                 .with_remedy(
                     "set --floor with the current delay first, then request the shorter delay",
                 ));

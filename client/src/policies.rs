@@ -151,7 +151,7 @@ async fn check_selectors_if_reachable(file: &PolicyFile, session: &Session) {
     let checking = async { session.connect()?.check_selectors(file).await };
     let cause = match tokio::time::timeout(OPTIONAL_TIMEOUT, checking).await {
         Ok(Ok(())) => return,
-        Ok(Err(error)) => error.message().to_owned(),
+        Ok(Err(error)) => error.cli_message().to_owned(),
         Err(_) => "the coordinators did not respond".to_owned(),
     };
     session.observer().warn(&format!(
@@ -259,7 +259,7 @@ impl Client {
                 Ok(clusters) => rollout = PolicyRolloutView::of(&clusters),
                 Err(error) => self.observer().warn(&format!(
                     "cannot read the state of the agents: {}. Run `strongroom policy show`",
-                    error.message()
+                    error.cli_message()
                 )),
             }
         }

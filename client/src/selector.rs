@@ -25,7 +25,7 @@ impl Selector {
             return Ok(Self::default());
         }
         let selector: LabelSelector = values.join(",").parse().map_err(|error| {
-            Error::usage(format!("{flag}: {error}")).with_remedy(
+            Error::usage(format!("{flag}: {error}")).with_flags_in(flag).with_remedy(
                 "use KEY=VALUE, KEY!=VALUE, 'KEY in (A,B)', 'KEY notin (A,B)', KEY or '!KEY', separated by commas",
             )
         })?;
@@ -37,6 +37,7 @@ impl Selector {
                 return Err(Error::usage(format!(
                     "{flag}: label {key} cannot be both {one:?} and {other:?}"
                 ))
+                .with_flags_in(flag)
                 .with_remedy(format!("to match either value, use '{key} in ({one},{other})'")));
             }
         }

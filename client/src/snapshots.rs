@@ -338,7 +338,7 @@ impl Client {
             self.observer().warn(&format!(
                 "the snapshot was interrupted ({}: {}); retrying with the new leader",
                 error.code(),
-                error.message()
+                error.cli_message()
             ));
             self.fail_over();
             tokio::time::sleep(RETRY_DELAY).await;

@@ -123,7 +123,7 @@ impl Client {
             Ok(false) => None,
             Ok(true) => Some(format!("{name} still has a grant or is a signer")),
             Err(error) => {
-                Some(format!("cannot check whether {name} has a grant ({})", error.message()))
+                Some(format!("cannot check whether {name} has a grant ({})", error.cli_message()))
             }
         };
         if let Some(problem) = problem {

@@ -76,7 +76,7 @@ pub(crate) async fn find_own_data(
                 occupant.url,
                 recovery_advice(locations, &occupant, installation)
             );
-            Err(ApiError::new(Code::WrongFleet, message))
+            Err(ApiError::new(Code::WrongFleet, message).with_flags())
         }
         own_data => Ok(own_data),
     }
@@ -94,7 +94,7 @@ pub(crate) fn cannot_initialize(cause: &ApiError, installation: Installation<'_>
     };
     let message =
         format!("cannot initialize a new fleet until its bucket is usable: {cause}{next}");
-    ApiError::new(Code::Unavailable, message)
+    cause.wrapped(Code::Unavailable, message)
 }
 
 /// Returns the data in the locations. That of the fleet `own` takes precedence. This call blocks.

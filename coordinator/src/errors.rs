@@ -1,8 +1,21 @@
-//! Formats an error with its chain of causes, and builds the error for an upload that is no longer
-//! active.
+//! Formats an error with its chain of causes, and builds the errors for a refusal and for an
+//! upload that is no longer active.
 
+use coordinator_core::Refusal;
 use proto::ApiError;
 use proto_types::{Code, LeaseId};
+
+/// Converts the state machine's refusal to the error that the client receives.
+pub(crate) fn refusal_error(refusal: &Refusal) -> ApiError {
+    let error = ApiError::new(refusal.code(), refusal.to_string());
+    match refusal {
+        Refusal::PointUnknown { cluster, sequence } => {
+            let cause = format!("cluster {cluster} has no backup {sequence}");
+            error.with_metadata(proto::detail::CAUSE, cause)
+        }
+        _ => error.with_flags(),
+    }
+}
 
 /// Formats an error and its chain of causes on one line.
 pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {

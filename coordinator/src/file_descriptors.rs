@@ -26,7 +26,7 @@ pub fn fit(limits: Limits, open_max: u64) -> Result<Limits, ApiError> {
                  least {OPEN_FILES_MIN}; raise the hard limit (LimitNOFILE= in the systemd unit, --ulimit \
                  nofile= for a container, `ulimit -Hn` in a shell)"
             ),
-        ));
+        ).with_flags());
     }
     let for_uploads = (limits.uploads_max as u64).saturating_mul(DESCRIPTORS_PER_UPLOAD);
     let own = RESERVED_DESCRIPTORS.max(for_uploads).min(open_max / 2);

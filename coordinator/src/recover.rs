@@ -92,6 +92,7 @@ fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
             error_chain(error)
         ),
     )
+    .with_flags_in(", or export the backups in this one with `strongroom backup export --offline`")
 }
 
 /// The contents of an intact data directory and the plan derived from them.

@@ -66,6 +66,7 @@ use crate::audit_store::AuditStore;
 use crate::auth::{Caller, ClientCertificateCache};
 use crate::authority::Authority;
 use crate::bundle_manager::BundleManager;
+use crate::errors::refusal_error;
 use crate::external_addresses::{ClientAddress, ExternalAddresses};
 use crate::feature_levels::FeatureLevelRange;
 use crate::generation;
@@ -272,7 +273,7 @@ impl ServiceContext {
             Outcome::Refused(refusal) => {
                 // `apply` has already recorded the refusal in the audit log.
                 AuditContext::mark_recorded();
-                Err(ApiError::new(refusal.code(), refusal.to_string()))
+                Err(refusal_error(&refusal))
             }
             outcome if is_routine => Ok(outcome),
             outcome => {

@@ -180,12 +180,24 @@ pub struct SourceError {
     code: Code,
     words: String,
     cause: Option<SourceIssue>,
+    is_from_server: bool,
 }
 
 impl SourceError {
     /// Creates an error. The message should name the source.
     pub fn new(source: &str, code: Code, words: String) -> Self {
-        Self { source_name: source.to_owned(), code, words, cause: None }
+        Self { source_name: source.to_owned(), code, words, cause: None, is_from_server: false }
+    }
+
+    /// Creates the error for a failed request to the source's server.
+    pub fn from_server(source: &str, code: Code, failure: &dyn std::fmt::Display) -> Self {
+        let words = format!("cannot read the source {source}: {failure}");
+        Self { is_from_server: true, ..Self::new(source, code, words) }
+    }
+
+    /// Returns whether the error was created by [`Self::from_server`].
+    pub const fn is_from_server(&self) -> bool {
+        self.is_from_server
     }
 
     /// Adds an issue to report in addition to the source being unreachable.

@@ -58,6 +58,16 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Returns the error or cause that has structured details.
+    pub fn api_error(&self) -> Option<ApiError> {
+        match self {
+            Self::Api(error) => Some(error.clone()),
+            Self::Pruned { .. } => Some(ApiError::new(self.code(), self.to_string()).with_flags()),
+            Self::Export(ExportError::Store(error)) => error.api_error(),
+            _ => None,
+        }
+    }
+
     /// Returns the stable error code.
     pub fn code(&self) -> Code {
         match self {

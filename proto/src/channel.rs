@@ -171,5 +171,6 @@ pub async fn local_channel(net: Arc<dyn Net>, path: &std::path::Path) -> Result<
                     cause.unwrap_or_else(|| error.to_string())
                 ),
             )
+            .with_flags_in(", or pass its socket with --socket")
         })
 }

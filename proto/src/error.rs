@@ -1,38 +1,94 @@
 //! The API error type shared by clients and servers. Its stable code and actionable message are
 //! sent over gRPC as `ErrorInfo`, with a retry hint.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto_types::Code;
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::certificate_time;
+use crate::{certificate_time, cli_flags};
 
 /// The `ErrorInfo.domain` of all strongroom errors.
 pub const ERROR_DOMAIN: &str = "strongroom";
+
+/// The keys of an error's details. Older servers send none of them.
+pub mod detail {
+    /// The message without flags and without advice for the command line.
+    pub const CAUSE: &str = "cause";
+    /// The options that the error is about, separated by commas: `partial,from_snapshot`.
+    pub const OPTIONS: &str = "options";
+    /// The section of the coordinators' config whose storage failed: `bucket` or `snapshots`.
+    pub const CONFIG_SECTION: &str = "config_section";
+    /// The URL of a bucket that this process could not read.
+    pub const BUCKET_URL: &str = "bucket_url";
+    /// The name of a source whose server the agent could not read.
+    pub const UNREADABLE_SOURCE: &str = "unreadable_source";
+    /// The ID of a backup that has the items that a restore did not find.
+    pub const SUGGESTED_BACKUP: &str = "suggested_backup";
+}
 
 /// The error of a failed API call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
     code: Code,
     message: String,
-    /// A machine-readable key and value, sent as `ErrorInfo` metadata.
-    fact: Option<Box<(&'static str, String)>>,
+    /// Sent as `ErrorInfo` metadata. The pointer keeps results small.
+    metadata: Option<Arc<BTreeMap<String, String>>>,
 }
 
 impl ApiError {
     /// Creates an error with a code and a human-readable message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), fact: None }
+        Self { code, message: message.into(), metadata: None }
     }
 
     /// Adds a machine-readable value, so that clients do not have to parse the message.
     #[must_use]
-    pub fn with_metadata(self, key: &'static str, value: impl ToString) -> Self {
-        Self { fact: Some(Box::new((key, value.to_string()))), ..self }
+    pub fn with_metadata(mut self, key: &'static str, value: impl ToString) -> Self {
+        let metadata = Arc::make_mut(self.metadata.get_or_insert_default());
+        metadata.insert(key.to_owned(), value.to_string());
+        self
+    }
+    /// Declares that the message names CLI flags, and derives [`Self::cause`] from it. Use
+    /// [`Self::with_flags_in`] if the message contains unquoted user text, such as a path.
+    #[must_use]
+    pub fn with_flags(self) -> Self {
+        let message = self.message.clone();
+        self.with_flags_in(&message)
+    }
+    /// Like [`Self::with_flags`], for the flags in one part of the message. The rest is unchanged.
+    #[must_use]
+    pub fn with_flags_in(mut self, part: &str) -> Self {
+        let (rewritten, mut options) = cli_flags::rewrite(part);
+        if !options.is_empty() {
+            options.extend(self.metadata(detail::OPTIONS).map(str::to_owned));
+            self = self.with_metadata(detail::OPTIONS, options.join(","));
+        }
+        let cause = self.cause().replacen(part, &rewritten, 1);
+        if cause == self.cause() { self } else { self.with_metadata(detail::CAUSE, cause) }
+    }
+    /// Returns an error with the same details, whose `message` quotes this error's message.
+    #[must_use]
+    pub fn wrapped(&self, code: Code, message: impl Into<String>) -> Self {
+        let message: String = message.into();
+        let cause = self.metadata(detail::CAUSE).map(|it| message.replacen(&self.message, it, 1));
+        let wrapped = Self { code, message, metadata: self.metadata.clone() };
+        match cause {
+            Some(cause) => wrapped.with_metadata(detail::CAUSE, cause),
+            None => wrapped,
+        }
+    }
+    /// Returns a machine-readable value. [`detail`] lists the keys.
+    pub fn metadata(&self, key: &str) -> Option<&str> {
+        self.metadata.as_ref()?.get(key).map(String::as_str)
+    }
+    /// Returns the message for programs, which names no CLI flags.
+    pub fn cause(&self) -> &str {
+        self.metadata(detail::CAUSE).unwrap_or(&self.message)
     }
     /// Returns the stable error code.
     pub const fn code(&self) -> Code {
@@ -49,7 +105,7 @@ impl ApiError {
     /// Prefixes the message with the operation that failed.
     #[must_use]
     pub fn during(self, what: &str) -> Self {
-        Self { message: format!("{what}: {}", self.message), ..self }
+        self.wrapped(self.code, format!("{what}: {}", self.message))
     }
 }
 
@@ -104,8 +160,8 @@ const fn grpc_code(code: Code) -> tonic::Code {
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
         let mut details = ErrorDetails::new();
-        let facts = error.fact.iter().map(|fact| (fact.0.to_owned(), fact.1.clone()));
-        details.set_error_info(error.code.as_str(), ERROR_DOMAIN, HashMap::from_iter(facts));
+        let metadata = error.metadata.as_deref().cloned().unwrap_or_default();
+        details.set_error_info(error.code.as_str(), ERROR_DOMAIN, HashMap::from_iter(metadata));
         if error.is_retryable() {
             details.set_retry_info(Some(Duration::from_millis(200)));
         }
@@ -118,9 +174,10 @@ impl From<Status> for ApiError {
         let ours = status
             .get_details_error_info()
             .filter(|info| info.domain == ERROR_DOMAIN)
-            .and_then(|info| info.reason.parse::<Code>().ok());
-        if let Some(code) = ours {
-            return Self::new(code, status.message());
+            .and_then(|info| Some((info.reason.parse::<Code>().ok()?, info.metadata)));
+        if let Some((code, metadata)) = ours {
+            let metadata = (!metadata.is_empty()).then(|| Arc::new(BTreeMap::from_iter(metadata)));
+            return Self { code, message: status.message().to_owned(), metadata };
         }
         if let Some(error) = tls_error(&status) {
             return error;
@@ -221,9 +278,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_keep_code_and_message_over_grpc() {
+    fn errors_keep_code_message_and_details_over_grpc() {
         for code in Code::ALL {
-            let error = ApiError::new(*code, "cluster \"x\" is not known: register it");
+            let error = ApiError::new(*code, "cluster \"x\" is not known: pass --again");
+            assert_eq!(ApiError::from(Status::from(error.clone())), error);
+            let error = error.with_flags();
+            assert_eq!(error.cause(), "cluster \"x\" is not known");
             let status = Status::from(error.clone());
             assert_eq!(ApiError::from(status.clone()), error);
             assert_eq!(status.get_details_retry_info().is_some(), code.is_retryable());

@@ -548,7 +548,8 @@ impl FleetClient {
 /// Combines two errors. The unreachable coordinator's error sets the code, because the call is
 /// waiting for it, and the other error is appended.
 fn combine_errors(unreachable_error: &ApiError, stranger: &ApiError) -> ApiError {
-    ApiError::new(unreachable_error.code(), format!("{unreachable_error}; in addition, {stranger}"))
+    let message = format!("{unreachable_error}; in addition, {stranger}");
+    unreachable_error.wrapped(unreachable_error.code(), message)
 }
 
 /// Converts a coordinator's status to an error. A local disk error becomes `Unavailable`, because
@@ -556,7 +557,7 @@ fn combine_errors(unreachable_error: &ApiError, stranger: &ApiError) -> ApiError
 pub fn convert_status(status: Status) -> ApiError {
     let error = ApiError::from(status);
     match error.code() {
-        Code::LocalIo => ApiError::new(Code::Unavailable, error.message()),
+        Code::LocalIo => error.wrapped(Code::Unavailable, error.message()),
         _ => error,
     }
 }

@@ -10,6 +10,7 @@ pub mod backup_use;
 pub mod ca_rotation;
 pub mod certificate_time;
 pub mod channel;
+pub mod cli_flags;
 pub mod drill;
 pub mod env;
 pub mod error;
@@ -34,7 +35,7 @@ mod tls_server_name;
 mod trust;
 mod verdict;
 
-pub use error::ApiError;
+pub use error::{ApiError, detail};
 
 /// Generated messages, clients and servers of `strongroom.v1`.
 pub mod v1 {

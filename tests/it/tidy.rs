@@ -2,6 +2,7 @@
 //! (invariant L1), and certain libraries are restricted to certain packages.
 
 mod cycles;
+mod error_flags;
 mod pages;
 mod schema;
 

@@ -147,7 +147,7 @@ impl RestoreJobs {
         self.running.wait().await;
         for job in running {
             let error = job.run.get().and_then(|run| run.summary.get()?.error.as_ref());
-            let cause = error.map(|error| format!(": {}", error.message())).unwrap_or_default();
+            let cause = error.map(|error| format!(": {}", error.cli_message())).unwrap_or_default();
             terminal.note(&format!("the restore of {} {}{cause}", job.backup.point, job.status()));
         }
     }

@@ -108,7 +108,7 @@ pub(crate) fn diff_class(line: &str) -> &'static str {
 pub(crate) fn remedy(error: &Error) -> Option<String> {
     let is_generic =
         |remedy: &&str| error.code() == Code::InvalidArgument && remedy.contains("--help");
-    error.remedy().filter(|remedy| !is_generic(remedy)).map(capitalized)
+    error.cli_remedy().filter(|remedy| !is_generic(remedy)).map(capitalized)
 }
 
 #[cfg(test)]

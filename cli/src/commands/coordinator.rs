@@ -138,5 +138,5 @@ async fn serve(
 /// Converts the error with which a coordinator exits. `node scrub` cannot repair a stopped
 /// coordinator, and the message already has the next step.
 fn exit_error(error: &proto::ApiError) -> Error {
-    Error::new(error.code(), error.message())
+    Error::from_api(error.clone())
 }

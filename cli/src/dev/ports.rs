@@ -73,7 +73,7 @@ mod tests {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, ports[0])).unwrap();
         let error = require_free(&ports).unwrap_err();
         assert_eq!(error.code(), Code::AddressInUse);
-        assert!(error.message().contains(&ports[0].to_string()));
+        assert!(error.cli_message().contains(&ports[0].to_string()));
         drop(taken);
     }
 }

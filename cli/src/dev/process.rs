@@ -144,8 +144,8 @@ mod tests {
         .unwrap();
         server.child.wait().await.unwrap();
         let error = server.require_alive().unwrap_err();
-        assert!(error.message().contains("the last words"), "{error}");
-        assert!(error.message().contains("coordinator-1"), "{error}");
+        assert!(error.cli_message().contains("the last words"), "{error}");
+        assert!(error.cli_message().contains("coordinator-1"), "{error}");
     }
 
     #[tokio::test]

@@ -284,7 +284,7 @@ mod tests {
         std::fs::write(directory.path().join("thesis.txt"), "precious").unwrap();
         let error = DemoStateDir::open(directory.path(), &context(), false).err().unwrap();
         assert_eq!(error.code(), Code::AlreadyExists);
-        assert!(error.message().contains("thesis.txt"));
+        assert!(error.cli_message().contains("thesis.txt"));
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 }

@@ -282,7 +282,11 @@ impl Client {
                     }
                     Ok(()) => "a signer must run this command to sign the new clusters".to_owned(),
                     Err(error) => {
-                        format!("{}; {}", error.message(), error.remedy().unwrap_or_default())
+                        format!(
+                            "{}; {}",
+                            error.cli_message(),
+                            error.cli_remedy().unwrap_or_default()
+                        )
                     }
                 };
                 warnings.insert(warning);

@@ -97,7 +97,7 @@ impl Client {
                         self.observer().warn(&format!(
                             "cannot share the keys of {name}@{sequence} and of the earlier backups \
                              that use them: {}",
-                            error.message()
+                            error.cli_message()
                         ));
                         failed = Some(error);
                     }

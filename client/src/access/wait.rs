@@ -130,7 +130,7 @@ impl<'a> AccessWait<'a> {
                 client.observer().warn(&format!(
                     "cannot share the keys of {}: {}",
                     plain(&leaf.name),
-                    error.message()
+                    error.cli_message()
                 ));
                 false
             });

@@ -198,7 +198,7 @@ mod tests {
             (json!({"state_dir": "/x"}), "state_dir: cannot be set"),
         ] {
             let error = pod(&settings).unwrap_err();
-            let problem = error.message().strip_prefix("invalid agent settings: ").unwrap();
+            let problem = error.cli_message().strip_prefix("invalid agent settings: ").unwrap();
             assert!(problem.starts_with(expected), "{problem}");
         }
     }

@@ -142,8 +142,8 @@ impl<'a> Enroller<'a> {
 
     fn warn(&mut self, event: &str, error: &Error) {
         let code = error.code();
-        if self.is_due(&format!("{event} {code} {:?}", error.remedy())) {
-            tracing::warn!(event, %code, remedy = error.remedy(), "{}", error.message());
+        if self.is_due(&format!("{event} {code} {:?}", error.cli_remedy())) {
+            tracing::warn!(event, %code, remedy = error.cli_remedy(), "{}", error.cli_message());
         }
     }
 
@@ -169,8 +169,8 @@ impl<'a> Enroller<'a> {
             return Ok(None);
         }
         let token = EnrollToken::from_text(&text).map_err(|error| {
-            let remedy = error.remedy().unwrap_or_default();
-            invalid_value(format!("token: {}: {remedy}", error.message()))
+            let remedy = error.cli_remedy().unwrap_or_default();
+            invalid_value(format!("token: {}: {remedy}", error.cli_message()))
         })?;
         match self.record.action(&token, !self.pod.cluster.is_empty()) {
             TokenAction::Redeem => Ok(Some(token)),

@@ -26,8 +26,9 @@ pub async fn signing_key_fingerprint(
     agent: &str,
 ) -> Result<KeyFingerprint> {
     let location = agent.split_once('/').filter(|it| is_dns_label(it.0) && is_dns_label(it.1));
-    let (namespace, name) = location
-        .ok_or_else(|| Error::usage(format!("--agent: expected NAMESPACE/NAME, not {agent:?}")))?;
+    let (namespace, name) = location.ok_or_else(|| {
+        Error::usage(format!("--agent: expected NAMESPACE/NAME, not {agent:?}")).with_flags()
+    })?;
     let api = KubeApi::connect(connection).await?;
     let location = SecretLocation {
         connection: connection.clone(),

@@ -112,7 +112,7 @@ impl ItemFilter {
         let options: Vec<_> =
             self.namespace.iter().map(|of| format!("-n {of}")).chain(source).collect();
         let words = format!("nothing in {place} matches {}", options.join(" "));
-        let error = Error::new(Code::NothingMatches, words);
+        let error = Error::new(Code::NothingMatches, words).with_flags_in(&options.join(" "));
         (!options.is_empty()).then(|| error.with_remedy(LIST_ITEMS))
     }
 }

@@ -329,7 +329,7 @@ async fn search_files(
                 all.push((file.clone(), opened));
             }
             Err(error) => {
-                let reason = error.message().to_owned();
+                let reason = error.cli_message().to_owned();
                 unread.push(UnreadView { point: escape::path(file), reason });
                 refused = refused.or(Some(error));
             }

@@ -90,7 +90,7 @@ fn agent_error(status: tonic::Status) -> Error {
     let error = Error::from(ApiError::from(status));
     let is_of_server =
         matches!(error.code(), Code::Unavailable | Code::PermissionDenied | Code::InvalidConfig);
-    match is_of_server && error.message().starts_with("cannot read the source") {
+    match is_of_server && error.detail(proto::detail::UNREADABLE_SOURCE).is_some() {
         true => error
             .with_remedy("fix the problem at the source; `strongroom finding list` suggests how"),
         false => error,

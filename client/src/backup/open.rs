@@ -51,6 +51,7 @@ impl PointKey {
             "the key is missing: to decrypt the backup, pass the cluster key with --kek, or the \
              recovery key with --share, --shares or --recovery-key",
         )
+        .with_flags()
         .with_remedy(
             "to use a personal key instead, run `strongroom access fingerprint`, and have an admin \
              run `strongroom access grant USER --cluster NAME`",

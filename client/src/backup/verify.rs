@@ -183,7 +183,7 @@ async fn add_lost_items(
             && let Ok(opened) = found.open_without_pinning(key, session).await
             && let Err(lost) = require_intact(&opened)
         {
-            return refused.during(lost.message());
+            return refused.during(lost.cli_message());
         }
     }
     refused
@@ -218,7 +218,7 @@ async fn verify_cluster(
     let error = checked.as_ref().err();
     let error = error.map(|error| ErrorView {
         code: error.code().as_str(),
-        message: error.message().to_owned(),
+        message: error.cli_message().to_owned(),
     });
     ClusterVerification { cluster: name.clone(), point, result, report: checked.ok(), error }
 }

@@ -130,7 +130,7 @@ pub async fn prepare(pod: &Pod, directory: &Path, env: &Env) -> Result<PathBuf> 
             Err(error) if matches!(error.code(), Code::LocalIo | Code::AlreadyExists) => {
                 return Err(error);
             }
-            Err(error) => log.wait(true, format!("{}; retrying", error.message())).await,
+            Err(error) => log.wait(true, format!("{}; retrying", error.cli_message())).await,
         }
     }
     let external = external_address(pod, &objects, &path, &mut log).await?;
@@ -210,7 +210,7 @@ async fn take_step(
             ),
         )),
         Step::AwaitToken => Some(match seen.bootstrap.get(BLOCKED) {
-            Some(value) => (true, decode_blocker(value).message().to_owned()),
+            Some(value) => (true, decode_blocker(value).cli_message().to_owned()),
             None => (false, "waiting for a join token from the leader".to_owned()),
         }),
         Step::AwaitRemoval => Some((
@@ -367,7 +367,7 @@ async fn external_address(
                 "waiting for the load balancer of Service {name} to get an address. If the cluster \
                  has no load balancers, change the Helm value `external.type`"
             ),
-            Err(error) => format!("{}; retrying", error.message()),
+            Err(error) => format!("{}; retrying", error.cli_message()),
         };
         log.wait(false, reason).await;
     }

@@ -53,9 +53,10 @@ impl PodConfig {
         }
         settings::validate(&self.settings)?;
         key_files::recovery_public(&self.recovery_key())
-            .map_err(|error| format!("recoveryKey: {}", error.message()))?;
+            .map_err(|error| format!("recoveryKey: {}", error.cli_message()))?;
         if let Some(path) = self.policy() {
-            policies::file::read(&path).map_err(|error| format!("policy: {}", error.message()))?;
+            policies::file::read(&path)
+                .map_err(|error| format!("policy: {}", error.cli_message()))?;
         }
         Ok(())
     }

@@ -72,7 +72,7 @@ struct ProblemLog(Option<String>);
 
 impl ProblemLog {
     fn report<T>(&mut self, result: Result<T>) -> Option<T> {
-        let problem = result.as_ref().err().map(|error| error.message().to_owned());
+        let problem = result.as_ref().err().map(|error| error.cli_message().to_owned());
         if let Some(problem) = problem.as_ref().filter(|_| problem != self.0) {
             tracing::warn!(event = "supervision_failed", "{problem}");
         }

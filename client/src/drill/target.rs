@@ -49,7 +49,7 @@ impl Client {
                 Ok(false) => {}
                 Err(error) => self.observer().warn(&format!(
                     "cannot compare the target with the cluster in the newest backup: {}",
-                    error.message()
+                    error.cli_message()
                 )),
             }
         }
@@ -154,7 +154,7 @@ fn require_confirmation(
         ),
         _ => return Ok(()),
     };
-    Err(Error::new(Code::WrongCluster, message).with_remedy(remedy))
+    Err(Error::new(Code::WrongCluster, message).with_flags().with_remedy(remedy))
 }
 
 #[cfg(test)]

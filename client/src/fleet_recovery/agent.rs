@@ -62,7 +62,7 @@ impl AgentRecovery {
                     "cannot prepare the agent of {}: {}. To try again, run `strongroom cluster \
                      enroll {} --again --shares --into-cluster {}`",
                     plain(&cluster),
-                    error.message(),
+                    error.cli_message(),
                     quoted(&cluster),
                     quoted(&into)
                 ));

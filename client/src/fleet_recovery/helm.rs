@@ -112,7 +112,7 @@ impl HelmTarget {
         let (pod, namespace) = (self.config.pod_name(0), &self.config.namespace);
         let blocker = seen.bootstrap.get(BLOCKED).map(|value| decode_blocker(value));
         let cause = blocker.filter(|it| it.code() == Code::Unavailable);
-        let cause = cause.map(|it| format!(": {}", it.message())).unwrap_or_default();
+        let cause = cause.map(|it| format!(": {}", it.cli_message())).unwrap_or_default();
         let message = format!("pod {pod} did not start a coordinator within five minutes{cause}");
         Err(Error::new(Code::Unavailable, message).with_remedy(format!(
             "check `kubectl get pods -n {namespace}` and `kubectl logs -n {namespace} {pod}`, then \

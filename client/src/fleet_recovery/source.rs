@@ -198,7 +198,7 @@ impl RecoverySource {
                         true => "omit --snapshot".to_owned(),
                         false => format!("pass --record {name} instead"),
                     };
-                    return Err(Error::usage(message).with_remedy(remedy));
+                    return Err(Error::usage(message).with_flags().with_remedy(remedy));
                 }
                 Err(error) if error.code() == Code::UnsupportedVersion => return Err(error),
                 Err(_) => {}
@@ -209,6 +209,7 @@ impl RecoverySource {
                 "--snapshot requires --old-fleet-is-off: coordinators of release 0.2.0 or earlier \
                  would continue to delete from the bucket",
             )
+            .with_flags()
             .with_remedy(
                 "make sure that no old coordinator can start again, then pass that flag",
             ));
@@ -221,7 +222,7 @@ impl RecoverySource {
         if let Err(error) = access_catalog::require_verified_entries(session, &self.found.state) {
             observer.warn(&format!(
                 "{}; after the recovery, run `strongroom access init --reset` and grant access again",
-                error.message()
+                error.cli_message()
             ));
         }
         Ok(())

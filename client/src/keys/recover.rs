@@ -84,6 +84,7 @@ pub async fn recover_keys(
             Code::ClusterNotFound,
             format!("none of the --from files is a backup of cluster {name}"),
         )
+        .with_flags_in("--from")
         .with_remedy("pass an export of that cluster, or omit --cluster"));
     }
     write(&recovered, out)?;

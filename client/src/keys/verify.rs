@@ -46,12 +46,9 @@ pub async fn verify_key(
     let view = if is_bundle(file)? {
         open_bundle(file, wraps, &recovery)?
     } else if let Some(wraps) = wraps {
-        return Err(Error::usage(format!(
-            "{} is not a key bundle (the file that holds a backup's keys), and only those need \
-             --wraps: omit --wraps {}",
-            point::escape::path(file),
-            point::escape::path(wraps)
-        )));
+        let (file, wraps) = (point::escape::path(file), point::escape::path(wraps));
+        let flags = format!("need --wraps: omit --wraps {wraps}");
+        return Err(Error::usage(format!("{file} is not a key bundle (the file that holds a backup's keys), and only those {flags}")).with_flags_in(&flags));
     } else {
         open_export(file, recovery, session).await?
     };

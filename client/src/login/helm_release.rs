@@ -74,6 +74,7 @@ impl HelmRelease {
         for (flag, value) in [("--namespace", namespace), ("--name", name)] {
             if !is_dns_label(value) {
                 return Err(Error::usage(format!("{flag}: {value:?} is not a valid name"))
+                    .with_flags_in(flag)
                     .with_remedy("use up to 63 lowercase letters, digits and hyphens"));
             }
         }

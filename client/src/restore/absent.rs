@@ -33,7 +33,7 @@ pub(super) async fn explain(
         backups.iter().any(|it| it.sequence == sequence && it.unreadable_bundles > 0);
     let (cause, finding) = if is_unreadable {
         // The coordinator's error has the bucket's reason.
-        (error.message().to_owned(), "bundles-unreadable")
+        (error.cli_message().to_owned(), "bundles-unreadable")
     } else {
         let verb = if missing == 1 { "is" } else { "are" };
         let cause = format!("{} that it needs {verb} missing or damaged", count(missing, "bundle"));

@@ -153,7 +153,7 @@ impl<'a> RestoreAudit<'a> {
                 .to_owned(),
             _ => format!(
                 "the {what} of this restore may be missing from the audit log: {}",
-                error.message()
+                error.cli_message()
             ),
         };
         self.session.observer().warn(&warning);

@@ -33,7 +33,7 @@ pub(super) async fn attach_current_keys(
             observer.warn(&format!(
                 "the agent's cluster key is not restored, because the newest backup's keys are \
                  unavailable: {}. Run the restore again with the current cluster key",
-                error.message()
+                error.cli_message()
             ));
         });
         part.set_cluster_keys(keyring.as_deref().ok());

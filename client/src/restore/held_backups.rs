@@ -141,7 +141,7 @@ pub(super) fn advise(error: Error, context: &RestoreContext<'_>) -> Error {
     // On a tie, the backup from before the first loss wins.
     let held = context.before_loss.iter().rev();
     match held.max_by_key(|it| (it.backup.is_intact(), it.backup.items)) {
-        Some(held) => error.and_remedy(&held.advice),
+        Some(held) => held.backup.add_to(error, context.observer),
         None => error,
     }
 }

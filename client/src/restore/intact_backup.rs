@@ -9,6 +9,7 @@ use point::OpenedPoint;
 use point::escape::plain;
 use point::point_store::PointSelector;
 use point::restore::{SelectionSurvey, TerminatingItem};
+use proto::detail;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{LogTime, Sequence, count};
 use source_kubernetes::restore::terminating_items;
@@ -27,8 +28,6 @@ const OPENED_MAX: usize = 20;
 const STUCK_MILLIS: u64 = 24 * 3_600_000;
 /// Allows for a difference between the clocks of the agent and the API server.
 const CLOCK_SKEW_MILLIS: u64 = 60_000;
-/// Precedes the command at the end of an instruction.
-const RUN: &str = "run: ";
 
 /// The inputs of a search among a cluster's backups.
 #[derive(Clone, Copy)]
@@ -112,9 +111,14 @@ impl Recommendation {
         }
     }
 
-    /// Returns whether an error already ends with an instruction from [`Self::advice`].
+    /// Returns whether an error already has an instruction from [`Self::add_to`].
     pub(super) fn is_in(error: &Error) -> bool {
-        error.remedy().is_some_and(|remedy| remedy.contains(RUN))
+        error.detail(detail::SUGGESTED_BACKUP).is_some()
+    }
+
+    /// Adds the instruction to an error's remedy.
+    pub(super) fn add_to(&self, error: Error, observer: &dyn RestoreObserver) -> Error {
+        error.and_remedy(&self.advice(observer)).with_detail(detail::SUGGESTED_BACKUP, &self.point)
     }
 
     /// Returns the instruction, which ends with the command.
@@ -122,16 +126,16 @@ impl Recommendation {
         let (Self { point, committed, .. }, command) = (self, self.command(observer));
         plain(&match self.state {
             SelectionState::Intact { stuck: 0 } | SelectionState::Absent => {
-                format!("to restore from {point}, committed {committed}, {RUN}{command}")
+                format!("to restore from {point}, committed {committed}, run: {command}")
             }
             SelectionState::Intact { stuck } => format!(
                 "to restore from {point}, committed {committed}, without {} that had been \
-                 terminating for more than a day, {RUN}{command}",
+                 terminating for more than a day, run: {command}",
                 count(stuck as u64, "object")
             ),
             SelectionState::Terminating { .. } => format!(
                 "no backup from before the deletion was found. To recreate the objects that were \
-                 terminating in {point}, committed {committed}, {RUN}{command}"
+                 terminating in {point}, committed {committed}, run: {command}"
             ),
         })
     }

@@ -61,7 +61,7 @@ impl<'a> JournalWriter<'a> {
     }
 
     fn warn(&self, consequence: &str, error: &crate::Error) {
-        self.context.session.observer().warn(&format!("{consequence}: {}", error.message()));
+        self.context.session.observer().warn(&format!("{consequence}: {}", error.cli_message()));
     }
 
     async fn begin(&self, root: &Path, parts: ChangedTargets<'_>) -> Result<Journal> {

@@ -110,9 +110,12 @@ pub(super) async fn explain_no_match(
         let mut each = exclude.each().zip(exclude.globs());
         let by = each.find(|(pattern, _)| matches_item(item, pattern, is_of_several));
         let by = by.map(|(_, glob)| plain(glob)).unwrap_or_default();
-        let words =
-            format!("{}; the backup has {path}, but --exclude {by} excludes it", error.message());
+        let words = format!(
+            "{}; the backup has {path}, but --exclude {by} excludes it",
+            error.cli_message()
+        );
         return Error::new(error.code(), words)
+            .with_flags_in("but --exclude")
             .with_remedy("remove that flag, or use a narrower pattern");
     }
     let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
@@ -156,7 +159,7 @@ pub(super) async fn explain_remains(
         && let Some(found) = before_deletion::search_instead_of(context, opened).await
         && let Some(backup) = found.backup
     {
-        return error.and_remedy(&backup.advice(context.observer));
+        return backup.add_to(error, context.observer);
     }
     error
 }

@@ -98,6 +98,7 @@ impl ObjectQuery {
                 "--kind {kind} is not supported: name each kind instead. In kubectl, `all` does \
                  not include Secrets, ConfigMaps or volumes"
             ))
+            .with_flags()
             .with_remedy(
                 "to restore every kind, omit --kind. For kubectl's set, pass --kind \
                  pod,service,deploy,statefulset,daemonset,cronjob,job,hpa",
@@ -263,7 +264,7 @@ impl ObjectSearch {
         let error = lost.explain(error).await;
         // The remedy may end with a command.
         let Some(hint) = hint else { return error };
-        let remedy = error.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        let remedy = error.cli_remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
         error.with_remedy(plain(&hint) + &remedy)
     }
 }

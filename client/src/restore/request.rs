@@ -75,5 +75,5 @@ pub(super) fn patterns(
     flag: &str,
     read: std::result::Result<Patterns, point::patterns::PatternError>,
 ) -> Result<Patterns> {
-    read.map_err(|error| Error::usage(format!("{flag}: {error}")))
+    read.map_err(|error| Error::usage(format!("{flag}: {error}")).with_flags_in(flag))
 }

@@ -74,11 +74,11 @@ impl UnmatchedRestore<'_> {
             if self.is_by_label && is_called_so {
                 let words = format!(
                     "{}; the backup contains {path}, but its labels do not match",
-                    error.message()
+                    error.cli_message()
                 );
                 return Error::new(error.code(), words);
             }
-            let words = format!("{}; the backup contains {path}", error.message());
+            let words = format!("{}; the backup contains {path}", error.cli_message());
             let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
             return Error::new(error.code(), words).with_remedy(remedy);
         }
@@ -94,20 +94,23 @@ impl UnmatchedRestore<'_> {
             let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
             let words = format!(
                 "{}; the backup contains {path} in source {source}, but another flag excludes it",
-                error.message()
+                error.cli_message()
             );
             return Error::new(error.code(), words);
         }
         if let Some(kind) = self.unknown_kinds.first() {
             let message = format!("--kind {}: this backup has no kind with that name", plain(kind));
-            return Error::new(error.code(), message).with_remedy(format!(
+            return Error::new(error.code(), message).with_flags_in("--kind").with_remedy(format!(
                     "check the spelling with `kubectl api-resources`; if its CRD was deleted, `strongroom backup \
                      history {} --cluster {cluster}` searches older backups",
                     quoted(&plain(kind))
                 ));
         }
-        let words =
-            format!("{}; {}", error.message(), found.describe_absence(cluster, "no other backup"));
+        let words = format!(
+            "{}; {}",
+            error.cli_message(),
+            found.describe_absence(cluster, "no other backup")
+        );
         Error::new(error.code(), plain(&words)).with_remedy(plain(&found.remedy(cluster)))
     }
 
@@ -122,7 +125,7 @@ impl UnmatchedRestore<'_> {
             true => format!("is in {point}"),
             false => "was already being deleted in the backups that have it".to_owned(),
         };
-        let words = format!("{}; {path}{more} {place}", error.message());
-        Error::new(error.code(), words).with_remedy(found.advice(self.context.observer))
+        let words = format!("{}; {path}{more} {place}", error.cli_message());
+        found.add_to(Error::new(error.code(), words), self.context.observer)
     }
 }

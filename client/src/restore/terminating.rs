@@ -67,5 +67,5 @@ pub(super) async fn error(
     if !is_everything && request.on_conflict == ConflictPolicy::Fail {
         earlier.flags += " --on-conflict skip";
     }
-    error.and_remedy(&earlier.advice(context.observer))
+    earlier.add_to(error, context.observer)
 }

@@ -329,9 +329,10 @@ fn coordinators(session: &Session, is_audited: bool) -> Option<Arc<FleetClient>>
     match is_audited.then(|| session.connect())? {
         Ok(client) => Some(client.connection().clone()),
         Err(error) => {
-            session
-                .observer()
-                .warn(&format!("this undo is not recorded in the audit log: {}", error.message()));
+            session.observer().warn(&format!(
+                "this undo is not recorded in the audit log: {}",
+                error.cli_message()
+            ));
             None
         }
     }

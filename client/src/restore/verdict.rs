@@ -29,6 +29,7 @@ pub(super) async fn check(
                 "nothing was restored: every selected item was skipped, for example {path} ({reason})"
             );
             Error::new(Code::NothingMatches, message)
+                .with_flags_in(&reason)
                 .with_remedy("select the items by name with --include")
         }
         RestoreVerdict::EmptyBackup => {
@@ -85,6 +86,9 @@ fn problem(report: &TargetReport, code: Code) -> Error {
     let remedy = "fix the problems that the report lists, then run the restore again";
     let advice = report.advice.iter().map(String::as_str);
     let remedy = std::iter::once(remedy).chain(advice).collect::<Vec<_>>().join("; ");
-    let example = example.unwrap_or_default();
-    Error::new(code, format!("{words}, for example {example}")).with_remedy(remedy)
+    let (example, note) =
+        (example.unwrap_or_default(), report.first_bad().map_or("", |it| &it.note));
+    Error::new(code, format!("{words}, for example {example}"))
+        .with_flags_in(note)
+        .with_remedy(remedy)
 }

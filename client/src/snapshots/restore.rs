@@ -232,7 +232,7 @@ impl SnapshotRestorer<'_> {
             self.client.observer().warn(&format!(
                 "the restore was interrupted ({}: {}); resuming with another coordinator",
                 error.code(),
-                error.message()
+                error.cli_message()
             ));
             self.client.fail_over();
             let is_busy = error.code() == Code::Busy;

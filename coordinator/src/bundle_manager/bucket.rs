@@ -49,6 +49,7 @@ impl BundleManagerInner {
                     self.this
                 ),
             )
+            .with_metadata(proto::detail::CONFIG_SECTION, "bucket")
         })
     }
 

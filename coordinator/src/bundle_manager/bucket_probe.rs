@@ -63,6 +63,7 @@ fn name(node: NodeId, sign: u128) -> String {
 
 fn failed(error: &BucketError) -> ApiError {
     ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", error_chain(error)))
+        .with_metadata(proto::detail::CONFIG_SECTION, "bucket")
 }
 
 /// Writes a new probe and deletes the previous ones. If the write fails, as in a full bucket,
@@ -149,7 +150,8 @@ impl BundleManager {
                  directory, mount the same network share (not a copy) on all of them",
                 self.describe_bucket_mismatch(&strangers)
             ),
-        ))
+        )
+        .with_metadata(proto::detail::CONFIG_SECTION, "bucket"))
     }
 
     /// Formats a message that lists the nodes that cannot see this node's writes.

@@ -41,6 +41,8 @@ pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
                  bundles --to bucket` again"
             ),
         )
+        .with_flags()
+        .with_metadata(proto::detail::CONFIG_SECTION, "bucket")
     })?;
     check(bucket, &found, fleet)
         .map_err(|error| ApiError::new(Code::Unavailable, error.to_string()))
@@ -127,7 +129,8 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
                  delete that file and run `strongroom fleet bundles --to bucket` again",
                 found.version
             ),
-        )),
+        )
+        .with_flags()),
         Some(found) if found.format == FORMAT => Ok(()),
         Some(_) | None => Err(ApiError::new(
             Code::Damaged,
@@ -138,6 +141,7 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
 
 fn failed(error: &dyn std::error::Error) -> ApiError {
     ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", error_chain(error)))
+        .with_metadata(proto::detail::CONFIG_SECTION, "bucket")
 }
 
 #[cfg(test)]

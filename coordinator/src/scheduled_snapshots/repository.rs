@@ -54,7 +54,7 @@ fn choose(
                  fleets. Pass --name with one of these: {}",
                 choices.join(", ")
             );
-            return Err(ApiError::new(Code::Conflict, text));
+            return Err(ApiError::new(Code::Conflict, text).with_flags());
         }
     };
     Ok(chosen.map(|chosen| {

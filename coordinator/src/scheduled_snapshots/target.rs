@@ -59,6 +59,7 @@ pub(super) fn io_error<'a>(
 
 fn bucket_error(error: BucketError) -> ApiError {
     ApiError::new(error.code(), format!("{}; check the [snapshots] section", error_chain(&error)))
+        .with_metadata(proto::detail::CONFIG_SECTION, "snapshots")
 }
 
 fn file_error(error: SnapshotFileError) -> ApiError {

@@ -21,6 +21,7 @@ use super::pagination::{PageSortKey, Paginator};
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, cluster_limit, unexpected, unknown_cluster_error};
 use crate::access_review;
+use crate::errors::refusal_error;
 
 /// A response ends with the entry that takes the size of its entries over this limit.
 const ENTRIES_BYTES_MAX: usize = 1 << 20;
@@ -88,7 +89,7 @@ impl AccessService {
         let state = self.0.view(false).await?.state;
         if state.level() < ACCESS_LEVEL {
             let refusal = Refusal::LevelTooLow { needed: ACCESS_LEVEL, active: state.level() };
-            return Err(ApiError::new(refusal.code(), refusal.to_string()));
+            return Err(refusal_error(&refusal));
         }
         Ok(state)
     }

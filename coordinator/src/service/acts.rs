@@ -15,6 +15,7 @@ use super::adapter::grpc_service;
 use super::pagination::{Page, PageSortKey, Paginator};
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, cluster_limit, convert};
+use crate::errors::refusal_error;
 
 /// Maximum duration of a hold set by an agent. An agent holds the backup of data that it overwrites
 /// for a week, and the extra day allows for clock skew.
@@ -63,7 +64,7 @@ impl ServiceContext {
             None if act <= view.applied && find(&view.state).is_none() => Ok(()),
             None => {
                 let refusal = Refusal::ActUnknown { act };
-                Err(ApiError::new(refusal.code(), refusal.to_string()))
+                Err(refusal_error(&refusal))
             }
         }
     }

@@ -22,13 +22,9 @@ pub(crate) struct CatalogService(pub(crate) ServiceContext);
 type BundleStream = BoxStream<'static, Result<v1::ReadBundleResponse, Status>>;
 
 fn point_not_found(cluster: &str, what: &str) -> ApiError {
-    ApiError::new(
-        Code::PointNotFound,
-        format!(
-            "cluster {cluster:?} has no backup {what}; run `strongroom backup list` to list its \
-             backups"
-        ),
-    )
+    let cause = format!("cluster {cluster:?} has no backup {what}");
+    let message = format!("{cause}; run `strongroom backup list` to list its backups");
+    ApiError::new(Code::PointNotFound, message).with_metadata(proto::detail::CAUSE, cause)
 }
 
 fn page_size(asked: u64) -> usize {

@@ -19,6 +19,7 @@ use super::ServiceContext;
 use crate::applied_state::AppliedStateView;
 use crate::audit::{AuditContext, audit_event_name};
 use crate::auth::Caller;
+use crate::errors::refusal_error;
 
 tokio::task_local! {
     /// The name of the user who sent the current request. Spawned tasks do not inherit it.
@@ -130,7 +131,7 @@ impl ServiceContext {
             }
             let limit = state
                 .caller_limit(&name, user.generation())
-                .map_err(|refusal| ApiError::new(refusal.code(), refusal.to_string()))?;
+                .map_err(|refusal| refusal_error(&refusal))?;
             if is_refused && limit.is_some() {
                 let action = format!("run a fleet-wide operation ({})", audit_event_name(method));
                 require_unlimited(&state, &action)?;

@@ -20,6 +20,7 @@ use zeroize::Zeroizing;
 use super::adapter::grpc_service;
 use super::{ServiceContext, convert, members};
 use crate::authority::Authority;
+use crate::errors::refusal_error;
 use crate::raft::core_request;
 
 /// Maximum number of concurrent unauthenticated requests. Each costs a quorum read, and joins are
@@ -31,10 +32,6 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct JoinService {
     shared: ServiceContext,
     heard: Semaphore,
-}
-
-fn refusal_error(refusal: &Refusal) -> ApiError {
-    ApiError::new(refusal.code(), refusal.to_string())
 }
 
 /// Returns the unexpired join token with this hash. Hashes are compared in constant time, so the

@@ -47,7 +47,8 @@ impl ServiceContext {
                      `strongroom node token {} --address {}`",
                     message.name, message.address
                 ),
-            ));
+            )
+            .with_flags());
         }
         // Only Raft knows the initial members, so `apply` cannot check their names.
         let taken = view.members.iter().find(|(_, member)| member.name == message.name);

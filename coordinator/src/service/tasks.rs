@@ -15,6 +15,7 @@ use super::adapter::grpc_service;
 use super::pagination::{PageSortKey, Paginator};
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, cluster_limit, convert, protection, unexpected};
+use crate::errors::refusal_error;
 
 pub(crate) struct TasksService(pub(crate) ServiceContext);
 
@@ -30,10 +31,6 @@ grpc_service!(Tasks for TasksService {
     fn list_cluster_histories(v1::ListClusterHistoriesRequest)
         -> v1::ListClusterHistoriesResponse as "ListClusterHistories", Filtered;
 });
-
-fn refused(refusal: &Refusal) -> ApiError {
-    ApiError::new(refusal.code(), refusal.to_string())
-}
 
 const fn run_state(state: TaskRunState) -> v1::TaskRunState {
     match state {
@@ -55,7 +52,7 @@ fn is_visible(state: &State, task: &Task) -> bool {
 
 fn visible_task(state: &State, id: LogIndex) -> Result<&Task, ApiError> {
     let task = state.task(id).filter(|task| is_visible(state, task));
-    task.ok_or_else(|| refused(&Refusal::TaskUnknown { task: id }))
+    task.ok_or_else(|| refusal_error(&Refusal::TaskUnknown { task: id }))
 }
 
 /// Returns a task without its runs. The counts cover the clusters that the caller may see.
@@ -246,7 +243,7 @@ impl TasksService {
         let state = &view.state;
         if state.level() < MANAGEMENT_LEVEL {
             let active = state.level();
-            return Err(refused(&Refusal::LevelTooLow { needed: MANAGEMENT_LEVEL, active }));
+            return Err(refusal_error(&Refusal::LevelTooLow { needed: MANAGEMENT_LEVEL, active }));
         }
         let filter = ClusterFilter::of(state, &message.cluster, &message.selector)?;
         let rows = filter.clusters(state).map(|row| (PageSortKey::default().text(&row.name), row));

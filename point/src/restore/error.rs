@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use proto::ApiError;
 use proto::env::BlockingPanicked;
 use proto_types::Code;
 
@@ -146,6 +147,36 @@ impl RestoreError {
             Self::SafetySeal(error) => error.code(),
             Self::SafetyWrite(error) => error.code(),
             Self::Panicked(_) => Code::Internal,
+        }
+    }
+
+    /// Declares the CLI flags in `part` of a target's message. See [`ApiError::with_flags_in`].
+    #[must_use]
+    pub fn with_flags_in(self, part: &str) -> Self {
+        let Self::Target { code, remedy, source } = self else { return self };
+        let source = Box::new(ApiError::new(code, source.to_string()).with_flags_in(part));
+        Self::Target { code, remedy, source }
+    }
+
+    /// Declares the CLI flags in a target's message. See [`ApiError::with_flags`].
+    #[must_use]
+    pub fn with_flags(self) -> Self {
+        let message = self.to_string();
+        self.with_flags_in(&message)
+    }
+
+    /// Returns the error or cause that has structured details.
+    pub fn api_error(&self) -> Option<ApiError> {
+        let error = ApiError::new(self.code(), self.to_string());
+        match self {
+            Self::Point(PointError::Store(error)) => error.api_error(),
+            Self::UnknownPolicy { .. } => Some(error.with_flags()),
+            Self::Conflicts { is_fixed, .. } => {
+                Some(error.with_flags_in(&format!(". {}", advice(*is_fixed))))
+            }
+            Self::Target { source, .. } => source.downcast_ref::<ApiError>().cloned(),
+            Self::Unfinished { source, .. } => source.api_error(),
+            _ => None,
         }
     }
 

@@ -62,8 +62,7 @@ impl SnapshotAttemptError {
 
     /// Converts this into an error that fails the whole source.
     pub fn of_source(&self, name: &str) -> SourceError {
-        let words = format!("cannot read the source {name}: {self}");
-        SourceError::new(name, self.code(), words).with_cause(match self {
+        SourceError::from_server(name, self.code(), self).with_cause(match self {
             Self::NotReady(_) => Some(SourceIssue::NOT_READY),
             Self::Spoilt(_) => Some(SourceIssue::SNAPSHOT_DISCARDED),
             Self::Never(trouble, _) => Some(*trouble),

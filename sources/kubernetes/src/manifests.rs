@@ -127,7 +127,8 @@ pub async fn to_manifests(
             return Err(RestoreError::NothingMatches);
         }
         let source = format!("nothing was written; {}", warnings.join("; ")).into();
-        return Err(RestoreError::Target { code: Code::InvalidArgument, remedy: None, source });
+        let error = RestoreError::Target { code: Code::InvalidArgument, remedy: None, source };
+        return Err(error.with_flags_in(SECRETS_OMITTED));
     }
 
     let required = objects(&|item| {

@@ -499,6 +499,14 @@ impl From<KubeRestoreError> for RestoreError {
         match error {
             KubeRestoreError::Point(error) => Self::Point(error),
             KubeRestoreError::NothingMatches => Self::NothingMatches,
+            KubeRestoreError::NothingMoved { .. }
+            | KubeRestoreError::Collision { .. }
+            | KubeRestoreError::OtherCluster { .. }
+            | KubeRestoreError::Unidentified { .. }
+            | KubeRestoreError::OtherName { .. } => {
+                Self::Target { code: error.code(), remedy: None, source: Box::new(error) }
+                    .with_flags()
+            }
             error => {
                 let remedy = match &error {
                     KubeRestoreError::Api(failure) => failure.remedy(),

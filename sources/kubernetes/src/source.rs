@@ -367,7 +367,7 @@ impl KubernetesSource {
 }
 
 fn source_error(name: &str, failure: &ApiFailure) -> SourceError {
-    SourceError::new(name, failure.code(), format!("cannot read the source {name}: {failure}"))
+    SourceError::from_server(name, failure.code(), failure)
 }
 
 impl Source for KubernetesSource {

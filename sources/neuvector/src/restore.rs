@@ -128,7 +128,8 @@ impl RestoreTarget for NeuVectorTarget {
                     Code::InvalidArgument,
                     words,
                     "pass --include for a partial restore, or omit it for a full restore",
-                ));
+                )
+                .with_flags());
             }
             let past = NeuVectorRestoreInput::read(point, request).await?;
             if !is_whole {

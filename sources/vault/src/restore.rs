@@ -89,7 +89,7 @@ impl RestoreTarget for VaultTarget {
             if let Some(words) = unfit {
                 let remedy =
                     "use --secret-version only with --include, and --keys-to only without it";
-                return Err(refusal(Code::InvalidArgument, words, remedy));
+                return Err(refusal(Code::InvalidArgument, words, remedy).with_flags());
             }
             Ok(match is_whole {
                 true => Box::new(state::plan(self, share).await?) as Box<dyn TargetRestore>,

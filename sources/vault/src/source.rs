@@ -88,13 +88,7 @@ impl<'a> VaultBackupRun<'a> {
         config: &'a VaultConfig,
         opening: &'a SourceOpenContext<'a>,
     ) -> Result<Self, SourceError> {
-        let failed = |failure: ApiFailure| {
-            SourceError::new(
-                name,
-                failure.code(),
-                format!("cannot read the source {name}: {failure}"),
-            )
-        };
+        let failed = |failure: ApiFailure| SourceError::from_server(name, failure.code(), &failure);
         let missed = |miss: SnapshotAttemptError| miss.of_source(name);
         let own_token = config.token_file.as_deref().map(read_token).transpose();
         let own_token = own_token.map_err(|error| missed(error.into()))?;

@@ -76,7 +76,9 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     };
     // Read the task first, so that the list includes the backup of a task that has succeeded.
     let task = match request.query.get("task").parse() {
-        Ok(id) => client.task(id).await.inspect_err(|it| request.activity.warn(it.message())).ok(),
+        Ok(id) => {
+            client.task(id).await.inspect_err(|it| request.activity.warn(it.cli_message())).ok()
+        }
         Err(_) => None,
     };
     let (detail, listed, drills) = futures::try_join!(

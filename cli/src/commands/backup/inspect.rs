@@ -101,7 +101,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
         Err(error) if is_key_optional && key.is_some() => {
             options.key = None;
             let view = backup::show(&context.session, &location, &options).await?;
-            context.screen.note(&format!("the items are not listed: {}", error.message()));
+            context.screen.note(&format!("the items are not listed: {}", error.cli_message()));
             view
         }
         view => view?,

@@ -75,7 +75,7 @@ impl FingerprintArgs {
             (self.kubeconfig.connection(), self.agent.as_deref().unwrap_or(DEFAULT_AGENT));
         match signing_key_fingerprint(&context.session, cluster, &connection, agent).await {
             Ok(fingerprint) => Ok(fingerprint.to_string()),
-            Err(error) if error.remedy().is_some() => Err(error),
+            Err(error) if error.cli_remedy().is_some() => Err(error),
             Err(error) => Err(error.with_remedy("for an agent on a host, pass --fingerprint")),
         }
     }
@@ -160,8 +160,8 @@ pub(super) async fn approve(arguments: &ApproveArgs, context: &Context) -> Resul
     let key = client.approve_lineage(cluster, &fingerprint).await?;
     // The key is approved even if a later step fails.
     let warn = |what: &str, error: &Error| {
-        let remedy = error.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
-        context.screen.warn(&format!("{what}: {}{remedy}", error.message()));
+        let remedy = error.cli_remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        context.screen.warn(&format!("{what}: {}{remedy}", error.cli_message()));
     };
     let renewed = Box::pin(renew_grants(&client, cluster, context)).await;
     let renewed =

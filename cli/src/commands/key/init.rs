@@ -93,7 +93,7 @@ pub(super) fn distribute_shares(
         context.screen.show_secret(&view, InitView::describe).map_err(|error| {
             Error::new(
                 Code::LocalIo,
-                format!("cannot print the shares, so no key was created: {}", error.message()),
+                format!("cannot print the shares, so no key was created: {}", error.cli_message()),
             )
         })?;
         files.keep();

@@ -83,7 +83,7 @@ fn print(
     }
     view.map_or(Ok(()), |view| show(view, all, context))?;
     let Some(error) = error else { return Ok(()) };
-    let (code, message) = (error.code().as_str(), error.message());
+    let (code, message) = (error.code().as_str(), error.cli_message());
     screen.show(&json!({"error": {"code": code, "message": message}}), |_| {
         format!("error[{code}]: {}; retrying\n", plain(message))
     })

@@ -222,7 +222,7 @@ impl ClusterChangesView {
             Ok(Some(answer)) => answer,
             Ok(None) => return Self { notes: vec!["no backups yet".to_owned()], ..bare },
             Err(error) => {
-                let (code, message) = (error.code().as_str(), error.message().to_owned());
+                let (code, message) = (error.code().as_str(), error.cli_message().to_owned());
                 return Self { error: Some(ErrorView { code, message }), ..bare };
             }
         };

@@ -10,6 +10,7 @@ use coordinator_core::{
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, LogIndex, LogTime};
 
+use crate::errors::refusal_error;
 use crate::service::{cluster_limit, convert, protection};
 
 /// Number of backups per message. Each takes a few hundred bytes.
@@ -35,7 +36,7 @@ impl ProposedRetentionChange {
             ))),
             None => {
                 let refusal = Refusal::ActUnknown { act };
-                Err(ApiError::new(refusal.code(), refusal.to_string()))
+                Err(refusal_error(&refusal))
             }
         }
     }

@@ -96,7 +96,7 @@ async fn check_cluster(
              up; nothing was changed. Select another --context, or pass --into-cluster {name} if \
              this cluster replaces it"
         );
-        return Err(error(Code::WrongCluster, message));
+        return Err(error(Code::WrongCluster, message).with_flags());
     }
     Ok(())
 }

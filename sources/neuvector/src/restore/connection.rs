@@ -128,7 +128,8 @@ impl<'t> NeuVectorConnection<'t> {
                     Code::WrongCluster,
                     words,
                     "a rebuilt cluster also counts as a different cluster",
-                ));
+                )
+                .with_flags());
             }
             _ => {}
         }

@@ -148,7 +148,7 @@ impl VaultConnection {
                  nothing was changed";
                 let remedy = "use a different token, or omit it to use the root token stored with the unseal \
                  keys";
-                Err(refusal(Code::PermissionDenied, words, remedy))
+                Err(refusal(Code::PermissionDenied, words, remedy).with_flags())
             }
             _ => Ok(()),
         }

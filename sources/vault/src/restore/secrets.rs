@@ -143,7 +143,8 @@ pub(super) async fn plan<'p>(
         items.partition(|(path, item)| is_safety_file || is_named(path, item));
     if vault.version.is_some() && !items.is_empty() {
         let words = "--secret-version does not apply to policies, roles, entities or groups";
-        return Err(refusal(Code::InvalidArgument, words, "restore them in a separate command"));
+        return Err(refusal(Code::InvalidArgument, words, "restore them in a separate command")
+            .with_flags());
     }
     let is_own = is_same_vault(&node.standing, chosen.cluster_id.as_deref(), None);
     let is_own = reach.require_same(&node.server, is_own)?;

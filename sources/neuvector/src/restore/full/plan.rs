@@ -113,7 +113,8 @@ pub(in super::super) async fn plan<'p>(
             Code::InvalidArgument,
             words,
             "pass --include '**' to restore all missing keys without removing any",
-        ));
+        )
+        .with_flags());
     }
     if imports {
         warnings.extend(import_warnings(&past.backup.export, &found));

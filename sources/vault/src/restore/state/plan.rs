@@ -179,7 +179,8 @@ impl FullVaultRestore<'_> {
                     Code::AlreadyExists,
                     format!("--keys-to: {} already exists", escape::path(path)),
                     "pass a path that does not exist, or omit --keys-to",
-                ));
+                )
+                .with_flags_in("--keys-to"));
             }
             let has_recovery_keys = !self.keys.recovery_keys_hex.is_empty();
             if !has_unseal_keys && !has_recovery_keys && self.keys.root_token.is_none() {
@@ -187,7 +188,8 @@ impl FullVaultRestore<'_> {
                     Code::KeyMissing,
                     "--keys-to: the backup has no unseal keys, recovery keys or root token",
                     "omit --keys-to",
-                ));
+                )
+                .with_flags());
             }
         }
         // An explicit overwrite always uploads the snapshot, because it also resets tokens.

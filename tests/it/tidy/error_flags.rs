@@ -1,0 +1,42 @@
+//! Checks that an error below the CLI declares the flags in its message, so that the SDK can leave
+//! them out. Remedies need no declaration.
+
+use proto::cli_flags;
+
+/// The code that precedes the string literal of an error's message.
+const MESSAGE_STARTS: [&str; 5] =
+    ["Error::new(", "Error::usage(", "refusal(", "let message =", "let words ="];
+
+/// Returns the messages in a function that name a flag.
+fn messages_with_flags(function: &str) -> impl Iterator<Item = &str> {
+    let starts = MESSAGE_STARTS.into_iter().flat_map(move |start| function.split(start).skip(1));
+    let messages = starts.filter_map(|code| {
+        let (arguments, literal) = code.split_once('"')?;
+        // At most the error's code comes first.
+        let arguments = arguments.replace("code()", "");
+        let is_message = arguments.matches(',').count() <= 1 && !arguments.contains([')', ';']);
+        literal.split('"').next().filter(|_| is_message)
+    });
+    messages.filter(|message| cli_flags::find(message).next().is_some())
+}
+
+#[test]
+fn tidy_errors_declare_the_flags_in_their_messages() {
+    let exempt = ["cli/", "ui/", "tests/", "benches/"];
+    let (mut checked, mut undeclared) = (0, Vec::new());
+    for (path, text) in super::workspace_sources() {
+        if exempt.iter().any(|it| path.starts_with(it)) || path.contains("tests") {
+            continue;
+        }
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for function in code.split("fn ") {
+            let messages: Vec<&str> = messages_with_flags(function).collect();
+            checked += messages.len();
+            if messages.len() > function.matches(".with_flags").count() {
+                undeclared.push(format!("{path}: {messages:?}"));
+            }
+        }
+    }
+    assert!(checked > 20, "found only {checked} messages with flags: update this test");
+    assert!(undeclared.is_empty(), "call `with_flags` or `with_flags_in`: {undeclared:#?}");
+}
