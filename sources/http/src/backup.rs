@@ -26,7 +26,7 @@ use super::{
 /// Number of chunks fetched per batch: at most 16 MiB.
 const CHUNKS_PER_BATCH: usize = 16;
 
-/// Returns `Fit::Home` if the item is a source root whose origin satisfies `is_home`.
+/// Returns [`TargetFit::Home`] if the item is a source root whose origin satisfies `is_home`.
 pub fn fit(item: &Item, is_home: fn(&SnapshotOrigin) -> bool) -> TargetFit {
     if SnapshotOrigin::of(item).is_some_and(|origin| is_home(&origin)) {
         TargetFit::Home

@@ -7,7 +7,9 @@ use storage_testing::disk::{CrashLoss, SimDisk};
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
 };
-use crate::fixtures::{HOME, LogStep, as_dyn_disk, home, home_path, identity, open_log, reopen};
+use crate::fixtures::{
+    DATA_DIR, LogStep, as_dyn_disk, home, home_path, identity, open_log, reopen,
+};
 
 /// One process creates the directory. The next opens it and immediately acknowledges a vote.
 pub(crate) struct HomeScenario;
@@ -36,7 +38,7 @@ impl Scenario for HomeScenario {
     fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedHome) -> Result<(), String> {
         let is_there = DataDir::is_initialized(disk, home_path()).map_err(|e| e.to_string())?;
         if acknowledged.is_made && !is_there {
-            return Err(format!("{HOME} is gone"));
+            return Err(format!("{DATA_DIR} is gone"));
         }
         let found = reopen(disk)?;
         if acknowledged.has_voted && found.vote.is_none() {

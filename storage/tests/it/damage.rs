@@ -11,8 +11,8 @@ use storage::raft_log::RaftLogStore;
 use storage_testing::disk::SimDisk;
 
 use crate::fixtures::{
-    HOME, LogModel, LogStep, as_dyn_disk, content_of, home, home_path, identity, open_log, reopen,
-    segments,
+    DATA_DIR, LogModel, LogStep, as_dyn_disk, content_of, home, home_path, identity, open_log,
+    reopen, segments,
 };
 
 /// Performs the steps and stops like a killed process. Nothing is closed, and the marker lags
@@ -311,7 +311,7 @@ fn home_open_errors_are_specific() {
         .unwrap();
     let error = home(&newer).unwrap_err();
     assert!(matches!(error, DataDirError::UnsupportedVersion { found: 99, .. }), "{error}");
-    assert!(error.to_string().contains(HOME), "{error}");
+    assert!(error.to_string().contains(DATA_DIR), "{error}");
 
     let odd = text.replace("upgrade none", "upgrade from 2 to 1");
     let body = odd.len() - "crc32c 00000000\n".len();

@@ -15,7 +15,7 @@ use storage::spawn::Driver;
 use storage_testing::disk::{DiskOperation, SimDisk};
 
 /// The data directory path used by the tests.
-pub(crate) const HOME: &str = "/home";
+pub(crate) const DATA_DIR: &str = "/home";
 
 /// Tiny segments, so that a short scenario spans several, and no cache, so that reads come from
 /// disk.
@@ -32,7 +32,7 @@ pub(crate) fn identity() -> DataDirIdentity {
 }
 
 pub(crate) fn home_path() -> &'static Path {
-    Path::new(HOME)
+    Path::new(DATA_DIR)
 }
 
 pub(crate) fn home(disk: &SimDisk) -> Result<DataDir, DataDirError> {
