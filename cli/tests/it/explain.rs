@@ -98,7 +98,6 @@ fn findings_are_raised_only_through_table_entries() {
     let by_hand = [
         "point/src/findings.rs",
         "coordinator/core/src/codec/commands.rs",
-        "coordinator/core/src/codec/wire.rs",
         "coordinator/core/src/command/findings.rs",
         "coordinator/core/src/state/query.rs",
         "coordinator/core/src/model/findings.rs",

@@ -5,27 +5,23 @@
 //! other data in a node's log or state stops the node, because skipping it would make replicas
 //! diverge.
 
+#[macro_use]
+mod macros;
+
 mod access;
-mod agents;
 mod audit;
 pub(crate) mod audit_chain;
 mod bucket;
-mod ca_rotation;
 mod commands;
 mod commit;
 mod convert;
-mod delayed;
 mod enrollment;
-mod erasure;
-mod history;
 mod keys;
 mod outcome;
-mod refusal;
 mod request;
 mod retention;
 mod state;
 mod tasks;
-mod wire;
 
 use std::io;
 
@@ -35,6 +31,10 @@ use proto_types::{Code, Level};
 use crate::command::Request;
 use crate::model::{AuditEntry, AuditSender, Outcome};
 use crate::state::State;
+use audit::{WireAuditEntry, WireSender};
+use convert::{FieldLocation, WireValue};
+use outcome::WireOutcome;
+use request::WireRequest;
 
 pub(crate) use access::{decode_key_packages, encode_key_packages};
 
@@ -133,12 +133,13 @@ impl DecodeError {
 
 /// Encodes a log entry: a version byte followed by the request.
 pub fn encode_request(request: &Request) -> Vec<u8> {
-    encode_versioned(REQUEST_VERSION, &request::to_wire(request))
+    encode_versioned(REQUEST_VERSION, &WireValue::<WireRequest>::to_wire(request))
 }
 
 /// Decodes a log entry. Fails on an unsupported version or command.
 pub fn decode_request(bytes: &[u8]) -> Result<Request, DecodeError> {
-    request::from_wire(decode_versioned("log entry", REQUEST_VERSION, bytes)?)
+    let wire: WireRequest = decode_versioned("log entry", REQUEST_VERSION, bytes)?;
+    FieldLocation("log entry", "request").decode(wire)
 }
 
 /// Returns [`DecodeError::Unknown`] if this build does not support the feature level.
@@ -151,23 +152,25 @@ pub fn require_known(what: &'static str, level: Level) -> Result<(), DecodeError
 
 /// Encodes an outcome: a version byte followed by the outcome.
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
-    encode_versioned(OUTCOME_VERSION, &outcome::to_wire(outcome))
+    encode_versioned(OUTCOME_VERSION, &WireValue::<WireOutcome>::to_wire(outcome))
 }
 
 /// Decodes an outcome. Fails on an unsupported version or outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    outcome::from_wire(decode_versioned("outcome", OUTCOME_VERSION, bytes)?)
+    let wire: WireOutcome = decode_versioned("outcome", OUTCOME_VERSION, bytes)?;
+    FieldLocation("outcome", "kind").decode(wire)
 }
 
 /// Encodes an audit entry into the bytes that are hashed. There is no version byte, because the
 /// hash label includes the version.
 pub fn encode_audit_entry(entry: &AuditEntry) -> Vec<u8> {
-    audit::put_entry(entry).encode_to_vec()
+    WireValue::<WireAuditEntry>::to_wire(entry).encode_to_vec()
 }
 
 /// Decodes an audit entry. Fails if it was written by a newer release.
 pub fn decode_audit_entry(bytes: &[u8]) -> Result<AuditEntry, DecodeError> {
-    audit::get_entry(decode_exact(audit::DATA_NAME, bytes)?)
+    let wire: WireAuditEntry = decode_exact(audit::DATA_NAME, bytes)?;
+    FieldLocation(audit::DATA_NAME, "entry").decode(wire)
 }
 
 /// Decodes only the number of an audit entry, for callers that verify the rest by its hash.
@@ -177,12 +180,13 @@ fn audit_entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
 
 /// Encodes a request's sender, which accompanies a forwarded request.
 pub fn encode_sender(sender: &AuditSender) -> Vec<u8> {
-    audit::WireSender::put(sender).encode_to_vec()
+    WireValue::<WireSender>::to_wire(sender).encode_to_vec()
 }
 
 /// Decodes a request's sender. Fails if it was written by a newer release.
 pub fn decode_sender(bytes: &[u8]) -> Result<AuditSender, DecodeError> {
-    audit::WireSender::get(decode_exact(audit::DATA_NAME, bytes)?)
+    let wire: WireSender = decode_exact(audit::DATA_NAME, bytes)?;
+    FieldLocation(audit::DATA_NAME, "sender").decode(wire)
 }
 
 /// Writes the whole state as a stream of rows, in chunks of about 64 KiB.

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use proto_types::access::PersonalPublicKey;
 use proto_types::{ClusterId, KeyFingerprint};
 
-use super::convert::{WireValue, wire_messages, wire_value};
-use super::tasks::WireSelector;
-use super::wire::{FieldLocation, array};
+use super::convert::{FieldLocation, WireEntry};
+use super::retention::WireSelector;
 use super::{DecodeError, decode_versioned, encode_versioned};
 use crate::command::{
     AppendAccessEntry, PublishReadKeys, RegisterPersonalKey, SetClusterLimit, ShareReadKeys,
@@ -18,115 +17,6 @@ use crate::model::{ClusterLimit, KeyEnvelope, KeyPackage, KeyPackages, PackageSo
 const ENVELOPE_BYTES: usize = KeyFingerprint::LEN + 80;
 const PACKAGES_VERSION: u8 = 1;
 const PACKAGES_NAME: &str = "list of key packages";
-
-/// A user's public key, as a row of the state.
-pub(super) struct PersonalKeyEntry {
-    pub(super) user: String,
-    pub(super) key: PersonalPublicKey,
-}
-
-/// A user's cluster limit, as a row of the state.
-pub(super) struct ClusterLimitEntry {
-    pub(super) user: String,
-    pub(super) limit: ClusterLimit,
-}
-
-/// An agent's acknowledgement, as a row of the state.
-pub(super) struct AcknowledgementEntry {
-    pub(super) cluster: ClusterId,
-    pub(super) acknowledgement: Vec<u8>,
-}
-
-/// A key package, as a row of the state.
-pub(super) struct KeyPackageEntry {
-    pub(super) cluster: ClusterId,
-    /// Zero for a user's package.
-    pub(super) lineage: u32,
-    /// Empty for an agent's package.
-    pub(super) user: String,
-    pub(super) package: KeyPackage,
-}
-
-impl KeyPackageEntry {
-    pub(super) fn new(cluster: ClusterId, source: &PackageSource, package: &KeyPackage) -> Self {
-        let (lineage, user) = match source {
-            PackageSource::Agent { lineage } => (*lineage, String::new()),
-            PackageSource::User { name, .. } => (0, name.clone()),
-        };
-        Self { cluster, lineage, user, package: package.clone() }
-    }
-
-    /// Returns the package's publisher, or `None` if the row is invalid.
-    pub(super) fn source(&self) -> Option<PackageSource> {
-        let (lineage, envelopes) = (self.lineage, self.package.envelopes.as_slice());
-        let is_sorted = envelopes.is_sorted_by(|a, b| a.reader < b.reader);
-        match (self.user.is_empty(), envelopes) {
-            (true, [_, ..]) if is_sorted => Some(PackageSource::Agent { lineage }),
-            (false, [one]) if lineage == 0 => {
-                Some(PackageSource::User { name: self.user.clone(), reader: one.reader })
-            }
-            _ => None,
-        }
-    }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct WireKeyPackages {
-    #[prost(message, repeated, tag = "1")]
-    rows: Vec<WireKeyPackageEntry>,
-}
-
-/// Encodes a cluster's key packages for the bucket catalog.
-pub(crate) fn encode_key_packages(cluster: ClusterId, packages: &KeyPackages) -> Vec<u8> {
-    let rows = packages.iter().map(|(source, package)| {
-        WireValue::<WireKeyPackageEntry>::to_wire(&KeyPackageEntry::new(cluster, source, package))
-    });
-    encode_versioned(PACKAGES_VERSION, &WireKeyPackages { rows: rows.collect() })
-}
-
-/// Decodes the output of [`encode_key_packages`].
-pub(crate) fn decode_key_packages(bytes: &[u8]) -> Result<KeyPackages, DecodeError> {
-    let list: WireKeyPackages = decode_versioned(PACKAGES_NAME, PACKAGES_VERSION, bytes)?;
-    let (at, mut packages) = (FieldLocation(PACKAGES_NAME, "row"), KeyPackages::new());
-    for row in list.rows {
-        let entry: KeyPackageEntry = WireValue::from_wire(at, row)?;
-        packages.insert(entry.source().ok_or_else(|| at.invalid())?, Arc::new(entry.package));
-    }
-    Ok(packages)
-}
-
-wire_value!(PersonalPublicKey as Vec<u8>, |key| key.to_vec(), |at, wire| {
-    PersonalPublicKey::from_slice(&wire).map_err(|_| FieldLocation::invalid(at))
-});
-
-wire_value!(
-    KeyEnvelope as Vec<u8>,
-    |envelope| [&envelope.reader.as_bytes()[..], &envelope.ciphertext].concat(),
-    |at, wire| {
-        let (reader, ciphertext) = wire.split_at(wire.len().min(KeyFingerprint::LEN));
-        let reader = KeyFingerprint::from_bytes(array(at, reader)?);
-        Ok(KeyEnvelope { reader, ciphertext: array(at, ciphertext)? })
-    }
-);
-
-// A list of envelopes is stored as their concatenation.
-wire_value!(
-    Vec<KeyEnvelope> as Vec<u8>,
-    |list| list.iter().flat_map(WireValue::<Vec<u8>>::to_wire).collect(),
-    |at, wire| {
-        let mut list = Vec::with_capacity(wire.len() / ENVELOPE_BYTES);
-        for envelope in wire.chunks(ENVELOPE_BYTES) {
-            list.push(KeyEnvelope::from_wire(at, envelope.to_vec())?);
-        }
-        Ok(list)
-    }
-);
-
-wire_value!(
-    message ClusterLimit as WireSelector,
-    |limit| WireValue::<WireSelector>::to_wire(&limit.0),
-    |at, wire| WireValue::<WireSelector>::from_wire(at, wire).map(ClusterLimit)
-);
 
 wire_messages! {
     message WireKeyPackage for KeyPackage {
@@ -163,25 +53,99 @@ wire_messages! {
         bool unlisted = 3;
     }
 
-    message WirePersonalKeyEntry for PersonalKeyEntry {
-        string user = 1;
-        bytes key = 2;
+    message WirePersonalKeyEntry for String => PersonalPublicKey {
+        #[key] string user = 1;
+        #[value] bytes key = 2;
     }
 
-    message WireClusterLimitEntry for ClusterLimitEntry {
-        string user = 1;
-        message<WireSelector> limit = 2;
+    message WireClusterLimitEntry for String => ClusterLimit {
+        #[key] string user = 1;
+        #[value] message<WireSelector> limit = 2;
     }
 
-    message WireAcknowledgementEntry for AcknowledgementEntry {
-        bytes cluster = 1;
-        bytes acknowledgement = 2;
+    message WireAcknowledgementEntry for ClusterId => Vec<u8> {
+        #[key] bytes cluster = 1;
+        #[value] bytes acknowledgement = 2;
     }
 
-    message WireKeyPackageEntry for KeyPackageEntry {
-        bytes cluster = 1;
-        uint32 lineage = 2;
-        string user = 3;
-        message<WireKeyPackage> package = 4;
+    message WireKeyPackageEntry for (ClusterId, u32, String) => KeyPackage {
+        #[key] bytes cluster = 1;
+        // Zero for a user's package.
+        #[key] uint32 lineage = 2;
+        // Empty for an agent's package.
+        #[key] string user = 3;
+        #[value] message<WireKeyPackage> package = 4;
     }
+}
+
+wire_wrappers! {
+    ClusterLimit.0 as WireSelector;
+    ClusterLimit.0 as Option<WireSelector>;
+}
+
+wire_structs! {
+    message WireKeyPackages {
+        list<WireKeyPackageEntry> rows = 1;
+    }
+}
+
+wire_value!(PersonalPublicKey as Vec<u8>, |key| key.to_vec(), |at, wire| {
+    PersonalPublicKey::from_slice(&wire).map_err(|_| at.invalid())
+});
+
+wire_value!(
+    KeyEnvelope as Vec<u8>,
+    |envelope| [&envelope.reader.as_bytes()[..], &envelope.ciphertext].concat(),
+    |at, wire| {
+        let (reader, ciphertext) = wire.split_at(wire.len().min(KeyFingerprint::LEN));
+        let reader = KeyFingerprint::from_bytes(at.array(reader)?);
+        Ok(KeyEnvelope { reader, ciphertext: at.array(ciphertext)? })
+    }
+);
+
+// A list of envelopes is stored as their concatenation.
+wire_value!(
+    Vec<KeyEnvelope> as Vec<u8>,
+    |list| list.iter().flat_map(KeyEnvelope::to_wire).collect(),
+    |at, wire| wire.chunks(ENVELOPE_BYTES).map(|envelope| at.decode(envelope.to_vec())).collect()
+);
+
+/// Returns the rows for a cluster's key packages.
+pub(super) fn package_rows(
+    cluster: ClusterId,
+    packages: &KeyPackages,
+) -> impl Iterator<Item = WireKeyPackageEntry> {
+    packages.iter().map(move |(source, package)| match source {
+        PackageSource::Agent { lineage } => package.to_entry(&(cluster, *lineage, String::new())),
+        PackageSource::User { name, .. } => package.to_entry(&(cluster, 0, name.clone())),
+    })
+}
+
+/// Decodes one of the [`package_rows`].
+pub(super) fn decode_package(
+    at: FieldLocation,
+    row: WireKeyPackageEntry,
+) -> Result<(ClusterId, PackageSource, Arc<KeyPackage>), DecodeError> {
+    let ((cluster, lineage, name), package) = KeyPackage::from_entry(at, row)?;
+    let is_sorted = package.envelopes.is_sorted_by(|a, b| a.reader < b.reader);
+    let source = match (name.is_empty(), package.envelopes.as_slice()) {
+        (true, [_, ..]) if is_sorted => PackageSource::Agent { lineage },
+        (false, [one]) if lineage == 0 => PackageSource::User { name, reader: one.reader },
+        _ => return Err(at.invalid()),
+    };
+    Ok((cluster, source, Arc::new(package)))
+}
+
+/// Encodes a cluster's key packages for the bucket catalog.
+pub(crate) fn encode_key_packages(cluster: ClusterId, packages: &KeyPackages) -> Vec<u8> {
+    let rows = package_rows(cluster, packages).collect();
+    encode_versioned(PACKAGES_VERSION, &WireKeyPackages { rows })
+}
+
+/// Decodes the output of [`encode_key_packages`].
+pub(crate) fn decode_key_packages(bytes: &[u8]) -> Result<KeyPackages, DecodeError> {
+    let list: WireKeyPackages = decode_versioned(PACKAGES_NAME, PACKAGES_VERSION, bytes)?;
+    let at = FieldLocation(PACKAGES_NAME, "row");
+    let rows = list.rows.into_iter().map(|row| decode_package(at, row));
+    rows.map(|row| row.map(|(_, source, package)| (source, package))).collect()
 }

@@ -1,12 +1,13 @@
-//! Declares the wire messages of commands whose fields map directly to protobuf fields. Commands
-//! with an irregular encoding are in the codec module of their subject.
+//! Declares the wire messages of commands for the fleet, its members, clusters, leases and findings.
+//! Other commands are in the codec module of their subject.
 
-use super::agents::WireAgent;
-use super::convert::{ENTRY, WireValue, wire_messages, wire_value};
-use super::wire::{FieldLocation, WireAuthority, WireClockJump, WireFindingKey, WireRecoveryKey};
+use proto_types::NodeId;
+
+use super::keys::WireRecoveryKey;
 // This file refers to the payload type of most commands.
 #[allow(clippy::wildcard_imports)]
 use crate::command::*;
+use crate::model::{AgentVersion, ClockJump, FindingKey, FindingScope};
 
 wire_messages! {
     message WireInitFleet for InitFleet {
@@ -20,12 +21,12 @@ wire_messages! {
         string name = 2;
         bytes signing_key = 3;
         map<string, string> labels = 4;
-        optional string kube_system_uid = 5;
+        optional<string> kube_system_uid = 5;
     }
 
     message WireRecordClusterUids for RecordClusterUids {
         bytes cluster = 1;
-        repeated string uids = 2;
+        repeated<string> uids = 2;
     }
 
     message WireRecordReadability for RecordReadability {
@@ -77,7 +78,7 @@ wire_messages! {
         uint32 severity = 2;
         string message = 3;
         string remedy = 4;
-        repeated uint64 held = 5;
+        repeated<uint64> held = 5;
     }
 
     message WireAddNode for AddNode {
@@ -86,7 +87,7 @@ wire_messages! {
     }
 
     message WireBeginChange for BeginChange {
-        repeated uint64 voters = 1;
+        repeated<uint64> voters = 1;
         uint64 remove = 2;
     }
 
@@ -101,7 +102,7 @@ wire_messages! {
         bool force = 4;
         bytes state_sha256 = 5;
         uint64 state_bytes = 6;
-        repeated uint64 nodes = 7;
+        repeated<uint64> nodes = 7;
     }
 
     message WireRestorePiece for RestorePiece {
@@ -114,7 +115,7 @@ wire_messages! {
         uint64 node = 1;
         string name = 2;
         string address = 3;
-        repeated uint64 members = 4;
+        repeated<uint64> members = 4;
         uint64 committed = 5;
     }
 
@@ -150,7 +151,7 @@ wire_messages! {
         string name = 3;
         bytes candidate = 4;
         bytes signing_key = 5;
-        optional string kube_system_uid = 6;
+        optional<string> kube_system_uid = 6;
         uint64 ends = 7;
     }
 
@@ -169,19 +170,25 @@ wire_messages! {
         bytes cluster = 1;
         message<WireAgent> agent = 2;
     }
+
+    message WireAgent for AgentVersion as "agent" {
+        string version = 1;
+        uint64 level = 2;
+    }
+
+    message WireClockJump for ClockJump {
+        sint64 by_ms = 1;
+        bool elapsed_known = 2;
+        repeated<uint64> nodes = 3;
+    }
+
+    message WireSetAuthority for SetAuthority {
+        bytes root_certificate = 1;
+        bytes sealed_root_key = 2;
+    }
 }
 
-/// Encodes commands that have one field as that field alone, without an enclosing message.
-macro_rules! single_field_commands {
-    ($($command:ident.$field:ident as $wire:ty;)*) => { $(
-        wire_value!($command as $wire, |command| command.$field.to_wire(), |_, wire| {
-            let at = FieldLocation(ENTRY, stringify!($field));
-            Ok($command { $field: WireValue::from_wire(at, wire)? })
-        });
-    )* };
-}
-
-single_field_commands! {
+wire_wrappers! {
     RenewLease.lease as Vec<u8>;
     EndReadLease.lease as Vec<u8>;
     ExpireLeases.leases as Vec<u8>;
@@ -193,20 +200,37 @@ single_field_commands! {
     AbandonRestore.restore as Vec<u8>;
     FreezeTime.jump as WireClockJump;
     PerformAct.act as u64;
+    RaiseLevel.to as u64;
 }
 
-wire_value!(RaiseLevel as u64, |command| command.to.to_wire(), |_, wire| {
-    Ok(RaiseLevel { to: WireValue::from_wire(FieldLocation(ENTRY, "level"), wire)? })
-});
+wire_structs! {
+    message WireFindingKey {
+        // 1 fleet, 2 node, 3 cluster.
+        uint32 scope = 1;
+        uint64 node = 2;
+        bytes cluster = 3;
+        string kind = 4;
+        string subject = 5;
+    }
+}
 
 wire_value!(
-    SetAuthority as WireAuthority,
-    |command| WireAuthority {
-        root_certificate: command.root_certificate.clone(),
-        sealed_root_key: command.sealed_root_key.clone(),
+    message FindingKey as WireFindingKey,
+    |key| {
+        let (scope, node, cluster) = match &key.scope {
+            FindingScope::Fleet => (1, 0, Vec::new()),
+            FindingScope::Node(node) => (2, node.get(), Vec::new()),
+            FindingScope::Cluster(cluster) => (3, 0, cluster.to_wire()),
+        };
+        WireFindingKey { scope, node, cluster, kind: key.kind.clone(), subject: key.subject.clone() }
     },
-    |_, wire| Ok(SetAuthority {
-        root_certificate: wire.root_certificate,
-        sealed_root_key: wire.sealed_root_key,
-    })
+    |at, wire| {
+        let scope = match (wire.scope, wire.node, wire.cluster.is_empty()) {
+            (1, 0, true) => FindingScope::Fleet,
+            (2, node, true) => FindingScope::Node(NodeId::new(node)),
+            (3, 0, false) => FindingScope::Cluster(at.decode(wire.cluster)?),
+            _ => return Err(at.invalid()),
+        };
+        Ok(FindingKey { scope, kind: wire.kind, subject: wire.subject })
+    }
 );

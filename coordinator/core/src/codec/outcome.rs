@@ -1,136 +1,197 @@
-//! Encodes command outcomes for responses and for the session result cache.
-//!
-//! All outcomes share one flat message. `kind` selects the outcome and the fields that apply. All
-//! other fields are omitted.
+//! Encodes command outcomes and rejections, for responses and for the session result cache.
 
-use prost::Message;
+use crate::model::{
+    AccessProblem, Field, HeaderField, HeaderProblem, KeysProblem, Limit, Outcome, Refusal,
+    RestoreProblem, Role,
+};
 
-use super::DecodeError;
-use super::convert::WireValue;
-use super::refusal::{self, WireRefusal};
-use super::wire::{FieldLocation, present};
-use crate::model::Outcome;
+wire_structs! {
+    message WireOutcome {
+        uint32 kind = 1;
+        // A fleet, cluster or lease ID.
+        bytes id = 2;
+        bytes manifest = 3;
+        // An epoch, sequence number, node ID, feature level or similar value.
+        uint64 number = 4;
+        uint64 index = 5;
+        uint64 time_ms = 6;
+        // A count, such as the number of ended or changed rows.
+        uint64 done = 7;
+        // A second count, such as the number of skipped or unknown rows.
+        uint64 left = 8;
+        bool flag = 9;
+        message<WireRefusal> refusal = 10;
+    }
 
-const DATA_NAME: &str = "outcome";
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireOutcome {
-    /// The outcome variant. Numbers are never reused.
-    #[prost(uint32, tag = "1")]
-    kind: u32,
-    /// A fleet, cluster or lease ID.
-    #[prost(bytes = "vec", tag = "2")]
-    id: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    manifest: Vec<u8>,
-    /// An epoch, sequence number, node ID, feature level or similar value.
-    #[prost(uint64, tag = "4")]
-    number: u64,
-    #[prost(uint64, tag = "5")]
-    index: u64,
-    #[prost(uint64, tag = "6")]
-    time_ms: u64,
-    /// A count, such as the number of ended or changed rows.
-    #[prost(uint64, tag = "7")]
-    done: u64,
-    /// A second count, such as the number of skipped or unknown rows.
-    #[prost(uint64, tag = "8")]
-    left: u64,
-    /// The variant's boolean field, such as `was_live`, `new`, `existed` or `done`.
-    #[prost(bool, tag = "9")]
-    flag: bool,
-    #[prost(message, optional, tag = "10")]
-    refusal: Option<WireRefusal>,
+    message WireRefusal {
+        uint32 kind = 1;
+        // A fleet, cluster, lease, session or bundle ID, or a bundle ID prefix.
+        bytes id = 2;
+        // ID of the first missing data key.
+        bytes dek = 3;
+        // A name, address or UID.
+        string text = 4;
+        // The tag of a nested enum: a field, limit, role or problem.
+        uint32 word = 5;
+        // The offered or actual value, or a node ID.
+        uint64 have = 6;
+        // The expected value.
+        uint64 want = 7;
+    }
 }
 
-/// Generates both conversions from lines of the form `kind => Variant { field: wire_field }`.
-macro_rules! outcome_kinds {
-    ($($kind:literal => $variant:ident { $($field:ident: $wire:ident),* })*) => {
-        pub(super) fn to_wire(outcome: &Outcome) -> WireOutcome {
-            let empty = WireOutcome::default();
-            match outcome {
-                Outcome::Refused(refusal) => {
-                    WireOutcome { kind: 1, refusal: Some(refusal::to_wire(refusal)), ..empty }
-                }
-                $(Outcome::$variant { $($field),* } => {
-                    WireOutcome { kind: $kind, $($wire: $field.to_wire(),)* ..empty }
-                })*
-            }
-        }
-
-        pub(super) fn from_wire(wire: WireOutcome) -> Result<Outcome, DecodeError> {
-            let at = |field| FieldLocation(DATA_NAME, field);
-            let fields = wire.clone();
-            let outcome = match wire.kind {
-                1 => Outcome::Refused(refusal::from_wire(present(at("refusal"), fields.refusal)?)?),
-                $($kind => Outcome::$variant {
-                    $($field: WireValue::from_wire(at(stringify!($field)), fields.$wire)?),*
-                },)*
-                _ => return Err(DecodeError::Unknown { what: DATA_NAME }),
-            };
-            // Reject fields that do not apply to this kind.
-            if to_wire(&outcome) == wire { Ok(outcome) } else { Err(at("kind").invalid()) }
-        }
-    };
+wire_kinds! {
+    Outcome as WireOutcome in "outcome";
+    1 => Refused { 0: refusal },
+    2 => FleetReady { fleet: id },
+    3 => ClusterRegistered { cluster: id },
+    4 => EpochAcquired { cluster: id, epoch: number },
+    5 => UploadOpened { lease: id, index: index, parent_manifest: manifest, expires: time_ms },
+    6 => ReadOpened { lease: id, index: index, expires: time_ms },
+    7 => LeaseRenewed { lease: id, expires: time_ms },
+    8 => LeaseEnded { lease: id, was_live: flag },
+    9 => Committed { cluster: id, sequence: number, manifest: manifest, index: index, time: time_ms },
+    10 => Expired { ended: done, skipped: left },
+    11 => HoldersRecorded { changed: done, unknown: left },
+    12 => FindingRaised { new: flag },
+    13 => FindingCleared { existed: flag },
+    14 => NodeAdded { node: number },
+    15 => ChangeBegun {},
+    16 => ChangeSealed {},
+    17 => ChangeEnded { done: flag },
+    18 => NodeRemoved { node: number },
+    19 => SnapshotSealed { index: index },
+    20 => AuthoritySet {},
+    21 => JoinTokenCreated { expires: time_ms },
+    24 => RestoreBegun { restore: id, index: index, received: done },
+    25 => RestoreReceived { received: done },
+    26 => Restored { generation: number },
+    28 => BundleHomeSet { began: index, settled: flag },
+    29 => ObjectAnnounced { generation: index },
+    30 => ObjectsRecorded { changed: done, unknown: left },
+    31 => SnapshotRecorded { recorded: flag },
+    32 => LevelRaised { level: number },
+    33 => TimeFrozen { new: flag },
+    34 => TimeConfirmed { was_frozen: flag, time: time_ms },
+    36 => RecoveredByForce { number: number },
+    37 => NodeMoved { node: number },
+    44 => ActRecorded { number: number },
+    45 => EnrolTokenCreated { cluster: id, expires: time_ms },
+    46 => Enrolled { cluster: id, generation: number },
+    47 => EnrolmentPending { cluster: id },
+    48 => CertificateRecorded { generation: number },
+    49 => PartyRevoked { was_known: flag },
+    50 => EnrolmentDecided { approved: flag },
+    51 => ActRequested { act: index },
+    52 => ActDecided { approved: flag, due: time_ms },
+    53 => ActPerformed {},
+    54 => ActDelaySet { delay_ms: number },
+    55 => KeysNoted { new: flag },
+    56 => RecoveryRotated { generation: number },
+    57 => LineageBegun { lineage: number, approved: flag },
+    58 => KeysOrdered { kek: done, dek: left },
+    110 => PointHeld { until: time_ms },
+    120 => RetentionSet { act: index, withdrawn: number },
+    121 => PointsRemoved { removed: done },
+    122 => AgentRecorded {},
+    123 => EnrollTokenRevoked {},
+    130 => TaskCreated { task: index },
+    131 => TaskUpdated { is_running: flag },
+    132 => TaskRunsEnded { ended: done },
+    133 => DrillRecorded {},
+    140 => AccessRecorded { is_changed: flag },
+    141 => ClusterLimitSet {},
+    _ => unknown,
 }
 
-outcome_kinds! {
-    2 => FleetReady { fleet: id }
-    3 => ClusterRegistered { cluster: id }
-    4 => EpochAcquired { cluster: id, epoch: number }
-    5 => UploadOpened { lease: id, index: index, parent_manifest: manifest, expires: time_ms }
-    6 => ReadOpened { lease: id, index: index, expires: time_ms }
-    7 => LeaseRenewed { lease: id, expires: time_ms }
-    8 => LeaseEnded { lease: id, was_live: flag }
-    9 => Committed { cluster: id, sequence: number, manifest: manifest, index: index, time: time_ms }
-    10 => Expired { ended: done, skipped: left }
-    11 => HoldersRecorded { changed: done, unknown: left }
-    12 => FindingRaised { new: flag }
-    13 => FindingCleared { existed: flag }
-    14 => NodeAdded { node: number }
-    15 => ChangeBegun {}
-    16 => ChangeSealed {}
-    17 => ChangeEnded { done: flag }
-    18 => NodeRemoved { node: number }
-    19 => SnapshotSealed { index: index }
-    20 => AuthoritySet {}
-    21 => JoinTokenCreated { expires: time_ms }
-    24 => RestoreBegun { restore: id, index: index, received: done }
-    25 => RestoreReceived { received: done }
-    26 => Restored { generation: number }
-    28 => BundleHomeSet { began: index, settled: flag }
-    29 => ObjectAnnounced { generation: index }
-    30 => ObjectsRecorded { changed: done, unknown: left }
-    31 => SnapshotRecorded { recorded: flag }
-    32 => LevelRaised { level: number }
-    33 => TimeFrozen { new: flag }
-    34 => TimeConfirmed { was_frozen: flag, time: time_ms }
-    36 => RecoveredByForce { number: number }
-    37 => NodeMoved { node: number }
-    44 => ActRecorded { number: number }
-    45 => EnrolTokenCreated { cluster: id, expires: time_ms }
-    46 => Enrolled { cluster: id, generation: number }
-    47 => EnrolmentPending { cluster: id }
-    48 => CertificateRecorded { generation: number }
-    49 => PartyRevoked { was_known: flag }
-    50 => EnrolmentDecided { approved: flag }
-    51 => ActRequested { act: index }
-    52 => ActDecided { approved: flag, due: time_ms }
-    53 => ActPerformed {}
-    54 => ActDelaySet { delay_ms: number }
-    55 => KeysNoted { new: flag }
-    56 => RecoveryRotated { generation: number }
-    57 => LineageBegun { lineage: number, approved: flag }
-    58 => KeysOrdered { kek: done, dek: left }
-    110 => PointHeld { until: time_ms }
-    120 => RetentionSet { act: index, withdrawn: number }
-    121 => PointsRemoved { removed: done }
-    122 => AgentRecorded {}
-    123 => EnrollTokenRevoked {}
-    130 => TaskCreated { task: index }
-    131 => TaskUpdated { is_running: flag }
-    132 => TaskRunsEnded { ended: done }
-    133 => DrillRecorded {}
-    140 => AccessRecorded { is_changed: flag }
-    141 => ClusterLimitSet {}
+wire_kinds! {
+    Refusal as WireRefusal in "refusal";
+    1 => FleetMissing {},
+    2 => FleetExists { fleet: id, name: text },
+    3 => InvalidField { field: word },
+    4 => LimitReached { limit: word, have: have, max: want },
+    5 => ClusterExists { cluster: id },
+    6 => ClusterNameTaken { name: text, cluster: id },
+    7 => KubeSystemUidTaken { uid: text, cluster: id },
+    8 => ClusterUnknown { cluster: id },
+    9 => PointUnknown { cluster: id, sequence: have },
+    10 => StaleEpoch { cluster: id, offered: have, current: want },
+    11 => StaleHead { cluster: id, offered: have, head: want },
+    12 => ParentManifestDiffers { cluster: id, head: want },
+    13 => LeaseGone { lease: id },
+    14 => LeaseExists { lease: id },
+    15 => LeaseOfAnother { lease: id },
+    16 => LeaseRequired {},
+    17 => SessionExpired { session: id, number: have },
+    18 => FirstPointUnchanged { cluster: id },
+    19 => BadStatement { cluster: id, sequence: have },
+    20 => HeaderRefused { bundle: id, problem: word },
+    21 => HeaderMismatch { bundle: id, field: word },
+    22 => BundleRepeated { bundle: id },
+    23 => DroppedUnknown { prefix: id },
+    24 => RoleMissing { role: word, bundle: id },
+    25 => RoleWrong { role: word, bundle: id },
+    26 => Surplus { bundle: id },
+    27 => KeysMissing { key_bundle: id, missing: have, first: dek },
+    28 => BundleNotDurable { bundle: id, have: have, need: want },
+    29 => NodeUnknown { node: have },
+    30 => NodeWasRemoved { node: have },
+    31 => NodeNameTaken { name: text, node: have },
+    32 => NodeVotes { node: have },
+    33 => ChangeUnderWay {},
+    34 => ChangeNotOneStep {},
+    35 => NoChange {},
+    36 => JoinTokenRefused {},
+    37 => AuthorityExists {},
+    38 => AuthorityMissing {},
+    44 => RestoreRefused { problem: word },
+    45 => RestoreUnderWay { restore: id },
+    46 => SessionEnded { cluster: id },
+    52 => HomeNotReady { missing: have },
+    53 => HomeChanged {},
+    54 => BundlesOnDisks {},
+    55 => ObjectUnknown { bundle: id },
+    60 => LevelTooLow { needed: want, active: have },
+    61 => TimeFrozen {},
+    68 => NotTheOnlyVoter { node: have },
+    69 => NodeAddressTaken { address: text, node: have },
+    70 => EnrolTokenRefused {},
+    71 => SigningKeyDiffers { cluster: id },
+    72 => CertificateVoid {},
+    73 => OwnCertificate {},
+    74 => AlreadyEnrolled { name: text },
+    75 => NotEnrolled { name: text },
+    76 => NobodyWaits { cluster: id },
+    77 => ActUnknown { act: have },
+    78 => SecondAdminNeeded {},
+    79 => ActNotDue { act: have },
+    80 => ActBlocked { act: have },
+    82 => KeysRefused { problem: word },
+    99 => UploadFirst {},
+    110 => HoldStands {},
+    120 => ClusterNameUnavailable { name: text },
+    130 => TaskUnknown { task: have },
+    131 => NoClusterSelected {},
+    140 => AccessRefused { problem: word },
+    141 => UserUnknown { name: text },
+    142 => EnrollmentUnknown {},
+    _ => unknown,
 }
+
+/// Encodes nested enums by their tags.
+macro_rules! tagged_enums {
+    ($($name:ident),*) => { $(
+        wire_value!($name as u32, |value| value.to_tag(), |at, tag| at.present($name::from_tag(tag)));
+    )* };
+}
+
+tagged_enums!(
+    AccessProblem,
+    Field,
+    HeaderField,
+    HeaderProblem,
+    KeysProblem,
+    Limit,
+    RestoreProblem,
+    Role
+);

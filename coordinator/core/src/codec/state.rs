@@ -22,21 +22,19 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use prost::Message;
-use proto_types::LogTime;
 
-use super::{
-    DecodeError, STATE_MAGIC, STATE_VERSION, audit, bucket, ca_rotation, decode_exact, delayed,
-    enrollment, erasure, keys, retention,
+use super::convert::{FieldLocation, WireEntry, WireValue};
+use super::{DecodeError, STATE_MAGIC, STATE_VERSION, audit, decode_exact};
+use crate::levels::{MANAGEMENT_LEVEL, RETENTION_LEVEL};
+use crate::model::{
+    ActDelay, AuditLog, BackupCoverage, BundleHomeState, Cluster, ForcedRecoveryRow, Hold, NodeRow,
+    ObjectRow, PointRow, ReadLease, RetentionState, SnapshotRow, TaskRun, UploadLease,
 };
-use crate::levels::RETENTION_LEVEL;
-use crate::model::{ActDelay, AuditLog, BundleHomeState, PointRow, RetentionState};
 use crate::state::State;
 use required_bundles::{RequiredBundlesDecoder, RequiredBundlesEncoder};
 use rows::{StateRow, WireEnd, WireRow};
 
 mod access;
-mod joining;
-mod management;
 mod point;
 mod required_bundles;
 mod rows;
@@ -45,6 +43,7 @@ mod rows;
 /// The limit is about a hundred times that.
 const ROW_BYTES_MAX: u32 = 4 << 20;
 const DATA_NAME: &str = "state";
+const ROW: FieldLocation = FieldLocation(DATA_NAME, "row");
 const META_NOT_FIRST: &str = "the meta row is not the first";
 
 pub(super) fn write(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
@@ -62,13 +61,9 @@ fn first_points(state: &State) -> usize {
 pub(super) fn write_first(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     let mut writer = RowWriter::new(out);
     writer.begin();
-    writer.row(rows::put_meta(state))?;
-    for cluster in state.clusters.values() {
-        writer.row(rows::put_cluster(cluster))?;
-    }
-    for (id, bundle) in &state.bundles {
-        writer.row(rows::put_bundle(id, bundle))?;
-    }
+    writer.row(StateRow::Meta(rows::put_meta(state)))?;
+    writer.values(StateRow::Cluster, state.clusters.values())?;
+    writer.entries(StateRow::Bundle, &state.bundles)?;
     writer.points(state, 0..first_points(state))?;
     writer.flush()
 }
@@ -80,112 +75,58 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     // Count the rows of the first part, including the meta row.
     writer.rows = (1 + state.clusters.len() + state.bundles.len() + first) as u64;
     writer.points(state, first..state.points.len())?;
-    for (id, lease) in &state.uploads {
-        writer.row(rows::put_upload(id, lease))?;
-    }
-    for (id, lease) in &state.reads {
-        writer.row(rows::put_read(id, lease))?;
-    }
-    for (id, session) in &state.sessions {
-        writer.row(rows::put_session(id, session))?;
-    }
-    for (key, finding) in &state.findings {
-        writer.row(rows::put_finding(key, finding))?;
-    }
-    for key in &state.accepted_findings {
-        writer.row(rows::put_accepted_finding(key))?;
-    }
-    for node in state.nodes.values() {
-        writer.row(rows::put_node(node))?;
-    }
-    if let Some(change) = &state.change {
-        writer.row(rows::put_change(change))?;
-    }
+    writer.entries(StateRow::Upload, &state.uploads)?;
+    writer.entries(StateRow::Read, &state.reads)?;
+    writer.entries(StateRow::Session, &state.sessions)?;
+    writer.entries(StateRow::Finding, &state.findings)?;
+    writer.values(StateRow::AcceptedFinding, &state.accepted_findings)?;
+    writer.values(StateRow::Node, state.nodes.values())?;
+    writer.values(StateRow::Change, &state.change)?;
     if let Some(restore) = &state.restore {
-        writer.row(rows::put_restore(restore))?;
-        for piece in &restore.pieces {
-            writer.row(StateRow::RestorePiece(piece.to_vec()))?;
-        }
+        writer.row(StateRow::Restore(restore.to_wire()))?;
+        writer.values(StateRow::RestorePiece, &restore.pieces)?;
     }
-    for recovery in state.recoveries.values() {
-        writer.row(rows::put_recovery(recovery))?;
-    }
-    if state.home != BundleHomeState::default() {
-        writer.row(StateRow::Home(bucket::put_home_row(&state.home)))?;
-    }
-    for (key, object) in &state.objects {
-        writer.row(StateRow::Object(bucket::put_object(key, object)))?;
-    }
-    for snapshot in [&state.last_snapshot, &state.last_good_snapshot].into_iter().flatten() {
-        writer.row(StateRow::Snapshot(bucket::put_snapshot(snapshot)))?;
-    }
-    if let Some(snapshot) = state.manual_snapshot {
-        writer.row(StateRow::ManualSnapshot(bucket::put_manual_snapshot(snapshot)))?;
-    }
-    if let Some(authority) = &state.authority {
-        writer.row(joining::put_authority(authority))?;
-    }
-    for (hash, token) in &state.join_tokens {
-        writer.row(joining::put_join_token(hash, token))?;
-    }
+    writer.values(StateRow::Recovery, state.recoveries.values())?;
+    writer.values(StateRow::Home, unless_default(&state.home))?;
+    writer.entries(StateRow::Object, &state.objects)?;
+    writer.values(StateRow::Snapshot, &state.last_snapshot)?;
+    writer.values(StateRow::Snapshot, &state.last_good_snapshot)?;
+    writer.values(StateRow::ManualSnapshot, &state.manual_snapshot)?;
+    writer.values(StateRow::Authority, &state.authority)?;
+    writer.entries(StateRow::JoinToken, &state.join_tokens)?;
     if state.audit.head.number > 0 {
-        writer.row(StateRow::AuditLog(audit::put_log(&state.audit)))?;
-        for entry in &state.audit.tail {
-            writer.row(StateRow::AuditEntry(entry.to_vec()))?;
-        }
-        for (alike, pending) in &state.audit.pending {
-            writer.row(StateRow::AuditPending(audit::put_pending(alike, pending)))?;
-        }
+        writer.row(StateRow::AuditLog(state.audit.to_wire()))?;
+        writer.values(StateRow::AuditEntry, &state.audit.tail)?;
+        writer.entries(StateRow::AuditPending, &state.audit.pending)?;
     }
-    for (party, row) in &state.parties {
-        writer.row(StateRow::Party(enrollment::put_principal(party, row)))?;
-    }
-    for (hash, token) in &state.enrol_tokens {
-        writer.row(StateRow::EnrolToken(enrollment::put_token(hash, token)))?;
-    }
-    for (cluster, waiting) in &state.waiting {
-        writer.row(StateRow::Waiting(enrollment::put_pending_enrollment(cluster, waiting)))?;
-    }
-    if state.act_delay != ActDelay::default() {
-        writer.row(StateRow::ActDelay(delayed::put_delay(state.act_delay)))?;
-    }
-    for (act, row) in &state.acts {
-        writer.row(StateRow::DelayedAct(delayed::put_row(*act, row)))?;
-    }
-    for former in &state.keys.former {
-        writer.row(StateRow::FormerKey(keys::put_former(former)))?;
-    }
-    for (key, attest) in &state.keys.attests {
-        writer.row(StateRow::Attest(keys::put_attest(*key, *attest)))?;
-    }
-    for (cluster, orders) in &state.keys.orders {
-        writer.row(StateRow::KeyOrders(keys::put_orders(cluster, *orders)))?;
-    }
-    for (cluster, lineage) in &state.keys.lineages {
-        writer.row(StateRow::Lineage(keys::put_lineage(cluster, lineage)))?;
-    }
-    for (bundle, row) in &state.keys.replaced {
-        writer.row(StateRow::ReplacedWraps(keys::put_replaced(bundle, row)))?;
-    }
-    for (key, hold) in &state.holds {
-        writer.row(StateRow::Hold(erasure::put_hold_row(*key, hold)))?;
-    }
-    for (act, row) in &state.erasures {
-        writer.row(StateRow::Erasure(erasure::put_erasure(*act, row)))?;
-    }
-    for former in &state.succession.former {
-        writer.row(StateRow::FormerAuthority(ca_rotation::put_former(former)))?;
-    }
-    for party in &state.succession.moved {
-        writer.row(StateRow::Moved(ca_rotation::put_migrated(party)))?;
-    }
-    if state.retention != RetentionState::default() {
-        writer.row(StateRow::Retention(retention::put_row(&state.retention)))?;
-    }
-    management::rows(state).chain(access::rows(state)).try_for_each(|row| writer.row(row))?;
+    writer.entries(StateRow::Party, &state.parties)?;
+    writer.entries(StateRow::EnrolToken, &state.enrol_tokens)?;
+    writer.entries(StateRow::Waiting, &state.waiting)?;
+    writer.values(StateRow::ActDelay, unless_default(&state.act_delay))?;
+    writer.entries(StateRow::DelayedAct, &state.acts)?;
+    writer.values(StateRow::FormerKey, &state.keys.former)?;
+    writer.entries(StateRow::Attest, &state.keys.attests)?;
+    writer.entries(StateRow::KeyOrders, &state.keys.orders)?;
+    writer.entries(StateRow::Lineage, &state.keys.lineages)?;
+    writer.entries(StateRow::ReplacedWraps, &state.keys.replaced)?;
+    writer.entries(StateRow::Hold, &state.holds)?;
+    writer.entries(StateRow::Erasure, &state.erasures)?;
+    writer.values(StateRow::FormerAuthority, &state.succession.former)?;
+    writer.values(StateRow::Moved, &state.succession.moved)?;
+    writer.values(StateRow::Retention, unless_default(&state.retention))?;
+    writer.entries(StateRow::Task, &state.tasks.tasks)?;
+    writer.entries(StateRow::TaskRun, &state.tasks.runs)?;
+    writer.entries(StateRow::Coverage, &state.coverage)?;
+    writer.entries(StateRow::Drills, &state.drills)?;
+    writer.entries(StateRow::AgentSchedules, &state.agent_schedules)?;
+    access::write(state, &mut writer)?;
     let rows = writer.rows;
     writer.row(StateRow::End(WireEnd { rows }))?;
     writer.flush()
+}
+
+fn unless_default<T: Default + PartialEq>(value: &T) -> Option<&T> {
+    (*value != T::default()).then_some(value)
 }
 
 /// Number of buffered bytes that triggers a write.
@@ -211,6 +152,24 @@ impl<'a> RowWriter<'a> {
 
     fn row(&mut self, row: StateRow) -> std::io::Result<()> {
         self.framed(|_, piece| WireRow { row: Some(row) }.encode_raw(piece))
+    }
+
+    /// Writes one row for each value.
+    fn values<'v, T: WireValue<W> + 'v, W>(
+        &mut self,
+        row: fn(W) -> StateRow,
+        values: impl IntoIterator<Item = &'v T>,
+    ) -> std::io::Result<()> {
+        values.into_iter().try_for_each(|value| self.row(row(value.to_wire())))
+    }
+
+    /// Writes one row for each entry of a map.
+    fn entries<K: Ord, V: WireEntry<K, W>, W>(
+        &mut self,
+        row: fn(W) -> StateRow,
+        map: &OrdMap<K, V>,
+    ) -> std::io::Result<()> {
+        map.iter().try_for_each(|(key, value)| self.row(row(value.to_entry(key))))
     }
 
     fn points(&mut self, state: &State, which: Range<usize>) -> std::io::Result<()> {
@@ -311,9 +270,9 @@ impl RowReader<'_> {
         }
         match decode_exact::<WireRow>(DATA_NAME, &self.bytes)?.row {
             None => Err(DecodeError::Unknown { what: DATA_NAME }),
-            Some(StateRow::Point(mut wire)) => {
-                let needs = std::mem::take(&mut wire.needs);
-                Ok(DecodedStateRow::Point(rows::get_point(wire)?, needs.into()))
+            Some(StateRow::Point(wire)) => {
+                let (needs, point) = PointRow::from_entry(ROW, wire)?;
+                Ok(DecodedStateRow::Point(point, needs.into()))
             }
             Some(row) => Ok(DecodedStateRow::Row(row)),
         }
@@ -325,22 +284,14 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         return Err(contradiction(META_NOT_FIRST));
     }
     match row {
-        StateRow::Meta(meta) => {
-            state.time = LogTime::from_millis(meta.time_ms);
-            state.level = rows::get_level(&meta)?;
-            state.freeze = rows::get_freeze(&meta)?.map(Arc::new);
-            state.fleet = rows::get_fleet(meta)?.map(Arc::new);
-        }
+        StateRow::Meta(meta) => rows::add_meta(state, meta)?,
         StateRow::Cluster(row) => {
-            let cluster = rows::get_cluster(row)?;
+            let cluster: Cluster = ROW.decode(row)?;
             insert_unique(&mut state.clusters, cluster.id, Arc::new(cluster))?;
         }
-        StateRow::Bundle(row) => {
-            let (id, bundle) = rows::get_bundle(row)?;
-            insert_unique(&mut state.bundles, id, Arc::new(bundle))?;
-        }
+        StateRow::Bundle(row) => insert_row(&mut state.bundles, row)?,
         StateRow::Upload(row) => {
-            let (id, mut lease) = rows::get_upload(row)?;
+            let (id, mut lease) = UploadLease::from_entry(ROW, row)?;
             if lease.parent.get() != 0 {
                 let parent = state.point(&lease.cluster, lease.parent);
                 let parent =
@@ -350,36 +301,30 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
             insert_unique(&mut state.uploads, id, lease)?;
         }
         StateRow::Read(row) => {
-            let (id, mut lease) = rows::get_read(row)?;
+            let (id, mut lease) = ReadLease::from_entry(ROW, row)?;
             let point = state.point(&lease.cluster, lease.sequence);
             let point = point.ok_or_else(|| contradiction("a read lease has no backup"))?;
             lease.pinned = point.needs.clone();
             insert_unique(&mut state.reads, id, lease)?;
         }
-        StateRow::Session(row) => {
-            let (id, session) = rows::get_session(row)?;
-            insert_unique(&mut state.sessions, id, session)?;
-        }
-        StateRow::Finding(row) => {
-            let (key, finding) = rows::get_finding(row)?;
-            insert_unique(&mut state.findings, key, Arc::new(finding))?;
-        }
+        StateRow::Session(row) => insert_row(&mut state.sessions, row)?,
+        StateRow::Finding(row) => insert_row(&mut state.findings, row)?,
         StateRow::AcceptedFinding(row) => {
-            if state.accepted_findings.insert(rows::get_accepted_finding(row)?).is_some() {
+            if state.accepted_findings.insert(ROW.decode(row)?).is_some() {
                 return Err(contradiction("duplicate row"));
             }
         }
         StateRow::Node(row) => {
-            let node = rows::get_node(row)?;
+            let node: NodeRow = ROW.decode(row)?;
             insert_unique(&mut state.nodes, node.id, Arc::new(node))?;
         }
         StateRow::Change(row) => {
-            if state.change.replace(Arc::new(rows::get_change(&row)?)).is_some() {
+            if state.change.replace(ROW.decode(row)?).is_some() {
                 return Err(contradiction("duplicate membership change"));
             }
         }
         StateRow::Restore(row) => {
-            if state.restore.replace(rows::get_restore(&row)?).is_some() {
+            if state.restore.replace(ROW.decode(row)?).is_some() {
                 return Err(contradiction("duplicate restore"));
             }
         }
@@ -393,7 +338,7 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
             restore.pieces.push_back(bytes.into());
         }
         StateRow::Recovery(row) => {
-            let recovery = rows::get_recovery(&row)?;
+            let recovery: ForcedRecoveryRow = ROW.decode(row)?;
             if recovery.number != state.recoveries.len() as u64 + 1 {
                 return Err(contradiction("forced recoveries are not numbered from 1"));
             }
@@ -403,10 +348,12 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
             if state.home != BundleHomeState::default() {
                 return Err(contradiction("duplicate bundle storage location"));
             }
-            state.home = bucket::get_home_row(&row)?;
+            state.home = ROW.decode(row)?;
+            // The default value is never written.
+            ROW.field("home").require(state.home != BundleHomeState::default())?;
         }
         StateRow::Object(row) => {
-            let (key, object) = bucket::get_object(&row)?;
+            let (key, object) = ObjectRow::from_entry(ROW, row)?;
             let lease = object.lease.map(|lease| state.upload(&lease).map(|row| row.index));
             if lease.is_some_and(|index| index.map(|it| state.object_generation(it)) != Some(key.0))
             {
@@ -417,7 +364,7 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         StateRow::Snapshot(row) => {
             // The latest snapshot comes first, then the latest successful one. They may be the
             // same.
-            let row = bucket::get_snapshot(DATA_NAME, row)?;
+            let row: SnapshotRow = ROW.decode(row)?;
             match (&state.last_snapshot, &state.last_good_snapshot) {
                 (None, _) => state.last_snapshot = Some(row),
                 (Some(_), None) if row.is_good() => state.last_good_snapshot = Some(row),
@@ -425,95 +372,62 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
             }
         }
         StateRow::ManualSnapshot(row) => {
-            if state.manual_snapshot.replace(bucket::get_manual_snapshot(row)).is_some() {
+            if state.manual_snapshot.replace(ROW.decode(row)?).is_some() {
                 return Err(contradiction("duplicate manual snapshot"));
             }
         }
         StateRow::Authority(row) => {
-            if state.authority.replace(Arc::new(joining::get_authority(row))).is_some() {
+            if state.authority.replace(ROW.decode(row)?).is_some() {
                 return Err(contradiction("duplicate CA"));
             }
         }
-        StateRow::JoinToken(row) => {
-            let (hash, token) = joining::get_join_token(row)?;
-            insert_unique(&mut state.join_tokens, hash, Arc::new(token))?;
-        }
+        StateRow::JoinToken(row) => insert_row(&mut state.join_tokens, row)?,
         StateRow::AuditLog(row) => {
             if state.audit != AuditLog::default() {
                 return Err(contradiction("duplicate audit log"));
             }
-            state.audit = audit::get_log(&row)?;
+            state.audit = ROW.decode(row)?;
         }
         StateRow::AuditEntry(bytes) => audit::add_entry(&mut state.audit, bytes)?,
-        StateRow::AuditPending(row) => {
-            let (alike, pending) = audit::get_pending(row)?;
-            insert_unique(&mut state.audit.pending, alike, pending)?;
-        }
-        StateRow::Party(row) => {
-            let (party, row) = enrollment::get_principal(row)?;
-            insert_unique(&mut state.parties, party, Arc::new(row))?;
-        }
-        StateRow::EnrolToken(row) => {
-            let (hash, token) = enrollment::get_token(row)?;
-            insert_unique(&mut state.enrol_tokens, hash, Arc::new(token))?;
-        }
-        StateRow::Waiting(row) => {
-            let (cluster, waiting) = enrollment::get_pending_enrollment(row)?;
-            insert_unique(&mut state.waiting, cluster, Arc::new(waiting))?;
-        }
+        StateRow::AuditPending(row) => insert_row(&mut state.audit.pending, row)?,
+        StateRow::Party(row) => insert_row(&mut state.parties, row)?,
+        StateRow::EnrolToken(row) => insert_row(&mut state.enrol_tokens, row)?,
+        StateRow::Waiting(row) => insert_row(&mut state.waiting, row)?,
         StateRow::ActDelay(row) => {
             if state.act_delay != ActDelay::default() {
                 return Err(contradiction("duplicate delay for pending changes"));
             }
-            state.act_delay = delayed::get_delay(row);
+            state.act_delay = ROW.decode(row)?;
         }
-        StateRow::DelayedAct(row) => {
-            let (act, row) = delayed::get_row(row)?;
-            insert_unique(&mut state.acts, act, Arc::new(row))?;
-        }
+        StateRow::DelayedAct(row) => insert_row(&mut state.acts, row)?,
         StateRow::FormerKey(row) => {
             if state.keys.former.last().is_some_and(|before| !before.finished) {
                 return Err(contradiction("duplicate recovery key rotation"));
             }
-            state.keys.former.push_back(Arc::new(keys::get_former(row)?));
+            state.keys.former.push_back(ROW.decode(row)?);
         }
-        StateRow::Attest(row) => {
-            let (key, attest) = keys::get_attest(&row)?;
-            insert_unique(&mut state.keys.attests, key, attest)?;
-        }
-        StateRow::KeyOrders(row) => {
-            let (cluster, orders) = keys::get_orders(&row)?;
-            insert_unique(&mut state.keys.orders, cluster, orders)?;
-        }
-        StateRow::Lineage(row) => {
-            let (cluster, lineage) = keys::get_lineage(&row)?;
-            insert_unique(&mut state.keys.lineages, cluster, Arc::new(lineage))?;
-        }
-        StateRow::ReplacedWraps(row) => {
-            let (bundle, row) = keys::get_replaced(&row)?;
-            insert_unique(&mut state.keys.replaced, bundle, row)?;
-        }
+        StateRow::Attest(row) => insert_row(&mut state.keys.attests, row)?,
+        StateRow::KeyOrders(row) => insert_row(&mut state.keys.orders, row)?,
+        StateRow::Lineage(row) => insert_row(&mut state.keys.lineages, row)?,
+        StateRow::ReplacedWraps(row) => insert_row(&mut state.keys.replaced, row)?,
         StateRow::Hold(row) => {
-            let ((cluster, sequence), hold) = erasure::get_hold_row(row)?;
+            let ((cluster, sequence), hold) = Hold::from_entry(ROW, row)?;
             if state.point(&cluster, sequence).is_none() {
                 return Err(contradiction("a hold has no backup"));
             }
             insert_unique(&mut state.holds, (cluster, sequence), hold)?;
         }
-        StateRow::Erasure(row) => {
-            let (act, row) = erasure::get_erasure(row)?;
-            insert_unique(&mut state.erasures, act, Arc::new(row))?;
-        }
+        StateRow::Erasure(row) => insert_row(&mut state.erasures, row)?,
         StateRow::FormerAuthority(row) => {
             if state.authority.is_none() || state.authority_overlaps() {
                 return Err(contradiction(
                     "a former CA has no successor, or two former CAs are still trusted",
                 ));
             }
-            state.succession.former.push_back(Arc::new(ca_rotation::get_former(row)));
+            state.succession.former.push_back(ROW.decode(row)?);
         }
         StateRow::Moved(row) => {
-            let party = ca_rotation::get_migrated(row)?;
+            let party = ROW.decode(row)?;
             let is_new = state.succession.moved.insert(party).is_none();
             if !is_new || !state.authority_overlaps() {
                 return Err(contradiction(
@@ -527,13 +441,30 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
                     "policies are duplicated or need a higher feature level",
                 ));
             }
-            state.retention = retention::get_row(&row)?;
+            state.retention = ROW.decode(row)?;
         }
         StateRow::Task(_)
         | StateRow::TaskRun(_)
         | StateRow::Coverage(_)
         | StateRow::Drills(_)
-        | StateRow::AgentSchedules(_) => management::add(state, row)?,
+        | StateRow::AgentSchedules(_)
+            if state.level < MANAGEMENT_LEVEL =>
+        {
+            return Err(contradiction("a row needs a higher feature level"));
+        }
+        StateRow::Task(row) => insert_row(&mut state.tasks.tasks, row)?,
+        StateRow::TaskRun(row) => {
+            let ((cluster, task), run) = TaskRun::from_entry(ROW, row)?;
+            state.task(task).ok_or_else(|| contradiction("a run has no task"))?;
+            insert_unique(&mut state.tasks.runs, (cluster, task), run)?;
+        }
+        StateRow::Coverage(row) => {
+            let (cluster, coverage) = BackupCoverage::from_entry(ROW, row)?;
+            ROW.require(coverage.gaps.is_sorted_by(|a, b| a.duration_ms > b.duration_ms))?;
+            insert_unique(&mut state.coverage, cluster, Arc::new(coverage))?;
+        }
+        StateRow::Drills(row) => insert_row(&mut state.drills, row)?,
+        StateRow::AgentSchedules(row) => insert_row(&mut state.agent_schedules, row)?,
         StateRow::AccessEntry(_)
         | StateRow::ClusterSet(_)
         | StateRow::Acknowledgement(_)
@@ -550,6 +481,14 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
 
 fn contradiction(what: &'static str) -> DecodeError {
     DecodeError::Contradiction { what }
+}
+
+fn insert_row<K: Ord + Clone, V: WireEntry<K, W> + Clone, W>(
+    map: &mut OrdMap<K, V>,
+    row: W,
+) -> Result<(), DecodeError> {
+    let (key, value) = V::from_entry(ROW, row)?;
+    insert_unique(map, key, value)
 }
 
 fn insert_unique<K: Ord + Clone, V: Clone>(

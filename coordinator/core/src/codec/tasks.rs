@@ -1,44 +1,14 @@
-//! Encodes tasks and their runs, in log entries and in the state.
+//! Encodes tasks and their runs, backup coverage, drills and agent schedules, in log entries and in
+//! the state.
 
-use prost::Message;
-use proto_types::{ClusterId, LogIndex};
+use proto_types::{ClusterId, DrillResult, LogIndex};
 
-use super::convert::{WireValue, wire_messages, wire_value};
-use super::retention::{WireTerm, get_term, put_term};
-use super::wire::FieldLocation;
-use crate::command::{CommitOrigin, CreateTask, TaskRef, UpdateTask};
-use crate::model::{PolicySelectorTerm, Task, TaskRun};
-
-/// A task with its ID, as a row of the state.
-pub(super) struct TaskEntry {
-    pub(super) id: LogIndex,
-    pub(super) task: Task,
-}
-
-/// A run with its key, as a row of the state.
-pub(super) struct TaskRunEntry {
-    pub(super) cluster: ClusterId,
-    pub(super) task: LogIndex,
-    pub(super) run: TaskRun,
-}
-
-type Selector = Vec<(String, PolicySelectorTerm)>;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireSelector {
-    #[prost(message, repeated, tag = "1")]
-    terms: Vec<WireTerm>,
-}
-
-wire_value!(
-    message Selector as WireSelector,
-    |terms| WireSelector { terms: terms.iter().map(|(key, term)| put_term(key, term)).collect() },
-    |at, wire| {
-        let terms: Selector = wire.terms.iter().map(get_term).collect();
-        let is_canonical = WireValue::<WireSelector>::to_wire(&terms) == wire;
-        if is_canonical { Ok(terms) } else { Err(FieldLocation::invalid(at)) }
-    }
-);
+use super::retention::WireSelector;
+use crate::command::{CommitOrigin, CreateTask, RecordDrill, RecordSchedules, TaskRef, UpdateTask};
+use crate::model::{
+    AgentSchedules, BackupCoverage, BackupGap, CronSchedule, Drill, DrillHistory, SourceCoverage,
+    Task, TaskRun,
+};
 
 wire_messages! {
     message WireCreateTask for CreateTask {
@@ -62,8 +32,8 @@ wire_messages! {
 
     message WireCommitOrigin for CommitOrigin {
         bool is_requested = 1;
-        repeated uint64 tasks = 2;
-        repeated string skipped_sources = 3;
+        repeated<uint64> tasks = 2;
+        repeated<string> skipped_sources = 3;
     }
 
     message WireTask for Task {
@@ -75,11 +45,6 @@ wire_messages! {
         bytes clusters = 6;
     }
 
-    message WireTaskEntry for TaskEntry {
-        uint64 id = 1;
-        message<WireTask> task = 2;
-    }
-
     message WireTaskRun for TaskRun {
         uint32 state = 1;
         uint64 updated = 2;
@@ -87,9 +52,88 @@ wire_messages! {
         string error = 4;
     }
 
-    message WireTaskRunEntry for TaskRunEntry {
+    message WireBackupGap for BackupGap {
+        string source = 1;
+        uint64 duration_ms = 2;
+        uint64 ended = 3;
+    }
+
+    message WireDrillResult for DrillResult {
+        uint64 sequence = 1;
+        bytes manifest = 2;
+        uint32 depth = 3;
+        uint64 items = 4;
+        uint64 duration_ms = 5;
+        uint64 finished = 6;
+        string error = 7;
+    }
+
+    message WireRecordDrill for RecordDrill {
         bytes cluster = 1;
-        uint64 task = 2;
-        message<WireTaskRun> run = 3;
+        message<WireDrillResult> result = 2;
+        bytes certificate = 3;
+        bytes signature = 4;
+        uint64 task = 5;
+    }
+
+    message WireDrill for Drill {
+        message<WireDrillResult> result = 1;
+        uint64 recorded = 2;
+        string user = 3;
+        bytes signer = 4;
+        bytes signature = 5;
+        bool is_of_old_backup = 6;
+    }
+
+    message WireCronSchedule for CronSchedule {
+        string pattern = 1;
+        string time_zone = 2;
+    }
+
+    message WireAgentSchedules for AgentSchedules {
+        message<WireCronSchedule> own = 1;
+        list<WireCronSchedule> central = 2;
+    }
+
+    message WireRecordSchedules for RecordSchedules {
+        bytes cluster = 1;
+        message<WireAgentSchedules> schedules = 2;
+    }
+
+    message WireTaskEntry for LogIndex => Task {
+        #[key] uint64 id = 1;
+        #[value] message<WireTask> task = 2;
+    }
+
+    message WireTaskRunEntry for (ClusterId, LogIndex) => TaskRun {
+        #[key] bytes cluster = 1;
+        #[key] uint64 task = 2;
+        #[value] message<WireTaskRun> run = 3;
+    }
+
+    message WireSourceEntry for String => SourceCoverage {
+        #[key] string source = 1;
+        uint64 since = 2;
+        bool is_backed_up = 3;
+        bool is_failing = 4;
+    }
+
+    message WireCoverageEntry for ClusterId => BackupCoverage {
+        #[key] bytes cluster = 1;
+        uint64 known_since = 2;
+        list<WireSourceEntry> sources = 3;
+        list<WireBackupGap> gaps = 4;
+    }
+
+    message WireDrillsEntry for ClusterId => DrillHistory {
+        #[key] bytes cluster = 1;
+        #[value] list<WireDrill> drills = 2;
+    }
+
+    message WireSchedulesEntry for ClusterId => AgentSchedules {
+        #[key] bytes cluster = 1;
+        #[value] message<WireAgentSchedules> schedules = 2;
     }
 }
+
+wire_wrappers!(DrillHistory.0 as Vec<WireDrill>;);

@@ -28,7 +28,8 @@ use crate::state::State;
 use super::*;
 
 /// Generates [`Command`], its methods and the `with_wire_commands` macro from the table. The first
-/// line of the table names the variables that its expressions may use.
+/// line of the table names the variables that its expressions may use. Most expressions do not use
+/// the payload, so `let _` marks it as used.
 macro_rules! commands {
     (
         |$command:ident, $state:ident, $outcome:ident|
@@ -49,27 +50,25 @@ macro_rules! commands {
             $($(#[$doc])* $variant($payload),)*
         }
 
-        // Most expressions do not use the payload.
-        #[allow(unused_variables)]
         impl Command {
             /// Returns the command's name, for logs and metric labels.
             pub const fn name(&self) -> &'static str {
-                match self { $(Self::$variant($command) => $name,)* }
+                match self { $(Self::$variant($command) => { let _ = $command; $name })* }
             }
 
             /// Returns the feature level that is required to apply the command.
             pub fn level(&self) -> Level {
-                match self { $(Self::$variant($command) => $level,)* }
+                match self { $(Self::$variant($command) => { let _ = $command; $level })* }
             }
 
             /// Returns how the command is audited, or `None` if it carries its own action name.
             pub fn audit_rule(&self) -> Option<Act> {
-                match self { $(Self::$variant($command) => $audit,)* }
+                match self { $(Self::$variant($command) => { let _ = $command; $audit })* }
             }
 
             /// Returns the subject of the command's audit entry.
             pub(crate) fn audit_subject(&self, $state: &State, $outcome: &Outcome) -> AuditSubject {
-                match self { $(Self::$variant($command) => $subject,)* }
+                match self { $(Self::$variant($command) => { let _ = $command; $subject })* }
             }
         }
 
@@ -233,7 +232,7 @@ commands! {
 
     /// Closes a finding.
     ClearFinding(ClearFinding) {
-        wire: message wire::WireFindingKey = 29,
+        wire: message commands::WireFindingKey = 29,
         name: "clear_finding",
         level: Level::new(1),
         // An agent clears only findings that it raised, but a user may clear one that others
@@ -449,7 +448,7 @@ commands! {
 
     /// Records the fleet's CA. It can be set only once.
     SetAuthority(SetAuthority) {
-        wire: message wire::WireAuthority = 36,
+        wire: message commands::WireSetAuthority = 36,
         name: "set_authority",
         level: Level::new(2),
         audit: always("set-authority"),
@@ -489,7 +488,7 @@ commands! {
     /// Records a clock jump (T1). Nothing expires until an admin confirms the time. Proposed by the
     /// leader.
     FreezeTime(FreezeTime) {
-        wire: message wire::WireClockJump = 49,
+        wire: message commands::WireClockJump = 49,
         name: "freeze_time",
         level: Level::new(2),
         audit: always("freeze-time"),
@@ -602,7 +601,7 @@ commands! {
 
     /// Creates a pending change, which needs a second admin's approval and a delay.
     RequestAct(RequestAct) {
-        wire: message delayed::WireAct = 68,
+        wire: message retention::WireAct = 68,
         name: "request_act",
         level: Level::new(2),
         audit: always("request-act"),
@@ -639,7 +638,7 @@ commands! {
 
     /// Increases the delay for pending changes.
     SetActDelay(SetActDelay) {
-        wire: message delayed::WireDelay = 71,
+        wire: message retention::WireSetDelay = 71,
         name: "set_act_delay",
         level: Level::new(2),
         audit: always("set-act-delay"),
@@ -722,7 +721,7 @@ commands! {
 
     /// Records the schedules that a cluster's agent follows.
     RecordSchedules(RecordSchedules) {
-        wire: message history::WireRecordSchedules = 130,
+        wire: message tasks::WireRecordSchedules = 130,
         name: "record_schedules",
         level: MANAGEMENT_LEVEL,
         audit: if_refused("record-schedules"),
@@ -771,7 +770,7 @@ commands! {
 
     /// Records the signed result of a drill.
     RecordDrill(Box<RecordDrill>) {
-        wire: message history::WireRecordDrill = 135,
+        wire: message tasks::WireRecordDrill = 135,
         name: "record_drill",
         level: MANAGEMENT_LEVEL,
         audit: always("record-drill"),

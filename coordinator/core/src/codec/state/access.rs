@@ -7,49 +7,38 @@ use proto_types::ClusterId;
 use proto_types::access::{ClusterSet, SignedEntry};
 
 use super::super::DecodeError;
-use super::super::access::{
-    AcknowledgementEntry, ClusterLimitEntry, KeyPackageEntry, PersonalKeyEntry,
-};
-use super::super::convert::WireValue;
-use super::super::wire::FieldLocation;
+use super::super::access::{decode_package, package_rows};
+use super::super::convert::WireEntry;
 use super::rows::StateRow;
-use super::{DATA_NAME, contradiction, insert_unique};
+use super::{ROW, RowWriter, contradiction, insert_row, insert_unique};
 use crate::levels::ACCESS_LEVEL;
-use crate::model::{ClusterAccess, ClusterLimit};
+use crate::model::ClusterAccess;
 use crate::state::State;
 
-pub(super) fn rows(state: &State) -> impl Iterator<Item = StateRow> {
-    let access = &state.access;
-    let entries = access.entries.iter().map(|entry| StateRow::AccessEntry(entry.bytes.to_vec()));
-    let sets = access.sets.values().map(|set| StateRow::ClusterSet(set.to_vec()));
-    let clusters = access.clusters.iter().flat_map(|(cluster, row)| cluster_rows(*cluster, row));
-    let keys = state.personal_keys.iter().map(|(user, key)| {
-        StateRow::PersonalKey(PersonalKeyEntry { user: user.clone(), key: *key }.to_wire())
-    });
-    let limits = state.cluster_limits.iter().map(|(user, limit)| {
-        let limit = ClusterLimit::clone(limit);
-        StateRow::ClusterLimit(ClusterLimitEntry { user: user.clone(), limit }.to_wire())
-    });
-    entries.chain(sets).chain(clusters).chain(keys).chain(limits)
-}
-
-fn cluster_rows(cluster: ClusterId, row: &ClusterAccess) -> impl Iterator<Item = StateRow> {
-    let acknowledgement = (!row.acknowledgement.is_empty()).then(|| {
-        let acknowledgement = row.acknowledgement.clone();
-        StateRow::Acknowledgement(AcknowledgementEntry { cluster, acknowledgement }.to_wire())
-    });
-    let packages = row.packages.iter().map(move |(source, package)| {
-        StateRow::KeyPackage(KeyPackageEntry::new(cluster, source, package).to_wire())
-    });
-    acknowledgement.into_iter().chain(packages)
+pub(super) fn write(state: &State, writer: &mut RowWriter<'_>) -> std::io::Result<()> {
+    for entry in &state.access.entries {
+        writer.row(StateRow::AccessEntry(entry.bytes.to_vec()))?;
+    }
+    for set in state.access.sets.values() {
+        writer.row(StateRow::ClusterSet(set.to_vec()))?;
+    }
+    for (cluster, row) in &state.access.clusters {
+        if !row.acknowledgement.is_empty() {
+            writer.row(StateRow::Acknowledgement(row.acknowledgement.to_entry(cluster)))?;
+        }
+        for package in package_rows(*cluster, &row.packages) {
+            writer.row(StateRow::KeyPackage(package))?;
+        }
+    }
+    writer.entries(StateRow::PersonalKey, &state.personal_keys)?;
+    writer.entries(StateRow::ClusterLimit, &state.cluster_limits)
 }
 
 pub(super) fn add(state: &mut State, row: StateRow) -> Result<(), DecodeError> {
-    let at = FieldLocation(DATA_NAME, "row");
     match row {
         _ if state.level < ACCESS_LEVEL => Err(contradiction("a row needs a higher feature level")),
         StateRow::AccessEntry(bytes) => {
-            let signed = SignedEntry::decode(&bytes).map_err(|_| at.invalid())?;
+            let signed = SignedEntry::decode(&bytes).map_err(|_| ROW.invalid())?;
             let (entry, access) = (signed.entry(), &mut state.access);
             let follows = access.log.head.map_or(entry.previous.is_zero(), |head| {
                 (head.epoch, head.hash) == (entry.epoch, entry.previous)
@@ -62,36 +51,28 @@ pub(super) fn add(state: &mut State, row: StateRow) -> Result<(), DecodeError> {
             Ok(())
         }
         StateRow::ClusterSet(bytes) => {
-            let set = ClusterSet::decode(&bytes).map_err(|_| at.invalid())?;
+            let set = ClusterSet::decode(&bytes).map_err(|_| ROW.invalid())?;
             insert_unique(&mut state.access.sets, set.root(), Arc::new(set))
         }
         StateRow::Acknowledgement(row) => {
-            let AcknowledgementEntry { cluster, acknowledgement } = WireValue::from_wire(at, row)?;
+            let (cluster, acknowledgement) = Vec::from_entry(ROW, row)?;
             let row = cluster_row(state, cluster)?;
             if acknowledgement.is_empty() || !row.acknowledgement.is_empty() {
-                return Err(at.invalid());
+                return Err(ROW.invalid());
             }
             row.acknowledgement = acknowledgement;
             Ok(())
         }
         StateRow::KeyPackage(row) => {
-            let entry: KeyPackageEntry = WireValue::from_wire(at, row)?;
-            let source = entry.source().ok_or_else(|| at.invalid())?;
-            let packages = &mut cluster_row(state, entry.cluster)?.packages;
-            match packages.insert(source, Arc::new(entry.package)) {
+            let (cluster, source, package) = decode_package(ROW, row)?;
+            match cluster_row(state, cluster)?.packages.insert(source, package) {
                 None => Ok(()),
                 Some(_) => Err(contradiction("duplicate row")),
             }
         }
-        StateRow::PersonalKey(row) => {
-            let PersonalKeyEntry { user, key } = WireValue::from_wire(at, row)?;
-            insert_unique(&mut state.personal_keys, user, key)
-        }
-        StateRow::ClusterLimit(row) => {
-            let ClusterLimitEntry { user, limit } = WireValue::from_wire(at, row)?;
-            insert_unique(&mut state.cluster_limits, user, Arc::new(limit))
-        }
-        _ => Err(at.invalid()),
+        StateRow::PersonalKey(row) => insert_row(&mut state.personal_keys, row),
+        StateRow::ClusterLimit(row) => insert_row(&mut state.cluster_limits, row),
+        _ => Err(ROW.invalid()),
     }
 }
 

@@ -224,8 +224,8 @@ impl<'a> CanonicalFieldReader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::decode_exact;
-    use super::super::rows::{self, WireRow};
+    use super::super::rows::{StateRow, WireRow};
+    use super::super::{ROW, WireEntry, decode_exact};
     use super::*;
 
     fn blank() -> PointRow {
@@ -294,7 +294,7 @@ mod tests {
         for (point, needs) in [(blank(), &[][..]), (full(), &[0, 200, 1])] {
             let (mut body, mut written) = (vec![9], vec![1, 2]);
             encode(&point, needs, &mut body, &mut written);
-            let message = WireRow { row: Some(rows::put_point(&point, needs)) };
+            let message = WireRow { row: Some(StateRow::Point(point.to_entry(&needs.to_vec()))) };
             assert_eq!(written[2..], prost::Message::encode_to_vec(&message), "{point:?}");
             assert_eq!(decode(&written[2..]), Some((point, needs)));
         }
@@ -303,7 +303,9 @@ mod tests {
     /// Decodes the row through its prost message, rejecting unknown fields.
     fn decode_with_prost(row: &[u8]) -> Option<(PointRow, Vec<u8>)> {
         match decode_exact::<WireRow>("row", row).ok()?.row? {
-            rows::StateRow::Point(wire) => Some((rows::get_point(wire.clone()).ok()?, wire.needs)),
+            StateRow::Point(wire) => {
+                PointRow::from_entry(ROW, wire).ok().map(|(needs, point)| (point, needs))
+            }
             _ => None,
         }
     }
