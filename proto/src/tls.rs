@@ -1,6 +1,8 @@
 //! mTLS configuration for all components, loaded from PEM files: a certificate, its key and the
 //! fleet's CA.
 
+mod signatures;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
