@@ -13,6 +13,7 @@ mod list;
 mod lockout;
 mod review;
 mod signers;
+mod unrecorded;
 mod wait;
 
 use bundle::{PersonalKey, SigningKey};

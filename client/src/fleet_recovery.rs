@@ -11,7 +11,6 @@ mod options;
 mod restore;
 mod source;
 mod target;
-mod unrecorded;
 mod view;
 
 use std::sync::Arc;
