@@ -65,7 +65,7 @@ pub(super) fn create_fleet(state: &mut DemoStateDir, env: &Env) -> Result<()> {
     }
     let admin = Principal::Operator { name: "dev".to_owned(), role: Role::Admin };
     let (certificate, key) = issue(&fleet.intermediate, fleet.id, admin, env)?;
-    // `OperatorFiles` writes its own `recovery.pub`. Only the original has the digests of the shares.
+    // `OperatorFiles` writes its own `recovery.pub`. Only the original lists the shares.
     let public = operator.join(RECOVERY_PUB);
     let original = read(&public)?;
     state.destroy(&format!("operator/{RECOVERY_PUB}"))?;
@@ -118,6 +118,7 @@ pub(super) fn write_agent_config(
 ) -> Result<PathBuf> {
     let mut coordinators = state.addresses();
     coordinators.rotate_left(first);
+    let source = root.join("source");
     let config = json!({
         "cluster": cluster,
         "coordinators": coordinators,
@@ -127,7 +128,7 @@ pub(super) fn write_agent_config(
         "tls": {"ca": "ca.pem", "certificate": "agent.pem", "key": "agent.key"},
         // The demo triggers each backup explicitly.
         "backups": {"schedule": "never"},
-        "sources": [{"kind": "directory", "path": root.join("source").to_string_lossy(), "keys": keys}],
+        "sources": [{"kind": "directory", "path": source.to_string_lossy(), "keys": keys}],
     });
     let text = toml::to_string(&config).map_err(|error| {
         Error::new(Code::Internal, format!("cannot encode agent.toml as TOML: {error}"))
