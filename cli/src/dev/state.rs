@@ -1,9 +1,10 @@
 //! The demo fleet's state directory, which records its files, ports and progress. It contains:
 //!
 //! - `dev.json`: the persisted demo state
-//! - `coordinator-1` to `coordinator-3`: each coordinator's config, certificates and data
-//! - `agent`: config, certificate, cluster key, signing key and cache
-//! - `operator`: `operator.toml`, the admin's certificate, pins and the recovery key
+//! - `coordinator-1` to `coordinator-3`: each coordinator's config and data
+//! - `agent`: config, cluster key, signing key and cache
+//! - `operator`: `operator.toml`, pins and the recovery key
+//! - `pki`: the CA and all certificates
 //! - `logs`: one JSON log per process
 //! - `exports`: exported backups
 //! - `source`: the files that the agent backs up
@@ -22,8 +23,6 @@ use crate::context::Context;
 
 /// Coordinator names in node ID order, starting at 1.
 pub(super) const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
-/// The CA and certificates of a demo that version 0.2.0 or earlier created.
-pub(super) const LEGACY_PKI: &str = "pki";
 /// The entries that the demo creates. It removes nothing else.
 const MANAGED_ENTRIES: [&str; 12] = [
     "coordinator-1",
@@ -31,7 +30,7 @@ const MANAGED_ENTRIES: [&str; 12] = [
     "coordinator-3",
     "agent",
     "operator",
-    LEGACY_PKI,
+    "pki",
     "logs",
     "exports",
     "examples",
@@ -51,7 +50,6 @@ const VERSION: u32 = 1;
 pub(super) struct PersistedDemoState {
     /// Format version.
     pub(super) version: u32,
-    /// Zero until the fleet is created.
     pub(super) fleet: FleetId,
     /// Three gRPC ports, then three metrics ports.
     pub(super) ports: [u16; 6],
@@ -93,7 +91,7 @@ impl DemoStateDir {
             None => {
                 let saved = PersistedDemoState {
                     version: VERSION,
-                    fleet: FleetId::ZERO,
+                    fleet: FleetId::random(&*context.env.random),
                     ports: ports::choose(&*context.env.random, usual_ports)?,
                     stories: 0,
                     live_cluster: None,
@@ -104,7 +102,7 @@ impl DemoStateDir {
         };
         ports::require_free(&saved.ports)?;
         let state = Self { root, saved, is_used_again, _lock: lock };
-        for name in ["logs", "exports", "restored"] {
+        for name in ["operator", "pki", "logs", "exports", "restored"] {
             private_file::make_directory(&state.path(name))?;
         }
         state.save()?;
@@ -235,7 +233,8 @@ fn lock(root: &Path) -> Result<File> {
     }
 }
 
-fn remove(path: &Path) -> Result<()> {
+/// Recursively removes `path`, if it exists.
+pub(super) fn remove(path: &Path) -> Result<()> {
     let removed = match path.symlink_metadata() {
         Err(_) => return Ok(()),
         Ok(found) if found.is_dir() => std::fs::remove_dir_all(path),
@@ -269,11 +268,11 @@ mod tests {
         let first = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(!first.is_used_again);
         assert_eq!(DemoStateDir::open(&root, &context(), false).err().unwrap().code(), Code::Busy);
-        let ports = first.saved.ports;
+        let (fleet, ports) = (first.saved.fleet, first.saved.ports);
         drop(first);
         let second = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(second.is_used_again);
-        assert_eq!(second.saved.ports, ports);
+        assert_eq!((second.saved.fleet, second.saved.ports), (fleet, ports));
         second.remove().unwrap();
         assert!(!root.exists());
     }

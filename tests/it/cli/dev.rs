@@ -72,8 +72,8 @@ async fn dev_prints_commands_that_work_verbatim() {
 }
 
 #[tokio::test]
-async fn dev_reuses_the_directory_of_a_release() {
-    let releases = tests::released::all("dev_reuses_the_directory_of_a_release");
+async fn dev_reuses_a_moved_directory_of_a_release() {
+    let releases = tests::released::all("dev_reuses_a_moved_directory_of_a_release");
     let Some(release) = releases.last() else { return };
     let directory = tempfile::tempdir().expect("a directory can be made");
     let source = binary::workspace().join("deploy/examples/harbour");
@@ -83,8 +83,13 @@ async fn dev_reuses_the_directory_of_a_release() {
         let mut command = std::process::Command::new(program);
         clear_inherited_env(&mut command);
         command.args(["dev", "--once", "--restore-to", out, "--source"]).arg(&source);
-        command.current_dir(&directory);
+        command.current_dir(&directory).arg("--data").arg(format!("{out}-state"));
         let done = tests::Cli::finish(command).await;
         assert!(done.exit == 0 && done.stdout.contains(expected), "{}{}", done.stdout, done.stderr);
+        if out == "first" {
+            let [old, new] = ["first-state", "second-state"].map(|it| directory.path().join(it));
+            std::fs::rename(old, &new).expect("the directory can be moved");
+            std::fs::remove_file(new.join("coordinator-2/coordinator.toml")).expect("it exists");
+        }
     }
 }
