@@ -19,6 +19,8 @@ use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
 
+#[cfg(feature = "server")]
+pub use crate::agent_enrollment::{AgentEnrollOptions, CONFIG, EnrolledAgent, STATE, agent};
 use crate::enroll_token::EnrollToken;
 use crate::operator_files::OperatorFiles;
 use crate::staging::StagingDir;

@@ -6,6 +6,8 @@ use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::Code;
 use serde::Serialize;
 
+#[cfg(feature = "server")]
+pub use crate::admin_recovery::recover_admin;
 use crate::cluster_tokens::outdated_coordinator_error;
 use crate::datetime::format_millis;
 use crate::selector::Selector;

@@ -147,6 +147,19 @@ impl<'p> RestorePlan<'p> {
         Ok(())
     }
 
+    /// Performs a dry run on each target that supports one, and returns the reports. Unlike
+    /// [`Self::validate`], it does not keep the results. It is part of the released SDK.
+    pub async fn dry_run(
+        &mut self,
+        run: &RestoreRun<'_>,
+    ) -> Result<Vec<Option<TargetReport>>, RestoreError> {
+        let mut reports = Vec::with_capacity(self.parts.len());
+        for part in &mut self.parts {
+            reports.push(part.dry_run(run).await?);
+        }
+        Ok(reports)
+    }
+
     /// Returns each part with the result of its validation.
     pub fn validated_parts(
         &self,
