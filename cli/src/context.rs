@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::datetime::{self, TimeArgument, TimeArgumentUsage};
-use client::{Client, Error, Result, Session};
+use client::{Client, Result, Session};
 use jiff::{Timestamp, Zoned};
 use proto::env::Env;
 use proto_types::LogTime;
@@ -99,8 +99,7 @@ impl Context {
         text: &str,
         time_usage: TimeArgumentUsage<'_>,
     ) -> Result<TimeArgument> {
-        let moment = datetime::parse_time(text, time_usage, &self.now);
-        let moment = moment.map_err(|error| Error::usage(format!("{option}: {error}")))?;
+        let moment = datetime::parse_labeled_time(option, text, time_usage, &self.now)?;
         self.screen.note(&format!("{option} is {}", moment.description));
         Ok(moment)
     }

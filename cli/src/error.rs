@@ -32,7 +32,8 @@ impl ErrorExt for Error {
         }
         let (code, message, remedy) = (self.code(), self.cli_message(), self.cli_remedy());
         // Many errors of a restore already state that it changed nothing.
-        let writes = self.writes().filter(|it| !it.is_empty() || !message.contains("nothing was"));
+        let is_stated = self.detail(proto::detail::UNCHANGED).is_some();
+        let writes = self.writes().filter(|it| !it.is_empty() || !is_stated);
         let writes = writes.map(|it| format!("  {}\n", it.summary())).unwrap_or_default();
         let first = format!("error[{}]: {}\n{writes}", code, plain(message));
         let shown = match format {
@@ -85,7 +86,8 @@ mod tests {
             "{\"error\":{\"code\":\"CONFLICT\",\"message\":\"3 files are in the way\",\
              \"remedy\":\"choose --on-conflict\"}}\n"
         );
-        let full = Error::new(Code::Internal, "cannot write x: full (os error 28)");
+        let full = Error::new(Code::Internal, "cannot write x: full")
+            .caused_by(&io::Error::from_raw_os_error(28));
         let text = full.render(Format::Table).unwrap();
         assert!(text.contains("help: check free disk") && !text.contains("report"), "{text}");
         let plain = Error::new(Code::NotEqual, "one file differs");

@@ -52,7 +52,9 @@ impl OwnedDirectory {
 
     /// Adds a remedy to a permission error if a file in the directory belongs to another user.
     pub fn add_ownership_hint(&self, error: Error) -> Error {
-        if !error.cli_message().contains("(os error 13)") {
+        if proto::os_error_number(error.cli_message())
+            != Some(rustix::io::Errno::ACCESS.raw_os_error())
+        {
             return error;
         }
         let user = rustix::process::geteuid().as_raw();

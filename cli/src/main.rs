@@ -60,6 +60,7 @@ fn start(cli: Cli, screen: Screen) -> Result<()> {
     };
     let runtime = runtime.enable_all().build().map_err(|error| {
         Error::new(Code::Internal, format!("cannot start the async runtime: {error}"))
+            .caused_by(&error)
     })?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.map(std::path::PathBuf::from);

@@ -254,7 +254,7 @@ fn subscribe(
 }
 
 fn listen_error(name: &str, error: &std::io::Error) -> Error {
-    Error::new(Code::Internal, format!("cannot listen for {name}: {error}"))
+    Error::new(Code::Internal, format!("cannot listen for {name}: {error}")).caused_by(error)
 }
 
 async fn stdin_ended(is_listened_to: bool) {

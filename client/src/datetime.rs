@@ -7,7 +7,9 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, Zoned};
 use proto_types::LogTime;
 
-pub use time_argument::{BEFORE_DELETION, TimeArgument, TimeArgumentUsage, parse_time};
+pub use time_argument::{
+    BEFORE_DELETION, TimeArgument, TimeArgumentUsage, parse_labeled_time, parse_time,
+};
 
 /// Returns the current time in the time zone of `TZ` or of this machine.
 pub fn local_now(tz: Option<&str>) -> Zoned {

@@ -65,6 +65,11 @@ pub struct TokenView {
     pub expires_ms: u64,
 }
 
+impl TokenView {
+    /// The part of `command` that stands for the directory of the new agent or user.
+    pub const DIR_ARGUMENT: &str = " --dir DIR";
+}
+
 /// Issues enrollment tokens for one fleet.
 pub struct EnrollTokenIssuer {
     client: Client,
@@ -177,10 +182,11 @@ impl EnrollTokenIssuer {
             return Err(outdated_coordinator_error("create a token with automatic approval"));
         }
         let text = token.to_text().to_string();
+        let directory = TokenView::DIR_ARGUMENT;
         let command = match kind {
-            TokenKind::Agent => format!("strongroom agent enroll {text} --dir DIR"),
-            TokenKind::Agents => format!("strongroom agent enroll {text} --dir DIR --name NAME"),
-            TokenKind::Operator => format!("strongroom operator enroll {text} --dir DIR"),
+            TokenKind::Agent => format!("strongroom agent enroll {text}{directory}"),
+            TokenKind::Agents => format!("strongroom agent enroll {text}{directory} --name NAME"),
+            TokenKind::Operator => format!("strongroom operator enroll {text}{directory}"),
         };
         Ok(TokenView {
             token: text,

@@ -22,8 +22,9 @@ const SCRUB_REMEDY: &str = "run `strongroom node scrub` to find damaged copies a
 ///
 /// [`message`](Self::message), [`remedy`](Self::remedy) and `Display` are for programs, and leave
 /// out the flags of the `strongroom` command. [`cli_message`](Self::cli_message) and
-/// [`cli_remedy`](Self::cli_remedy) return the text that the command prints. To act on an error, use
-/// [`code`](Self::code) and [`detail`](Self::detail), because the text may change.
+/// [`cli_remedy`](Self::cli_remedy) return the text that the command prints, as does `{:#}`. To
+/// act on an error, use [`code`](Self::code) and [`detail`](Self::detail), because the text may
+/// change.
 #[derive(Debug, Clone)]
 pub struct Error {
     inner: ApiError,
@@ -37,19 +38,27 @@ pub struct Error {
 impl Error {
     /// Creates an error with the default remedy for `code`.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self::from_api(ApiError::new(code, message))
+        Self::with_inner(ApiError::new(code, message))
     }
 
     /// Converts an API error. Unlike `From`, it does not assume that coordinators are running.
-    pub fn from_api(inner: ApiError) -> Self {
+    pub fn from_api(error: ApiError) -> Self {
+        Self::with_inner(error.with_details_from_text())
+    }
+
+    fn with_inner(inner: ApiError) -> Self {
         Self { inner, remedy: None, suggests_scrub: false, cancelled: false, writes: None }
     }
 
     /// Converts another crate's error, keeping the details of the API error that caused it.
-    fn from_chain(code: Code, error: &dyn std::error::Error, cause: Option<ApiError>) -> Self {
+    fn from_chain(
+        code: Code,
+        error: &(dyn std::error::Error + 'static),
+        cause: Option<ApiError>,
+    ) -> Self {
         match cause {
             Some(cause) => Self::from_api(cause.wrapped(code, format_chain(error))),
-            None => Self::new(code, format_chain(error)),
+            None => Self::new(code, format_chain(error)).caused_by(error),
         }
     }
 
@@ -64,6 +73,7 @@ impl Error {
             input_file::error_code(error),
             format!("cannot {doing} {}: {error}", escape::path(path)),
         )
+        .caused_by(error)
     }
 
     /// Creates an error that stops a workflow because the caller no longer needs its output.
@@ -80,6 +90,12 @@ impl Error {
 
     pub(crate) fn with_detail(self, key: &'static str, value: &str) -> Self {
         Self { inner: self.inner.with_metadata(key, value), ..self }
+    }
+
+    /// Adds the details of `cause`, which the message quotes. See [`ApiError::caused_by`].
+    #[must_use]
+    pub fn caused_by(self, cause: &(dyn std::error::Error + 'static)) -> Self {
+        Self { inner: self.inner.caused_by(cause), ..self }
     }
 
     /// Declares the CLI flags in the message. See [`ApiError::with_flags`].
@@ -130,7 +146,15 @@ impl Error {
                 Self { suggests_scrub: true, ..self.with_remedy(SCRUB_REMEDY) }
             }
             // Coordinators put the remedy in the message, but the CLI prints it separately.
-            Code::ClusterNotFound | Code::PointNotFound => Self::new(self.code(), self.message()),
+            code @ (Code::ClusterNotFound | Code::PointNotFound) => {
+                let message = self.cli_message();
+                let cause =
+                    [Code::LIST_CLUSTERS, Code::LIST_BACKUPS].into_iter().find_map(|list| {
+                        let before = message.split_once(list)?.0.trim_end();
+                        before.trim_end_matches(" run").strip_suffix([';', ':'])
+                    });
+                Self::with_inner(self.inner.wrapped(code, cause.unwrap_or(message)))
+            }
             _ => self,
         }
     }
@@ -215,7 +239,7 @@ impl Error {
         let section = self.detail(detail::CONFIG_SECTION);
         self.remedy.as_deref().or_else(|| match self.code() {
             // An OS error is not a bug in strongroom.
-            Code::Internal if self.message().contains("(os error ") => Some(
+            Code::Internal if self.detail(detail::OS_ERROR).is_some() => Some(
                 "check free disk space, the open file limit and file permissions, then try again",
             ),
             Code::Unavailable if section == Some("bucket") => Some(
@@ -233,7 +257,8 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "error[{}]: {}", self.code(), self.message())
+        let message = if f.alternate() { self.cli_message() } else { self.message() };
+        write!(f, "error[{}]: {message}", self.code())
     }
 }
 
@@ -277,15 +302,23 @@ macro_rules! from_errors {
     ($($error:ty),* $(,)?) => {
         $(impl From<$error> for Error {
             fn from(error: $error) -> Self {
-                Self::new(error.code(), format_chain(&error))
+                Self::from_chain(error.code(), &error, None)
             }
         })*
     };
 }
 
 #[cfg(feature = "server")]
-from_errors!(agent::AgentError, agent::config::ConfigError);
+from_errors!(agent::config::ConfigError);
 from_errors!(point::pin_store::HeadsError, point::files::HomeError,);
+
+#[cfg(feature = "server")]
+impl From<agent::AgentError> for Error {
+    fn from(error: agent::AgentError) -> Self {
+        let cause = if let agent::AgentError::Api(it) = &error { Some(it.clone()) } else { None };
+        Self::from_chain(error.code(), &error, cause)
+    }
+}
 
 #[cfg(feature = "server")]
 impl From<coordinator::config::ConfigError> for Error {
@@ -296,7 +329,7 @@ impl From<coordinator::config::ConfigError> for Error {
 
 impl From<source_kubernetes::ApiFailure> for Error {
     fn from(error: source_kubernetes::ApiFailure) -> Self {
-        let converted = Self::new(error.code(), format_chain(&error));
+        let converted = Self::from_chain(error.code(), &error, None);
         match error.remedy() {
             Some(remedy) => converted.with_remedy(remedy),
             None => converted,
@@ -413,12 +446,34 @@ mod tests {
         let error = Error::from(RestoreError::Conflicts { count: 1, example, is_fixed: false });
         assert!(error.message().ends_with("for example --diff; nothing was changed"), "{error}");
         assert!(error.cli_message().contains("pass --on-conflict skip"));
+        let example = "a (differs; to replace it, pass --force)".to_owned();
+        let error = Error::from(RestoreError::Conflicts { count: 1, example, is_fixed: false });
+        assert!(error.message().ends_with("a (differs); nothing was changed"), "{error}");
+    }
+
+    #[test]
+    fn errors_without_details_get_their_advice_once() {
+        let unknown = "there is no cluster \"a\"; run `strongroom cluster list` to list them";
+        let error = over_grpc(ApiError::new(Code::ClusterNotFound, unknown));
+        assert_eq!(error.cli_message(), "there is no cluster \"a\"");
+        assert_eq!(error.cli_remedy(), Some(Code::ClusterNotFound.remedy()));
+        let error = over_grpc(ApiError::new(Code::Unavailable, "check the [bucket] section"));
+        assert_eq!(error.detail(detail::CONFIG_SECTION), Some("bucket"));
+    }
+
+    #[test]
+    fn a_missing_backup_keeps_its_flags_for_the_cli() {
+        let text = "a@1 was pruned; run `strongroom backup list --cluster a`";
+        let error = Error::from(ApiError::new(Code::PointNotFound, text).with_flags());
+        assert_eq!((error.message(), error.cli_message()), ("a@1 was pruned", text));
+        assert_eq!(format!("{error:#}"), format!("error[POINT_NOT_FOUND]: {text}"));
     }
 
     #[test]
     fn details_choose_the_remedy_and_words_do_not() {
         let unavailable = || ApiError::new(Code::Unavailable, "check the [bucket] section");
-        assert_eq!(over_grpc(unavailable()).cli_remedy(), Some(Code::Unavailable.remedy()));
+        let local = Error::new(Code::Unavailable, unavailable().message());
+        assert_eq!(local.cli_remedy(), Some(Code::Unavailable.remedy()));
         let detailed = unavailable().with_metadata(detail::CONFIG_SECTION, "snapshots");
         let in_restore = RestoreError::Point(StoreError::Api(detailed.clone()).into());
         for error in [over_grpc(detailed), in_restore.into()] {

@@ -71,7 +71,6 @@ pub(crate) fn decode_blocker(value: &str) -> Error {
     let message = point::escape::plain(message);
     match code == Code::WrongFleet.to_string() {
         true => Error::new(Code::WrongFleet, message).with_flags(),
-        false => Error::new(Code::Unavailable, message)
-            .with_detail(proto::detail::CONFIG_SECTION, "bucket"),
+        false => Error::from_api(ApiError::new(Code::Unavailable, message)),
     }
 }

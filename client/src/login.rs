@@ -308,7 +308,9 @@ impl Login<'_> {
         for address in token.coordinators.iter().filter(|_| !is_pod.contains(&false)) {
             match tokio::time::timeout(ACCESS_CHECK_TIMEOUT, env.net.connect(address)).await {
                 Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
-                    denial = Some(Error::new(Code::PermissionDenied, error.to_string()));
+                    denial = Some(
+                        Error::new(Code::PermissionDenied, error.to_string()).caused_by(&error),
+                    );
                 }
                 _ => return Ok(env),
             }

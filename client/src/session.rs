@@ -236,7 +236,7 @@ impl Session {
         let is_behind = match tokio::time::timeout(CA_CHECK_TIMEOUT, looked).await {
             Ok(Ok(is_behind)) => is_behind,
             Ok(Err(error)) => {
-                self.observer.warn(&format!("cannot check for a new fleet CA: {error}"));
+                self.observer.warn(&format!("cannot check for a new fleet CA: {error:#}"));
                 false
             }
             // The next session checks again.
@@ -264,7 +264,7 @@ impl Session {
                 }
             }
             Ok(Err(error)) => {
-                self.observer.warn(&format!("cannot renew your certificate: {error}"))
+                self.observer.warn(&format!("cannot renew your certificate: {error:#}"))
             }
             Err(_) => self
                 .observer

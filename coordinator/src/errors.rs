@@ -7,14 +7,7 @@ use proto_types::{Code, LeaseId};
 
 /// Converts the state machine's refusal to the error that the client receives.
 pub(crate) fn refusal_error(refusal: &Refusal) -> ApiError {
-    let error = ApiError::new(refusal.code(), refusal.to_string());
-    match refusal {
-        Refusal::PointUnknown { cluster, sequence } => {
-            let cause = format!("cluster {cluster} has no backup {sequence}");
-            error.with_metadata(proto::detail::CAUSE, cause)
-        }
-        _ => error.with_flags(),
-    }
+    ApiError::new(refusal.code(), refusal.to_string()).with_flags()
 }
 
 /// Formats an error and its chain of causes on one line.

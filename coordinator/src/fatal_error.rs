@@ -25,8 +25,7 @@ pub(crate) fn fatal(reason: &str) -> ApiError {
 
 /// Returns the error code and suggested fix for the OS error number in `reason`.
 fn os_error_remedy(reason: &str) -> Option<(Code, &'static str)> {
-    let number = reason.rsplit_once("(os error ")?.1.split(')').next()?;
-    let remedy = match number.parse::<i32>().ok()? {
+    let remedy = match proto::os_error_number(reason)? {
         28 | 122 => {
             return Some((
                 Code::NoSpace,

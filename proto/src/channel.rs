@@ -103,7 +103,9 @@ async fn connect(
 ) -> std::io::Result<BufReader<TlsStream<Connection>>> {
     let Some(proxy) = net.proxy_for(address) else {
         let connection = net.connect(address).await.map_err(|error| {
-            std::io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
+            let message = format!("cannot connect to {address}: {error}");
+            let cause = ApiError::new(Code::Unavailable, message).caused_by(&error);
+            std::io::Error::new(error.kind(), cause)
         })?;
         return tls_handshake(connection, address, tls.clone()).await;
     };

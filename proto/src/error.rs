@@ -29,6 +29,10 @@ pub mod detail {
     pub const UNREADABLE_SOURCE: &str = "unreadable_source";
     /// The ID of a backup that has the items that a restore did not find.
     pub const SUGGESTED_BACKUP: &str = "suggested_backup";
+    /// The number of the operating system error that caused the error.
+    pub const OS_ERROR: &str = "os_error";
+    /// Present if the message states that the restore changed nothing.
+    pub const UNCHANGED: &str = "unchanged";
 }
 
 /// The error of a failed API call.
@@ -82,6 +86,35 @@ impl ApiError {
             None => wrapped,
         }
     }
+    /// Adds the details of `cause`, which the message quotes, or of an error in its source chain.
+    #[must_use]
+    pub fn caused_by(self, cause: &(dyn std::error::Error + 'static)) -> Self {
+        for error in std::iter::successors(Some(cause), |&error| error.source()) {
+            let io = error.downcast_ref::<std::io::Error>();
+            let inner = io.and_then(|io| io.get_ref()?.downcast_ref::<Self>());
+            if let Some(inner) = inner.or_else(|| error.downcast_ref::<Self>()) {
+                return inner.wrapped(self.code, self.message);
+            }
+            if let Some(number) = io.and_then(std::io::Error::raw_os_error) {
+                return self.with_metadata(detail::OS_ERROR, number);
+            }
+        }
+        self
+    }
+    /// Adds the details that a server's error has only in its text: the config section, which
+    /// older releases send in brackets, and the number of an operating system error.
+    #[must_use]
+    pub fn with_details_from_text(mut self) -> Self {
+        let is_named = |section: &&str| self.message.contains(&format!("[{section}]"));
+        let section = ["bucket", "snapshots"].into_iter().find(is_named);
+        if let (None, Some(section)) = (self.metadata(detail::CONFIG_SECTION), section) {
+            self = self.with_metadata(detail::CONFIG_SECTION, section);
+        }
+        match os_error_number(&self.message) {
+            Some(number) => self.with_metadata(detail::OS_ERROR, number),
+            None => self,
+        }
+    }
     /// Returns a machine-readable value. [`detail`] lists the keys.
     pub fn metadata(&self, key: &str) -> Option<&str> {
         self.metadata.as_ref()?.get(key).map(String::as_str)
@@ -116,6 +149,11 @@ impl fmt::Display for ApiError {
 }
 
 impl std::error::Error for ApiError {}
+
+/// Returns the number of the last operating system error in `text`, as `std::io::Error` prints it.
+pub fn os_error_number(text: &str) -> Option<i32> {
+    text.rsplit_once("(os error ")?.1.split(')').next()?.parse().ok()
+}
 
 const fn grpc_code(code: Code) -> tonic::Code {
     match code {
@@ -198,7 +236,7 @@ impl From<Status> for ApiError {
             }
             _ => Code::Internal,
         };
-        Self::new(code, message_with_causes(&status))
+        Self::new(code, message_with_causes(&status)).caused_by(&status)
     }
 }
 
@@ -288,6 +326,14 @@ mod tests {
             assert_eq!(ApiError::from(status.clone()), error);
             assert_eq!(status.get_details_retry_info().is_some(), code.is_retryable());
         }
+    }
+
+    #[test]
+    fn a_connection_error_keeps_its_details() {
+        let cause = ApiError::new(Code::Unavailable, "no kubeconfig; pass --context").with_flags();
+        let error = ApiError::from(Status::from_error(Box::new(std::io::Error::other(cause))));
+        assert_eq!(error.message(), "no kubeconfig; pass --context");
+        assert_eq!(error.cause(), "no kubeconfig");
     }
 
     #[test]

@@ -35,7 +35,7 @@ mod tls_server_name;
 mod trust;
 mod verdict;
 
-pub use error::{ApiError, detail};
+pub use error::{ApiError, detail, os_error_number};
 
 /// Generated messages, clients and servers of `strongroom.v1`.
 pub mod v1 {

@@ -94,6 +94,8 @@ impl UiServer {
         };
         // A lease that is not released expires within minutes.
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, session.read_leases().release_all()).await;
-        served.map_err(|error| Error::new(Code::Internal, format!("the UI server failed: {error}")))
+        served.map_err(|error| {
+            Error::new(Code::Internal, format!("the UI server failed: {error}")).caused_by(&error)
+        })
     }
 }

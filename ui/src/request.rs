@@ -97,8 +97,7 @@ impl PageRequest {
         usage: TimeArgumentUsage<'_>,
     ) -> Result<TimeArgument> {
         let now = jiff::Timestamp::now().to_zoned(self.zone().clone());
-        datetime::parse_time(text, usage, &now)
-            .map_err(|error| Error::usage(format!("{label}: {error}")))
+        datetime::parse_labeled_time(label, text, usage, &now)
     }
 
     pub(crate) fn zone(&self) -> &TimeZone {

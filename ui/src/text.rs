@@ -9,6 +9,7 @@ use client::verdict::Verdict;
 use client::{Error, datetime};
 use point::escape::plain_lines;
 use point::history::ItemChangeKind;
+use point::restore::RestoreError;
 use proto_types::{ByteCount, Code, LogTime};
 
 /// Escapes every value in a template. In addition to markup, it escapes control characters and
@@ -106,8 +107,9 @@ pub(crate) fn diff_class(line: &str) -> &'static str {
 
 /// Returns the next step for an error, unless that is the CLI's generic advice to read `--help`.
 pub(crate) fn remedy(error: &Error) -> Option<String> {
-    let is_generic =
-        |remedy: &&str| error.code() == Code::InvalidArgument && remedy.contains("--help");
+    let is_generic = |remedy: &&str| {
+        error.code() == Code::InvalidArgument && *remedy == RestoreError::GENERIC_REMEDY
+    };
     error.cli_remedy().filter(|remedy| !is_generic(remedy)).map(capitalized)
 }
 

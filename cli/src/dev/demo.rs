@@ -58,6 +58,7 @@ impl<'a> Demo<'a> {
     pub(super) fn open(data: &Path, is_tour: bool, context: &'a Context) -> Result<Self> {
         let exe = std::env::current_exe().map_err(|error| {
             Error::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
+                .caused_by(&error)
         })?;
         let state = DemoStateDir::open(data, context, is_tour)?;
         Ok(Self {

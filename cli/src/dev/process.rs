@@ -76,6 +76,7 @@ impl ServerProcess {
     pub(super) async fn kill(mut self) -> Result<()> {
         self.child.kill().await.map_err(|error| {
             Error::new(Code::Internal, format!("cannot kill {}: {error}", self.name))
+                .caused_by(&error)
         })
     }
 

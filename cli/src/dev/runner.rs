@@ -76,6 +76,7 @@ impl RunningCliCommand {
     pub(super) fn has_exited(&mut self) -> Result<bool> {
         self.child.try_wait().map(|status| status.is_some()).map_err(|error| {
             Error::new(Code::Internal, format!("`strongroom {}`: {error}", self.what))
+                .caused_by(&error)
         })
     }
 
@@ -90,7 +91,10 @@ impl RunningCliCommand {
                     format!("`strongroom {what}` did not finish within {} s", DEADLINE.as_secs()),
                 )
             })?
-            .map_err(|error| Error::new(Code::Internal, format!("`strongroom {what}`: {error}")))?;
+            .map_err(|error| {
+                Error::new(Code::Internal, format!("`strongroom {what}`: {error}"))
+                    .caused_by(&error)
+            })?;
         if !output.status.success() {
             return Err(read_error(&what, &output.stderr));
         }

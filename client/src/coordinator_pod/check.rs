@@ -26,7 +26,7 @@ pub async fn check(config: &PodConfig) -> Result<Vec<String>> {
             let problem = match tokio::time::timeout(ATTEMPT_TIMEOUT, probe(config, ordinal)).await
             {
                 Ok(Ok(())) => break,
-                Ok(Err(error)) => error.to_string(),
+                Ok(Err(error)) => format!("{error:#}"),
                 Err(_) => "the connection timed out".to_owned(),
             };
             if tokio::time::Instant::now() >= deadline {

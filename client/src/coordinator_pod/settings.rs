@@ -56,24 +56,17 @@ pub(super) fn validate(settings: &Table) -> std::result::Result<(), String> {
         recovery_signing = key
     };
     let text = merge(placeholder, settings, None);
-    Config::parse(&text, Path::new("/")).map(drop).map_err(|problems| {
-        problems.iter().map(|problem| name_key(&text, problem)).collect::<Vec<_>>().join("; ")
-    })
+    let config = Config::parse_generated(&text, Path::new("/"), |line| key_at(&text, line));
+    config.map(drop).map_err(|problems| problems.join("; "))
 }
 
-/// Replaces the `line N` prefix of a problem with the key on that line, because the user never sees
-/// the generated file.
-fn name_key(text: &str, problem: &str) -> String {
-    let located = problem.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
-    let Some((Ok(line), message)) = located.map(|(line, rest)| (line.parse::<usize>(), rest))
-    else {
-        return problem.to_owned();
-    };
+/// Returns the key on a line of the generated file.
+fn key_at(text: &str, line: usize) -> String {
     let lines: Vec<&str> = text.lines().take(line).collect();
     let section = lines.iter().rfind(|line| line.starts_with('['));
     let section = section.map(|header| header.trim_matches(['[', ']']));
     let key = lines.last().and_then(|line| line.split_once(" = ")).map(|(key, _)| key);
-    format!("{}: {message}", section.into_iter().chain(key).collect::<Vec<_>>().join("."))
+    section.into_iter().chain(key).collect::<Vec<_>>().join(".")
 }
 
 fn read(path: &Path) -> Result<Table> {

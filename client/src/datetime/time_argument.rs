@@ -44,6 +44,26 @@ pub struct TimeArgument {
     has_clock: bool,
 }
 
+fn before_deletion_error(hint: &str) -> String {
+    format!("only `strongroom restore` accepts {BEFORE_DELETION}{hint}. Here, {EXPECTED}")
+}
+
+/// Like [`parse_time`], with an error that starts with the `label` of the flag or form field.
+pub fn parse_labeled_time(
+    label: &str,
+    text: &str,
+    time_usage: TimeArgumentUsage<'_>,
+    now: &Zoned,
+) -> crate::Result<TimeArgument> {
+    parse_time(text, time_usage, now).map_err(|cause| {
+        let message = match text.trim() == BEFORE_DELETION {
+            true => before_deletion_error(", and its --dry-run prints the backup ID"),
+            false => cause.clone(),
+        };
+        crate::Error::usage(message).with_detail(proto::detail::CAUSE, &cause).during(label)
+    })
+}
+
 /// Parses the value of a time flag.
 pub fn parse_time(
     text: &str,
@@ -53,10 +73,7 @@ pub fn parse_time(
     let wrong = |what: String| format!("invalid time {text:?}: {what}; {EXPECTED}");
     let trimmed = text.trim();
     if trimmed == BEFORE_DELETION {
-        return Err(format!(
-            "only `strongroom restore` accepts {BEFORE_DELETION}, and its --dry-run prints the \
-             backup ID. Here, {EXPECTED}"
-        ));
+        return Err(before_deletion_error(""));
     }
     let (first, last, has_clock) = match relative(trimmed, time_usage, now).map_err(wrong)? {
         Some(time) => (time, time, false),

@@ -100,7 +100,7 @@ pub(super) async fn search_instead_of(
         return None;
     }
     let warn = |error: &Error| {
-        context.session.observer().warn(&format!("could not search the other backups: {error}"));
+        context.session.observer().warn(&format!("could not search the other backups: {error:#}"));
     };
     let mut found = search(BackupSearch::of(context), opened).await.inspect_err(warn).ok()?;
     found.backup.take_if(|backup| backup.sequence == opened.info().sequence.get());

@@ -44,7 +44,7 @@ pub(super) async fn warn_unmatched(
     for option in &unmet {
         observer.warn(&format!("nothing in the backup matches {}", plain(option)));
     }
-    let is_lacking = unmet.iter().any(|flag| !flag.starts_with("--exclude"));
+    let is_lacking = unmet.len() > choice.unused_excludes(opened.manifest()).len();
     if is_lacking && opened.store().offered_as() == RecencyClaim::Newest {
         observer.note("if these items were deleted, restore them with --at before-deletion");
     }

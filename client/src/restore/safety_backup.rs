@@ -27,7 +27,7 @@ pub(super) async fn find_or_take(
                 request_backup(context.session, socket, BackupOptions::default()).await
             {
                 let words = format!(
-                    "the agent could not back up the current state ({error}); saving it in a safety file instead"
+                    "the agent could not back up the current state ({error:#}); saving it in a safety file instead"
                 );
                 context.session.observer().warn(&words);
                 return None;

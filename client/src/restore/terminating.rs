@@ -51,7 +51,10 @@ pub(super) async fn error(
     if !is_everything {
         remedy += &format!("; to restore without them, add{}", flag("--exclude"));
     }
-    let error = Error::new(code, plain(&message)).with_remedy(plain(&remedy));
+    let mut error = Error::new(code, plain(&message)).with_remedy(plain(&remedy));
+    if is_everything {
+        error = error.with_detail(proto::detail::UNCHANGED, "true");
+    }
     let sequence = info.sequence.get();
     let found = if is_everything {
         before_deletion::search_instead_of(context, opened).await.and_then(|found| found.backup)

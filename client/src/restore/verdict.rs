@@ -30,6 +30,7 @@ pub(super) async fn check(
             );
             Error::new(Code::NothingMatches, message)
                 .with_flags_in(&reason)
+                .with_detail(proto::detail::UNCHANGED, "true")
                 .with_remedy("select the items by name with --include")
         }
         RestoreVerdict::EmptyBackup => {

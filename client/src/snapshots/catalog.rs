@@ -116,7 +116,7 @@ pub(super) async fn merge(
         Ok(records) => records,
         Err(error) if found.needs_catalog() && !has_other_bundles => {
             let message =
-                format!("cannot read the bucket's catalog, so nothing was restored: {error}");
+                format!("cannot read the bucket's catalog, so nothing was restored: {error:#}");
             return Err(Error::new(error.code(), message).with_remedy(
                 "give the coordinator the lost fleet's [bucket] section and restart it; to give up \
                  all backups made after the snapshot, pass --skip-catalog",
@@ -127,7 +127,7 @@ pub(super) async fn merge(
         Err(error) => {
             client.observer().warn(&format!(
                 "cannot read the bucket's catalog, so backups made after the snapshot are not \
-                 recovered: {error}"
+                 recovered: {error:#}"
             ));
             Vec::new()
         }

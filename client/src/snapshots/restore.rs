@@ -126,8 +126,11 @@ fn check_key(found: &RestorableSnapshot, recovery: &LoadedRecoveryKey) -> Result
     let opened =
         FleetSeed::reopen(fleet.id, &fleet.name, root, sealed, Vec::new(), recovery.secret());
     opened.map(drop).map_err(|error| {
-        Error::new(error.code(), format!("cannot decrypt the snapshot's CA: {}", error.message()))
-            .with_remedy("use an older snapshot from before the damage")
+        Error::new(
+            error.code(),
+            format!("cannot decrypt the snapshot's CA: {}", error.cli_message()),
+        )
+        .with_remedy("use an older snapshot from before the damage")
     })
 }
 
@@ -350,7 +353,7 @@ impl SnapshotRestorer<'_> {
         match sent {
             // Skip a damaged file instead of failing the restore.
             Err(error) if [Code::DigestMismatch, Code::Damaged].contains(&error.code()) => {
-                self.client.observer().warn(&format!("skipping damaged bundle {shown}: {error}"));
+                self.client.observer().warn(&format!("skipping damaged bundle {shown}: {error:#}"));
                 self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
                 Ok(())
             }

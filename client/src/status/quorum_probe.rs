@@ -71,7 +71,7 @@ impl CoordinatorProbeResult {
         match self {
             Self::Away(why) | Self::Denied(why) => why,
             Self::Slow => "accepts connections but does not respond",
-            Self::Refused(error) => error.message(),
+            Self::Refused(error) => error.cli_message(),
             Self::Answered(_) => "reachable from this machine, but not from that coordinator",
         }
     }

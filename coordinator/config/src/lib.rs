@@ -192,11 +192,11 @@ impl Config {
         }
         let names = environment::names(&overrides);
         let mut table: toml::Table = toml::from_str(&text)
-            .map_err(|error| failed(vec![describe_toml_error(&text, &error)]))?;
+            .map_err(|error| failed(vec![describe_toml_error(&text, &error, line_label)]))?;
         environment::apply(&mut table, overrides).map_err(failed)?;
         let sections = settings::sections_of(&table);
         RawCoordinatorConfig::deserialize(toml::Value::Table(table))
-            .map_err(|error| vec![describe_toml_error("", &error)])
+            .map_err(|error| vec![describe_toml_error("", &error, line_label)])
             .and_then(|file| Self::check(file, sections, directory))
             .map(with_file)
             .map_err(|mut problems| {
@@ -208,7 +208,17 @@ impl Config {
     /// Parses and validates config text, resolving relative paths against `directory`. On failure,
     /// returns a message for every problem.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, Vec<String>> {
-        let refused = |error| vec![describe_toml_error(text, &error)];
+        Self::parse_generated(text, directory, line_label)
+    }
+
+    /// Like [`Self::parse`], for text that the user never sees. `locate` names the place of a TOML
+    /// error, given its line number.
+    pub fn parse_generated(
+        text: &str,
+        directory: &Path,
+        locate: impl Fn(usize) -> String,
+    ) -> Result<Self, Vec<String>> {
+        let refused = |error| vec![describe_toml_error(text, &error, &locate)];
         let file: RawCoordinatorConfig = toml::from_str(text).map_err(refused)?;
         let table: toml::Table = toml::from_str(text).map_err(refused)?;
         Self::check(file, settings::sections_of(&table), directory)
@@ -244,8 +254,16 @@ impl Config {
     }
 }
 
+fn line_label(line: usize) -> String {
+    format!("line {line}")
+}
+
 /// Formats a TOML error with its line, key and suggested fix.
-fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
+fn describe_toml_error(
+    text: &str,
+    error: &toml::de::Error,
+    locate: impl Fn(usize) -> String,
+) -> String {
     let line = error.span().map(|span| {
         let end = span.start.min(text.len());
         text.as_bytes()[..end].iter().filter(|byte| **byte == b'\n').count() + 1
@@ -259,7 +277,7 @@ fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
         ""
     };
     match line {
-        Some(line) => format!("line {line}: {message}{remedy}"),
+        Some(line) => format!("{}: {message}{remedy}", locate(line)),
         None => format!("{message}{remedy}"),
     }
 }

@@ -10,7 +10,7 @@ use proto::input_file::InputLimit;
 use proto::schedule::Schedule;
 use proto_types::{Code, file_text};
 use serde::Deserialize;
-use storage_bucket::{Bucket, BucketSettings};
+use storage_bucket::{Bucket, BucketSettings, BucketSettingsError};
 
 /// The `[bucket]` section: where a new fleet stores its bundles, and an existing one after an admin
 /// runs `fleet bundles --to bucket`.
@@ -74,16 +74,17 @@ impl BucketConfig {
             .map_err(|error| ApiError::new(Code::InvalidConfig, format!("{key}.{error}")))
     }
 
-    pub(super) fn check(&self, key: &str, problems: &mut Vec<String>) {
+    pub(super) fn check(&self, key: &str, url_key: &str, problems: &mut Vec<String>) {
         let settings = BucketSettings {
             url: self.url.clone(),
             endpoint: self.endpoint.clone(),
             allow_http: self.allow_http,
             ..BucketSettings::default()
         };
-        if let Err(error) = settings.check() {
-            problems.push(format!("{key}.{error}"));
-        }
+        problems.extend(settings.check().err().map(|error| match error {
+            BucketSettingsError::Url(problem) => format!("{key}.{url_key}: {problem}"),
+            error => format!("{key}.{error}"),
+        }));
     }
 
     pub(super) fn relative_to(mut self, directory: &Path) -> Self {
@@ -204,7 +205,6 @@ impl SnapshotsFile {
             ca: self.ca.or_else(|| bucket?.ca.clone()),
             credentials: self.credentials.or_else(|| bucket?.credentials.clone()),
         };
-        let before = problems.len();
         if to.url.is_empty() {
             problems.push(
                 "snapshots.to: missing; set it to the directory or bucket for snapshots, or add a \
@@ -212,11 +212,7 @@ impl SnapshotsFile {
                     .to_owned(),
             );
         } else if bucket.is_none() {
-            to.check("snapshots", problems);
-        }
-        // This section names the key `to`.
-        for problem in &mut problems[before..] {
-            *problem = problem.replacen("snapshots.url", "snapshots.to", 1);
+            to.check("snapshots", "to", problems);
         }
         if self.keep_last == 0 {
             problems.push("snapshots.keep_last: must be at least 1".to_owned());

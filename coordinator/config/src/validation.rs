@@ -127,7 +127,7 @@ impl Config {
         }
         let bucket = file.bucket;
         if let Some(bucket) = &bucket {
-            bucket.check("bucket", &mut problems);
+            bucket.check("bucket", "url", &mut problems);
         }
         let is_trial = file.trial.beside_running_fleet;
         let never_snapshots =

@@ -22,9 +22,10 @@ pub(crate) struct CatalogService(pub(crate) ServiceContext);
 type BundleStream = BoxStream<'static, Result<v1::ReadBundleResponse, Status>>;
 
 fn point_not_found(cluster: &str, what: &str) -> ApiError {
-    let cause = format!("cluster {cluster:?} has no backup {what}");
-    let message = format!("{cause}; run `strongroom backup list` to list its backups");
-    ApiError::new(Code::PointNotFound, message).with_metadata(proto::detail::CAUSE, cause)
+    let list = Code::LIST_BACKUPS;
+    let message =
+        format!("cluster {cluster:?} has no backup {what}; run {list} to list its backups");
+    ApiError::new(Code::PointNotFound, message)
 }
 
 fn page_size(asked: u64) -> usize {

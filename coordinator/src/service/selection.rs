@@ -21,9 +21,9 @@ pub(super) fn cluster<'a>(state: &'a State, text: &str) -> Result<&'a Cluster, A
 
 /// Returns the error for a cluster that does not exist or is outside the user's cluster limit.
 pub(super) fn unknown_cluster(text: &str) -> ApiError {
-    let cause = format!("there is no cluster {text:?}");
-    let message = format!("{cause}; run `strongroom cluster list` to list the clusters");
-    ApiError::new(Code::ClusterNotFound, message).with_metadata(proto::detail::CAUSE, cause)
+    let list = Code::LIST_CLUSTERS;
+    let message = format!("there is no cluster {text:?}; run {list} to list the clusters");
+    ApiError::new(Code::ClusterNotFound, message)
 }
 
 /// Converts a selector's term to its label key and requirement.

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use proto::ApiError;
 use proto::env::BlockingPanicked;
+use proto::{ApiError, detail};
 use proto_types::Code;
 
 use super::plan::ConflictPolicy;
@@ -97,6 +97,10 @@ impl From<RestoreError> for ValidationError {
     }
 }
 
+fn unchanged(error: ApiError) -> ApiError {
+    error.with_metadata(detail::UNCHANGED, true)
+}
+
 const fn advice(is_fixed: bool) -> &'static str {
     match is_fixed {
         true => {
@@ -134,6 +138,10 @@ fn describe_progress(kept: &[SafetyCopy], equal: &[String]) -> String {
 }
 
 impl RestoreError {
+    /// The remedy of a target's error for which no specific fix is known.
+    pub const GENERIC_REMEDY: &str = "fix the reported problem and retry; `strongroom restore \
+                                      --help` lists the flags for each target";
+
     /// Returns the stable error code.
     pub fn code(&self) -> Code {
         match self {
@@ -153,16 +161,25 @@ impl RestoreError {
     /// Declares the CLI flags in `part` of a target's message. See [`ApiError::with_flags_in`].
     #[must_use]
     pub fn with_flags_in(self, part: &str) -> Self {
+        self.with_details(|error| error.with_flags_in(part))
+    }
+
+    /// Declares that a target's message states that the restore changed nothing.
+    #[must_use]
+    pub fn unchanged(self) -> Self {
+        self.with_details(unchanged)
+    }
+
+    fn with_details(self, add: impl FnOnce(ApiError) -> ApiError) -> Self {
         let Self::Target { code, remedy, source } = self else { return self };
-        let source = Box::new(ApiError::new(code, source.to_string()).with_flags_in(part));
-        Self::Target { code, remedy, source }
+        let error = ApiError::new(code, source.to_string()).caused_by(&*source);
+        Self::Target { code, remedy, source: Box::new(add(error)) }
     }
 
     /// Declares the CLI flags in a target's message. See [`ApiError::with_flags`].
     #[must_use]
     pub fn with_flags(self) -> Self {
-        let message = self.to_string();
-        self.with_flags_in(&message)
+        self.with_details(ApiError::with_flags)
     }
 
     /// Returns the error or cause that has structured details.
@@ -170,9 +187,14 @@ impl RestoreError {
         let error = ApiError::new(self.code(), self.to_string());
         match self {
             Self::Point(PointError::Store(error)) => error.api_error(),
-            Self::UnknownPolicy { .. } => Some(error.with_flags()),
-            Self::Conflicts { is_fixed, .. } => {
-                Some(error.with_flags_in(&format!(". {}", advice(*is_fixed))))
+            Self::UnknownPolicy { .. } => Some(unchanged(error).with_flags()),
+            Self::Conflicts { example, is_fixed, .. } => {
+                let reason = example.strip_suffix(')').and_then(|it| it.split_once(" ("));
+                let error = error.with_flags_in(reason.map_or("", |(_, reason)| reason));
+                Some(unchanged(error).with_flags_in(&format!(". {}", advice(*is_fixed))))
+            }
+            Self::ChangedSinceReview(_) | Self::SafetySeal(_) | Self::SafetyWrite(_) => {
+                Some(unchanged(error))
             }
             Self::Target { source, .. } => source.downcast_ref::<ApiError>().cloned(),
             Self::Unfinished { source, .. } => source.api_error(),

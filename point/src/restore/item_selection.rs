@@ -111,16 +111,22 @@ impl RestoreItemSelection {
         mut selected: Vec<&Item>,
         manifest: &Manifest,
     ) -> Vec<String> {
-        let Self { include, exclude, .. } = self;
+        let include = &self.include;
         selected.retain(|item| self.matches_patterns(item, manifest));
         let left = unmatched(include, &selected, manifest).into_iter();
         let included = left.map(|number| format!("--include {}", include.globs()[number]));
-        let unused = exclude.each().zip(exclude.globs());
-        let unused = unused
-            .filter(|(one, _)| !manifest.items.iter().any(|item| matches(one, item, manifest)));
-        let excluded = unused.map(|(_, glob)| format!("--exclude {glob}"));
+        let excluded =
+            self.unused_excludes(manifest).into_iter().map(|glob| format!("--exclude {glob}"));
         let filtered = self.filter.iter().flat_map(|filter| filter.unmatched_flags(&selected));
         included.chain(excluded).chain(filtered).collect()
+    }
+
+    /// Returns the exclude patterns that match no item.
+    pub fn unused_excludes(&self, manifest: &Manifest) -> Vec<String> {
+        let unused = self.exclude.each().zip(self.exclude.globs());
+        let unused = unused
+            .filter(|(one, _)| !manifest.items.iter().any(|item| matches(one, item, manifest)));
+        unused.map(|(_, glob)| glob.to_owned()).collect()
     }
 
     fn matches_patterns(&self, item: &Item, manifest: &Manifest) -> bool {

@@ -215,6 +215,14 @@ codes! {
         "raise the limit named in the error, or reduce usage";
 }
 
+impl Code {
+    /// The command that a coordinator's `CLUSTER_NOT_FOUND` message recommends. Clients cut the
+    /// message there and print the remedy separately, so released programs depend on this text.
+    pub const LIST_CLUSTERS: &str = "`strongroom cluster list`";
+    /// Like [`Self::LIST_CLUSTERS`], for `POINT_NOT_FOUND`.
+    pub const LIST_BACKUPS: &str = "`strongroom backup list`";
+}
+
 impl fmt::Display for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())

@@ -187,7 +187,8 @@ pub async fn write_safety_file(
                 Code::LocalIo,
                 words,
                 "check the disk that holds TMPDIR for errors",
-            ));
+            )
+            .unchanged());
         }
         file.finish(output)
     });

@@ -115,10 +115,7 @@ impl From<SnapshotAttemptError> for RestoreError {
                 "set TMPDIR to a writable directory with enough space for an encrypted copy of \
                  the snapshot"
             }
-            _ => {
-                "fix the reported problem and retry; `strongroom restore --help` lists the flags \
-             for each target"
-            }
+            _ => RestoreError::GENERIC_REMEDY,
         };
         refusal(miss.code(), miss, remedy)
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
 use k8s_openapi::api::core::v1::Pod;
+use proto::ApiError;
 use proto::env::Connection;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::Mutex;
@@ -173,6 +174,8 @@ async fn forward(api: &KubeApi, address: &PodAddress) -> Result<ForwardedStream,
 /// Explains why a port forward could not be opened.
 fn describe(failure: &ApiFailure, address: &PodAddress, context: &str) -> io::Error {
     use io::ErrorKind::{Other, PermissionDenied};
+    const OTHER_KUBECONFIG: &str =
+        "; to use another one, run `strongroom login --kubeconfig FILE --context NAME`";
     let PodAddress { namespace, pod, .. } = address;
     let (kind, cause) = match failure {
         ApiFailure::Forbidden { .. } => (
@@ -182,13 +185,7 @@ fn describe(failure: &ApiFailure, address: &PodAddress, context: &str) -> io::Er
                  {namespace}"
             ),
         ),
-        ApiFailure::Config { .. } => (
-            PermissionDenied,
-            format!(
-                "{failure}; to use another one, run `strongroom login --kubeconfig FILE --context \
-                 NAME`"
-            ),
-        ),
+        ApiFailure::Config { .. } => (PermissionDenied, format!("{failure}{OTHER_KUBECONFIG}")),
         ApiFailure::Unauthenticated(_) => (PermissionDenied, failure.to_string()),
         ApiFailure::NotFound => (Other, "the pod does not exist or has not started".to_owned()),
         ApiFailure::Invalid(message) | ApiFailure::Failed(message) => {
@@ -197,7 +194,8 @@ fn describe(failure: &ApiFailure, address: &PodAddress, context: &str) -> io::Er
         _ => (Other, failure.to_string()),
     };
     let message = format!("port forwarding to pod {namespace}/{pod} in context {context} failed");
-    io::Error::new(kind, format!("{message}: {cause}"))
+    let error = ApiError::new(failure.code(), cause).with_flags_in(OTHER_KUBECONFIG);
+    io::Error::new(kind, error.during(&message))
 }
 
 /// The data of a port forward. The container runtime reports errors on a separate channel, and may

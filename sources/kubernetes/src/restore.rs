@@ -499,7 +499,8 @@ impl From<KubeRestoreError> for RestoreError {
         match error {
             KubeRestoreError::Point(error) => Self::Point(error),
             KubeRestoreError::NothingMatches => Self::NothingMatches,
-            KubeRestoreError::NothingMoved { .. }
+            KubeRestoreError::Transform(_)
+            | KubeRestoreError::NothingMoved { .. }
             | KubeRestoreError::Collision { .. }
             | KubeRestoreError::OtherCluster { .. }
             | KubeRestoreError::Unidentified { .. }

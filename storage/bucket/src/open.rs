@@ -58,11 +58,17 @@ impl fmt::Debug for BucketSettings {
 
 /// The error for invalid bucket settings.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct BucketSettingsError(String);
+pub enum BucketSettingsError {
+    /// The URL is invalid.
+    #[error("url: {0}")]
+    Url(String),
+    /// Another setting is invalid. The text starts with its key.
+    #[error("{0}")]
+    Other(String),
+}
 
 pub(super) fn settings_error(what: impl Into<String>) -> BucketSettingsError {
-    BucketSettingsError(what.into())
+    BucketSettingsError::Other(what.into())
 }
 
 /// The kind of store that a URL refers to.
@@ -77,8 +83,8 @@ pub(super) enum Scheme {
 /// Splits a URL into its scheme, bucket name and prefix. The bucket name is empty for a directory.
 pub(super) fn split_url(url: &str) -> Result<(Scheme, &str, &str), BucketSettingsError> {
     let form = || {
-        settings_error(format!(
-            "url: {url:?} is not supported; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
+        BucketSettingsError::Url(format!(
+            "{url:?} is not supported; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
              az://CONTAINER/PREFIX or file:///DIRECTORY"
         ))
     };
@@ -91,8 +97,8 @@ pub(super) fn split_url(url: &str) -> Result<(Scheme, &str, &str), BucketSetting
         _ => return Err(form()),
     };
     if rest.contains(['?', '#', '@']) || rest.chars().any(char::is_control) {
-        return Err(settings_error(
-            "url: must not contain ?, # or @; set credentials and options separately",
+        return Err(BucketSettingsError::Url(
+            "must not contain ?, # or @; set credentials and options separately".to_owned(),
         ));
     }
     if scheme == Scheme::File {
@@ -109,7 +115,7 @@ impl BucketSettings {
         let (scheme, _, prefix) = split_url(&self.url)?;
         if scheme != Scheme::File {
             Path::parse(prefix)
-                .map_err(|error| settings_error(format!("url: invalid prefix: {error}")))?;
+                .map_err(|error| BucketSettingsError::Url(format!("invalid prefix: {error}")))?;
         }
         if let Some(endpoint) = &self.endpoint {
             let is_http = endpoint.starts_with("http://");

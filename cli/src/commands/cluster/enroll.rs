@@ -317,10 +317,7 @@ pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Conte
 /// Returns the command for the default directory of the agent's systemd unit or of the user's
 /// CLI.
 pub(crate) fn command_with_default_dir(token: &TokenView) -> String {
-    match token.operator.is_empty() {
-        true => {
-            token.command.replace("--dir DIR", &format!("--dir {}", ServerUnit::Agent.directory()))
-        }
-        false => token.command.replace(" --dir DIR", ""),
-    }
+    let directory = format!(" --dir {}", ServerUnit::Agent.directory());
+    let directory = if token.operator.is_empty() { directory.as_str() } else { "" };
+    token.command.replace(TokenView::DIR_ARGUMENT, directory)
 }

@@ -60,8 +60,8 @@ pub enum Refusal {
     #[error("cluster {cluster} is not registered: register it, or check the ID")]
     ClusterUnknown { cluster: ClusterId },
     #[error(
-        "cluster {cluster} has no backup {sequence}: run `strongroom backup list` to see its \
-         backups"
+        "cluster {cluster} has no backup {sequence}: run {} to see its backups",
+        Code::LIST_BACKUPS
     )]
     PointUnknown { cluster: ClusterId, sequence: Sequence },
     /// Another agent is active (E1), or this agent never acquired an epoch.
@@ -344,7 +344,8 @@ pub enum Refusal {
     #[error("task {task} does not exist: run `strongroom task list` to list the recent tasks")]
     TaskUnknown { task: LogIndex },
     #[error(
-        "no cluster is selected: run `strongroom cluster list` to see the clusters and their labels"
+        "no cluster is selected: run {} to see the clusters and their labels",
+        Code::LIST_CLUSTERS
     )]
     NoClusterSelected,
     #[error(

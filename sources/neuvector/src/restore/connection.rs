@@ -214,7 +214,7 @@ impl<'t> NeuVectorConnection<'t> {
              restored. NeuVector imports exports from newer versions without warning, and \
              versions up to 5.4.6 encrypt with a publicly known key ({ADVISORY})"
         );
-        Err(refusal(Code::UnsupportedVersion, words, "upgrade NeuVector, then retry"))
+        Err(refusal(Code::UnsupportedVersion, words, "upgrade NeuVector, then retry").unchanged())
     }
 
     /// Tries each credential once on one controller.

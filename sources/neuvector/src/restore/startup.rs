@@ -76,7 +76,8 @@ impl NeuVectorConnection<'_> {
                 "nothing was imported, because NeuVector is not installed or is scaled to zero. \
                  Its encryption key Secret and custom resources are in place",
                 "install NeuVector or scale up neuvector-controller-pod, then retry",
-            )),
+            )
+            .unchanged()),
         }
     }
 
@@ -116,7 +117,8 @@ impl NeuVectorConnection<'_> {
              are unreachable; nothing was imported",
             "check the controller logs, and that no NetworkPolicy or port forwarding leaves out \
              these ports. If the controllers start slowly, raise --neuvector-wait. Then retry",
-        ))
+        )
+        .unchanged())
     }
 
     /// Waits for the webhooks of all controllers, and returns whether at most one lacks them. Gives

@@ -15,7 +15,7 @@ pub enum ArchiveError {
     /// The snapshot belongs to a different product than expected.
     #[error("this is a {} snapshot", .0.name())]
     OtherProduct(Product),
-    #[error("the snapshot is truncated: it ends {0}")]
+    #[error("{prefix}it ends {0}", prefix = Self::TRUNCATED)]
     Cut(&'static str),
     #[error("the snapshot is missing {0}")]
     Lacks(&'static str),
@@ -31,6 +31,9 @@ pub enum ArchiveError {
 }
 
 impl ArchiveError {
+    /// The start of the message of [`Self::Cut`].
+    pub const TRUNCATED: &str = "the snapshot is truncated: ";
+
     /// Returns a function that classifies I/O errors. `place` completes the phrase "it ends" in the
     /// truncation message.
     pub(crate) fn at(place: &'static str) -> impl Fn(io::Error) -> Self {

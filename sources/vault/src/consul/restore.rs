@@ -87,6 +87,7 @@ fn forbidden(what: &str) -> RestoreError {
         format!("no available Consul token has permission to {what}; nothing was changed"),
         remedy,
     )
+    .unchanged()
 }
 
 impl RestoreTarget for ConsulTarget {

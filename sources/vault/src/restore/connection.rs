@@ -129,7 +129,8 @@ impl VaultConnection {
             Code::WrongCluster,
             words,
             "to restore into this Vault anyway, pass --into-other-vault",
-        ))
+        )
+        .unchanged())
     }
 
     pub(super) fn given_token(&self) -> Option<&Token> {
@@ -148,7 +149,7 @@ impl VaultConnection {
                  nothing was changed";
                 let remedy = "use a different token, or omit it to use the root token stored with the unseal \
                  keys";
-                Err(refusal(Code::PermissionDenied, words, remedy).with_flags())
+                Err(refusal(Code::PermissionDenied, words, remedy).unchanged().with_flags())
             }
             _ => Ok(()),
         }

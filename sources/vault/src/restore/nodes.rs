@@ -27,7 +27,6 @@ const JOIN_DELAY: Duration = Duration::from_secs(6);
 const STUCK_DELAY: Duration = Duration::from_secs(15);
 /// How often to report the nodes that are not ready.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
-const NO_LEADER: &str = "has no leader";
 /// Health status codes of active, standby and Enterprise performance standby nodes.
 const SERVING: [u16; 3] = [200, 429, 473];
 
@@ -86,6 +85,7 @@ async fn advance(
     keys: &[&KeyFile],
     leader: &mut Option<KnownLeader>,
     given: &mut Option<Instant>,
+    lacks_leader: &mut bool,
 ) -> Result<(), SnapshotAttemptError> {
     let VaultSealStatus { initialized, sealed, .. } = *node.refresh().await?;
     let not = |what: &str| {
@@ -126,7 +126,10 @@ async fn advance(
         && leader_status["leader_address"].as_str().is_some_and(|at| !at.is_empty())
     {
         true => Ok(()),
-        false => not(NO_LEADER),
+        false => {
+            *lacks_leader = true;
+            not("has no leader")
+        }
     }
 }
 
@@ -195,9 +198,9 @@ pub(super) async fn wait_until_serving(
         }
     }
     loop {
-        let (mut missing, mut serving) = (Vec::new(), Vec::new());
+        let (mut missing, mut serving, mut lacks_leader) = (Vec::new(), Vec::new(), false);
         for (node, given) in nodes.iter_mut().zip(&mut given) {
-            let miss = advance(node, keys, &mut leader, given).await.err();
+            let miss = advance(node, keys, &mut leader, given, &mut lacks_leader).await.err();
             serving.push(miss.is_none());
             missing.extend(miss.map(|miss| miss.to_string()));
         }
@@ -228,7 +231,7 @@ pub(super) async fn wait_until_serving(
             return Ok(restarted);
         }
         if began.elapsed() > wait.limit {
-            let words = timeout_message(wait.limit, &missing, wait.audit_files);
+            let words = timeout_message(wait.limit, &missing, lacks_leader, wait.audit_files);
             let words = instructions.iter().fold(words, |words, next| format!("{words}; {next}"));
             let remedy = "check the Vault logs, then run the same command again. See \
              docs/operations/vault-lost.md for common causes";
@@ -245,10 +248,15 @@ pub(super) async fn wait_until_serving(
     }
 }
 
-fn timeout_message(limit: Duration, missing: &[String], audit_files: Option<&str>) -> String {
+fn timeout_message(
+    limit: Duration,
+    missing: &[String],
+    lacks_leader: bool,
+    audit_files: Option<&str>,
+) -> String {
     let (seconds, nodes) = (limit.as_secs(), missing.join("; "));
     let message = format!("timed out after {seconds} s waiting for all nodes to be ready: {nodes}");
-    if !missing.iter().any(|problem| problem.ends_with(NO_LEADER)) {
+    if !lacks_leader {
         return message;
     }
     let files = audit_files.unwrap_or("the log file of an audit device");
@@ -261,9 +269,9 @@ mod tests {
 
     #[test]
     fn vault_timeout_without_leader_names_audit_files() {
-        let names_file = |problem: &str| {
-            timeout_message(PAUSE, &[format!("node {problem}")], Some("/a.log")).contains("/a.log")
+        let names_file = |lacks_leader| {
+            timeout_message(PAUSE, &[], lacks_leader, Some("/a.log")).contains("/a.log")
         };
-        assert_eq!([NO_LEADER, "is sealed"].map(names_file), [true, false]);
+        assert_eq!([true, false].map(names_file), [true, false]);
     }
 }

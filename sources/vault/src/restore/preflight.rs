@@ -197,7 +197,7 @@ fn safety_snapshot_error(error: SnapshotAttemptError, node: &VaultNode) -> Resto
         let cause = format!(
             "Vault did not complete it, which happens when its auto-unseal key service is \
              unavailable ({})",
-            detail.trim_start_matches("the snapshot is truncated: ")
+            detail.trim_start_matches(vault_format::ArchiveError::TRUNCATED)
         );
         let remedy = "check the Vault log, and that Vault can reach the transit server or KMS in \
              its `seal` stanza with valid credentials; then run the same command again";
@@ -220,6 +220,7 @@ fn missing_permissions_error(path: &str) -> RestoreError {
         words,
         "set VAULT_TOKEN or pass --vault-token-file; see docs/vault.md for the required policy",
     )
+    .unchanged()
 }
 
 /// Returns the first token that can take and restore snapshots, and whether it can restore without

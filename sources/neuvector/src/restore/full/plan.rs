@@ -289,6 +289,7 @@ pub(super) fn not_empty(was_new: bool) -> RestoreError {
         "run the command again to see the differences, or pass --on-conflict overwrite to \
          replace the configuration",
     )
+    .unchanged()
 }
 
 fn needs_import(line: &ServerPlanEntry) -> bool {

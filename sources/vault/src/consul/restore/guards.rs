@@ -55,7 +55,8 @@ impl ConsulOverrides {
             ),
             "stop all Vault nodes, wait 30 s for their lock to expire, and run the restore again. \
              To restore anyway, pass --allow-running-vault and restart Vault afterward",
-        ))
+        )
+        .unchanged())
     }
 }
 

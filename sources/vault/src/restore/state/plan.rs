@@ -169,7 +169,7 @@ impl FullVaultRestore<'_> {
             );
             let remedy = "choose where to save the backup's unseal keys: in a new file with --keys-to, or in \
              the unsealer's Secret with --app-binding";
-            return Err(refusal(Code::KeyMissing, words, remedy));
+            return Err(refusal(Code::KeyMissing, words, remedy).unchanged());
         }
         if let Some(path) = &self.vault.keys_to {
             let is_other =
