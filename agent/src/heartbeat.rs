@@ -50,7 +50,7 @@ pub(crate) struct AgentHeartbeatSender {
     /// Delivered by each response.
     pub(crate) assignment: Assignment,
     waits: RetryLog,
-    now: Arc<Mutex<AgentActivity>>,
+    activity: Arc<Mutex<AgentActivity>>,
 }
 
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl AgentHeartbeatSender {
             acts: false,
         };
         let waits = RetryLog::new("another agent", env.clock.clone());
-        Self { client, env, process, assignment, waits, now: Arc::default() }
+        Self { client, env, process, assignment, waits, activity: Arc::default() }
     }
 
     /// Returns the heartbeat of the same process for a new configuration.
@@ -99,7 +99,7 @@ impl AgentHeartbeatSender {
     /// Fails if this instance is on standby. Sends a heartbeat first unless there is a recent
     /// confirmation.
     pub(crate) async fn require_active(&self) -> Result<(), BackupError> {
-        let let_act_ms = self.with(|now| now.let_act_ms);
+        let let_act_ms = self.with(|activity| activity.let_act_ms);
         let now_ms = self.env.clock.elapsed_millis();
         if let_act_ms.is_some_and(|at| now_ms.saturating_sub(at) < FRESH_MS) {
             return Ok(());
@@ -109,21 +109,21 @@ impl AgentHeartbeatSender {
 
     /// Returns whether another instance is known to be active.
     pub(crate) fn is_standby(&self) -> bool {
-        self.with(|now| now.held.is_some())
+        self.with(|activity| activity.held.is_some())
     }
 
     /// Records that the session with the coordinators is open.
     pub(crate) fn record_session_opened(&self) {
-        self.with(|now| now.has_session = true);
+        self.with(|activity| activity.has_session = true);
     }
 
     /// Returns the reason why the agent is not ready, if any.
     pub(crate) fn readiness(&self) -> Result<(), String> {
-        let health = self.with(|now| SessionHealth {
-            is_open: now.has_session,
-            is_standby: now.held.is_some(),
-            confirmed_ms: now.let_act_ms,
-            error: now.error,
+        let health = self.with(|activity| SessionHealth {
+            is_open: activity.has_session,
+            is_standby: activity.held.is_some(),
+            confirmed_ms: activity.let_act_ms,
+            error: activity.error,
         });
         health.readiness(self.env.clock.elapsed_millis())
     }
@@ -134,7 +134,7 @@ impl AgentHeartbeatSender {
         let mut delay = HEARTBEAT_INTERVAL;
         let fleet = RetryLog::new("fleet", self.env.clock.clone());
         loop {
-            if self.with(|now| std::mem::take(&mut now.has_new_schedules)) {
+            if self.with(|activity| std::mem::take(&mut activity.has_new_schedules)) {
                 delay = REPORT_DELAY;
             }
             let _ = tokio::time::timeout(delay, retry_now.notified()).await;
@@ -142,7 +142,7 @@ impl AgentHeartbeatSender {
             match &result {
                 Ok(()) | Err(BackupError::Held(_)) => fleet.succeeded(),
                 // Before the first confirmation, the code that opens the session reports the error.
-                Err(error) if self.with(|now| now.let_act_ms.is_some()) => {
+                Err(error) if self.with(|activity| activity.let_act_ms.is_some()) => {
                     fleet.failed(error.code(), error);
                 }
                 Err(_) => {}
@@ -165,14 +165,17 @@ impl AgentHeartbeatSender {
     }
 
     fn with<T>(&self, look: impl FnOnce(&mut AgentActivity) -> T) -> T {
-        look(&mut self.now.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.activity.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn send_heartbeat(&self, leaves: bool) -> Result<(), BackupError> {
         let now_ms = self.env.clock.elapsed_millis();
-        let request = self.with(|now| AttendRequest {
-            process: Some(AgentProcess { acts: now.let_act_ms.is_some(), ..self.process.clone() }),
-            waits_ms: now.held.as_ref().map_or(0, |(since, _)| now_ms.saturating_sub(*since)),
+        let request = self.with(|activity| AttendRequest {
+            process: Some(AgentProcess {
+                acts: activity.let_act_ms.is_some(),
+                ..self.process.clone()
+            }),
+            waits_ms: activity.held.as_ref().map_or(0, |(since, _)| now_ms.saturating_sub(*since)),
             leaves,
             agent: Some(version()),
             schedules: Some(self.assignment.report()),
@@ -188,26 +191,26 @@ impl AgentHeartbeatSender {
                 if let Some(assignment) = answer.assignment
                     && self.assignment.update(assignment).await
                 {
-                    self.with(|now| now.has_new_schedules = true);
+                    self.with(|activity| activity.has_new_schedules = true);
                 }
                 answer.held
             }
             // Older coordinators never put an agent on standby.
             Err(error) if error.code() == Code::UnsupportedVersion => String::new(),
             Err(error) => {
-                self.with(|now| now.error = Some(error.code()));
+                self.with(|activity| activity.error = Some(error.code()));
                 return Err(error.into());
             }
         };
-        self.with(|now| now.error = None);
+        self.with(|activity| activity.error = None);
         if held.is_empty() {
-            self.with(|now| (now.let_act_ms, now.held) = (Some(now_ms), None));
+            self.with(|activity| (activity.let_act_ms, activity.held) = (Some(now_ms), None));
             self.waits.succeeded();
             return Ok(());
         }
-        self.with(|now| {
-            let since = now.held.take().map_or(now_ms, |(since, _)| since);
-            (now.let_act_ms, now.held) = (None, Some((since, held.clone())));
+        self.with(|activity| {
+            let since = activity.held.take().map_or(now_ms, |(since, _)| since);
+            (activity.let_act_ms, activity.held) = (None, Some((since, held.clone())));
         });
         self.waits.failed(Code::Busy, &held);
         Err(BackupError::Held(held))

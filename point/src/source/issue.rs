@@ -41,10 +41,10 @@ impl IssueDetails {
     /// Creates the details of an issue that affects the whole source.
     pub const fn of_source(
         finding: &'static FindingKind,
-        words: &'static str,
+        message: &'static str,
         unproved: Option<&'static str>,
     ) -> Self {
-        Self { finding, words: [words; 2], unproved, is_there: false }
+        Self { finding, words: [message; 2], unproved, is_there: false }
     }
 }
 
