@@ -66,7 +66,7 @@ pub(crate) enum InlineBundleError {
 
 impl fmt::Debug for InlineBundleWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Carried").finish_non_exhaustive()
+        f.debug_struct("InlineBundleWriter").finish_non_exhaustive()
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use neuvector_format::{ApiKeyStatus, ExportValidation, FieldDecryptError, StoreSecret};
 use point::source::SourceIssue;
 
-use super::issues as trouble;
+use super::issues;
 use super::items::NeuVectorInstallation;
 
 /// Minimum remaining lifetime of the admin key. Backups stay useful for longer than this, so the
@@ -41,19 +41,19 @@ pub(super) fn check_store_secret(
     let has =
         |wanted: FieldDecryptError| verdict.undecryptable_fields().any(|(_, shut)| shut == wanted);
     let mut all = vec![
-        (verdict.is_damaged(), trouble::DAMAGED),
-        (has(FieldDecryptError::OtherBuild), trouble::OTHER_BUILD),
-        (!is_needed, trouble::OLD),
+        (verdict.is_damaged(), issues::DAMAGED),
+        (has(FieldDecryptError::OtherBuild), issues::OTHER_BUILD),
+        (!is_needed, issues::OLD),
     ];
     let is_missed = is_needed || verdict.lacks_a_key();
     let keeps_last = match secret_state {
         StoreSecretState::Forbidden => {
-            all.push((is_missed, trouble::SECRET_UNREAD));
+            all.push((is_missed, issues::SECRET_UNREAD));
             true
         }
         StoreSecretState::Absent => {
             let gone =
-                if last.is_empty() { trouble::SECRET_MISSING } else { trouble::SECRET_DELETED };
+                if last.is_empty() { issues::SECRET_MISSING } else { issues::SECRET_DELETED };
             all.push((is_missed, gone));
             true
         }
@@ -63,11 +63,11 @@ pub(super) fn check_store_secret(
                 last.iter().any(|(number, mark)| now.get(number).is_some_and(|is| is != mark));
             let has_all = last.iter().all(|(number, mark)| now.get(number) == Some(mark));
             all.extend([
-                (secret.is_too_short(), trouble::SECRET_SHORT),
-                (is_other, trouble::SECRET_REPLACED),
-                (verdict.lacks_a_key(), trouble::SECRET_WRONG),
-                (has_all && !last.is_empty() && now.len() > last.len(), trouble::SECRET_ROTATED),
-                (secret.is_made_by_vendor, trouble::SECRET_ALERT),
+                (secret.is_too_short(), issues::SECRET_SHORT),
+                (is_other, issues::SECRET_REPLACED),
+                (verdict.lacks_a_key(), issues::SECRET_WRONG),
+                (has_all && !last.is_empty() && now.len() > last.len(), issues::SECRET_ROTATED),
+                (secret.is_made_by_vendor, issues::SECRET_ALERT),
             ]);
             !has_all && verdict.lacks_a_key()
         }
@@ -86,18 +86,18 @@ pub(super) fn check_admin_key(
         Some(ApiKeyStatus::Admin(end)) if end.saturating_sub(now) > MIN_KEY_LIFETIME_SECONDS => {
             return None;
         }
-        Some(ApiKeyStatus::Admin(_)) => (trouble::ADMIN_KEY_ENDS, "the key expires within 30 days"),
+        Some(ApiKeyStatus::Admin(_)) => (issues::ADMIN_KEY_ENDS, "the key expires within 30 days"),
         Some(ApiKeyStatus::Ended) => {
-            (trouble::NO_ADMIN_KEY, "the key in admin_key_file has expired")
+            (issues::NO_ADMIN_KEY, "the key in admin_key_file has expired")
         }
         Some(ApiKeyStatus::Lesser) => (
-            trouble::NO_ADMIN_KEY,
+            issues::NO_ADMIN_KEY,
             "the key in admin_key_file does not have the admin role (fedAdmin on a primary \
              cluster)",
         ),
         Some(ApiKeyStatus::Unknown) => {
-            (trouble::NO_ADMIN_KEY, "NeuVector does not recognize the key in admin_key_file")
+            (issues::NO_ADMIN_KEY, "NeuVector does not recognize the key in admin_key_file")
         }
-        None => (trouble::NO_ADMIN_KEY, "admin_key_file is not set in agent.toml"),
+        None => (issues::NO_ADMIN_KEY, "admin_key_file is not set in agent.toml"),
     })
 }

@@ -4,8 +4,7 @@
 use proto::cli_flags;
 
 /// The code that precedes the string literal of an error's message.
-const MESSAGE_STARTS: [&str; 5] =
-    ["Error::new(", "Error::usage(", "refusal(", "let message =", "let words ="];
+const MESSAGE_STARTS: [&str; 4] = ["Error::new(", "Error::usage(", "refusal(", "let message ="];
 
 /// Returns the messages in a function that name a flag.
 fn messages_with_flags(function: &str) -> impl Iterator<Item = &str> {

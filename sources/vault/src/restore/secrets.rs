@@ -149,7 +149,7 @@ pub(super) async fn plan<'p>(
     let is_own = is_same_vault(&node.standing, chosen.cluster_id.as_deref(), None);
     let is_own = reach.require_same(&node.server, is_own)?;
     // An OpenBao standby answers from its own copy of the data, which lags behind the writes. A
-    // standby is used only if the active node is out of reach and requests are forwarded to it.
+    // standby is used only if the active node is unreachable and requests are forwarded to it.
     let server = match reach.nodes.active().await {
         Ok(active) => active.server,
         Err(error) => match node.server.get("auth/token/lookup-self", None).await {
