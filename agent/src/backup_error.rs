@@ -127,8 +127,15 @@ impl BackupError {
         match self {
             Self::Api(error) => error.clone(),
             Self::Store(cause) => cause.api_error().unwrap_or(error),
-            Self::Sources(errors) if errors.first().is_some_and(SourceError::is_from_server) => {
-                error.with_metadata(proto::detail::UNREADABLE_SOURCE, errors[0].source_name())
+            Self::Sources(errors) => {
+                let of_servers = errors.iter().filter(|it| it.is_from_server());
+                let error = of_servers.fold(error, |all, it| all.with_flags_in(&it.to_string()));
+                match errors.first().filter(|it| it.is_from_server()) {
+                    Some(it) => {
+                        error.with_metadata(proto::detail::UNREADABLE_SOURCE, it.source_name())
+                    }
+                    None => error,
+                }
             }
             _ => error,
         }

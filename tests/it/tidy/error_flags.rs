@@ -28,6 +28,12 @@ fn tidy_errors_declare_the_flags_in_their_messages() {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        // The coordinator declares the flags of all refusals when it converts them.
+        let is_declared = code.contains(".with_flags") || path.ends_with("refusal.rs");
+        let derived = code.split("#[error(").skip(1).map(str::trim_start);
+        let derived = derived.filter_map(|it| it.strip_prefix('"')?.split('"').next());
+        let derived = derived.filter(|it| !is_declared && cli_flags::find(it).next().is_some());
+        undeclared.extend(derived.map(|message| format!("{path}: {message:?}")));
         for function in code.split("fn ") {
             let messages: Vec<&str> = messages_with_flags(function).collect();
             checked += messages.len();
