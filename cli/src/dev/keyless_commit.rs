@@ -35,7 +35,7 @@ impl Demo<'_> {
 
     async fn probe(&self) -> Result<[Code; 2]> {
         let signing = client::key_files::signing(&self.state.path("agent").join("signing.key"))?;
-        let tls = super::setup::tls_files(&self.state, &format!("agent-{}", self.cluster.name));
+        let tls = super::setup::agent_tls(self.state.root());
         let (env, addresses) = (self.context.env.clone(), self.state.addresses());
         let client = FleetClient::new(env, addresses, &tls.load()?, RetryPolicy::default())?;
         let random = &*self.context.env.random;

@@ -1,57 +1,146 @@
 //! Writes the certificates and config files of the demo's coordinators, admin and agents.
 //!
-//! The root CA is the one that `fleet init` creates, but it stays in `pki` and signs each
-//! certificate directly. All three coordinators are therefore voters from the start, and no
-//! certificate needs renewal between runs.
+//! The CA and the file layout are those of `fleet init`. The demo issues each certificate itself
+//! instead of using tokens, so that all three coordinators are voters from the start, and so that
+//! no certificate expires between runs.
 
 use std::path::{Path, PathBuf};
 
-use client::coordinator_files::CONFIG;
-use client::operator_files::RECOVERY_PUB;
+use client::coordinator_files::{CONFIG, CoordinatorFiles, TLS};
+use client::fleet_bootstrap::FleetSeed;
+use client::operator_files::{OperatorFiles, RECOVERY_PUB};
 use client::{Error, Result, key_files, private_file};
-use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey, RootCa, certificate_pem};
+use coordinator::config::SharedFleetSettings;
+use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey};
 use proto::env::Env;
 use proto::identity::{Identity, Principal, Role};
 use proto::tls::TlsFiles;
-use proto_types::{Code, NodeId};
+use proto_types::{ClusterId, Code, FleetId, NodeId};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::state::{COORDINATORS, DemoStateDir, remove};
+use super::state::{COORDINATORS, DemoStateDir, LEGACY_PKI};
 
 /// Ten years, which the CA's own expiry limits.
 const TERMS: CertificateTerms = CertificateTerms { generation: 0, life_ms: 3650 * 86_400_000 };
 
-/// Rewrites the configs of the coordinators and the admin, and issues missing certificates. This
-/// runs at each start, because the directory may have been moved or partly deleted.
-pub(super) fn write_fleet_configs(state: &DemoStateDir, env: &Env) -> Result<()> {
+/// Creates a fleet for the recovery key in the operator directory.
+pub(super) fn create_fleet(state: &mut DemoStateDir, env: &Env) -> Result<()> {
     let recovery = key_files::recovery_public(&state.path("operator").join(RECOVERY_PUB))?;
-    let (addresses, metrics) = (state.addresses(), state.metrics_addresses());
-    let member =
-        |at: usize| json!({"id": at + 1, "name": COORDINATORS[at], "address": addresses[at]});
-    for (at, name) in COORDINATORS.into_iter().enumerate() {
-        let party = Principal::Coordinator(NodeId::new(at as u64 + 1));
-        let config = json!({
-            "node_id": at + 1,
-            "name": name,
-            "data_dir": "data",
-            "listen": addresses[at],
-            "metrics_listen": metrics[at],
-            "tls": tls_section(&issue(state, name, party, env)?),
-            "fleet": {
-                "id": state.saved.fleet.to_string(),
-                "name": "dev",
-                "recovery_hpke": hex::encode(recovery.hpke),
-                "recovery_signing": hex::encode(recovery.signing),
-            },
-            "members": [member(0), member(1), member(2)],
+    let fleet = FleetSeed::generate("dev", recovery, env)?.handoff(env)?;
+    state.saved.fleet = fleet.id;
+    state.save()?;
+    // Any coordinator may become the first leader, which records the encrypted root key.
+    write_missing(state, &fleet.roots, &fleet.intermediate, Some(&fleet.sealed), env)
+}
+
+/// Prepares an existing fleet, whose directory may have been moved or partly deleted.
+pub(super) fn resume_fleet(state: &DemoStateDir, env: &Env) -> Result<()> {
+    let (roots, ca) = load_ca(state)?;
+    write_missing(state, &roots, &ca, None, env)?;
+    if !state.path(LEGACY_PKI).exists() {
+        return Ok(());
+    }
+    // These configs were written with absolute paths.
+    let coordinators = COORDINATORS.map(|name| (name, CONFIG));
+    for (name, config) in coordinators.into_iter().chain([("operator", client::config::FILE)]) {
+        let path = state.path(name).join(config);
+        let mut config: Value = toml::from_str(&read(&path)?).map_err(|error| {
+            Error::new(Code::InvalidConfig, format!("cannot parse the config of {name}: {error}"))
+        })?;
+        let stem = format!("../{LEGACY_PKI}/{name}");
+        config["tls"] = json!({
+            "ca": format!("../{LEGACY_PKI}/ca.pem"),
+            "certificate": format!("{stem}.pem"),
+            "key": format!("{stem}.key"),
         });
-        write_config(&state.path(name), CONFIG, &config)?;
+        write_config(&path, &config)?;
+    }
+    Ok(())
+}
+
+/// Writes the files of each coordinator that has no config, and then those of the admin.
+fn write_missing(
+    state: &DemoStateDir,
+    root: &str,
+    ca: &IntermediateCa,
+    sealed: Option<&[u8]>,
+    env: &Env,
+) -> Result<()> {
+    let (fleet, operator) = (state.saved.fleet, state.path("operator"));
+    let public = operator.join(RECOVERY_PUB);
+    let recovery = key_files::recovery_public(&public)?;
+    let members: Vec<(u64, String, String)> = (1..)
+        .zip(COORDINATORS)
+        .zip(state.addresses())
+        .map(|((id, name), at)| (id, name.into(), at))
+        .collect();
+    for ((id, name, address), metrics) in members.iter().zip(state.metrics_addresses()) {
+        if state.path(name).join(CONFIG).exists() {
+            continue;
+        }
+        state.destroy(&format!("{name}/{TLS}"))?;
+        let party = Principal::Coordinator(NodeId::new(*id));
+        let (certificate, key) = issue(ca, fleet, party, env)?;
+        CoordinatorFiles {
+            node_id: *id,
+            name,
+            data_dir: None,
+            listen: address,
+            metrics_listen: Some(&metrics),
+            join: false,
+            fleet,
+            fleet_name: "dev",
+            recovery,
+            members: members.clone(),
+            root,
+            certificate: &certificate,
+            key: Some(&key),
+            authority: ca.chain(),
+            authority_key: &ca.key().to_pem(),
+            sealed,
+            admin: None,
+            policy: None,
+            settings: &SharedFleetSettings::default(),
+        }
+        .write(&state.path(name))?;
+    }
+    if operator.join(client::config::FILE).exists() {
+        return Ok(());
     }
     let admin = Principal::Operator { name: "dev".to_owned(), role: Role::Admin };
-    let tls = tls_section(&issue(state, "operator", admin, env)?);
-    let config = json!({"coordinators": addresses, "tls": tls});
-    write_config(&state.path("operator"), client::config::FILE, &config).map(drop)
+    let (certificate, key) = issue(ca, fleet, admin, env)?;
+    // `OperatorFiles` writes its own `recovery.pub`. Only the original lists the shares.
+    let original = read(&public)?;
+    for name in ["ca.pem", "operator.pem", "operator.key", RECOVERY_PUB] {
+        state.destroy(&format!("operator/{name}"))?;
+    }
+    let coordinators = state.addresses();
+    OperatorFiles { coordinators, root, certificate: &certificate, key: &key, recovery }
+        .write(&operator)?;
+    std::fs::write(&public, original.as_bytes())
+        .map_err(|error| Error::io("write", &public, &error))
+}
+
+/// Returns the TLS files of the agent whose directory is in `root`.
+pub(super) fn agent_tls(root: &Path) -> TlsFiles {
+    let file = |name: &str| root.join("agent").join(name);
+    TlsFiles { ca: file("ca.pem"), certificate: file("agent.pem"), key: file("agent.key") }
+}
+
+/// Issues the certificate of the agent whose directory is in `root`.
+pub(super) fn certify_agent(
+    state: &DemoStateDir,
+    cluster: ClusterId,
+    root: &Path,
+    env: &Env,
+) -> Result<()> {
+    let (roots, ca) = load_ca(state)?;
+    let (certificate, key) = issue(&ca, state.saved.fleet, Principal::Agent(cluster), env)?;
+    let files = agent_tls(root);
+    private_file::create(&files.ca, roots.as_bytes())?;
+    private_file::create(&files.certificate, certificate.as_bytes())?;
+    private_file::create(&files.key, key.as_bytes())
 }
 
 /// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`
@@ -60,7 +149,6 @@ pub(super) fn write_agent_config(
     state: &DemoStateDir,
     first: usize,
     cluster: &str,
-    tls: &TlsFiles,
     socket: &Path,
     root: &Path,
     keys: &[&str],
@@ -74,67 +162,48 @@ pub(super) fn write_agent_config(
         "state_dir": ".",
         "socket": socket.to_string_lossy(),
         "recovery_key": state.path("operator").join(RECOVERY_PUB).to_string_lossy(),
-        "tls": tls_section(tls),
+        "tls": {"ca": "ca.pem", "certificate": "agent.pem", "key": "agent.key"},
         // The demo triggers each backup explicitly.
         "backups": {"schedule": "never"},
         "sources": [{"kind": "directory", "path": source.to_string_lossy(), "keys": keys}],
     });
-    write_config(&root.join("agent"), "agent.toml", &config)
+    let path = root.join("agent/agent.toml");
+    write_config(&path, &config).map(|()| path)
 }
 
-/// Returns the paths of the TLS files whose file stem is `name`.
-pub(super) fn tls_files(state: &DemoStateDir, name: &str) -> TlsFiles {
-    let file = |name: &str, extension: &str| state.path(&format!("pki/{name}.{extension}"));
-    TlsFiles { ca: file("ca", "pem"), certificate: file(name, "pem"), key: file(name, "key") }
+fn write_config(path: &Path, config: &Value) -> Result<()> {
+    let text = toml::to_string(config).map_err(|error| {
+        Error::new(Code::Internal, format!("cannot encode a config as TOML: {error}"))
+    })?;
+    Ok(proto::atomic_file::write_atomically(path, text.as_bytes())?)
 }
 
-/// Returns a principal's TLS files, and creates them and the CA unless they exist. `name` is the
-/// file stem and must always be used with the same principal.
-pub(super) fn issue(
-    state: &DemoStateDir,
-    name: &str,
+/// Returns the trusted roots as PEM, and the CA of the first coordinator that still has its files.
+fn load_ca(state: &DemoStateDir) -> Result<(Zeroizing<String>, IntermediateCa)> {
+    let legacy = state.path(LEGACY_PKI);
+    let (roots, chain, key) = if legacy.exists() {
+        // This root issues certificates directly, so it is also its own intermediate.
+        let ca = read(&legacy.join("ca.pem"))?;
+        (ca.clone(), ca.repeat(2), read(&legacy.join("ca.key"))?)
+    } else {
+        let intact = COORDINATORS.into_iter().find(|name| state.path(name).join(CONFIG).exists());
+        let tls = state.path(intact.unwrap_or(COORDINATORS[0])).join(TLS);
+        let chain = read(&tls.join("authority.pem"))?.to_string();
+        (read(&tls.join("ca.pem"))?, chain, read(&tls.join("authority.key"))?)
+    };
+    Ok((roots, IntermediateCa::from_pem(chain.as_bytes(), &key)?))
+}
+
+/// Returns a new certificate chain and its private key, both as PEM.
+fn issue(
+    ca: &IntermediateCa,
+    fleet: FleetId,
     party: Principal,
     env: &Env,
-) -> Result<TlsFiles> {
-    let (fleet, now, random) = (state.saved.fleet, env.clock.now(), &*env.random);
-    let (ca, files) = (tls_files(state, "ca"), tls_files(state, name));
-    if !ca.key.exists() {
-        let root = RootCa::create(fleet, 0, now, random)?;
-        write_pair(&ca, &certificate_pem(root.certificate()), root.key())?;
-    }
-    if !files.key.exists() || !files.certificate.exists() {
-        // The root acts as its own intermediate, so the certificate needs no chain.
-        let chain = read(&ca.certificate)?.repeat(2);
-        let issuer = IntermediateCa::from_pem(chain.as_bytes(), &read(&ca.key)?)?;
-        let key = PrivateKey::generate()?;
-        let issued = issuer.certify(&Identity { fleet, party }, &key, &TERMS, now, random)?;
-        write_pair(&files, issued.chain.trim_end_matches(chain.as_str()), &key)?;
-    }
-    Ok(files)
-}
-
-/// Writes a certificate and then its key, replacing the remains of an interrupted start.
-fn write_pair(files: &TlsFiles, certificate: &str, key: &PrivateKey) -> Result<()> {
-    remove(&files.key)?;
-    remove(&files.certificate)?;
-    private_file::create(&files.certificate, certificate.as_bytes())?;
-    private_file::create(&files.key, key.to_pem().as_bytes())
-}
-
-fn tls_section(files: &TlsFiles) -> Value {
-    let paths = [&files.ca, &files.certificate, &files.key];
-    let [ca, certificate, key] = paths.map(|path| path.to_string_lossy());
-    json!({"ca": ca, "certificate": certificate, "key": key})
-}
-
-fn write_config(directory: &Path, name: &str, config: &Value) -> Result<PathBuf> {
-    let text = toml::to_string(config).map_err(|error| {
-        Error::new(Code::Internal, format!("cannot encode {name} as TOML: {error}"))
-    })?;
-    private_file::make_directory(directory)?;
-    let path = directory.join(name);
-    std::fs::write(&path, text).map_err(|error| Error::io("write", &path, &error))?;
-    Ok(path)
+) -> Result<(String, Zeroizing<String>)> {
+    let (identity, key) = (Identity { fleet, party }, PrivateKey::generate()?);
+    let issued = ca.certify(&identity, &key, &TERMS, env.clock.now(), &*env.random)?;
+    Ok((issued.chain, key.to_pem()))
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>> {

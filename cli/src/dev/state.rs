@@ -1,10 +1,9 @@
 //! The demo fleet's state directory, which records its files, ports and progress. It contains:
 //!
 //! - `dev.json`: the persisted demo state
-//! - `coordinator-1` to `coordinator-3`: each coordinator's config and data
-//! - `agent`: config, cluster key, signing key and cache
-//! - `operator`: `operator.toml`, pins and the recovery key
-//! - `pki`: the CA and all certificates
+//! - `coordinator-1` to `coordinator-3`: each coordinator's config, certificates and data
+//! - `agent`: config, certificate, cluster key, signing key and cache
+//! - `operator`: `operator.toml`, the admin's certificate, pins and the recovery key
 //! - `logs`: one JSON log per process
 //! - `exports`: exported backups
 //! - `source`: the files that the agent backs up
@@ -23,6 +22,8 @@ use crate::context::Context;
 
 /// Coordinator names in node ID order, starting at 1.
 pub(super) const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
+/// The CA and certificates of a demo that version 0.2.0 or earlier created.
+pub(super) const LEGACY_PKI: &str = "pki";
 /// The entries that the demo creates. It removes nothing else.
 const MANAGED_ENTRIES: [&str; 12] = [
     "coordinator-1",
@@ -30,7 +31,7 @@ const MANAGED_ENTRIES: [&str; 12] = [
     "coordinator-3",
     "agent",
     "operator",
-    "pki",
+    LEGACY_PKI,
     "logs",
     "exports",
     "examples",
@@ -50,6 +51,7 @@ const VERSION: u32 = 1;
 pub(super) struct PersistedDemoState {
     /// Format version.
     pub(super) version: u32,
+    /// Zero until the fleet is created.
     pub(super) fleet: FleetId,
     /// Three gRPC ports, then three metrics ports.
     pub(super) ports: [u16; 6],
@@ -91,7 +93,7 @@ impl DemoStateDir {
             None => {
                 let saved = PersistedDemoState {
                     version: VERSION,
-                    fleet: FleetId::random(&*context.env.random),
+                    fleet: FleetId::ZERO,
                     ports: ports::choose(&*context.env.random, usual_ports)?,
                     stories: 0,
                     live_cluster: None,
@@ -102,7 +104,7 @@ impl DemoStateDir {
         };
         ports::require_free(&saved.ports)?;
         let state = Self { root, saved, is_used_again, _lock: lock };
-        for name in ["operator", "pki", "logs", "exports", "restored"] {
+        for name in ["logs", "exports", "restored"] {
             private_file::make_directory(&state.path(name))?;
         }
         state.save()?;
@@ -233,8 +235,7 @@ fn lock(root: &Path) -> Result<File> {
     }
 }
 
-/// Recursively removes `path`, if it exists.
-pub(super) fn remove(path: &Path) -> Result<()> {
+fn remove(path: &Path) -> Result<()> {
     let removed = match path.symlink_metadata() {
         Err(_) => return Ok(()),
         Ok(found) if found.is_dir() => std::fs::remove_dir_all(path),
@@ -268,11 +269,11 @@ mod tests {
         let first = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(!first.is_used_again);
         assert_eq!(DemoStateDir::open(&root, &context(), false).err().unwrap().code(), Code::Busy);
-        let (fleet, ports) = (first.saved.fleet, first.saved.ports);
+        let ports = first.saved.ports;
         drop(first);
         let second = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(second.is_used_again);
-        assert_eq!((second.saved.fleet, second.saved.ports), (fleet, ports));
+        assert_eq!(second.saved.ports, ports);
         second.remove().unwrap();
         assert!(!root.exists());
     }

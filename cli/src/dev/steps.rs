@@ -5,9 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::operator_files::RECOVERY_PUB;
 use client::{Error, Result};
-use proto::identity::Principal;
 use proto_types::{ByteCount, ClusterId, Code};
 use serde_json::Value;
 
@@ -15,7 +13,7 @@ use super::compare::TreeSnapshot;
 use super::demo::{Demo, DemoCluster};
 use super::fleet::DemoFleet;
 use super::process::ServerProcess;
-use super::state::RECOVERY_KEY;
+use super::state::{COORDINATORS, LEGACY_PKI, RECOVERY_KEY};
 use super::{setup, wait};
 use crate::output::count;
 
@@ -48,13 +46,18 @@ pub(super) enum DemoRestoreKey {
 }
 
 impl Demo<'_> {
-    /// Writes the configs and any missing keys, starts the coordinators and waits for a leader.
+    /// Creates the fleet unless it exists, starts the coordinators and waits for a leader.
     pub(super) async fn start_fleet(&mut self) -> Result<()> {
         self.reporter.begin("starting the fleet");
         let operator = self.state.path("operator");
         let verb = if self.state.is_used_again { "Reusing the" } else { "Creating a" };
         self.reporter.detail(&format!("{verb} fleet in {}.", self.state.root().display()))?;
-        if !operator.join(RECOVERY_PUB).exists() {
+        if self.state.saved.stories == 0 && !operator.join(client::config::FILE).exists() {
+            // An interrupted start may have left some of the files, but no data.
+            for name in COORDINATORS.into_iter().chain(["operator", LEGACY_PKI]) {
+                self.state.destroy(name)?;
+            }
+            client::private_file::make_directory(&operator)?;
             let seed = operator.join(RECOVERY_KEY);
             let [key, init, out, seed_file] =
                 ["key", "init", "--out", "--seed-file"].map(OsStr::new);
@@ -62,8 +65,10 @@ impl Demo<'_> {
             self.runner.run(arguments).await?;
             self.reporter.detail("Created the recovery key as five shares, any three of which rebuild it. The coordinators \
                  get only the public key. The demo also saves the private key in recovery.key.")?;
+            setup::create_fleet(&mut self.state, &self.context.env)?;
+        } else {
+            setup::resume_fleet(&self.state, &self.context.env)?;
         }
-        setup::write_fleet_configs(&self.state, &self.context.env)?;
         // Store the fleet before starting it, so that an interrupt can stop its processes.
         self.fleet = Some(DemoFleet::new(self.context, &self.state, &self.exe)?);
         let fleet = self.fleet()?;
@@ -125,14 +130,13 @@ impl Demo<'_> {
                 format!("the coordinators returned an invalid cluster ID: {error}"),
             )
         })?;
-        let party = Principal::Agent(cluster);
-        let tls = setup::issue(&self.state, &format!("agent-{name}"), party, &self.context.env)?;
+        setup::certify_agent(&self.state, cluster, root, &self.context.env)?;
         let socket = self.socket_path(root)?;
         // List the leader first, to exercise the hardest case: killing the coordinator that
         // receives the upload.
         let (leader, _) = self.fleet()?.leader().await?;
         let agent_config =
-            setup::write_agent_config(&self.state, leader, name, &tls, &socket, root, keys)?;
+            setup::write_agent_config(&self.state, leader, name, &socket, root, keys)?;
         Ok(DemoCluster { name: name.to_owned(), id, agent_config, socket })
     }
 

@@ -75,10 +75,20 @@ async fn dev_prints_commands_that_work_verbatim() {
 async fn dev_reuses_a_moved_directory_of_a_release() {
     let releases = tests::released::all("dev_reuses_a_moved_directory_of_a_release");
     let Some(release) = releases.last() else { return };
+    move_and_resume(release.program.clone()).await;
+}
+
+#[tokio::test]
+async fn dev_reuses_its_own_moved_directory() {
+    move_and_resume(binary::strongroom()).await;
+}
+
+/// Runs `creator`, moves its directory, deletes two configs, and resumes with this version.
+async fn move_and_resume(creator: std::path::PathBuf) {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let source = binary::workspace().join("deploy/examples/harbour");
     for (program, out, expected) in
-        [(release.program.clone(), "first", "once@1"), (binary::strongroom(), "second", "once-2@1")]
+        [(creator, "first", "once@1"), (binary::strongroom(), "second", "once-2@1")]
     {
         let mut command = std::process::Command::new(program);
         clear_inherited_env(&mut command);
@@ -89,7 +99,9 @@ async fn dev_reuses_a_moved_directory_of_a_release() {
         if out == "first" {
             let [old, new] = ["first-state", "second-state"].map(|it| directory.path().join(it));
             std::fs::rename(old, &new).expect("the directory can be moved");
-            std::fs::remove_file(new.join("coordinator-2/coordinator.toml")).expect("it exists");
+            for config in ["coordinator-1/coordinator.toml", "operator/operator.toml"] {
+                std::fs::remove_file(new.join(config)).expect("it exists");
+            }
         }
     }
 }
