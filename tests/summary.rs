@@ -17,12 +17,14 @@ struct SkippedGroup<'a> {
 }
 
 /// Splits the reason for a skip into its group and the remaining text.
-fn classify(why: &str) -> (&str, &str) {
-    match why.split_once(": ") {
-        _ if why.starts_with("../shared") => ("data", "../shared is not part of the repository"),
-        _ if why.contains("not permitted") => ("root", "they need root, for mounts or namespaces"),
+fn classify(cause: &str) -> (&str, &str) {
+    match cause.split_once(": ") {
+        _ if cause.starts_with("../shared") => ("data", "../shared is not part of the repository"),
+        _ if cause.contains("not permitted") => {
+            ("root", "they need root, for mounts or namespaces")
+        }
         Some((group, reason)) if install_groups().any(|known| known == group) => (group, reason),
-        _ => ("other", why),
+        _ => ("other", cause),
     }
 }
 
@@ -34,8 +36,8 @@ fn install_groups() -> impl Iterator<Item = &'static str> {
 
 fn summarize(log: &str) -> Vec<String> {
     let mut groups: BTreeMap<&str, SkippedGroup<'_>> = BTreeMap::new();
-    for (why, test) in log.lines().filter_map(|line| line.split_once('\t')) {
-        let (name, reason) = classify(why);
+    for (cause, test) in log.lines().filter_map(|line| line.split_once('\t')) {
+        let (name, reason) = classify(cause);
         let group = groups.entry(name).or_default();
         group.tests.insert(test);
         group.reasons.insert(reason);

@@ -29,7 +29,7 @@ pub(crate) enum StoredKek {
     /// The data is too short, damaged, or not a KEK.
     Unusable,
     /// A valid KEK.
-    There(Kek),
+    Present(Kek),
 }
 
 impl StoredKek {
@@ -37,7 +37,7 @@ impl StoredKek {
         match self {
             Self::Missing => KekPresence::Missing,
             Self::Unusable => KekPresence::Unusable,
-            Self::There(_) => KekPresence::There,
+            Self::Present(_) => KekPresence::Present,
         }
     }
 }
@@ -96,7 +96,7 @@ impl ClusterKeyStore {
         let next = place.prepared()?;
         let start = at_start(found.presence(), next.is_some(), used_before);
         let (current, next) = match (start, found) {
-            (KekStartupAction::Use, StoredKek::There(kek)) => (kek, next),
+            (KekStartupAction::Use, StoredKek::Present(kek)) => (kek, next),
             (KekStartupAction::NeverMade, _) => return Err(missing()),
             (KekStartupAction::UsePrepared, _) => {
                 place.promote()?;
@@ -126,7 +126,7 @@ impl ClusterKeyStore {
     }
 
     /// Returns the KEK that wraps the next key bundle.
-    pub(crate) fn sealing(&self) -> Arc<Kek> {
+    pub(crate) fn wrapping_kek(&self) -> Arc<Kek> {
         self.with(|keks| keks.next.clone().unwrap_or_else(|| keks.current.clone()))
     }
 
@@ -139,12 +139,12 @@ impl ClusterKeyStore {
     ) -> Result<Option<KekChange>, HomeError> {
         let found = self.place.current()?;
         let same = match &found {
-            StoredKek::There(kek) => self.current().is(kek),
+            StoredKek::Present(kek) => self.current().is(kek),
             StoredKek::Missing | StoredKek::Unusable => false,
         };
         let (change, kek) = match (before_backup(found.presence(), same), found) {
             (KekRefreshAction::Keep, _) => return Ok(None),
-            (KekRefreshAction::TakeOver(change), StoredKek::There(kek)) => {
+            (KekRefreshAction::TakeOver(change), StoredKek::Present(kek)) => {
                 note(change)?;
                 // A manually installed key takes precedence over a prepared one.
                 self.place.discard()?;
@@ -170,7 +170,7 @@ impl ClusterKeyStore {
     /// (invariant B4).
     pub(crate) fn is_unchanged(&self) -> Result<bool, HomeError> {
         match self.place.current()? {
-            StoredKek::There(kek) => Ok(self.current().is(&kek)),
+            StoredKek::Present(kek) => Ok(self.current().is(&kek)),
             StoredKek::Missing | StoredKek::Unusable => Ok(false),
         }
     }

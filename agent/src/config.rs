@@ -12,7 +12,7 @@ use point::closest_match;
 use point::source::SourceTable;
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
-use proto_types::{CARRIED_BYTES_MAX, Code, check_address, check_cluster_name};
+use proto_types::{Code, INLINE_BYTES_MAX, check_address, check_cluster_name};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use source_kubernetes::{KubeConnection, SecretLocation};
@@ -76,7 +76,7 @@ pub struct UploadConfig {
 
 impl Default for UploadConfig {
     fn default() -> Self {
-        Self { limit_bytes_per_second: 0, carry_bytes_max: CARRIED_BYTES_MAX }
+        Self { limit_bytes_per_second: 0, carry_bytes_max: INLINE_BYTES_MAX }
     }
 }
 
@@ -188,9 +188,9 @@ impl Config {
         for error in raw.coordinators.iter().filter_map(|address| check_address(address).err()) {
             problems.push(format!("coordinators: {error}"));
         }
-        if raw.upload.carry_bytes_max > CARRIED_BYTES_MAX {
+        if raw.upload.carry_bytes_max > INLINE_BYTES_MAX {
             problems.push(format!(
-                "upload.carry_bytes_max: {}: use 0 to {CARRIED_BYTES_MAX}",
+                "upload.carry_bytes_max: {}: use 0 to {INLINE_BYTES_MAX}",
                 raw.upload.carry_bytes_max
             ));
         }
@@ -281,8 +281,8 @@ fn read_source(
     }
     let name = name.unwrap_or_else(|| kind.clone());
     if check_cluster_name(&name).is_err() {
-        let words = "use 1 to 63 lowercase letters, digits and hyphens";
-        table.problem("name", format!("{name:?}: {words}"));
+        let message = "use 1 to 63 lowercase letters, digits and hyphens";
+        table.problem("name", format!("{name:?}: {message}"));
     }
     if others.iter().any(|other| other.name == name) {
         table.problem(

@@ -56,7 +56,7 @@ pub(crate) struct AgentHeartbeatSender {
 #[derive(Default)]
 struct AgentActivity {
     /// When the agent was last confirmed as active.
-    let_act_ms: Option<u64>,
+    confirmed_ms: Option<u64>,
     /// When and why the agent was put on standby.
     held: Option<(u64, String)>,
     /// The error code of the last heartbeat, if it failed.
@@ -99,9 +99,9 @@ impl AgentHeartbeatSender {
     /// Fails if this instance is on standby. Sends a heartbeat first unless there is a recent
     /// confirmation.
     pub(crate) async fn require_active(&self) -> Result<(), BackupError> {
-        let let_act_ms = self.with(|activity| activity.let_act_ms);
+        let confirmed_ms = self.with(|activity| activity.confirmed_ms);
         let now_ms = self.env.clock.elapsed_millis();
-        if let_act_ms.is_some_and(|at| now_ms.saturating_sub(at) < FRESH_MS) {
+        if confirmed_ms.is_some_and(|at| now_ms.saturating_sub(at) < FRESH_MS) {
             return Ok(());
         }
         self.send_heartbeat(false).await
@@ -122,7 +122,7 @@ impl AgentHeartbeatSender {
         let health = self.with(|activity| SessionHealth {
             is_open: activity.has_session,
             is_standby: activity.held.is_some(),
-            confirmed_ms: activity.let_act_ms,
+            confirmed_ms: activity.confirmed_ms,
             error: activity.error,
         });
         health.readiness(self.env.clock.elapsed_millis())
@@ -142,7 +142,7 @@ impl AgentHeartbeatSender {
             match &result {
                 Ok(()) | Err(BackupError::Held(_)) => fleet.succeeded(),
                 // Before the first confirmation, the code that opens the session reports the error.
-                Err(error) if self.with(|activity| activity.let_act_ms.is_some()) => {
+                Err(error) if self.with(|activity| activity.confirmed_ms.is_some()) => {
                     fleet.failed(error.code(), error);
                 }
                 Err(_) => {}
@@ -172,7 +172,7 @@ impl AgentHeartbeatSender {
         let now_ms = self.env.clock.elapsed_millis();
         let request = self.with(|activity| AttendRequest {
             process: Some(AgentProcess {
-                acts: activity.let_act_ms.is_some(),
+                acts: activity.confirmed_ms.is_some(),
                 ..self.process.clone()
             }),
             waits_ms: activity.held.as_ref().map_or(0, |(since, _)| now_ms.saturating_sub(*since)),
@@ -204,13 +204,13 @@ impl AgentHeartbeatSender {
         };
         self.with(|activity| activity.error = None);
         if held.is_empty() {
-            self.with(|activity| (activity.let_act_ms, activity.held) = (Some(now_ms), None));
+            self.with(|activity| (activity.confirmed_ms, activity.held) = (Some(now_ms), None));
             self.waits.succeeded();
             return Ok(());
         }
         self.with(|activity| {
             let since = activity.held.take().map_or(now_ms, |(since, _)| since);
-            (activity.let_act_ms, activity.held) = (None, Some((since, held.clone())));
+            (activity.confirmed_ms, activity.held) = (None, Some((since, held.clone())));
         });
         self.waits.failed(Code::Busy, &held);
         Err(BackupError::Held(held))

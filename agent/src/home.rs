@@ -87,20 +87,20 @@ pub fn mark_signing_key_unregistered(directory: &Path) -> Result<(), HomeError> 
 }
 
 /// An agent's directory, locked for this process.
-pub struct AgentHome {
+pub struct StateDir {
     directory: PathBuf,
     store_secret: ClusterKeyStore,
     signing: RwLock<ActiveSigningKey>,
     instance: SessionId,
     mirror: StateMirror,
     pub(crate) recent_bundles: RecentBundles,
-    lock: HomeLock,
+    lock: StateDirLock,
 }
 
 /// A file lock that is released on drop.
-struct HomeLock(File);
+struct StateDirLock(File);
 
-impl Drop for HomeLock {
+impl Drop for StateDirLock {
     /// Unlocks explicitly. Closing is not enough, because a child process that is being spawned
     /// holds a copy of every descriptor.
     fn drop(&mut self) {
@@ -115,7 +115,7 @@ struct ActiveSigningKey {
     is_new: bool,
 }
 
-impl AgentHome {
+impl StateDir {
     /// Opens and locks a directory created by [`init`]. Clears spool files left by a crash. A
     /// missing key is replaced, and reported with the next backup.
     ///
@@ -125,7 +125,7 @@ impl AgentHome {
         Self::open_with(directory, None, StateMirror::default(), random)
     }
 
-    /// Like [`AgentHome::open`], but keeps the KEK in the Kubernetes Secret `secret`, if given.
+    /// Like [`StateDir::open`], but keeps the KEK in the Kubernetes Secret `secret`, if given.
     ///
     /// Access to the Secret blocks, which requires a multi-threaded runtime. Fails if the Secret
     /// cannot be read and written.
@@ -136,9 +136,9 @@ impl AgentHome {
         random: &dyn Random,
     ) -> Result<Self, HomeError> {
         let signing_path = directory.join(SIGNING_FILE);
-        let is_there = |name: &str| std::fs::symlink_metadata(directory.join(name)).is_ok();
-        let used_before = is_there(SIGNING_FILE) || is_there(INSTANCE_FILE);
-        if !used_before && !is_there(KEK_FILE) && secret.is_none() {
+        let exists = |name: &str| std::fs::symlink_metadata(directory.join(name)).is_ok();
+        let used_before = exists(SIGNING_FILE) || exists(INSTANCE_FILE);
+        if !used_before && !exists(KEK_FILE) && secret.is_none() {
             return Err(HomeError::KeyMissing { path: directory.join(KEK_FILE) });
         }
         let lock = take_lock(directory)?;
@@ -368,7 +368,7 @@ fn boot_id() -> Option<Vec<u8>> {
     })
 }
 
-fn take_lock(directory: &Path) -> Result<HomeLock, HomeError> {
+fn take_lock(directory: &Path) -> Result<StateDirLock, HomeError> {
     let path = directory.join(LOCK_FILE);
     let lock = OpenOptions::new()
         .create(true)
@@ -378,7 +378,7 @@ fn take_lock(directory: &Path) -> Result<HomeLock, HomeError> {
         .open(&path)
         .map_err(io("open the lock file", &path))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(HomeLock(lock)),
+        Ok(()) => Ok(StateDirLock(lock)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(HomeError::Locked { path: directory.to_owned() }),
         Err(error) => Err(io("lock", &path)(error.into())),
     }

@@ -16,7 +16,7 @@ fn code_of<T>(result: Result<T, HomeError>) -> Code {
 }
 
 #[test]
-fn home_init_makes_private_keys_and_never_overwrites() {
+fn init_makes_private_keys_and_never_overwrites() {
     let temp = tempfile::tempdir().unwrap();
     let directory = temp.path().join("agent");
     let report = init(&directory, &SystemRandom).unwrap();
@@ -34,7 +34,7 @@ fn home_init_makes_private_keys_and_never_overwrites() {
 }
 
 #[test]
-fn home_keys_may_come_through_a_pipe() {
+fn keys_may_come_through_a_pipe() {
     use std::io::Write;
     use std::os::fd::AsRawFd;
 
@@ -47,7 +47,7 @@ fn home_keys_may_come_through_a_pipe() {
 }
 
 #[test]
-fn home_keys_are_read_in_other_text_encodings() {
+fn keys_are_read_in_other_text_encodings() {
     let temp = tempfile::tempdir().unwrap();
     let report = init(temp.path(), &SystemRandom).unwrap();
     let whole = std::fs::read_to_string(&report.kek).unwrap();
@@ -59,22 +59,22 @@ fn home_keys_are_read_in_other_text_encodings() {
     ] {
         std::fs::write(&report.kek, bytes).unwrap();
         assert_eq!(load_kek(&report.kek).unwrap().to_text().as_str(), whole, "{how}");
-        let home = AgentHome::open(temp.path(), &SystemRandom).unwrap();
-        assert!(home.notices().is_empty(), "{how}: no new key is made");
+        let state_dir = StateDir::open(temp.path(), &SystemRandom).unwrap();
+        assert!(state_dir.notices().is_empty(), "{how}: no new key is made");
     }
 }
 
 #[test]
-fn home_replaces_lost_or_truncated_key_with_notice() {
+fn lost_or_truncated_key_is_replaced_with_notice() {
     let temp = tempfile::tempdir().unwrap();
     let report = init(temp.path(), &SystemRandom).unwrap();
     let whole = std::fs::read_to_string(&report.kek).unwrap();
-    let open = || AgentHome::open(temp.path(), &SystemRandom);
+    let open = || StateDir::open(temp.path(), &SystemRandom);
     let read = || std::fs::read_to_string(&report.kek).unwrap();
-    let home = open().unwrap();
-    assert_eq!(home.signing_key().public(), report.signing_public);
-    assert!(home.notices().is_empty());
-    drop(home);
+    let state_dir = open().unwrap();
+    assert_eq!(state_dir.signing_key().public(), report.signing_public);
+    assert!(state_dir.notices().is_empty());
+    drop(state_dir);
     assert_eq!(read(), whole);
 
     let key_line = whole.find("\nkey ").unwrap();
@@ -84,33 +84,33 @@ fn home_replaces_lost_or_truncated_key_with_notice() {
         [String::new(), whole[..key_line + 20].to_owned(), flipped, "\u{0}binary".to_owned()]
     {
         std::fs::write(&report.kek, &text).unwrap();
-        let home = open().unwrap();
-        assert_eq!(home.notices(), [KeyNotice::Replaced], "{text:?}");
-        assert_eq!(home.kek().to_text().as_str(), read(), "the key in use is the stored key");
-        home.clear_notices();
+        let state_dir = open().unwrap();
+        assert_eq!(state_dir.notices(), [KeyNotice::Replaced], "{text:?}");
+        assert_eq!(state_dir.kek().to_text().as_str(), read(), "the key in use is the stored key");
+        state_dir.clear_notices();
         aside += 1;
         let kept = temp.path().join(format!("kek.unusable.{aside}"));
         assert_eq!(std::fs::read_to_string(kept).unwrap(), text, "a person may need it");
-        drop(home);
+        drop(state_dir);
         assert_ne!(read(), whole);
     }
     std::fs::remove_file(&report.kek).unwrap();
-    let home = open().unwrap();
-    assert_eq!(home.notices(), [KeyNotice::Created]);
-    drop(home);
+    let state_dir = open().unwrap();
+    assert_eq!(state_dir.notices(), [KeyNotice::Created]);
+    drop(state_dir);
     assert_eq!(
         open().unwrap().notices(),
         [KeyNotice::Created],
         "the notice remains until it is reported"
     );
     // A symlink whose target is mounted later.
-    let there = std::fs::read(&report.kek).unwrap();
+    let existing = std::fs::read(&report.kek).unwrap();
     std::fs::remove_file(&report.kek).unwrap();
     std::os::unix::fs::symlink("not/mounted/yet", &report.kek).unwrap();
     assert_eq!(code_of(open()), Code::LocalIo);
     assert!(std::fs::symlink_metadata(&report.kek).unwrap().is_symlink());
     std::fs::remove_file(&report.kek).unwrap();
-    std::fs::write(&report.kek, there).unwrap();
+    std::fs::write(&report.kek, existing).unwrap();
     // A key of the wrong type was put there by mistake. Nothing is lost yet, so no key is
     // generated.
     let signing = std::fs::read(&report.signing_key).unwrap();
@@ -120,65 +120,65 @@ fn home_replaces_lost_or_truncated_key_with_notice() {
 }
 
 #[test]
-fn home_without_any_key_is_rejected() {
+fn directory_without_any_key_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
-    let error = AgentHome::open(temp.path(), &SystemRandom).err().unwrap();
+    let error = StateDir::open(temp.path(), &SystemRandom).err().unwrap();
     assert_eq!(error.code(), Code::KeyMissing);
     assert!(error.to_string().contains("kek.key"), "{error}");
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0);
 }
 
 #[test]
-fn home_stages_new_signing_key_until_registered() {
+fn new_signing_key_is_staged_until_registered() {
     let temp = tempfile::tempdir().unwrap();
     let report = init(temp.path(), &SystemRandom).unwrap();
     std::fs::remove_file(&report.signing_key).unwrap();
-    let open = || AgentHome::open(temp.path(), &SystemRandom).unwrap();
-    let home = open();
-    assert!(home.signing_key_is_new());
-    let key = home.signing_key().public();
+    let open = || StateDir::open(temp.path(), &SystemRandom).unwrap();
+    let state_dir = open();
+    assert!(state_dir.signing_key_is_new());
+    let key = state_dir.signing_key().public();
     assert_ne!(key, report.signing_public);
     assert_eq!(signing_public(temp.path()).unwrap(), key);
-    drop(home);
-    let home = open();
-    assert_eq!(home.signing_key().public(), key, "the same after a crash");
-    home.promote_signing_key().unwrap();
-    drop(home);
-    let home = open();
-    assert!(!home.signing_key_is_new());
-    assert_eq!(home.signing_key().public(), key);
+    drop(state_dir);
+    let state_dir = open();
+    assert_eq!(state_dir.signing_key().public(), key, "the same after a crash");
+    state_dir.promote_signing_key().unwrap();
+    drop(state_dir);
+    let state_dir = open();
+    assert!(!state_dir.signing_key_is_new());
+    assert_eq!(state_dir.signing_key().public(), key);
 }
 
 #[test]
-fn home_pins_successor_only_for_configured_recovery_key() {
+fn successor_is_pinned_only_for_configured_recovery_key() {
     let temp = tempfile::tempdir().unwrap();
     init(temp.path(), &SystemRandom).unwrap();
-    let home = AgentHome::open(temp.path(), &SystemRandom).unwrap();
+    let state_dir = StateDir::open(temp.path(), &SystemRandom).unwrap();
     let key = || RecoverySecret::generate(&SystemRandom).public();
     let (configured, successor, other) = (key(), key(), key());
-    assert_eq!(home.pinned_recovery(configured).unwrap(), configured);
-    home.save_recovery_successor(&configured, &successor).unwrap();
-    assert_eq!(home.pinned_recovery(configured).unwrap(), successor);
-    assert_eq!(home.pinned_recovery(other).unwrap(), other, "a person configured another one");
+    assert_eq!(state_dir.pinned_recovery(configured).unwrap(), configured);
+    state_dir.save_recovery_successor(&configured, &successor).unwrap();
+    assert_eq!(state_dir.pinned_recovery(configured).unwrap(), successor);
+    assert_eq!(state_dir.pinned_recovery(other).unwrap(), other, "a person configured another one");
 }
 
 #[test]
-fn home_is_locked_keeps_its_instance_and_clears_the_spool() {
+fn open_locks_keeps_the_instance_and_clears_the_spool() {
     let temp = tempfile::tempdir().unwrap();
     init(temp.path(), &SystemRandom).unwrap();
-    let home = AgentHome::open(temp.path(), &SystemRandom).unwrap();
-    let instance = home.instance();
-    assert_eq!(code_of(AgentHome::open(temp.path(), &SystemRandom)), Code::Busy);
-    std::fs::write(home.spool("left"), "x").unwrap();
-    let left = home.spool("left");
-    drop(home);
-    let again = AgentHome::open(temp.path(), &SystemRandom).unwrap();
+    let state_dir = StateDir::open(temp.path(), &SystemRandom).unwrap();
+    let instance = state_dir.instance();
+    assert_eq!(code_of(StateDir::open(temp.path(), &SystemRandom)), Code::Busy);
+    std::fs::write(state_dir.spool("left"), "x").unwrap();
+    let left = state_dir.spool("left");
+    drop(state_dir);
+    let again = StateDir::open(temp.path(), &SystemRandom).unwrap();
     assert_eq!(again.instance(), instance);
     assert!(!left.exists());
 }
 
 #[test]
-fn home_preserves_mode_of_existing_directory() {
+fn mode_of_existing_directory_is_preserved() {
     use std::os::unix::fs::PermissionsExt;
     let temp = tempfile::tempdir().unwrap();
     let mode = || std::fs::metadata(temp.path()).unwrap().permissions().mode() & 0o7777;
@@ -192,16 +192,16 @@ fn home_preserves_mode_of_existing_directory() {
 }
 
 #[test]
-fn home_removes_group_permissions_added_by_kubernetes() {
+fn group_permissions_added_by_kubernetes_are_removed() {
     let temp = tempfile::tempdir().unwrap();
     let directory = temp.path().join("state");
     init(&directory, &SystemRandom).unwrap();
-    drop(AgentHome::open(&directory, &SystemRandom).unwrap());
+    drop(StateDir::open(&directory, &SystemRandom).unwrap());
     let paths = ["cache/hints", "cache/bundles", "spool"].map(|name| directory.join(name));
     for path in &paths {
         std::fs::set_permissions(path, Permissions::from_mode(0o2770)).unwrap();
     }
-    let _home = AgentHome::open(&directory, &SystemRandom).unwrap();
+    let _state_dir = StateDir::open(&directory, &SystemRandom).unwrap();
     for path in &paths {
         let mode = std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode, 0o700, "{}", path.display());
@@ -209,13 +209,13 @@ fn home_removes_group_permissions_added_by_kubernetes() {
 }
 
 #[test]
-fn home_unlocks_on_drop_despite_duplicated_descriptor() {
+fn drop_unlocks_despite_duplicated_descriptor() {
     let temp = tempfile::tempdir().unwrap();
     let (directory, random) = (temp.path().join("state"), &SystemRandom);
     init(&directory, random).unwrap();
-    let home = AgentHome::open(&directory, random).unwrap();
-    let _copy = home.lock.0.try_clone().unwrap();
-    assert!(matches!(AgentHome::open(&directory, random), Err(HomeError::Locked { .. })));
-    drop(home);
-    AgentHome::open(&directory, random).unwrap();
+    let state_dir = StateDir::open(&directory, random).unwrap();
+    let _copy = state_dir.lock.0.try_clone().unwrap();
+    assert!(matches!(StateDir::open(&directory, random), Err(HomeError::Locked { .. })));
+    drop(state_dir);
+    StateDir::open(&directory, random).unwrap();
 }

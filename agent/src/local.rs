@@ -355,8 +355,8 @@ impl LocalAgentService {
     fn admit(&self) -> Result<OnDemandBackupGuard, ApiError> {
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         if status.is_asked {
-            let words = "another on-demand backup is running: try again when it finishes";
-            return Err(ApiError::new(Code::Busy, words));
+            let message = "another on-demand backup is running: try again when it finishes";
+            return Err(ApiError::new(Code::Busy, message));
         }
         status.is_asked = true;
         Ok(OnDemandBackupGuard(self.status.clone()))
@@ -385,11 +385,12 @@ impl LocalAgentService {
                 begun = Instant::now();
             }
             if begun.elapsed() > ENGINE_LOCK_TIMEOUT {
-                let why = self.client.current_error();
-                let why = why.map_or_else(|| "see the agent's log".to_owned(), |e| e.to_string());
+                let reason = self.client.current_error();
+                let reason =
+                    reason.map_or_else(|| "see the agent's log".to_owned(), |e| e.to_string());
                 return Err(ApiError::new(
                     Code::Unavailable,
-                    format!("the agent is still connecting to the coordinators: {why}"),
+                    format!("the agent is still connecting to the coordinators: {reason}"),
                 ));
             }
         }
@@ -592,7 +593,11 @@ impl LocalAgent for LocalAgentService {
             state: if status.is_busy() { "backing-up" } else { "idle" }.to_owned(),
             last_error: status.last_error.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            waits_for: self.client.current_error().map(|why| why.to_string()).unwrap_or_default(),
+            waits_for: self
+                .client
+                .current_error()
+                .map(|reason| reason.to_string())
+                .unwrap_or_default(),
         }))
     }
 }
@@ -643,14 +648,14 @@ impl BackupProgressStream {
     async fn next(&mut self) -> Option<v1::BackupProgress> {
         loop {
             let event = tokio::time::timeout(STALL_REPORT_DELAY, self.listener.recv()).await;
-            let trouble = self.client.current_error();
+            let failure = self.client.current_error();
             let is_reported =
-                trouble.as_ref().map(ApiError::code) == self.last_error.as_ref().map(|t| t.0);
+                failure.as_ref().map(ApiError::code) == self.last_error.as_ref().map(|t| t.0);
             if !is_reported {
                 // Do not report momentary errors.
-                let is_news = event.is_err() || trouble.is_none();
+                let is_new = event.is_err() || failure.is_none();
                 self.last_error =
-                    trouble.filter(|_| is_news).map(|why| (why.code(), why.to_string()));
+                    failure.filter(|_| is_new).map(|reason| (reason.code(), reason.to_string()));
             }
             let waits_for =
                 self.last_error.as_ref().map(|last_error| last_error.1.clone()).unwrap_or_default();
@@ -683,8 +688,8 @@ struct ProgressForwarder {
 }
 
 impl Progress for ProgressForwarder {
-    fn on_wait(&self, why: &str) {
-        let (phase, waits_for) = (Phase::Scanning.as_str().to_owned(), why.to_owned());
+    fn on_wait(&self, reason: &str) {
+        let (phase, waits_for) = (Phase::Scanning.as_str().to_owned(), reason.to_owned());
         let _ = self.events.try_send(v1::BackupProgress { phase, waits_for, ..Default::default() });
     }
 

@@ -48,14 +48,14 @@ async fn change_backup_loop(
     followers: &ChangeWatchers,
 ) -> Result<Infallible, BackupError> {
     let mut pause = BACKOFF_INITIAL;
-    let mut unproved = IncompleteSourceRetry::default();
+    let mut incomplete = IncompleteSourceRetry::default();
     loop {
         let due = followers.values().filter_map(|follower| follower.due_in_millis()).min();
         match due {
             Some(0) => match back_up(service, followers).await? {
                 Some(sources) => {
                     pause = BACKOFF_INITIAL;
-                    unproved.schedule(sources);
+                    incomplete.schedule(sources);
                 }
                 None => {
                     tokio::time::sleep(pause).await;
@@ -70,12 +70,12 @@ async fn change_backup_loop(
             }
             None => {
                 let is_due = tokio::select! {
-                    () = unproved.due() => true,
+                    () = incomplete.due() => true,
                     () = any_change(followers) => false,
                 };
                 if is_due {
-                    unproved.again = None;
-                    let sources = unproved.sources.iter().filter_map(|name| followers.get(name));
+                    incomplete.again = None;
+                    let sources = incomplete.sources.iter().filter_map(|name| followers.get(name));
                     sources.for_each(|follower| follower.requeue());
                 }
             }
@@ -131,8 +131,8 @@ async fn back_up(
             let failed = failed_sources(&point).filter_map(|source| followers.get(source));
             let missing: Vec<_> = failed.filter(|follower| !follower.is_stale()).collect();
             missing.iter().for_each(|follower| follower.requeue());
-            let unproved = incomplete_sources(&point).map(str::to_owned).collect();
-            Ok(missing.is_empty().then_some(unproved))
+            let incomplete = incomplete_sources(&point).map(str::to_owned).collect();
+            Ok(missing.is_empty().then_some(incomplete))
         }
         // A newer agent of the cluster is active.
         Err(error) if error.code() == Code::StaleEpoch => Err(error),

@@ -33,7 +33,7 @@ use crate::backup_notifier::BackupNotifier;
 use crate::config::Config;
 use crate::config_reload::{ConfigFile, ConfigWatcher};
 use crate::heartbeat::AgentHeartbeatSender;
-use crate::home::AgentHome;
+use crate::home::StateDir;
 use crate::identity_secret::{IdentitySecret, StateMirror};
 use crate::local::{CurrentAgentService, LocalAgentService, PausedAgent, SocketError};
 use crate::requests;
@@ -197,12 +197,14 @@ async fn serve(
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(), AgentError> {
-    let Some(home) = open_home(&config, &mirror, &env, &shutdown).await? else { return Ok(()) };
+    let Some(state_dir) = open_state_dir(&config, &mirror, &env, &shutdown).await? else {
+        return Ok(());
+    };
     let recovery = load_recovery_public(&config.recovery_key)?;
     let mut loaded = LoadedConfig::new(config, &env)?;
     let (config, client) = (&loaded.config, &loaded.client);
     let (cluster, socket) = (config.cluster.clone(), config.socket.clone());
-    let (directory, place) = (home.instance(), home.location_id()?);
+    let (directory, place) = (state_dir.instance(), state_dir.location_id()?);
     let heartbeat_sender = AgentHeartbeatSender::new(
         client.clone(),
         env.clone(),
@@ -212,7 +214,7 @@ async fn serve(
     );
     let mut status_server = None;
     start_status_server(&mut status_server, config, &heartbeat_sender, &env).await?;
-    let engine = Engine::new(config.clone(), env.clone(), home, client.clone(), recovery)
+    let engine = Engine::new(config.clone(), env.clone(), state_dir, client.clone(), recovery)
         .map_err(AgentError::Fatal)?;
     let mut watchers = (engine.followers().clone(), engine.points().clone());
     // Replacing a socket that a crash left behind is safe, because the directory is locked.
@@ -371,20 +373,20 @@ async fn start_status_server(
 
 /// Opens the state directory. If the cluster key is in a Kubernetes Secret, retries while the API
 /// server is unavailable or denies access. Returns `None` if the agent shuts down first.
-async fn open_home(
+async fn open_state_dir(
     config: &Config,
     mirror: &StateMirror,
     env: &Env,
     shutdown: &CancellationToken,
-) -> Result<Option<AgentHome>, AgentError> {
+) -> Result<Option<StateDir>, AgentError> {
     let waits = RetryLog::new("cluster key", env.clock.clone());
     let mut delays = retry_delays(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
     loop {
         let secret = config.store_secret.as_ref();
-        match AgentHome::open_with(&config.state_dir, secret, mirror.clone(), &*env.random) {
-            Ok(home) => {
+        match StateDir::open_with(&config.state_dir, secret, mirror.clone(), &*env.random) {
+            Ok(state_dir) => {
                 waits.succeeded();
-                return Ok(Some(home));
+                return Ok(Some(state_dir));
             }
             Err(
                 error @ (HomeError::StoreSecret { code, .. }

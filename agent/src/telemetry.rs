@@ -119,10 +119,10 @@ pub(crate) fn backup_ended(
     took_ms: u64,
     failures: &RetryLog,
 ) {
-    let word = if result.is_ok() { "committed" } else { "failed" };
+    let outcome = if result.is_ok() { "committed" } else { "failed" };
     let took = as_f64(took_ms) / 1000.0;
-    counter!(BACKUPS_TOTAL, "result" => word).increment(1);
-    histogram!(BACKUP_SECONDS, &[cluster_label(), ("result", word.to_owned())]).record(took);
+    counter!(BACKUPS_TOTAL, "result" => outcome).increment(1);
+    histogram!(BACKUP_SECONDS, &[cluster_label(), ("result", outcome.to_owned())]).record(took);
     match result {
         Ok(point) => {
             failures.succeeded();

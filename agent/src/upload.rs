@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bundle::SealedBundle;
+use bundle::EncryptedBundle;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use proto::ApiError;
@@ -49,12 +49,12 @@ const UPLOADING: &str = "uploading a bundle";
 #[derive(Debug, Clone)]
 pub(crate) struct UploadFile {
     pub(crate) path: PathBuf,
-    pub(crate) sealed: SealedBundle,
+    pub(crate) encrypted: EncryptedBundle,
 }
 
 impl UploadFile {
     pub(crate) const fn id(&self) -> BundleId {
-        self.sealed.id
+        self.encrypted.id
     }
 }
 
@@ -83,9 +83,9 @@ impl Uploader {
     ) -> Result<Vec<u64>, ApiError> {
         let clock = &self.client.env().clock;
         let handle = Arc::new(open(file)?);
-        let (mut tries, mut fruitless_tries) = (0, 0);
+        let (mut tries, mut stalled_tries) = (0, 0);
         let mut furthest = 0;
-        let mut fruitful = clock.elapsed_millis();
+        let mut progress_ms = clock.elapsed_millis();
         let mut delays = retry_delays(PAUSE_MIN, PAUSE_MAX);
         loop {
             let (channel, address) = self.client.channel();
@@ -102,20 +102,20 @@ impl Uploader {
                 Err(error) => error,
             };
             tries += 1;
-            fruitless_tries += 1;
+            stalled_tries += 1;
             let at = reached.load(Ordering::Relaxed);
             if at > furthest {
                 furthest = at;
-                fruitful = clock.elapsed_millis();
-                fruitless_tries = 0;
+                progress_ms = clock.elapsed_millis();
+                stalled_tries = 0;
                 delays = retry_delays(PAUSE_MIN, PAUSE_MAX);
             }
-            let stalled_for = clock.elapsed_millis().saturating_sub(fruitful);
+            let stalled_for = clock.elapsed_millis().saturating_sub(progress_ms);
             if !error.is_retryable() || stalled_for > NO_PROGRESS_MILLIS_MAX {
                 self.client.set_current_error(UPLOADING, None);
                 return Err(error.during(UPLOADING));
             }
-            if fruitless_tries >= NO_PROGRESS_TRIES_MAX {
+            if stalled_tries >= NO_PROGRESS_TRIES_MAX {
                 self.waits.failed(error.code(), &error);
                 self.client.set_current_error(UPLOADING, Some(error));
             } else if !self.waits.is_failing() {
@@ -141,9 +141,9 @@ impl Uploader {
     ) -> Result<Vec<u64>, ApiError> {
         let id = Bytes::copy_from_slice(file.id().as_bytes());
         let mut client = BackupClient::new(channel);
-        let heard = |status| self.client.convert_status(status, address);
+        let convert_status = |status| self.client.convert_status(status, address);
         let silent = || ApiError::new(Code::DeadlineExceeded, "a coordinator stopped responding");
-        let bytes = file.sealed.bytes;
+        let bytes = file.encrypted.bytes;
         let offset = match known {
             Some(offset) => offset,
             None => {
@@ -152,7 +152,8 @@ impl Uploader {
                     bundle_id: id.clone(),
                 };
                 let asked = tokio::time::timeout(CALL_TIMEOUT, client.get_upload_offset(request));
-                let known = asked.await.map_err(|_| silent())?.map_err(heard)?.into_inner();
+                let known =
+                    asked.await.map_err(|_| silent())?.map_err(convert_status)?.into_inner();
                 if known.complete { bytes } else { known.offset.min(bytes) }
             }
         };
@@ -164,7 +165,7 @@ impl Uploader {
             bundle_id: id,
             bytes,
             offset,
-            kind: file.sealed.header.header().kind.as_str().to_owned(),
+            kind: file.encrypted.header.header().kind.as_str().to_owned(),
         };
         let env = self.client.env();
         let sending = Arc::new(UploadStreamState {
@@ -194,7 +195,7 @@ impl Uploader {
         let failed = sending.failed.lock().unwrap_or_else(PoisonError::into_inner).take();
         match failed {
             Some(error) => Err(error),
-            None => Ok(answered.map_err(heard)?.into_inner().holders),
+            None => Ok(answered.map_err(convert_status)?.into_inner().holders),
         }
     }
 

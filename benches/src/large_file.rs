@@ -41,18 +41,18 @@ pub(crate) fn measure(
             || {
                 let (agent_before, fleet_before) = (agent.cpu()?, fleet.cpu()?);
                 let finished = fleet.backup(&agent)?;
-                let sealed = agent.cpu()?.saturating_sub(agent_before);
+                let encrypted = agent.cpu()?.saturating_sub(agent_before);
                 let kept = fleet.cpu()?.saturating_sub(fleet_before);
                 // Print the CPU split without reporting it as a figure, because restic has no
                 // server side.
                 print_progress(&format!(
                     "1 GiB: {:.1} s; CPU time: agent {:.1} s, coordinators {:.1} s",
                     finished.wall.as_secs_f64(),
-                    sealed.as_secs_f64(),
+                    encrypted.as_secs_f64(),
                     kept.as_secs_f64()
                 ));
                 wall.ours.push(finished.wall.as_secs_f64());
-                cpu.ours.push((sealed + finished.cpu).as_secs_f64());
+                cpu.ours.push((encrypted + finished.cpu).as_secs_f64());
                 Ok(())
             },
             repository.as_ref().map(|repository| {

@@ -94,7 +94,7 @@ impl AuthorityError {
 /// Encrypts the private key (PKCS#8, DER) of the root CA with this `certificate` (DER).
 ///
 /// Fails if the key is too long or the recovery key is not a valid curve point.
-pub fn seal_authority(
+pub fn encrypt_authority(
     key: &[u8],
     fleet: FleetId,
     certificate: &[u8],
@@ -123,8 +123,8 @@ pub fn seal_authority(
     .map_err(|_| invalid())?;
     let mut commitment = [0; 32];
     sender.export(COMMITMENT_INFO, &mut commitment).map_err(|_| SealError::Cipher)?;
-    let sealed = sender.seal(key, &context).map_err(|_| SealError::Cipher)?;
-    let length = u16::try_from(sealed.len()).expect("the key is short");
+    let encrypted = sender.seal(key, &context).map_err(|_| SealError::Cipher)?;
+    let length = u16::try_from(encrypted.len()).expect("the key is short");
     let bytes = [
         &MAGIC[..],
         &VERSION.to_le_bytes(),
@@ -135,7 +135,7 @@ pub fn seal_authority(
         &encapsulated.to_bytes(),
         &commitment,
         &length.to_le_bytes(),
-        &sealed,
+        &encrypted,
     ]
     .concat();
     commitment.zeroize();
@@ -144,21 +144,21 @@ pub fn seal_authority(
 
 /// Reads the owner of an encrypted CA key without decrypting it. The result is not authenticated
 /// until the key is decrypted.
-pub fn read_authority_key_owner(sealed: &[u8]) -> Result<AuthorityKeyOwner, AuthorityError> {
-    SealedAuthorityKey::read(sealed).map(|sealed| sealed.names)
+pub fn read_authority_key_owner(encrypted: &[u8]) -> Result<AuthorityKeyOwner, AuthorityError> {
+    EncryptedAuthorityKey::read(encrypted).map(|encrypted| encrypted.names)
 }
 
 /// Decrypts the private key (PKCS#8, DER) of the root CA with this certificate (DER).
 ///
 /// Fails if it is damaged or belongs to another fleet, root certificate or recovery key.
 pub fn open_authority(
-    sealed: &[u8],
+    encrypted: &[u8],
     fleet: FleetId,
     certificate: &[u8],
     recovery: &RecoverySecret,
 ) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
-    let sealed = SealedAuthorityKey::read(sealed)?;
-    let names = &sealed.names;
+    let encrypted = EncryptedAuthorityKey::read(encrypted)?;
+    let names = &encrypted.names;
     if names.fleet != fleet {
         return Err(AuthorityError::WrongFleet { expected: fleet, found: names.fleet });
     }
@@ -169,18 +169,18 @@ pub fn open_authority(
     if found != names.recovery_key {
         return Err(AuthorityError::WrongRecoveryKey { expected: names.recovery_key, found });
     }
-    sealed.open(recovery).ok_or(AuthorityError::Damaged)
+    encrypted.open(recovery).ok_or(AuthorityError::Damaged)
 }
 
 /// The parsed fields of an encrypted CA key.
-struct SealedAuthorityKey<'a> {
+struct EncryptedAuthorityKey<'a> {
     names: AuthorityKeyOwner,
     encapsulated: [u8; 32],
     commitment: [u8; 32],
     key: &'a [u8],
 }
 
-impl<'a> SealedAuthorityKey<'a> {
+impl<'a> EncryptedAuthorityKey<'a> {
     fn read(bytes: &'a [u8]) -> Result<Self, AuthorityError> {
         let mut fields = FieldReader(bytes);
         if fields.take::<8>().as_ref() != Some(MAGIC) {

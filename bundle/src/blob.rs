@@ -1,5 +1,5 @@
 //! Encrypts, decrypts and identifies blobs, the pieces in which backed-up objects and files are
-//! stored. Encryption needs no file, so several threads can each run a [`BlobSealer`] while one
+//! stored. Encryption needs no file, so several threads can each run a [`BlobEncryptor`] while one
 //! thread appends the results.
 
 use std::fmt;
@@ -128,7 +128,7 @@ impl PlainBlob<'_> {
 }
 
 /// An encrypted blob that has not been added to a bundle yet.
-pub struct SealedBlob {
+pub struct EncryptedBlob {
     /// A bundle format that supports the blob's encoding. It may be newer than necessary.
     pub(crate) format: BundleFormat,
     pub(crate) id: BlobId,
@@ -137,7 +137,7 @@ pub struct SealedBlob {
     pub(crate) record: Vec<u8>,
 }
 
-impl SealedBlob {
+impl EncryptedBlob {
     /// Returns the blob's ID.
     pub const fn id(&self) -> BlobId {
         self.id
@@ -153,27 +153,27 @@ impl SealedBlob {
 }
 
 /// Encrypted blobs that are appended to a bundle together, with the dictionary that they share.
-pub struct SealedGroup {
+pub struct EncryptedGroup {
     pub(crate) dictionary: Option<Vec<u8>>,
-    blobs: Vec<SealedBlob>,
+    blobs: Vec<EncryptedBlob>,
 }
 
-impl SealedGroup {
+impl EncryptedGroup {
     /// Returns the blobs in the order in which they are stored.
-    pub fn blobs(&self) -> &[SealedBlob] {
+    pub fn blobs(&self) -> &[EncryptedBlob] {
         &self.blobs
     }
 }
 
-impl From<Vec<SealedBlob>> for SealedGroup {
-    fn from(blobs: Vec<SealedBlob>) -> Self {
+impl From<Vec<EncryptedBlob>> for EncryptedGroup {
+    fn from(blobs: Vec<EncryptedBlob>) -> Self {
         Self { dictionary: None, blobs }
     }
 }
 
 /// Encrypts blobs with a keyring's current DEK. Use one per thread, because it reuses its
 /// compression context.
-pub struct BlobSealer<'k> {
+pub struct BlobEncryptor<'k> {
     format: BundleFormat,
     keyring: &'k Keyring,
     encoder: Encoder,
@@ -181,7 +181,7 @@ pub struct BlobSealer<'k> {
     cluster: ClusterId,
 }
 
-impl<'k> BlobSealer<'k> {
+impl<'k> BlobEncryptor<'k> {
     /// Creates an encryptor for one cluster and bundle format.
     pub fn new(
         format: BundleFormat,
@@ -196,42 +196,43 @@ impl<'k> BlobSealer<'k> {
     ///
     /// # Errors
     /// Returns [`SealError::BlobTooLarge`] if the blob exceeds [`crate::MAX_BLOB_BYTES`].
-    pub fn seal(
+    pub fn encrypt(
         &mut self,
         blob: &PlainBlob<'_>,
         encoding: Encoding,
         random: &dyn Random,
-    ) -> Result<SealedBlob, SealError> {
+    ) -> Result<EncryptedBlob, SealError> {
         let dek = self.keyring.current();
         let key = dek.expand(&[KEY_INFO, blob.id.as_bytes()]);
         let aad = item_aad(self.fleet, self.cluster, dek.id, blob.id);
-        let record = record::seal(&mut self.encoder, &key, &aad, blob.plaintext, encoding, random)?;
+        let record =
+            record::encrypt(&mut self.encoder, &key, &aad, blob.plaintext, encoding, random)?;
         let plain_len = u32::try_from(blob.plaintext.len()).expect("bounded by seal");
-        Ok(SealedBlob { format: self.format, id: blob.id, dek: dek.id, plain_len, record })
+        Ok(EncryptedBlob { format: self.format, id: blob.id, dek: dek.id, plain_len, record })
     }
 
     /// Compresses and encrypts blobs that are not secret. They share a dictionary if the format
     /// allows it and they have enough text in common.
     ///
     /// # Errors
-    /// Same as [`BlobSealer::seal`].
-    pub fn seal_similar(
+    /// Same as [`BlobEncryptor::encrypt`].
+    pub fn encrypt_similar(
         &mut self,
         blobs: &[PlainBlob<'_>],
         random: &dyn Random,
-    ) -> Result<SealedGroup, SealError> {
-        if let Some(group) = self.seal_with_dictionary(blobs, random)? {
+    ) -> Result<EncryptedGroup, SealError> {
+        if let Some(group) = self.encrypt_with_dictionary(blobs, random)? {
             return Ok(group);
         }
-        let sealed = blobs.iter().map(|blob| self.seal(blob, Encoding::Compress, random));
-        Ok(sealed.collect::<Result<Vec<_>, _>>()?.into())
+        let encrypted = blobs.iter().map(|blob| self.encrypt(blob, Encoding::Compress, random));
+        Ok(encrypted.collect::<Result<Vec<_>, _>>()?.into())
     }
 
-    fn seal_with_dictionary(
+    fn encrypt_with_dictionary(
         &mut self,
         blobs: &[PlainBlob<'_>],
         random: &dyn Random,
-    ) -> Result<Option<SealedGroup>, SealError> {
+    ) -> Result<Option<EncryptedGroup>, SealError> {
         let plaintexts: Vec<&[u8]> = blobs.iter().map(|blob| blob.plaintext).collect();
         if self.format < BundleFormat::V4
             || plaintexts.iter().any(|it| it.len() > crate::MAX_BLOB_BYTES)
@@ -242,19 +243,19 @@ impl<'k> BlobSealer<'k> {
         let dek = self.keyring.current();
         let key = dek.expand(&[DICTIONARY_KEY_INFO]);
         let aad = dictionary_aad(self.fleet, self.cluster, dek.id);
-        let sealed =
-            record::seal(&mut self.encoder, &key, &aad, &content, Encoding::Compress, random)?;
-        let Some(encoded) = dictionary::encode(&content, sealed.len(), &plaintexts) else {
+        let encrypted =
+            record::encrypt(&mut self.encoder, &key, &aad, &content, Encoding::Compress, random)?;
+        let Some(encoded) = dictionary::encode(&content, encrypted.len(), &plaintexts) else {
             return Ok(None);
         };
-        let mut group = SealedGroup { dictionary: Some(sealed), blobs: Vec::new() };
+        let mut group = EncryptedGroup { dictionary: Some(encrypted), blobs: Vec::new() };
         for (&PlainBlob { id, plaintext }, encoded) in blobs.iter().zip(encoded) {
             let key = dek.expand(&[KEY_INFO, id.as_bytes()]);
             let aad = item_aad(self.fleet, self.cluster, dek.id, id);
             let append = |record: &mut Vec<u8>| record.extend_from_slice(&encoded);
-            let record = record::encrypt(&key, &aad, encoded.len(), append, random)?;
+            let record = record::encrypt_encoded(&key, &aad, encoded.len(), append, random)?;
             let plain_len = u32::try_from(plaintext.len()).expect("checked above");
-            group.blobs.push(SealedBlob {
+            group.blobs.push(EncryptedBlob {
                 format: self.format,
                 id,
                 dek: dek.id,
@@ -343,11 +344,11 @@ impl<'k> BlobOpener<'k> {
     ///
     /// # Errors
     /// Same as [`BlobOpener::open`].
-    pub fn repack(&mut self, record: Vec<u8>, blob: &BlobRef) -> Result<SealedBlob, OpenError> {
+    pub fn repack(&mut self, record: Vec<u8>, blob: &BlobRef) -> Result<EncryptedBlob, OpenError> {
         self.open(&record, blob)?;
         // The encoding is not known outside of decryption, so assume the newest without a dictionary.
         let format = BundleFormat::V3;
-        Ok(SealedBlob { format, id: blob.id, dek: blob.dek, plain_len: blob.plain_len, record })
+        Ok(EncryptedBlob { format, id: blob.id, dek: blob.dek, plain_len: blob.plain_len, record })
     }
 }
 

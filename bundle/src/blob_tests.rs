@@ -23,22 +23,22 @@ fn keyring_with_duplicate_keys() -> Keyring {
     Keyring::from_parts(0, vec![dek(8, 1), dek(9, 2)], blob_id_secret, signer, None)
 }
 
-fn seal(keyring: &Keyring, blob: &PlainBlob<'_>) -> (SealedBlob, BlobRef) {
-    let mut sealer = BlobSealer::new(BundleFormat::V1, keyring, FLEET, CLUSTER);
-    let sealed = sealer.seal(blob, Encoding::Compress, &SystemRandom).unwrap();
-    let reference = sealed.reference(16);
-    (sealed, reference)
+fn encrypt(keyring: &Keyring, blob: &PlainBlob<'_>) -> (EncryptedBlob, BlobRef) {
+    let mut encryptor = BlobEncryptor::new(BundleFormat::V1, keyring, FLEET, CLUSTER);
+    let encrypted = encryptor.encrypt(blob, Encoding::Compress, &SystemRandom).unwrap();
+    let reference = encrypted.reference(16);
+    (encrypted, reference)
 }
 
 /// The DEK's ID is authenticated directly, and not only through the key.
 #[test]
 fn invariant_k2_blob_is_bound_to_its_dek_id() {
     let keyring = keyring_with_duplicate_keys();
-    let (sealed, blob) = seal(&keyring, &keyring.identify(b"plain"));
+    let (encrypted, blob) = encrypt(&keyring, &keyring.identify(b"plain"));
     let mut opener = BlobOpener::new(&keyring, FLEET, CLUSTER);
-    assert_eq!(opener.open(&sealed.record, &blob).unwrap().as_slice(), b"plain");
+    assert_eq!(opener.open(&encrypted.record, &blob).unwrap().as_slice(), b"plain");
     let twin = BlobRef { dek: DekId::from_bytes([8; 16]), ..blob };
-    assert!(matches!(opener.open(&sealed.record, &twin), Err(OpenError::Blob(_))));
+    assert!(matches!(opener.open(&encrypted.record, &twin), Err(OpenError::Blob(_))));
 }
 
 /// A record of another kind is rejected even if it is encrypted with the blob's key.
@@ -58,9 +58,10 @@ fn invariant_k2_a_blob_is_bound_to_its_kind() {
             id.as_bytes(),
         ]);
         let mut encoder = Encoder::new(BundleFormat::V1);
-        record::seal(&mut encoder, &key, &aad, b"plain", Encoding::Compress, &SystemRandom).unwrap()
+        record::encrypt(&mut encoder, &key, &aad, b"plain", Encoding::Compress, &SystemRandom)
+            .unwrap()
     };
-    let (_, blob) = seal(&keyring, &keyring.identify(b"plain"));
+    let (_, blob) = encrypt(&keyring, &keyring.identify(b"plain"));
     let mut opener = BlobOpener::new(&keyring, FLEET, CLUSTER);
     opener.open(&record_of(RecordKind::Item), &blob).unwrap();
     for kind in [RecordKind::Secret, RecordKind::Keyring, RecordKind::Manifest] {
@@ -73,8 +74,8 @@ fn invariant_k2_a_blob_is_bound_to_its_kind() {
 fn invariant_b3_blob_content_must_match_its_id() {
     let keyring = keyring_with_duplicate_keys();
     let wrong = PlainBlob { id: keyring.blob_id(b"right"), plaintext: b"wrong" };
-    let (sealed, blob) = seal(&keyring, &wrong);
+    let (encrypted, blob) = encrypt(&keyring, &wrong);
     let mut opener = BlobOpener::new(&keyring, FLEET, CLUSTER);
-    let outcome = opener.open(&sealed.record, &blob);
+    let outcome = opener.open(&encrypted.record, &blob);
     assert!(matches!(outcome, Err(OpenError::Blob(id)) if id == wrong.id));
 }

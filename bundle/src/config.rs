@@ -7,26 +7,26 @@ use std::io::Write;
 use proto_types::env::Random;
 use proto_types::{BundleFormat, BundleKind, DekId};
 
-use crate::blob::{BlobRef, BlobSealer, PlainBlob, SealedBlob, SealedGroup};
+use crate::blob::{BlobEncryptor, BlobRef, EncryptedBlob, EncryptedGroup, PlainBlob};
 use crate::encoding::Encoding;
-use crate::file::{FileWriter, SealedBundle};
+use crate::file::{EncryptedBundle, FileWriter};
 use crate::identity::{BundleIdentity, blank_header};
 use crate::keyring::Keyring;
 use crate::{SealError, check_lineage};
 
 /// Writes one config bundle. Use a buffered writer, because records can be as small as a few
 /// hundred bytes.
-pub struct ConfigSealer<'k, W> {
+pub struct ConfigEncryptor<'k, W> {
     format: BundleFormat,
     file: FileWriter<W>,
     keyring: &'k Keyring,
     identity: BundleIdentity,
-    sealer: BlobSealer<'k>,
+    encryptor: BlobEncryptor<'k>,
     /// Sorted DEK IDs. There is only one, unless the bundle is repacked.
     deks: Vec<DekId>,
 }
 
-impl<'k, W: Write> ConfigSealer<'k, W> {
+impl<'k, W: Write> ConfigEncryptor<'k, W> {
     /// Starts a bundle. Choose a format that all of its readers support.
     ///
     /// Fails on a write error, or if the identity and keyring belong to different lineages.
@@ -42,28 +42,28 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
             file: FileWriter::new(writer, BundleKind::Config, format)?,
             keyring,
             identity,
-            sealer: BlobSealer::new(format, keyring, identity.fleet, identity.cluster),
+            encryptor: BlobEncryptor::new(format, keyring, identity.fleet, identity.cluster),
             deks: Vec::new(),
         })
     }
 
     /// Encrypts a plaintext on the current thread and appends it. Fails if the blob is too large or
     /// on a write error.
-    pub fn seal(
+    pub fn encrypt(
         &mut self,
         blob: &PlainBlob<'_>,
         encoding: Encoding,
         random: &dyn Random,
     ) -> Result<BlobRef, SealError> {
-        let sealed = self.sealer.seal(blob, encoding, random)?;
-        self.append(&sealed)
+        let encrypted = self.encryptor.encrypt(blob, encoding, random)?;
+        self.append(&encrypted)
     }
 
-    /// Appends a blob that a [`BlobSealer`] encrypted on any thread.
+    /// Appends a blob that a [`BlobEncryptor`] encrypted on any thread.
     ///
     /// Fails on a write error, if the header cannot list another DEK, or if the blob needs a newer
     /// format.
-    pub fn append(&mut self, blob: &SealedBlob) -> Result<BlobRef, SealError> {
+    pub fn append(&mut self, blob: &EncryptedBlob) -> Result<BlobRef, SealError> {
         if blob.format > self.format {
             return Err(SealError::Format { blob: blob.format, bundle: self.format });
         }
@@ -78,7 +78,7 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
     }
 
     /// Appends the blobs of a group between two copies of its dictionary. Fails like [`Self::append`].
-    pub fn append_group(&mut self, group: &SealedGroup) -> Result<Vec<BlobRef>, SealError> {
+    pub fn append_group(&mut self, group: &EncryptedGroup) -> Result<Vec<BlobRef>, SealError> {
         let dictionary = group.dictionary.as_deref();
         dictionary.map(|record| self.file.record(record)).transpose()?;
         let blobs = group.blobs().iter().map(|blob| self.append(blob)).collect::<Result<_, _>>()?;
@@ -92,7 +92,7 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
     }
 
     /// Signs and writes the trailer. Returns the writer flushed but not synced.
-    pub fn finish(self) -> Result<(SealedBundle, W), SealError> {
+    pub fn finish(self) -> Result<(EncryptedBundle, W), SealError> {
         let signing = self.keyring.signing_key()?;
         let mut header = blank_header(BundleKind::Config, &self.identity, signing.public());
         header.format = self.format;

@@ -12,7 +12,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use crate::BlobRef;
 use crate::encoding::{self, WITH_DICTIONARY};
-use crate::record::{MAX_SEALED_BYTES, PREFIX_BYTES, TAG_BYTES};
+use crate::record::{MAX_ENCRYPTED_BYTES, PREFIX_BYTES, TAG_BYTES};
 
 /// Maximum plaintext size of a dictionary.
 pub(crate) const MAX_BYTES: usize = 512 << 10;
@@ -131,7 +131,7 @@ pub(crate) fn parse<'a>(encoded: &'a [u8], blob: &BlobRef) -> Option<(Dictionary
     let (back, forward, length) = (field()?, field()?, field()?);
     let copy = |start: u64| Some(start..start.checked_add(length)?);
     let copies = [copy(blob.offset.checked_sub(back)?)?, copy(blob.offset.checked_add(forward)?)?];
-    (1..=u64::from(MAX_SEALED_BYTES))
+    (1..=u64::from(MAX_ENCRYPTED_BYTES))
         .contains(&length)
         .then_some((DictionaryRef { copies, dek: blob.dek }, rest))
 }

@@ -12,7 +12,7 @@ use crate::keys::SigningKey;
 
 /// A finished bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SealedBundle {
+pub struct EncryptedBundle {
     /// SHA-256 of the whole file, which is also its name.
     pub id: BundleId,
     /// The signed header, which is included in the commit.
@@ -58,7 +58,7 @@ impl<W: Write> FileWriter<W> {
         mut self,
         mut header: ClearHeader,
         signing: &SigningKey,
-    ) -> Result<(SealedBundle, W), SealError> {
+    ) -> Result<(EncryptedBundle, W), SealError> {
         header.body_bytes = self.written;
         header.blob_count = self.records;
         header.body_sha256 = self.hash.clone().finalize();
@@ -67,7 +67,7 @@ impl<W: Write> FileWriter<W> {
         self.write(&header.to_trailer())?;
         self.writer.flush().map_err(SealError::Write)?;
         let id = BundleId::from_bytes(self.hash.finalize());
-        Ok((SealedBundle { id, header, bytes: self.written }, self.writer))
+        Ok((EncryptedBundle { id, header, bytes: self.written }, self.writer))
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), SealError> {

@@ -141,7 +141,7 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_key_files_shares_and_sealed_authorities(at: Index, edits in edits()) {
+    fn fuzz_key_files_shares_and_encrypted_authorities(at: Index, edits in edits()) {
         fuzz::key_text(&changed(KEY_FILES[at.index(KEY_FILES.len())], &edits));
         let share = changed(SHARE, &edits);
         if let Ok(share) = RecoveryShare::from_text(&String::from_utf8_lossy(&share)) {

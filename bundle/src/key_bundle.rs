@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use crate::blob::{BlobId, RecordKind};
 use crate::encoding::{Decoder, Encoder, Encoding};
-use crate::file::{FileWriter, SealedBundle};
+use crate::file::{EncryptedBundle, FileWriter};
 use crate::identity::{BundleExpectation, BundleIdentity, blank_header};
 use crate::keyring::Keyring;
 use crate::keys::{ContentKey, Kek};
@@ -109,12 +109,12 @@ impl KeyRequirements {
     }
 }
 
-/// Writes a key bundle under a new content key, and returns that key for [`crate::seal_wraps`].
+/// Writes a key bundle under a new content key, and returns that key for [`crate::encrypt_wraps`].
 /// `predecessor` is the previous key bundle, or zero for the first.
 ///
 /// Fails on a write error, if a secret is too large, if there are too many secrets, or if the
 /// lineages differ.
-pub fn seal_key_bundle<W: Write>(
+pub fn encrypt_key_bundle<W: Write>(
     writer: W,
     keyring: &Keyring,
     secrets: &KeyBundleSecrets,
@@ -122,7 +122,7 @@ pub fn seal_key_bundle<W: Write>(
     predecessor: BundleId,
     recovery: &RecoveryPublic,
     random: &dyn Random,
-) -> Result<(SealedBundle, ContentKey, W), SealError> {
+) -> Result<(EncryptedBundle, ContentKey, W), SealError> {
     check_lineage(keyring, identity)?;
     let signing = keyring.signing_key()?;
     let mut header = blank_header(BundleKind::Key, identity, signing.public());
@@ -135,17 +135,17 @@ pub fn seal_key_bundle<W: Write>(
     let content_key = ContentKey::generate(random);
     let mut encoder = Encoder::new(BundleFormat::V1);
     let mut file = FileWriter::new(writer, BundleKind::Key, BundleFormat::V1)?;
-    let mut seal = |index: u32, plaintext: &[u8]| {
+    let mut encrypt = |index: u32, plaintext: &[u8]| {
         let key = record_key(&content_key, index);
         let aad = record_aad(&header, index);
-        record::seal(&mut encoder, &key, &aad, plaintext, Encoding::Secret, random)
+        record::encrypt(&mut encoder, &key, &aad, plaintext, Encoding::Secret, random)
     };
-    file.record(&seal(0, &keyring_wire::encode(keyring))?)?;
+    file.record(&encrypt(0, &keyring_wire::encode(keyring))?)?;
     for (index, (id, secret)) in (1_u32..).zip(&secrets.0) {
         let mut plaintext = Zeroizing::new(Vec::with_capacity(BlobId::LEN + secret.len()));
         plaintext.extend_from_slice(id.as_bytes());
         plaintext.extend_from_slice(secret);
-        file.record(&seal(index, &plaintext)?)?;
+        file.record(&encrypt(index, &plaintext)?)?;
     }
     let (bundle, writer) = file.finish(header, signing)?;
     Ok((bundle, content_key, writer))
@@ -165,16 +165,16 @@ pub fn open_key_bundle(
     let verified = verify_bytes(file, &expect.of_kind(kind))?;
     let header = verified.header.header();
     let mut decoder = Decoder::new();
-    let mut sealed = (0_u32..).zip(records(file, &verified.header));
+    let mut encrypted = (0_u32..).zip(records(file, &verified.header));
     let contents = |what| OpenError::Contents { kind, what };
-    let keyring = sealed.next().ok_or_else(|| contents("the keyring is missing"))?;
+    let keyring = encrypted.next().ok_or_else(|| contents("the keyring is missing"))?;
     let keyring = open_record(&mut decoder, &record_key(content_key, 0), header, keyring)?;
     let keyring = keyring_wire::decode(&keyring).map_err(contents)?;
     if keyring.lineage() != header.lineage || keyring.dek_ids() != header.dek_ids {
         return Err(contents("the keys listed in the header do not match the keyring"));
     }
     let mut secrets = KeyBundleSecrets::new();
-    for record in sealed {
+    for record in encrypted {
         let key = record_key(content_key, record.0);
         open_secret(&mut decoder, &key, header, record, &keyring, &mut secrets)?;
     }
@@ -225,7 +225,7 @@ fn open_record(
     (index, record): (u32, &[u8]),
 ) -> Result<Zeroizing<Vec<u8>>, OpenError> {
     record::open(decoder, key, &record_aad(header, index), record, MAX_BLOB_BYTES)
-        .map_err(|why| why.into_open_error(BundleKind::Key, index))
+        .map_err(|reason| reason.into_open_error(BundleKind::Key, index))
 }
 
 /// Decrypts the record of a secret, and adds the secret to `secrets`.

@@ -5,10 +5,10 @@
 //! time and randomness. `docs/formats.md` specifies the byte layout.
 //!
 //! A backup consists of four files:
-//! - a config bundle with the items' blobs ([`ConfigSealer`], [`BlobOpener`])
-//! - a manifest that lists the items ([`seal_manifest`], [`open_manifest`])
-//! - a key bundle with the keys and the sources' secrets ([`seal_key_bundle`], [`open_key_bundle`])
-//! - the key bundle's wrapped keys ([`seal_wraps`], [`open_wraps_with_kek`],
+//! - a config bundle with the items' blobs ([`ConfigEncryptor`], [`BlobOpener`])
+//! - a manifest that lists the items ([`encrypt_manifest`], [`open_manifest`])
+//! - a key bundle with the keys and the sources' secrets ([`encrypt_key_bundle`], [`open_key_bundle`])
+//! - the key bundle's wrapped keys ([`encrypt_wraps`], [`open_wraps_with_kek`],
 //!   [`open_wraps_with_recovery`])
 //!
 //! A user's [`PersonalKey`] decrypts a [`KeyPackage`], whose read keys decrypt the
@@ -54,19 +54,21 @@ mod verify;
 mod wraps;
 
 pub use authority::{
-    AuthorityError, AuthorityKeyOwner, MAX_AUTHORITY_KEY_BYTES, open_authority,
-    read_authority_key_owner, seal_authority,
+    AuthorityError, AuthorityKeyOwner, MAX_AUTHORITY_KEY_BYTES, encrypt_authority, open_authority,
+    read_authority_key_owner,
 };
-pub use blob::{BlobId, BlobOpener, BlobRef, BlobSealer, PlainBlob, SealedBlob, SealedGroup};
-pub use config::ConfigSealer;
+pub use blob::{
+    BlobEncryptor, BlobId, BlobOpener, BlobRef, EncryptedBlob, EncryptedGroup, PlainBlob,
+};
+pub use config::ConfigEncryptor;
 pub use dictionary::{Dictionary, DictionaryRef};
 pub use encoding::Encoding;
 pub use error::{ManifestError, OpenError, SealError};
-pub use file::SealedBundle;
+pub use file::EncryptedBundle;
 pub use identity::{BundleExpectation, BundleIdentity, BundleOrigin, Freshness, check_freshness};
 pub use key_bundle::{
-    KeyBundle, KeyBundleSecrets, KeyRequirements, check_key_bundle, open_key_bundle,
-    seal_key_bundle,
+    KeyBundle, KeyBundleSecrets, KeyRequirements, check_key_bundle, encrypt_key_bundle,
+    open_key_bundle,
 };
 pub use key_file::{KeyFileError, MAX_KEY_FILE_BYTES};
 pub use keyring::{DEK_LIFETIME_MILLIS, Keyring};
@@ -75,7 +77,7 @@ pub use manifest::{
     BlobLocation, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest, ManifestForm,
     ManifestTotals, Piece, Proof, ProofState, SourceMetadata, Xattr,
 };
-pub use manifest_file::{OpenedManifest, open_manifest, seal_list, seal_manifest};
+pub use manifest_file::{OpenedManifest, encrypt_list, encrypt_manifest, open_manifest};
 pub use manifest_merge::{ManifestDiff, ManifestItemChange, delta, diff, merge};
 pub use personal_key::{EncryptedPersonalKey, PersonalKey, PersonalKeyFile};
 pub use read_key::{KeyPackage, ReadKey, ReadKeyId};
@@ -87,8 +89,8 @@ pub use share_set::{AttestError, CombineError, ShareDigests, SplitError, check_n
 pub use succession::PreviousRecoveryKey;
 pub use verify::{VerifiedBundle, read_header, verify_bytes, verify_file};
 pub use wraps::{
-    OpenedWraps, WrappedKeysInfo, add_reader_record, open_wraps_with_kek, open_wraps_with_recovery,
-    read_reader_record, read_wrapped_keys_info, seal_wraps,
+    OpenedWraps, WrappedKeysInfo, add_reader_record, encrypt_wraps, open_wraps_with_kek,
+    open_wraps_with_recovery, read_reader_record, read_wrapped_keys_info,
 };
 
 /// Checks that a bundle is encrypted with the keyring of its own lineage.

@@ -10,7 +10,7 @@ use proto_types::{BundleId, DekId, LEAD_BYTES, Sequence};
 
 use crate::ManifestError;
 use crate::blob::{BlobId, BlobRef};
-use crate::record::{MAX_BLOB_BYTES, MAX_SEALED_BYTES, MIN_SEALED_BYTES};
+use crate::record::{MAX_BLOB_BYTES, MAX_ENCRYPTED_BYTES, MIN_ENCRYPTED_BYTES};
 
 /// Maximum length of a source label in bytes.
 pub const MAX_SOURCE_BYTES: usize = 255;
@@ -350,7 +350,7 @@ impl Piece {
             BlobLocation::Config { offset, sealed_len, .. } => {
                 offset >= LEAD_BYTES as u64
                     && offset <= u64::MAX / 2
-                    && (MIN_SEALED_BYTES..=MAX_SEALED_BYTES).contains(&sealed_len)
+                    && (MIN_ENCRYPTED_BYTES..=MAX_ENCRYPTED_BYTES).contains(&sealed_len)
             }
         };
         place && (1..=MAX_BLOB_BYTES as u64).contains(&u64::from(plain_len))

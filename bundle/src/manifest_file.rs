@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use crate::blob::RecordKind;
 use crate::encoding::{Decoder, Encoder, Encoding};
-use crate::file::{FileWriter, SealedBundle};
+use crate::file::{EncryptedBundle, FileWriter};
 use crate::identity::{BundleExpectation, BundleIdentity, bad_field, blank_header};
 use crate::keyring::{Dek, Keyring};
 use crate::manifest::{Item, Manifest};
@@ -38,24 +38,24 @@ pub struct OpenedManifest {
 ///
 /// Fails on a write error, if the manifest is invalid, or if its sequence number or the keyring's
 /// lineage does not match the identity.
-pub fn seal_manifest<W: Write>(
+pub fn encrypt_manifest<W: Write>(
     writer: W,
     keyring: &Keyring,
     identity: &BundleIdentity,
     predecessor: BundleId,
     manifest: &Manifest,
     random: &dyn Random,
-) -> Result<(SealedBundle, W), SealError> {
+) -> Result<(EncryptedBundle, W), SealError> {
     let items = manifest.items.iter();
-    seal_list(writer, keyring, identity, predecessor, manifest, items, random)
+    encrypt_list(writer, keyring, identity, predecessor, manifest, items, random)
 }
 
 /// Writes a manifest with `items` in place of its own, so that a very large list need not be
 /// copied. The iterator is traversed several times.
 ///
 /// # Errors
-/// Same as [`seal_manifest`].
-pub fn seal_list<'a, W: Write>(
+/// Same as [`encrypt_manifest`].
+pub fn encrypt_list<'a, W: Write>(
     writer: W,
     keyring: &Keyring,
     identity: &BundleIdentity,
@@ -63,7 +63,7 @@ pub fn seal_list<'a, W: Write>(
     manifest: &'a Manifest,
     items: impl Iterator<Item = &'a Item> + Clone,
     random: &dyn Random,
-) -> Result<(SealedBundle, W), SealError> {
+) -> Result<(EncryptedBundle, W), SealError> {
     check_lineage(keyring, identity)?;
     manifest.check_with(items.clone())?;
     if manifest.sequence != identity.sequence {
@@ -88,11 +88,11 @@ pub fn seal_list<'a, W: Write>(
     let mut file = FileWriter::new(writer, BundleKind::Manifest, BundleFormat::V1)?;
     let mut encoder = Encoder::new(BundleFormat::V1);
     let mut index = 0;
-    let mut seal = |piece: &[u8]| {
+    let mut encrypt = |piece: &[u8]| {
         let key = record_key(dek, &header, index);
         let aad = record_aad(dek, &header, index);
         index += 1;
-        let record = record::seal(&mut encoder, &key, &aad, piece, Encoding::Compress, random)?;
+        let record = record::encrypt(&mut encoder, &key, &aad, piece, Encoding::Compress, random)?;
         file.record(&record).map(|_| ())
     };
     // Allocate no more than necessary, because the whole buffer is zeroized.
@@ -104,14 +104,14 @@ pub fn seal_list<'a, W: Write>(
             piece.extend_from_slice(now);
             message = later;
             if piece.len() == PIECE_BYTES {
-                seal(&piece)?;
+                encrypt(&piece)?;
                 piece.clear();
             }
         }
         Ok::<_, SealError>(())
     })?;
     if !piece.is_empty() {
-        seal(&piece)?;
+        encrypt(&piece)?;
     }
     file.finish(header, signing)
 }
@@ -140,7 +140,7 @@ pub fn open_manifest(
         let key = record_key(dek, header, index);
         let aad = record_aad(dek, header, index);
         let piece = record::open(&mut decoder, &key, &aad, record, PIECE_BYTES)
-            .map_err(|why| why.into_open_error(kind, index))?;
+            .map_err(|reason| reason.into_open_error(kind, index))?;
         reader.feed(&piece)?;
     }
     let manifest = reader.finish()?;

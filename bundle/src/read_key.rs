@@ -113,13 +113,13 @@ fn wrap_key(
         &OpModeS::Base, &public, &context, &mut RngAdapter(random)
     )
     .ok()?;
-    let sealed = sender.seal(key.expose(), &[]).ok()?;
-    Some([&encapsulated.to_bytes()[..], &sealed].concat())
+    let encrypted = sender.seal(key.expose(), &[]).ok()?;
+    Some([&encapsulated.to_bytes()[..], &encrypted].concat())
 }
 
 impl KeyPackage {
     /// Encrypts read keys. A reader whose public key is not a valid curve point gets no envelope.
-    pub fn seal<'a>(
+    pub fn encrypt<'a>(
         keys: &[ReadKey],
         readers: impl IntoIterator<Item = &'a PersonalPublicKey>,
         owner: (FleetId, ClusterId),
@@ -131,7 +131,14 @@ impl KeyPackage {
         };
         let (mut encoder, aad) = (Encoder::new(BundleFormat::V1), package_context(owner));
         Ok(Self {
-            keys: record::seal(&mut encoder, &key, &aad, &encode(keys), Encoding::Secret, random)?,
+            keys: record::encrypt(
+                &mut encoder,
+                &key,
+                &aad,
+                &encode(keys),
+                Encoding::Secret,
+                random,
+            )?,
             envelopes: readers.into_iter().filter_map(envelope).collect(),
         })
     }
@@ -140,7 +147,7 @@ impl KeyPackage {
     pub fn open(&self, reader: &PersonalKey, owner: (FleetId, ClusterId)) -> Option<Vec<ReadKey>> {
         let fingerprint = reader.public().fingerprint();
         let (_, envelope) = self.envelopes.iter().find(|(of, _)| *of == fingerprint)?;
-        let (encapsulated, sealed) = envelope.split_at_checked(32)?;
+        let (encapsulated, encrypted) = envelope.split_at_checked(32)?;
         let mut receiver = hpke::setup_receiver::<AesGcm256, HkdfSha256, RecoveryKem>(
             &OpModeR::Base,
             &reader.hpke_pair().0,
@@ -148,7 +155,7 @@ impl KeyPackage {
             &envelope_context(owner, fingerprint),
         )
         .ok()?;
-        let key = Secret32::from_slice(&Zeroizing::new(receiver.open(sealed, &[]).ok()?))?;
+        let key = Secret32::from_slice(&Zeroizing::new(receiver.open(encrypted, &[]).ok()?))?;
         let aad = package_context(owner);
         decode(&record::open(&mut Decoder::new(), &key, &aad, &self.keys, MAX_BLOB_BYTES).ok()?)
     }

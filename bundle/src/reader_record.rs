@@ -52,13 +52,13 @@ static KEY_FILE_MARKERS: LazyLock<Vec<Finder<'static>>> = LazyLock::new(|| {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReaderRecord {
     read_key: ReadKeyId,
-    sealed: Vec<u8>,
+    encrypted: Vec<u8>,
 }
 
 impl ReaderRecord {
     /// Encrypts the data keys of a key bundle and the keys of its secrets, except for secrets that
     /// contain a strongroom key file. Returns `None` above [`READER_SECRETS_MAX`].
-    pub fn seal(
+    pub fn encrypt(
         read_key: &ReadKey,
         (key_bundle, content_key): (BundleId, &ContentKey),
         keyring: &Keyring,
@@ -79,8 +79,9 @@ impl ReaderRecord {
         let plaintext = keyring_wire::encode_for_readers(keyring, secret_keys);
         let (key, aad) = key_and_context(read_key, key_bundle);
         let mut encoder = Encoder::new(BundleFormat::V1);
-        let sealed = record::seal(&mut encoder, &key, &aad, &plaintext, Encoding::Secret, random)?;
-        Ok(Some(Self { read_key: read_key.id(), sealed }))
+        let encrypted =
+            record::encrypt(&mut encoder, &key, &aad, &plaintext, Encoding::Secret, random)?;
+        Ok(Some(Self { read_key: read_key.id(), encrypted }))
     }
 
     /// Returns the key among `keys` that the record is encrypted with.
@@ -103,8 +104,8 @@ impl ReaderRecord {
         let header: &ClearHeader = verified.header.header();
         let (key, aad) = key_and_context(read_key, verified.id);
         let mut decoder = Decoder::new();
-        let plaintext = record::open(&mut decoder, &key, &aad, &self.sealed, MAX_BLOB_BYTES)
-            .map_err(|why| why.into_open_error(BundleKind::Wraps, 2))?;
+        let plaintext = record::open(&mut decoder, &key, &aad, &self.encrypted, MAX_BLOB_BYTES)
+            .map_err(|reason| reason.into_open_error(BundleKind::Wraps, 2))?;
         let contents = |what| OpenError::Contents { kind: BundleKind::Wraps, what };
         let (keyring, secret_keys) =
             keyring_wire::decode_for_readers(&plaintext, header.signer).map_err(contents)?;
@@ -114,8 +115,8 @@ impl ReaderRecord {
             return Err(contents("the reader record does not match the key bundle"));
         }
         let mut secrets = KeyBundleSecrets::new();
-        let sealed = (0..).zip(records(file, &verified.header)).skip(1);
-        for (record, key) in sealed.zip(secret_keys.chunks_exact(32)) {
+        let encrypted = (0..).zip(records(file, &verified.header)).skip(1);
+        for (record, key) in encrypted.zip(secret_keys.chunks_exact(32)) {
             if let Some(key) = Secret32::from_slice(key).filter(|_| key != WITHHELD) {
                 open_secret(&mut decoder, &key, header, record, &keyring, &mut secrets)?;
             }
@@ -124,12 +125,12 @@ impl ReaderRecord {
     }
 
     pub(crate) fn to_wrap(&self) -> Vec<u8> {
-        [&READER_WRAP[..], &self.read_key, &self.sealed].concat()
+        [&READER_WRAP[..], &self.read_key, &self.encrypted].concat()
     }
 
     pub(crate) fn from_wrap(wrap: &[u8]) -> Option<Self> {
-        let (read_key, sealed) = wrap.strip_prefix(&READER_WRAP)?.split_first_chunk()?;
-        Some(Self { read_key: *read_key, sealed: sealed.to_vec() })
+        let (read_key, encrypted) = wrap.strip_prefix(&READER_WRAP)?.split_first_chunk()?;
+        Some(Self { read_key: *read_key, encrypted: encrypted.to_vec() })
     }
 }
 

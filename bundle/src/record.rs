@@ -21,9 +21,9 @@ pub(crate) const PREFIX_BYTES: usize = 4 + NONCE_BYTES;
 pub(crate) const NONCE_BYTES: usize = 12;
 pub(crate) const TAG_BYTES: usize = 16;
 /// Minimum length of the ciphertext and tag, when the plaintext is only the encoding byte.
-pub(crate) const MIN_SEALED_BYTES: u32 = 1 + TAG_BYTES as u32;
+pub(crate) const MIN_ENCRYPTED_BYTES: u32 = 1 + TAG_BYTES as u32;
 /// Maximum length of the ciphertext and tag.
-pub(crate) const MAX_SEALED_BYTES: u32 = (MAX_BLOB_BYTES + MAX_EXPANSION + TAG_BYTES) as u32;
+pub(crate) const MAX_ENCRYPTED_BYTES: u32 = (MAX_BLOB_BYTES + MAX_EXPANSION + TAG_BYTES) as u32;
 
 /// Builds associated data. Each field has a `u32` length prefix, so different lists never have the
 /// same encoding.
@@ -38,7 +38,7 @@ pub(crate) fn associated_data(fields: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Encrypts one plaintext into a record. Generates the nonce itself, so callers cannot supply one.
-pub(crate) fn seal(
+pub(crate) fn encrypt(
     encoder: &mut Encoder,
     key: &Secret32,
     aad: &[u8],
@@ -50,11 +50,11 @@ pub(crate) fn seal(
         return Err(SealError::BlobTooLarge { found: plaintext.len(), limit: MAX_BLOB_BYTES });
     }
     let room = encoder.max_encoded_len(plaintext.len(), encoding);
-    encrypt(key, aad, room, |record| encoder.append(plaintext, encoding, record), random)
+    encrypt_encoded(key, aad, room, |record| encoder.append(plaintext, encoding, record), random)
 }
 
 /// Encrypts the encoded plaintext that `encode` appends, which has at most `room` bytes.
-pub(crate) fn encrypt(
+pub(crate) fn encrypt_encoded(
     key: &Secret32,
     aad: &[u8],
     room: usize,
@@ -111,20 +111,20 @@ pub(crate) fn open(
     limit: usize,
 ) -> Result<Zeroizing<Vec<u8>>, RecordOpenError> {
     let encoded = decrypt(key, aad, record).ok_or(RecordOpenError::Damaged)?;
-    let why = if encoding::is_newer(&encoded) {
+    let reason = if encoding::is_newer(&encoded) {
         RecordOpenError::Newer
     } else {
         RecordOpenError::Damaged
     };
-    decoder.decode(&encoded, limit).ok_or(why)
+    decoder.decode(&encoded, limit).ok_or(reason)
 }
 
 /// Returns the encoded plaintext of an authentic record.
 pub(crate) fn decrypt(key: &Secret32, aad: &[u8], record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let (len, rest) = record.split_first_chunk::<4>()?;
-    let (nonce, sealed) = rest.split_first_chunk::<NONCE_BYTES>()?;
-    let (ciphertext, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
-    if usize::try_from(u32::from_le_bytes(*len)) != Ok(sealed.len()) {
+    let (nonce, encrypted) = rest.split_first_chunk::<NONCE_BYTES>()?;
+    let (ciphertext, tag) = encrypted.split_last_chunk::<TAG_BYTES>()?;
+    if usize::try_from(u32::from_le_bytes(*len)) != Ok(encrypted.len()) {
         return None;
     }
     let mut encoded = Zeroizing::new(ciphertext.to_vec());
@@ -158,46 +158,50 @@ mod tests {
         let mut random = vec![0; 3000];
         SystemRandom.fill(&mut random);
         for (encoding, encoded) in [(Encoding::Secret, 4096), (Encoding::Compress, 3000)] {
-            let sealed = seal(&mut encoder, &key, b"", &random, encoding, &SystemRandom).unwrap();
-            assert_eq!(sealed.len(), PREFIX_BYTES + 1 + encoded + TAG_BYTES);
-            assert_eq!(sealed.capacity(), sealed.len(), "{encoding:?}");
+            let encrypted =
+                encrypt(&mut encoder, &key, b"", &random, encoding, &SystemRandom).unwrap();
+            assert_eq!(encrypted.len(), PREFIX_BYTES + 1 + encoded + TAG_BYTES);
+            assert_eq!(encrypted.capacity(), encrypted.len(), "{encoding:?}");
         }
         // A packed secret needs less space, and never more.
         let secret = format!(r#"{{"data":{{"key":"{}"}}}}"#, "QUJD".repeat(1300));
         let mut encoder = Encoder::new(BundleFormat::V3);
         let encoding = Encoding::Secret;
-        let sealed =
-            seal(&mut encoder, &key, b"", secret.as_bytes(), encoding, &SystemRandom).unwrap();
+        let encrypted =
+            encrypt(&mut encoder, &key, b"", secret.as_bytes(), encoding, &SystemRandom).unwrap();
         let around = PREFIX_BYTES + 1 + TAG_BYTES;
-        assert_eq!((sealed.len(), sealed.capacity()), (around + 4096, around + 8192));
+        assert_eq!((encrypted.len(), encrypted.capacity()), (around + 4096, around + 8192));
     }
 
     #[test]
     fn records_from_newer_versions_are_not_reported_damaged() {
         let key = Secret32::from_slice(&[1; 32]).unwrap();
         let mut encoder = Encoder::new(BundleFormat::V3);
-        let mut sealed =
-            seal(&mut encoder, &key, b"", b"x", Encoding::Compress, &SystemRandom).unwrap();
+        let mut encrypted =
+            encrypt(&mut encoder, &key, b"", b"x", Encoding::Compress, &SystemRandom).unwrap();
         let mut decoder = Decoder::new();
         assert_eq!(
-            open(&mut decoder, &key, b"", &sealed, 0).unwrap_err(),
+            open(&mut decoder, &key, b"", &encrypted, 0).unwrap_err(),
             RecordOpenError::Damaged
         );
-        let nonce: [u8; NONCE_BYTES] = sealed[4..PREFIX_BYTES].try_into().unwrap();
+        let nonce: [u8; NONCE_BYTES] = encrypted[4..PREFIX_BYTES].try_into().unwrap();
         let mut newer = [6, b'x'];
         let tag = cipher(&key)
             .encrypt_inout_detached(&Nonce::from(nonce), b"", newer.as_mut_slice().into())
             .unwrap();
-        sealed.truncate(PREFIX_BYTES);
-        sealed.extend(newer);
-        sealed.extend_from_slice(&tag);
-        assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), RecordOpenError::Newer);
+        encrypted.truncate(PREFIX_BYTES);
+        encrypted.extend(newer);
+        encrypted.extend_from_slice(&tag);
+        assert_eq!(
+            open(&mut decoder, &key, b"", &encrypted, 1).unwrap_err(),
+            RecordOpenError::Newer
+        );
         let of_manifest =
             RecordOpenError::Newer.into_open_error(proto_types::BundleKind::Manifest, 0);
         assert_eq!(of_manifest.code(), proto_types::Code::UnsupportedVersion);
-        sealed[PREFIX_BYTES] ^= 1;
+        encrypted[PREFIX_BYTES] ^= 1;
         assert_eq!(
-            open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(),
+            open(&mut decoder, &key, b"", &encrypted, 1).unwrap_err(),
             RecordOpenError::Damaged
         );
     }

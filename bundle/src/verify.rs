@@ -10,7 +10,7 @@ use proto_types::{
 
 use crate::OpenError;
 use crate::identity::{BundleExpectation, BundleOrigin, bad_field};
-use crate::record::{MAX_SEALED_BYTES, MIN_SEALED_BYTES, NONCE_BYTES};
+use crate::record::{MAX_ENCRYPTED_BYTES, MIN_ENCRYPTED_BYTES, NONCE_BYTES};
 use proto_types::{HeaderError, Sha256};
 
 /// A file whose contents, header and signature are consistent and meet the reader's expectations.
@@ -184,7 +184,7 @@ impl BodyScanner {
         let limits = match kind {
             BundleKind::Wraps => 1..=max_wrap_bytes(format),
             BundleKind::Config | BundleKind::Key | BundleKind::Manifest => {
-                MIN_SEALED_BYTES..=MAX_SEALED_BYTES
+                MIN_ENCRYPTED_BYTES..=MAX_ENCRYPTED_BYTES
             }
         };
         if limits.contains(&len) && self.records < u32::MAX {

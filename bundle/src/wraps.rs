@@ -20,7 +20,7 @@ use proto_types::{
 use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, Zeroizing};
 
-use crate::file::{FileWriter, SealedBundle};
+use crate::file::{EncryptedBundle, FileWriter};
 use crate::identity::{BundleExpectation, BundleIdentity, bad_field, blank_header};
 use crate::key_file::FieldReader;
 use crate::keyring::Keyring;
@@ -41,9 +41,9 @@ const KEK_COMMITMENT_INFO: &[u8] = b"strongroom kek wrap commitment v1";
 const RECOVERY_DOMAIN: &[u8] = b"strongroom recovery wrap v1";
 const RECOVERY_COMMITMENT_INFO: &[u8] = b"strongroom recovery wrap commitment v1";
 
-const SEALED_KEY_BYTES: usize = 32 + TAG_BYTES;
-const KEK_WRAP_BYTES: usize = 1 + 1 + 2 + 4 + 32 + NONCE_BYTES + SEALED_KEY_BYTES;
-const RECOVERY_WRAP_BYTES: usize = 1 + 1 + 6 + 32 + 32 + 32 + SEALED_KEY_BYTES;
+const ENCRYPTED_KEY_BYTES: usize = 32 + TAG_BYTES;
+const KEK_WRAP_BYTES: usize = 1 + 1 + 2 + 4 + 32 + NONCE_BYTES + ENCRYPTED_KEY_BYTES;
+const RECOVERY_WRAP_BYTES: usize = 1 + 1 + 6 + 32 + 32 + 32 + ENCRYPTED_KEY_BYTES;
 
 /// The metadata of a wrapped keys file, which is readable without a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub struct OpenedWraps {
 ///
 /// Fails on a write error, if the lineages differ, or if the recovery key is not a valid curve
 /// point.
-pub fn seal_wraps<W: Write>(
+pub fn encrypt_wraps<W: Write>(
     writer: W,
     keyring: &Keyring,
     content_key: &ContentKey,
@@ -80,7 +80,7 @@ pub fn seal_wraps<W: Write>(
     identity: &BundleIdentity,
     recovery: &RecoveryPublic,
     random: &dyn Random,
-) -> Result<(SealedBundle, W), SealError> {
+) -> Result<(EncryptedBundle, W), SealError> {
     check_lineage(keyring, identity)?;
     let signing = keyring.signing_key()?;
     let mut header = blank_header(BundleKind::Wraps, identity, signing.public());
@@ -98,19 +98,19 @@ pub fn seal_wraps<W: Write>(
     file.finish(header, signing)
 }
 
-/// Appends a reader record to a file from [`seal_wraps`], and signs the result.
+/// Appends a reader record to a file from [`encrypt_wraps`], and signs the result.
 pub fn add_reader_record(
-    (sealed, file): (SealedBundle, Vec<u8>),
+    (encrypted, file): (EncryptedBundle, Vec<u8>),
     record: Option<&ReaderRecord>,
     keyring: &Keyring,
-) -> Result<(SealedBundle, Vec<u8>), SealError> {
-    let Some(record) = record else { return Ok((sealed, file)) };
+) -> Result<(EncryptedBundle, Vec<u8>), SealError> {
+    let Some(record) = record else { return Ok((encrypted, file)) };
     let mut extended = FileWriter::new(Vec::new(), BundleKind::Wraps, BundleFormat::V4)?;
-    for wrap in records(&file, &sealed.header) {
+    for wrap in records(&file, &encrypted.header) {
         extended.record(wrap)?;
     }
     extended.record(&framed(&record.to_wrap()))?;
-    let header = ClearHeader { format: BundleFormat::V4, ..sealed.header.header().clone() };
+    let header = ClearHeader { format: BundleFormat::V4, ..encrypted.header.header().clone() };
     extended.finish(header, keyring.signing_key()?)
 }
 
@@ -175,13 +175,13 @@ pub fn open_wraps_with_recovery(
 struct KekWrap {
     commitment: [u8; 32],
     nonce: [u8; NONCE_BYTES],
-    sealed: [u8; SEALED_KEY_BYTES],
+    encrypted: [u8; ENCRYPTED_KEY_BYTES],
 }
 
 struct RecoveryWrap {
     encapsulated: [u8; 32],
     commitment: [u8; 32],
-    sealed: [u8; SEALED_KEY_BYTES],
+    encrypted: [u8; ENCRYPTED_KEY_BYTES],
 }
 
 /// A parsed wrapped keys file that is not decrypted yet.
@@ -242,7 +242,7 @@ impl WrappedKeysFile {
             return Err(OpenError::WrongKek(header.kek_generation));
         }
         let damaged = || OpenError::Sealed { kind: BundleKind::Wraps, index: 0 };
-        let (ciphertext, tag) = self.kek.sealed.split_at(32);
+        let (ciphertext, tag) = self.kek.encrypted.split_at(32);
         let mut key = Zeroizing::new([0; 32]);
         key.copy_from_slice(ciphertext);
         let tag: [u8; TAG_BYTES] = tag.try_into().map_err(|_| damaged())?;
@@ -281,7 +281,7 @@ impl WrappedKeysFile {
         if !bool::from(commitment[..].ct_eq(&self.recovery.commitment[..])) {
             return Err(damaged());
         }
-        let key = receiver.open(&self.recovery.sealed, &context).map(Zeroizing::new);
+        let key = receiver.open(&self.recovery.encrypted, &context).map(Zeroizing::new);
         content_key(&key.map_err(|_| damaged())?).ok_or_else(damaged)
     }
 }
@@ -346,12 +346,12 @@ fn wrap_under_kek(
     let mut nonce = [0; NONCE_BYTES];
     random.fill(&mut nonce);
     let keys = KekWrapKeys::derive(kek, &nonce);
-    let mut sealed = Zeroizing::new(*content_key.secret().expose());
+    let mut encrypted = Zeroizing::new(*content_key.secret().expose());
     let tag = cipher(&keys.key)
         .encrypt_inout_detached(
             &Nonce::from(nonce),
             &kek_context(header),
-            sealed.as_mut_slice().into(),
+            encrypted.as_mut_slice().into(),
         )
         .map_err(|_| SealError::Cipher)?;
     let wrap = [
@@ -360,7 +360,7 @@ fn wrap_under_kek(
         &header.kek_generation.get().to_le_bytes(),
         keys.commitment.expose(),
         &nonce,
-        &sealed[..],
+        &encrypted[..],
         &tag,
     ]
     .concat();
@@ -388,7 +388,7 @@ fn wrap_to_recovery(
     .map_err(|_| invalid())?;
     let mut commitment = [0; 32];
     sender.export(RECOVERY_COMMITMENT_INFO, &mut commitment).map_err(|_| SealError::Cipher)?;
-    let sealed =
+    let encrypted =
         sender.seal(content_key.secret().expose(), &context).map_err(|_| SealError::Cipher)?;
     let wrap = [
         &[RECOVERY_WRAP, 0][..],
@@ -396,7 +396,7 @@ fn wrap_to_recovery(
         header.recovery_key.as_bytes(),
         &encapsulated.to_bytes(),
         &commitment,
-        &sealed,
+        &encrypted,
     ]
     .concat();
     commitment.zeroize();
@@ -411,7 +411,7 @@ fn read_kek_wrap(wrap: &[u8], header: &ClearHeader) -> Option<KekWrap> {
         && fields.take::<2>()? == SUITE_AES256GCM_HKDF_SHA256.to_le_bytes()
         && fields.take::<4>()? == header.kek_generation.get().to_le_bytes();
     let wrap =
-        KekWrap { commitment: fields.take()?, nonce: fields.take()?, sealed: fields.take()? };
+        KekWrap { commitment: fields.take()?, nonce: fields.take()?, encrypted: fields.take()? };
     (known && fields.0.is_empty()).then_some(wrap)
 }
 
@@ -424,7 +424,7 @@ fn read_recovery_wrap(wrap: &[u8], header: &ClearHeader) -> Option<RecoveryWrap>
     let wrap = RecoveryWrap {
         encapsulated: fields.take()?,
         commitment: fields.take()?,
-        sealed: fields.take()?,
+        encrypted: fields.take()?,
     };
     (known && fields.0.is_empty()).then_some(wrap)
 }

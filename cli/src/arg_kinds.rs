@@ -81,14 +81,14 @@ pub(crate) struct ClassifiedArg {
 
 /// Returns the invoked command's arguments that have a known value kind.
 pub(crate) fn classify_args(mut command: &Command, mut matches: &ArgMatches) -> Vec<ClassifiedArg> {
-    let mut words = Vec::new();
-    while let Some((word, inner)) = matches.subcommand()
-        && let Some(verb) = command.find_subcommand(word)
+    let mut args = Vec::new();
+    while let Some((arg, inner)) = matches.subcommand()
+        && let Some(verb) = command.find_subcommand(arg)
     {
-        words.push(word);
+        args.push(arg);
         (command, matches) = (verb, inner);
     }
-    let verb = words.join(" ");
+    let verb = args.join(" ");
     let given = |option: &Arg| {
         let takes = value_kind(&verb, option)?;
         let values = matches.get_raw(option.get_id().as_str()).into_iter().flatten();

@@ -214,7 +214,7 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
     cli.given = arg_kinds::classify_args(&command, &matches);
     if let Command::Restore(restore) = &mut cli.command {
         restore.words =
-            arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+            arguments.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
     }
     Ok(cli)
 }
@@ -238,13 +238,13 @@ fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {
 
 /// Extracts the requested output format from a command line that failed to parse.
 fn requested_format(arguments: &[OsString]) -> Format {
-    let words = arguments.iter().map(|word| word.to_str().unwrap_or_default());
-    let mut words = words.take_while(|word| *word != "--");
+    let args = arguments.iter().map(|arg| arg.to_str().unwrap_or_default());
+    let mut args = args.take_while(|arg| *arg != "--");
     let mut name = std::env::var("STRONGROOM_OUTPUT").ok();
-    while let Some(word) = words.next() {
-        let value = match word {
-            "--output" | "-o" => words.next(),
-            _ => ["--output=", "-o=", "-o"].into_iter().find_map(|flag| word.strip_prefix(flag)),
+    while let Some(arg) = args.next() {
+        let value = match arg {
+            "--output" | "-o" => args.next(),
+            _ => ["--output=", "-o=", "-o"].into_iter().find_map(|flag| arg.strip_prefix(flag)),
         };
         name = value.map(str::to_owned).or(name);
     }

@@ -106,7 +106,7 @@ impl Context {
 
     /// Sets the message to print if the command is interrupted from now on. Fails if the signal
     /// handler cannot be installed.
-    pub(crate) fn set_interrupt_message(&self, words: &'static str) -> Result<()> {
-        self.session.set_interrupt_message(words)
+    pub(crate) fn set_interrupt_message(&self, message: &'static str) -> Result<()> {
+        self.session.set_interrupt_message(message)
     }
 }

@@ -93,8 +93,9 @@ fn wrong_file(error: &Error, all: &[ClassifiedArg]) -> Option<Error> {
         let other = all.iter().find(takes_it).and_then(|other| other.option.as_ref());
         let other =
             other.map(|other| format!("; this file belongs with {other}")).unwrap_or_default();
-        let words = format!("{option}{} is {}, not {what}", escape::path(path), is.description().0);
-        Some(Error::new(code, words).with_remedy(format!("pass {source}{other}")))
+        let message =
+            format!("{option}{} is {}, not {what}", escape::path(path), is.description().0);
+        Some(Error::new(code, message).with_remedy(format!("pass {source}{other}")))
     })
 }
 

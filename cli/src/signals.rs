@@ -125,7 +125,7 @@ impl ShutdownSignal {
 /// With `with_stdin`, EOF on standard input also starts a shutdown. This stops the children of
 /// `dev` even if `dev` is killed.
 pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<ShutdownSignal> {
-    let mut heard = subscribe(&SIGNAL_ACTIONS)?;
+    let mut signals = subscribe(&SIGNAL_ACTIONS)?;
     let ending =
         ShutdownSignal { in_order: CancellationToken::new(), at_once: CancellationToken::new() };
     let shutdown = ending.clone();
@@ -135,7 +135,7 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<Sh
         tokio::pin!(stdin_ended);
         loop {
             let (signal, meaning) = tokio::select! {
-                Some(heard) = heard.recv() => heard,
+                Some(signals) = signals.recv() => signals,
                 () = &mut stdin_ended, if asked.is_none() => ("the end of standard input", SignalAction::End),
                 else => return,
             };
@@ -174,16 +174,16 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<Sh
 pub fn interrupted() -> Result<CancellationToken> {
     let ends = SIGNAL_ACTIONS.map(|(signal, name, _)| (signal, name, SignalAction::End));
     let ends: Vec<_> = ends.into_iter().filter(|(_, name, _)| INTERRUPTS.contains(name)).collect();
-    let mut heard = subscribe(&ends)?;
+    let mut signals = subscribe(&ends)?;
     let token = CancellationToken::new();
     let cancelled = token.clone();
     tokio::spawn(async move {
-        if let Some((reason, _)) = heard.recv().await {
+        if let Some((reason, _)) = signals.recv().await {
             tracing::info!(reason, "shutting down");
         }
         cancelled.cancel();
         // Drain and ignore later signals.
-        while heard.recv().await.is_some() {}
+        while signals.recv().await.is_some() {}
     });
     Ok(token)
 }
@@ -197,12 +197,12 @@ pub(crate) fn on_interrupt(last: impl Future<Output = ()> + Send + 'static) -> R
     if ends.is_empty() {
         return Ok(());
     }
-    let mut heard = subscribe(&ends)?;
+    let mut signals = subscribe(&ends)?;
     tokio::spawn(async move {
-        let Some((name, _)) = heard.recv().await else { return };
+        let Some((name, _)) = signals.recv().await else { return };
         let since = Instant::now();
         let again = async {
-            while heard.recv().await.is_some() {
+            while signals.recv().await.is_some() {
                 if since.elapsed() >= DEBOUNCE_WINDOW {
                     return;
                 }

@@ -1,7 +1,7 @@
 //! Shows and rotates the fleet's CA. The previous root signs its successor, and both are trusted
 //! until the previous CA is retired.
 
-use bundle::{open_authority, seal_authority};
+use bundle::{encrypt_authority, open_authority};
 use proto::authority::{EXPIRY_WARNING_MS, IntermediateCa, RootCa};
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
@@ -107,8 +107,8 @@ impl Client {
                  `strongroom fleet authority end`",
             ));
         }
-        let (sealed, certificate) = (&known.sealed_root_key, &known.root_certificate);
-        if sealed.is_empty() {
+        let (encrypted, certificate) = (&known.sealed_root_key, &known.root_certificate);
+        if encrypted.is_empty() {
             return Err(Error::new(
                 Code::PermissionDenied,
                 "reading the encrypted root CA key requires the admin role",
@@ -117,29 +117,29 @@ impl Client {
         // Anyone can encrypt their own root key to the recovery key, so check that this is the trusted
         // root.
         self.require_trusted(certificate).await?;
-        let names = bundle::read_authority_key_owner(sealed)
+        let names = bundle::read_authority_key_owner(encrypted)
             .map_err(|error| Error::new(error.code(), error.to_string()))?;
         recovery.check(names.recovery_key, "the fleet")?;
         let (fleet, random, now) = (self.fleet(), &*self.env().random, self.env().clock.now());
-        let key = open_authority(sealed, fleet, certificate, recovery.secret())
+        let key = open_authority(encrypted, fleet, certificate, recovery.secret())
             .map_err(|error| Error::new(error.code(), error.to_string()))?;
         let present = RootCa::reopen(certificate, &key)?;
         let number = ca_history.number + 1;
 
         let before = self.config().chain_above()?;
-        let (next, link, sealed) = if keep_root {
+        let (next, link, encrypted) = if keep_root {
             let next = present.intermediate(fleet, number, now, random)?;
-            (next, Vec::new(), sealed.to_vec())
+            (next, Vec::new(), encrypted.to_vec())
         } else {
             let root = RootCa::create(fleet, number, now, random)?;
             let public = recovery.secret().public();
-            let sealed =
-                seal_authority(root.key().as_der(), fleet, root.certificate(), &public, random)
+            let encrypted =
+                encrypt_authority(root.key().as_der(), fleet, root.certificate(), &public, random)
                     .map_err(|error| Error::new(Code::Internal, error.to_string()))?;
             (
                 root.intermediate(fleet, number, now, random)?,
                 present.link(&root, now, random)?,
-                sealed,
+                encrypted,
             )
         };
         let next: IntermediateCa = next.with_link(&link, &before)?;
@@ -148,7 +148,7 @@ impl Client {
             authority_pem: next.chain().to_owned(),
             authority_key_pem: next.key().to_pem().to_string(),
             link: link.into(),
-            sealed_root_key: sealed.into(),
+            sealed_root_key: encrypted.into(),
         };
         rpc!(self, "rotating the CA", EnrolmentClient::succeed_authority, request).await?;
         self.warn_if_unrecorded().await;

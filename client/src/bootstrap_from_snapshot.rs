@@ -81,16 +81,16 @@ pub async fn require_lost(seed: &FleetSeed, found: &RestorableSnapshot, env: &En
     let tls = seed.temporary_viewer_tls(env)?;
     let client = Client::of_fleet(env.clone(), addresses, &tls, seed.id, policy)?;
     let Ok(status) = crate::listing::brief_status(&client, false).await else { return Ok(()) };
-    let there = status.nodes.iter().filter(|node| node.reachable);
-    let there: Vec<String> =
-        there.map(|node| format!("{} ({})", escape::plain(&node.name), node.address)).collect();
+    let reachable = status.nodes.iter().filter(|node| node.reachable);
+    let reachable: Vec<String> =
+        reachable.map(|node| format!("{} ({})", escape::plain(&node.name), node.address)).collect();
     Err(Error::new(
         Code::Conflict,
         format!(
             "cannot initialize a replacement fleet: the original fleet is not lost, because a \
              quorum of its coordinators is still running. These responded: {}. Nothing was \
              initialized",
-            there.join(", ")
+            reachable.join(", ")
         ),
     )
     .with_remedy(

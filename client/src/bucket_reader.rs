@@ -123,8 +123,8 @@ impl BucketReader {
         offset: u64,
         bytes_max: usize,
     ) -> std::result::Result<Vec<u8>, ApiError> {
-        let missing = |why: &str| {
-            let message = format!("cannot read bundle {bundle} in {}: {why}", self.url());
+        let missing = |reason: &str| {
+            let message = format!("cannot read bundle {bundle} in {}: {reason}", self.url());
             ApiError::new(Code::BundleNotFound, message)
         };
         let generation = self.listing.state().bundle(&bundle).and_then(|row| row.object);

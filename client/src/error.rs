@@ -68,10 +68,10 @@ impl Error {
     }
 
     /// Creates an error for a failed local file operation.
-    pub fn io(doing: &str, path: &Path, error: &io::Error) -> Self {
+    pub fn io(action: &str, path: &Path, error: &io::Error) -> Self {
         Self::new(
             input_file::error_code(error),
-            format!("cannot {doing} {}: {error}", escape::path(path)),
+            format!("cannot {action} {}: {error}", escape::path(path)),
         )
         .caused_by(error)
     }

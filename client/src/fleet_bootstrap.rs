@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bundle::{RecoveryPublic, RecoverySecret, open_authority, seal_authority};
+use bundle::{RecoveryPublic, RecoverySecret, encrypt_authority, open_authority};
 use coordinator::config::{RECOVERING_FILE, RECOVERY_ADMIN, SharedFleetSettings};
 use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey, RootCa, certificate_pem};
 use proto::ca_rotation::FormerRoot;
@@ -59,7 +59,7 @@ impl FleetSeed {
         let id = FleetId::random(&*env.random);
         let root = RootCa::create(id, 0, env.clock.now(), &*env.random)?;
         let key = root.key().as_der();
-        let sealed = seal_authority(key, id, root.certificate(), &recovery, &*env.random)
+        let sealed = encrypt_authority(key, id, root.certificate(), &recovery, &*env.random)
             .map_err(|error| Error::new(error.code(), error.to_string()))?;
         Ok(Self { id, name: name.to_owned(), recovery, root, sealed, former: Vec::new() })
     }

@@ -283,7 +283,7 @@ pub struct RotationOptions {
 
 /// Re-encrypts the root CA key to the new recovery key. Returns empty bytes if the fleet has no
 /// such key.
-fn reseal_root(
+fn reencrypt_root(
     known: &v1::GetKeyStatusResponse,
     fleet: FleetId,
     recovery: &LoadedRecoveryKey,
@@ -293,16 +293,15 @@ fn reseal_root(
     if known.sealed_root_key.is_empty() {
         return Ok(Bytes::new());
     }
-    let (sealed, certificate) = (&known.sealed_root_key, &known.root_certificate);
-    let key =
-        bundle::open_authority(sealed, fleet, certificate, recovery.secret()).map_err(|error| {
-            Error::new(error.code(), format!("cannot decrypt the root CA key: {error}"))
-        })?;
-    let sealed =
-        bundle::seal_authority(&key, fleet, certificate, public, random).map_err(|error| {
+    let (encrypted, certificate) = (&known.sealed_root_key, &known.root_certificate);
+    let key = bundle::open_authority(encrypted, fleet, certificate, recovery.secret()).map_err(
+        |error| Error::new(error.code(), format!("cannot decrypt the root CA key: {error}")),
+    )?;
+    let encrypted =
+        bundle::encrypt_authority(&key, fleet, certificate, public, random).map_err(|error| {
             Error::new(Code::Internal, format!("cannot encrypt the root CA key: {error}"))
         })?;
-    Ok(sealed.into())
+    Ok(encrypted.into())
 }
 
 impl Client {
@@ -348,7 +347,7 @@ impl Client {
             .map_err(|error| Error::usage(error.to_string()))?;
         let public = secret.public();
         let file = self_test_shares(&shares, public)?;
-        let sealed_root_key = reseal_root(&known, self.fleet(), recovery, &public, random)?;
+        let sealed_root_key = reencrypt_root(&known, self.fleet(), recovery, &public, random)?;
 
         let share_files: Vec<PathBuf> =
             shares.iter().map(|share| out.join(share_file_name(share))).collect();

@@ -76,11 +76,11 @@ pub fn require_intact(file: &Path, verdict: &ExportValidation) -> Result<()> {
     let example = |is_it: fn(&FieldDecryptError) -> bool| {
         let first = verdict
             .undecryptable_fields()
-            .find(|(_, shut)| is_it(shut))
+            .find(|(_, failure)| is_it(failure))
             .or(verdict.undecryptable_fields().next());
-        first.map(|(field, why)| (format!("{} {}: {why}", field.key, field.pointer), why))
+        first.map(|(field, reason)| (format!("{} {}: {reason}", field.key, field.pointer), reason))
     };
-    let (code, words, remedy) = match verdict.state() {
+    let (code, message, remedy) = match verdict.state() {
         ExportStatus::Whole => return Ok(()),
         ExportStatus::Incomplete => (
             Code::Partial,
@@ -92,27 +92,28 @@ pub fn require_intact(file: &Path, verdict: &ExportValidation) -> Result<()> {
             Code::Damaged,
             format!(
                 "is damaged: {}",
-                example(|shut| *shut == FieldDecryptError::Wrapped)
-                    .map(|(words, _)| words)
+                example(|failure| *failure == FieldDecryptError::Wrapped)
+                    .map(|(message, _)| message)
                     .unwrap_or_default()
             ),
             "use an export from before the store Secret was replaced, or re-enter the affected \
              secrets",
         ),
         ExportStatus::Unopened => {
-            let (words, why) = example(|shut| *shut != FieldDecryptError::OtherBuild).unzip();
+            let (message, reason) =
+                example(|failure| *failure != FieldDecryptError::OtherBuild).unzip();
             (
-                if matches!(why, Some(FieldDecryptError::KeyMissing(_))) {
+                if matches!(reason, Some(FieldDecryptError::KeyMissing(_))) {
                     Code::KeyMissing
                 } else {
                     Code::WrongKey
                 },
-                format!("cannot be decrypted with these keys: {}", words.unwrap_or_default()),
+                format!("cannot be decrypted with these keys: {}", message.unwrap_or_default()),
                 "pass the store Secret of the same installation, from the time of the export or \
                  later. Every installation numbers its first key 1, so a matching number does \
                  not mean a matching key",
             )
         }
     };
-    Err(Error::new(code, format!("{} {}", escape::path(file), plain(&words))).with_remedy(remedy))
+    Err(Error::new(code, format!("{} {}", escape::path(file), plain(&message))).with_remedy(remedy))
 }

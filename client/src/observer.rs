@@ -62,8 +62,8 @@ impl Progress for ByteProgress {
         self.0.update(event.phase.as_str(), event.bytes_done, event.bytes_total);
     }
 
-    fn on_wait(&self, why: &str) {
-        self.0.note(&format!("waiting {why}"));
+    fn on_wait(&self, reason: &str) {
+        self.0.note(&format!("waiting {reason}"));
     }
 }
 

@@ -89,7 +89,7 @@ fn renew_authority(
     env: &Env,
 ) -> Result<IntermediateCa> {
     let fleet = config.fleet.id;
-    let (root, sealed) = sealed_root(config, files)?;
+    let (root, sealed) = encrypted_root(config, files)?;
     let names = bundle::read_authority_key_owner(&sealed)
         .map_err(|error| Error::new(error.code(), error.to_string()))?;
     recovery.check(names.recovery_key, "the fleet")?;
@@ -123,7 +123,7 @@ fn reopen(
 
 /// Returns the root certificate and its encrypted key, from the first coordinator's file or from
 /// the replicated state.
-fn sealed_root(config: &Config, files: &AuthorityFiles) -> Result<(Vec<u8>, Vec<u8>)> {
+fn encrypted_root(config: &Config, files: &AuthorityFiles) -> Result<(Vec<u8>, Vec<u8>)> {
     if let Some(path) = files.sealed.as_ref().filter(|path| path.exists()) {
         let root = certificates_of(&read(&config.tls.ca)?)?.remove(0).to_vec();
         let sealed = read(path)?.to_vec();

@@ -71,9 +71,9 @@ pub async fn force_single(
     if plan.is_alone() && !plan.has_diverged {
         return Ok(RecoveredView::new(&plan, None));
     }
-    let there = responsive_peers(&config, env, &plan).await?;
-    require_recovery_needed(&plan, &there)?;
-    let warnings = confirmation_warnings(&plan, &there, session.time_zone());
+    let responsive = responsive_peers(&config, env, &plan).await?;
+    require_recovery_needed(&plan, &responsive)?;
+    let warnings = confirmation_warnings(&plan, &responsive, session.time_zone());
     let typed = confirm(RecoveryPrompt { name: plan.member.name.clone(), warnings }).await?;
     if typed.trim() != plan.member.name {
         return Err(Error::new(
@@ -92,9 +92,9 @@ pub async fn force_single(
 
 /// Returns `CONFLICT` if the coordinators in `there`, which still respond, make the recovery
 /// unsafe or unnecessary.
-fn require_recovery_needed(plan: &ForcedRecoveryPlan, there: &[ResponsivePeer]) -> Result<()> {
-    let nodes: Vec<String> = there.iter().map(|other| other.node.to_string()).collect();
-    if plan.has_diverged && !there.is_empty() {
+fn require_recovery_needed(plan: &ForcedRecoveryPlan, responsive: &[ResponsivePeer]) -> Result<()> {
+    let nodes: Vec<String> = responsive.iter().map(|other| other.node.to_string()).collect();
+    if plan.has_diverged && !responsive.is_empty() {
         return Err(Error::new(
             Code::Conflict,
             format!(
@@ -105,7 +105,7 @@ fn require_recovery_needed(plan: &ForcedRecoveryPlan, there: &[ResponsivePeer]) 
         )
         .with_remedy(format!("stop all coordinators first; see {RUNBOOK}")));
     }
-    if !plan.has_diverged && is_unneeded(plan, there) {
+    if !plan.has_diverged && is_unneeded(plan, responsive) {
         return Err(Error::new(
             Code::Conflict,
             format!(
@@ -122,7 +122,7 @@ fn require_recovery_needed(plan: &ForcedRecoveryPlan, there: &[ResponsivePeer]) 
 /// Returns the warnings to show before asking for confirmation.
 fn confirmation_warnings(
     plan: &ForcedRecoveryPlan,
-    there: &[ResponsivePeer],
+    responsive: &[ResponsivePeer],
     zone: &TimeZone,
 ) -> Vec<String> {
     let others: Vec<String> = plan
@@ -163,7 +163,7 @@ fn confirmation_warnings(
             plan.points
         ));
     }
-    for other in there {
+    for other in responsive {
         let better = (other.term, other.last_index) > (plan.last_term, plan.last_index.get());
         lines.push(format!(
             "Node {} is still running, and its log ends at index {} in term {}: {}",

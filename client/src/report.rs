@@ -212,9 +212,9 @@ fn summary(clusters: &[ClusterReport], missing: Option<&[MissingCluster]>) -> St
         (RpoResult::MetSince, "met the RPO for the recorded part of the period"),
         (RpoResult::Met, "met the RPO"),
     ];
-    let results = results.map(|(result, words)| (number(&|it| it.rpo.result == result), words));
+    let results = results.map(|(result, label)| (number(&|it| it.rpo.result == result), label));
     let results: String =
-        results.iter().filter(|it| it.0 > 0).map(|(n, words)| format!("{n} {words}, ")).collect();
+        results.iter().filter(|it| it.0 > 0).map(|(n, label)| format!("{n} {label}, ")).collect();
     let overview = match number(&|it| !it.problems.is_empty()) {
         _ if total == 0 => "No cluster is enrolled".to_owned(),
         problems => format!(

@@ -2,8 +2,8 @@
 
 /// Returns the `strongroom restore` command line with these arguments.
 pub fn restore_command(args: &[String], key_args: &[String]) -> String {
-    let words = args.iter().chain(key_args);
-    words.fold("strongroom restore".to_owned(), |line, word| line + " " + &quoted(word))
+    let all_args = args.iter().chain(key_args);
+    all_args.fold("strongroom restore".to_owned(), |line, arg| line + " " + &quoted(arg))
 }
 
 /// Adds `--from URL` to each command in `text` that reads backups.
@@ -17,7 +17,7 @@ pub(crate) fn with_bucket(text: &str, url: &str) -> String {
 /// Removes `--on-conflict fail`, the default, so that another policy can be appended.
 pub fn without_default_policy(args: &[String]) -> Vec<String> {
     let mut args = args.to_vec();
-    args.retain(|word| word != "--on-conflict=fail");
+    args.retain(|arg| arg != "--on-conflict=fail");
     if let Some(at) = args.windows(2).position(|pair| pair == ["--on-conflict", "fail"]) {
         args.drain(at..at + 2);
     }
@@ -25,13 +25,13 @@ pub fn without_default_policy(args: &[String]) -> Vec<String> {
 }
 
 /// Quotes a word so that bash, zsh and fish all read it unchanged.
-pub fn quoted(word: &str) -> String {
+pub fn quoted(arg: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=,+".contains(c);
     // zsh expands a leading `=`.
-    if !word.is_empty() && !word.starts_with('=') && word.chars().all(plain) {
-        return word.to_owned();
+    if !arg.is_empty() && !arg.starts_with('=') && arg.chars().all(plain) {
+        return arg.to_owned();
     }
-    let (mut text, mut chars) = (String::from("'"), word.chars().peekable());
+    let (mut text, mut chars) = (String::from("'"), arg.chars().peekable());
     while let Some(c) = chars.next() {
         match (c, chars.peek()) {
             ('\'', _) => text.push_str(r"'\''"),

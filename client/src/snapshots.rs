@@ -288,7 +288,7 @@ async fn receive(
 }
 
 fn write(path: &Path, mut parts: mpsc::Receiver<Part>, env: &Env) -> Result<VerifiedSnapshot> {
-    let io = |doing: &'static str| move |error| Error::io(doing, path, &error);
+    let io = |action: &'static str| move |error| Error::io(action, path, &error);
     let file = std::fs::OpenOptions::new()
         .write(true)
         .create_new(true)

@@ -356,9 +356,9 @@ async fn status_or_fail_fast(
             }
             return Ok(asked.await);
         }
-        QuorumVerdict::Denied { why } => {
+        QuorumVerdict::Denied { reason } => {
             let remedy = "check your Kubernetes credentials with `kubectl auth whoami`";
-            let error = Error::new(Code::Unavailable, why).with_remedy(remedy);
+            let error = Error::new(Code::Unavailable, reason).with_remedy(remedy);
             return Err(StatusFailure { error, partial: None });
         }
         QuorumVerdict::NoMajority { who, alone } => (who, alone),

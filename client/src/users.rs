@@ -84,13 +84,13 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
     if known.contains(&name) {
         return Ok(());
     }
-    let alike =
-        point::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
-    let words = format!("user {name:?} not found; nothing was revoked");
-    Err(Error::new(Code::NothingMatches, words).with_remedy(format!(
+    let suggestion = point::closest_match(name, known)
+        .map(|suggestion| format!("did you mean {}? ", plain(suggestion)));
+    let message = format!("user {name:?} not found; nothing was revoked");
+    Err(Error::new(Code::NothingMatches, message).with_remedy(format!(
         "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
          in the audit log, pass --unlisted",
-        alike.unwrap_or_default()
+        suggestion.unwrap_or_default()
     )))
 }
 

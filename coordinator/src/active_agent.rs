@@ -113,20 +113,19 @@ pub(crate) fn preferred_agent<'a>(
     heard: &'a [HeardAgent],
 ) -> Option<&'a HeardAgent> {
     let mut here = heard.iter().filter(|agent| place(agent) == asks.place_id);
-    let acted = |agent: &HeardAgent| agent.process.as_ref().is_some_and(|process| process.acts);
+    let was_active =
+        |agent: &HeardAgent| agent.process.as_ref().is_some_and(|process| process.acts);
     let acts =
-        asks.acts || here.any(|agent| agent.silent_ms < HEARTBEAT_TIMEOUT_MS && acted(agent));
+        asks.acts || here.any(|agent| agent.silent_ms < HEARTBEAT_TIMEOUT_MS && was_active(agent));
     // If two agents became active without knowing of each other, the older one wins.
     let rank = |acts: bool, process: &'a AgentProcess| {
         (acts, Reverse(process.started_ms), &process.place_id[..])
     };
     // An agent that exited may restart or be replaced shortly. A process started since then takes
     // over immediately; one that was already on standby takes over a little later.
-    let is_there = |agent: &HeardAgent| !agent.has_left || agent.silent_ms < waits_ms;
+    let exists = |agent: &HeardAgent| !agent.has_left || agent.silent_ms < waits_ms;
     copies(asks, heard)
-        .filter(|(agent, process)| {
-            is_there(agent) && rank(process.acts, process) > rank(acts, asks)
-        })
+        .filter(|(agent, process)| exists(agent) && rank(process.acts, process) > rank(acts, asks))
         .max_by_key(|(_, process)| rank(process.acts, process))
         .map(|(agent, _)| agent)
 }

@@ -96,10 +96,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl AuditStore {
-    pub(crate) fn new(home: DataDir) -> Self {
+    pub(crate) fn new(data_dir: DataDir) -> Self {
         let inner = AuditStoreInner {
-            fleet: home.identity().fleet,
-            files: AuditFiles::new(home),
+            fleet: data_dir.identity().fleet,
+            files: AuditFiles::new(data_dir),
             ends: Mutex::default(),
             vouched: Mutex::default(),
             damages: Mutex::default(),

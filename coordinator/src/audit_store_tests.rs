@@ -16,8 +16,8 @@ const FLEET: FleetId = FleetId::from_bytes([7; 16]);
 
 fn audit_store(disk: &SimDisk) -> AuditStore {
     let identity = DataDirIdentity { fleet: FLEET, node: NodeId::new(1) };
-    let home = DataDir::open_or_create(Arc::new(disk.clone()), Path::new("/home"), identity);
-    AuditStore::new(home.unwrap())
+    let data_dir = DataDir::open_or_create(Arc::new(disk.clone()), Path::new("/home"), identity);
+    AuditStore::new(data_dir.unwrap())
 }
 
 /// Returns a state with the given number of audit entries, and writes its closed segments to the

@@ -163,14 +163,14 @@ impl Authority {
     }
 
     fn pending_commands(&self, state: &State, now: LogTime) -> Vec<Command> {
-        let mut owed = Vec::from_iter(self.recording_command(state));
+        let mut pending = Vec::from_iter(self.recording_command(state));
         if let Some(admin) = &self.first_admin
-            && (state.authority().is_some() || !owed.is_empty())
+            && (state.authority().is_some() || !pending.is_empty())
         {
-            owed.extend(admin.enrollment_commands(state));
+            pending.extend(admin.enrollment_commands(state));
         }
-        owed.extend(expiry_finding_command(state, self.intermediate().expires_at(), now));
-        owed
+        pending.extend(expiry_finding_command(state, self.intermediate().expires_at(), now));
+        pending
     }
 }
 
@@ -183,11 +183,11 @@ fn expiry_finding_command(state: &State, ends: LogTime, now: LogTime) -> Option<
         left if left < EXPIRY_WARNING_MS => Severity::Warning,
         _ => Severity::Info,
     };
-    let standing = finding.open_finding(state).map(|standing| standing.severity);
+    let open = finding.open_finding(state).map(|open| open.severity);
     if severity == Severity::Info {
-        return standing.map(|_| finding.clear());
+        return open.map(|_| finding.clear());
     }
-    if standing == Some(severity) {
+    if open == Some(severity) {
         return None;
     }
     let message = match left_ms {
@@ -250,8 +250,11 @@ fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
     read.map(|bytes| bytes.to_vec()).map_err(|error| invalid(path, &error.to_string()))
 }
 
-fn invalid(path: &Path, why: &str) -> ApiError {
-    ApiError::new(Code::InvalidConfig, format!("authority: cannot use {}: {why}", path.display()))
+fn invalid(path: &Path, reason: &str) -> ApiError {
+    ApiError::new(
+        Code::InvalidConfig,
+        format!("authority: cannot use {}: {reason}", path.display()),
+    )
 }
 
 #[cfg(test)]

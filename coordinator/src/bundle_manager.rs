@@ -81,7 +81,7 @@ pub(crate) struct NodeStores {
     pub(crate) bucket: Option<Bucket>,
     pub(crate) ledger: Arc<dyn Ledger>,
     /// Writes the bundles that arrive in log entries to `store`.
-    pub(crate) carried: InlineBundleWriter,
+    pub(crate) inline: InlineBundleWriter,
     pub(crate) snapshots: SnapshotStore,
     /// The disk, with reserved space that other programs cannot use.
     pub(crate) room: ReservedDisk,
@@ -112,7 +112,7 @@ struct BundleManagerInner {
     /// Held while a request writes the fleet record.
     record_writer: tokio::sync::Mutex<()>,
     ledger: Arc<dyn Ledger>,
-    carried: InlineBundleWriter,
+    inline: InlineBundleWriter,
     /// When this node last reported which inline bundles it holds, in elapsed milliseconds.
     named: AtomicU64,
     snapshots: SnapshotStore,
@@ -209,7 +209,7 @@ impl BundleManager {
         tls: Arc<TlsMaterial>,
         is_trial: bool,
     ) -> Self {
-        let NodeStores { store, bucket, ledger, carried, snapshots, room } = stores;
+        let NodeStores { store, bucket, ledger, inline, snapshots, room } = stores;
         let fence = fence::Fence::new(raft.clone());
         // The generation is a placeholder. It is selected each time the store is used.
         let bucket = bucket.map(|it| BucketBundleStore::new(fence.guard(&it), LogIndex::new(0)));
@@ -226,7 +226,7 @@ impl BundleManager {
                 recorded_index: AtomicU64::new(0),
                 record_writer: tokio::sync::Mutex::default(),
                 ledger,
-                carried,
+                inline,
                 named: AtomicU64::new(0),
                 snapshots,
                 room,

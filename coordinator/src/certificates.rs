@@ -110,11 +110,11 @@ async fn certify_own(
 pub(crate) fn expiry_finding_commands(state: &State, now: LogTime) -> Vec<Command> {
     let principals =
         state.principals().filter(|(party, _)| !matches!(party, PrincipalId::Coordinator(_)));
-    let owed = principals.filter_map(|(party, row)| {
+    let pending = principals.filter_map(|(party, row)| {
         let PrincipalRow { since, ends, .. } = *row;
         finding(state, party, since, ends, now)
     });
-    owed.take(FINDINGS_PER_ROUND_MAX).collect()
+    pending.take(FINDINGS_PER_ROUND_MAX).collect()
 }
 
 /// Returns the command that raises or clears one principal's finding, if it is out of date.
@@ -132,11 +132,11 @@ fn finding(
             FindingHandle::new(&CERTIFICATE_EXPIRES, FindingScope::Fleet, name)
         }
     };
-    let standing = finding.open_finding(state).map(|standing| standing.severity);
+    let open = finding.open_finding(state).map(|open| open.severity);
     // A revoked principal has no expiry time.
     let nears = ends > LogTime::ZERO && now >= made.plus_millis(ends.millis_since(made) / 6 * 5);
     if !nears {
-        return standing.map(|_| finding.clear());
+        return open.map(|_| finding.clear());
     }
     let is_over = now >= ends;
     let severity = match party {
@@ -144,7 +144,7 @@ fn finding(
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) if is_over => Severity::Critical,
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => Severity::Warning,
     };
-    if standing == Some(severity) {
+    if open == Some(severity) {
         return None;
     }
     let who = match party {

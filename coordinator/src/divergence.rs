@@ -25,14 +25,14 @@ pub(crate) fn error(node: NodeId, reason: &str) -> ApiError {
 }
 
 /// Marks the data directory as diverged and returns the error to exit with.
-pub(crate) async fn record(env: &Env, home: &DataDir, reason: String) -> ApiError {
-    let (error, home) = (error(home.identity().node, &reason), home.clone());
+pub(crate) async fn record(env: &Env, data_dir: &DataDir, reason: String) -> ApiError {
+    let (error, data_dir) = (error(data_dir.identity().node, &reason), data_dir.clone());
     tracing::error!(
         event = "history_diverged",
         reason,
         "stopping to protect this coordinator's data"
     );
-    let marked = env.blocking("mark-diverged", move || history::mark_diverged(&home, &reason));
+    let marked = env.blocking("mark-diverged", move || history::mark_diverged(&data_dir, &reason));
     match marked.await {
         Ok(Ok(())) => {}
         // The next start repeats the check before it follows a leader.
@@ -42,9 +42,9 @@ pub(crate) async fn record(env: &Env, home: &DataDir, reason: String) -> ApiErro
 }
 
 /// Returns the recorded reason if the data directory is marked as diverged.
-pub(crate) fn recorded(home: &DataDir) -> Result<Option<String>, ApiError> {
-    history::read_divergence(home).map_err(|cause| {
-        let path = home.path().display();
+pub(crate) fn recorded(data_dir: &DataDir) -> Result<Option<String>, ApiError> {
+    history::read_divergence(data_dir).map_err(|cause| {
+        let path = data_dir.path().display();
         ApiError::new(Code::LocalIo, format!("cannot read {path}/DIVERGED: {cause}"))
     })
 }

@@ -80,7 +80,7 @@ impl FeatureLevelRange {
         if active <= self.max {
             return Ok(());
         }
-        let why = if self.max < Level::NEWEST {
+        let reason = if self.max < Level::NEWEST {
             "remove upgrade.level_max from its config".to_owned()
         } else {
             "upgrade strongroom".to_owned()
@@ -89,7 +89,7 @@ impl FeatureLevelRange {
             Code::UnsupportedVersion,
             format!(
                 "this coordinator is too old for the other coordinators (they are at feature \
-                 level {active}, and this coordinator supports only up to {}); {why}",
+                 level {active}, and this coordinator supports only up to {}); {reason}",
                 self.max
             ),
         ))

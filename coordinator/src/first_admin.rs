@@ -48,8 +48,8 @@ impl FirstAdmin {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => Err(error.to_string()),
         };
-        read.map(Some).map_err(|why| {
-            let text = format!("authority: cannot use {}: {why}", path.display());
+        read.map(Some).map_err(|reason| {
+            let text = format!("authority: cannot use {}: {reason}", path.display());
             ApiError::new(Code::InvalidConfig, text)
         })
     }

@@ -1,7 +1,7 @@
 //! Chooses where a new fleet stores its backups: in the bucket, if one is configured.
 
 use coordinator_core::finding_kinds::BUCKET_OCCUPIED;
-use coordinator_core::{BundleHome, Command, FindingHandle, SetBundleHome, limits};
+use coordinator_core::{BundleLocation, Command, FindingHandle, SetBundleLocation, limits};
 use proto::ApiError;
 
 use crate::bucket_occupancy::{Installation, cannot_initialize, find_own_data};
@@ -36,7 +36,7 @@ pub(crate) async fn prepare(shared: &ServiceContext) -> Result<Option<Command>, 
         return Ok(Some(FindingHandle::of_fleet(&BUCKET_OCCUPIED).raise(message).into()));
     }
     shared.claim_bucket().await.map_err(|error| cannot_initialize(&error, installation))?;
-    Ok(Some(Command::SetBundleHome(SetBundleHome::Begin { to: BundleHome::Bucket })))
+    Ok(Some(Command::SetBundleLocation(SetBundleLocation::Begin { to: BundleLocation::Bucket })))
 }
 
 /// Returns whether `fleet init --from-snapshot` wrote the config. A recovery must not depend on

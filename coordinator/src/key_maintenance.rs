@@ -43,11 +43,11 @@ fn shares(state: &State, now: LogTime) -> Option<Command> {
 /// Updates the finding for coordinators that have not confirmed a deleted cluster's key erasure
 /// within an hour.
 fn erasures(state: &State, now: LogTime) -> Option<Command> {
-    state.erasures().find_map(|(act, row)| {
+    state.erasures().find_map(|(change_id, row)| {
         let silent: Vec<String> =
             state.nodes_pending_erasure(row).map(|node| node.to_string()).collect();
         let is_late = !silent.is_empty() && now.millis_since(row.erased) >= ERASED_WITHIN_MS;
-        let finding = FindingHandle::new(&KEYS_NOT_ERASED, FindingScope::Fleet, act);
+        let finding = FindingHandle::new(&KEYS_NOT_ERASED, FindingScope::Fleet, change_id);
         let due = is_late.then(|| {
             finding.raise(format!(
                 "the keys of the deleted cluster {} may still be on the disks of coordinators {}",

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use coordinator_core::{
-    ClearFinding, Command, ExpireLeases, ExpireSessions, InitFleet, Outcome, PerformAct,
+    ClearFinding, Command, ExpireLeases, ExpireSessions, InitFleet, Outcome, PerformChange,
     RecoveryPublicKey, limits,
 };
 use futures::future::try_join_all;
@@ -139,9 +139,9 @@ async fn round(
     }
     // Pending changes can delete bundles that a snapshot is reading, so they wait. The other steps
     // continue.
-    let acts = if raft.is_gc_paused() { Vec::new() } else { state.acts_due(now) };
-    for act in acts {
-        let command = Command::PerformAct(PerformAct { act });
+    let due_changes = if raft.is_gc_paused() { Vec::new() } else { state.changes_due(now) };
+    for change_id in due_changes {
+        let command = Command::PerformChange(PerformChange { change_id });
         raft.propose_here(core_request(None, command)).await?;
     }
     let leases = state.leases_due(now);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use coordinator_core::{
-    BeginChange, Command, NodeRow, NodeState, Outcome, State, VoterChangeRef, VoterChangeRow,
+    BeginVoterChange, Command, NodeRow, NodeState, Outcome, State, VoterChangeRef, VoterChangeRow,
     Voters, limits,
 };
 use proto::ApiError;
@@ -79,7 +79,7 @@ async fn promote_ready_learner(
     });
     let Some(learner) = learner else { return Ok(()) };
     let voters = voters.iter().copied().chain([learner.id]).collect();
-    let command = Command::BeginChange(BeginChange { voters, remove: None });
+    let command = Command::BeginVoterChange(BeginVoterChange { voters, remove: None });
     if let (Outcome::Refused(refusal), _) = raft.propose_here(core_request(None, command)).await? {
         tracing::debug!(%refusal, "cannot promote the coordinator yet");
     }
@@ -96,7 +96,7 @@ async fn step(
 ) -> Result<(), ApiError> {
     let of = VoterChangeRef { begun: change.begun };
     if now.voters.single_set() == Some(&change.voters) {
-        raft.propose_here(core_request(None, Command::EndChange(of))).await?;
+        raft.propose_here(core_request(None, Command::EndVoterChange(of))).await?;
         tracing::info!(event = "voters_changed", voters = ?change.voters);
         return Ok(());
     }
@@ -113,7 +113,7 @@ async fn step(
         {
             return Ok(());
         }
-        let request = core_request(None, Command::SealChange(of));
+        let request = core_request(None, Command::SealVoterChange(of));
         let (outcome, _) = raft.propose_here(request).await?;
         if let Outcome::Refused(refusal) = outcome {
             tracing::debug!(%refusal, "the voter change cannot proceed yet");

@@ -31,10 +31,10 @@ impl MissingBundleMonitor {
         let finding = FindingHandle::of_fleet(&BUNDLES_ABSENT);
         let absent = state.absent_bundles();
         let before = std::mem::replace(&mut self.last, absent.len());
-        let standing = finding.open_finding(state);
+        let open = finding.open_finding(state);
         if absent.is_empty() {
             self.reported.clear();
-            return standing.map(|_| finding.clear());
+            return open.map(|_| finding.clear());
         }
         if before != absent.len() {
             return None;
@@ -47,12 +47,12 @@ impl MissingBundleMonitor {
             count(points.len() as u64, "backup"),
             format_point_list(&points)
         );
-        if standing.is_some_and(|row| row.message == message) {
+        if open.is_some_and(|row| row.message == message) {
             self.reported = absent;
             return None;
         }
         let severity = match absent.is_subset(&self.reported) {
-            true => standing.map_or(Severity::Warning, |row| row.severity),
+            true => open.map_or(Severity::Warning, |row| row.severity),
             false => Severity::Critical,
         };
         Some(finding.raise_as(severity, message).into())
@@ -74,9 +74,9 @@ pub(crate) fn unreadable_findings(state: &State) -> Vec<Command> {
     }
     let reconcile = |cluster: &Cluster| {
         let finding = FindingHandle::of_cluster(&BUNDLES_UNREADABLE, cluster.id);
-        let standing = finding.open_finding(state).map(|row| &row.message);
+        let open = finding.open_finding(state).map(|row| &row.message);
         let Some(bundles) = unreadable.get(&cluster.id) else {
-            return standing.map(|_| finding.clear());
+            return open.map(|_| finding.clear());
         };
         let points = affected_points(state, cluster, bundles);
         let message = format!(
@@ -85,8 +85,8 @@ pub(crate) fn unreadable_findings(state: &State) -> Vec<Command> {
             count(points.len() as u64, "backup"),
             format_point_list(&points)
         );
-        let is_due = match standing {
-            Some(standing) => *standing != message,
+        let is_due = match open {
+            Some(open) => *open != message,
             None => {
                 state.findings_of(FindingScope::Cluster(cluster.id)).count()
                     < FINDINGS_PER_SCOPE_MAX

@@ -84,12 +84,12 @@ fn error_of(code: Code, error: &dyn std::error::Error) -> ApiError {
 
 /// Reads the snapshot and the log, and lists the parts that could not be read.
 fn read_parts(
-    home: &DataDir,
+    data_dir: &DataDir,
 ) -> Result<(Option<StoredSnapshot>, LogContents, Vec<String>), ApiError> {
     let (snapshot, damaged) =
-        SnapshotStore::inspect(home).map_err(|error| error_of(error.code(), &error))?;
+        SnapshotStore::inspect(data_dir).map_err(|error| error_of(error.code(), &error))?;
     let mut problems: Vec<String> = damaged.iter().map(|error| error_chain(error)).collect();
-    let log = match LogContents::read(home) {
+    let log = match LogContents::read(data_dir) {
         Ok(log) => log,
         // An older state is better than none, and the snapshot has its own checksums.
         Err(error) if error.code() == Code::Damaged && snapshot.is_some() => {
@@ -110,10 +110,10 @@ impl OfflineDataDir {
     /// Fails with `BUSY` while a coordinator runs on it. It also fails if the path is not a data
     /// directory, is too damaged to use, or was written by a newer version.
     pub fn open(path: &Path) -> Result<Self, ApiError> {
-        let home = DataDir::open_any(Arc::new(ReadOnlyDisk), path)
+        let data_dir = DataDir::open_any(Arc::new(ReadOnlyDisk), path)
             .map_err(|error| error_of(error.code(), &error))?;
-        let (snapshot, log, mut problems) = read_parts(&home)?;
-        let ReplayedState { state, last, committed, has_gap, carried, .. } =
+        let (snapshot, log, mut problems) = read_parts(&data_dir)?;
+        let ReplayedState { state, last, committed, has_gap, inline, .. } =
             replay(snapshot.as_ref(), &log)?;
         if has_gap {
             if snapshot.is_none() {
@@ -147,14 +147,14 @@ impl OfflineDataDir {
         let about = OfflineDataDirSummary {
             fleet: fleet.id,
             fleet_name: fleet.name.clone(),
-            node: home.identity().node,
+            node: data_dir.identity().node,
             last_index: LogIndex::new(last.map_or(0, |id| id.index)),
             committed_index: committed,
             log_time: state.log_time(),
             problems,
         };
-        let bundles = FileBundleStore::open_read_only(&home);
-        Ok(Self { about, state, bundles, in_log: carried, looked_at: Mutex::default() })
+        let bundles = FileBundleStore::open_read_only(&data_dir);
+        Ok(Self { about, state, bundles, in_log: inline, looked_at: Mutex::default() })
     }
 
     /// Returns the summary of the directory.

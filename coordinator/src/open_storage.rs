@@ -28,7 +28,7 @@ use coordinator_config::Config;
 pub(crate) struct OpenedStorage {
     /// The disk underlying all components.
     pub(crate) room: ReservedDisk,
-    pub(crate) home: DataDir,
+    pub(crate) data_dir: DataDir,
     pub(crate) log: RaftLogStore,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) bundles: Arc<dyn BundleStore>,
@@ -70,8 +70,8 @@ impl StorageBackends {
             disk: Arc::new(RealDisk),
             driver: Driver::threads(),
             log: LogOptions::default(),
-            open_ledger: |home| {
-                let (ledger, opened) = SledLedger::open(home)?;
+            open_ledger: |data_dir| {
+                let (ledger, opened) = SledLedger::open(data_dir)?;
                 tracing::info!(event = "ledger_opened", ?opened, "ledger opened");
                 Ok(Arc::new(ledger))
             },
@@ -99,15 +99,16 @@ fn open_blocking(config: &Config, machine: StorageBackends) -> Result<OpenedStor
     let max = FeatureLevelRange::up_to(config.upgrade.level_max()).max;
     let reserve_bytes = config.limits.disk_reserve_bytes;
     let room = ReservedDisk::new(disk, &config.data_dir, reserve_bytes / EMERGENCY_RESERVE_DIVISOR);
-    let home = DataDir::open_or_create_at(Arc::new(room.clone()), &config.data_dir, identity, max)
-        .map_err(|error| refusal(error.code(), &error))?;
-    if let Some(reason) = divergence::recorded(&home)? {
+    let data_dir =
+        DataDir::open_or_create_at(Arc::new(room.clone()), &config.data_dir, identity, max)
+            .map_err(|error| refusal(error.code(), &error))?;
+    if let Some(reason) = divergence::recorded(&data_dir)? {
         return Err(divergence::error(config.node_id, &reason));
     }
-    let log = RaftLogStore::open(&home, options, driver)
+    let log = RaftLogStore::open(&data_dir, options, driver)
         .map_err(|error| refusal(error.code(), &error))?;
-    let (snapshots, damaged) =
-        SnapshotStore::open(&home, log.bounds()).map_err(|error| refusal(error.code(), &error))?;
+    let (snapshots, damaged) = SnapshotStore::open(&data_dir, log.bounds())
+        .map_err(|error| refusal(error.code(), &error))?;
     for snapshot in damaged {
         tracing::error!(
             event = "snapshot_damaged",
@@ -119,11 +120,11 @@ fn open_blocking(config: &Config, machine: StorageBackends) -> Result<OpenedStor
     }
     let options = BundleOptions { reserve_bytes };
     let bundles =
-        FileBundleStore::open(&home, options).map_err(|error| refusal(error.code(), &error))?;
+        FileBundleStore::open(&data_dir, options).map_err(|error| refusal(error.code(), &error))?;
     let held = bundles.list().map_err(|error| refusal(error.code(), &error))?;
     // The ledger cannot use the reserved space directly, so release some and retry.
     let ledger = loop {
-        match open_ledger(&home) {
+        match open_ledger(&data_dir) {
             Err(error) if error.code() == Code::NoSpace && room.release_one() => {}
             opened => break opened.map_err(|error| refusal(error.code(), &error))?,
         }
@@ -137,5 +138,5 @@ fn open_blocking(config: &Config, machine: StorageBackends) -> Result<OpenedStor
         ledger_removed = report.removed,
         "data directory opened"
     );
-    Ok(OpenedStorage { room, home, log, snapshots, bundles: Arc::new(bundles), ledger })
+    Ok(OpenedStorage { room, data_dir, log, snapshots, bundles: Arc::new(bundles), ledger })
 }

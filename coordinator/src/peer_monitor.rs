@@ -141,7 +141,7 @@ impl PeerHeartbeatLoop<'_> {
         peer_heartbeat.complete_round();
         telemetry::leader_metrics(&self.raft.leader_stats(), &self.clock_offsets());
         // Each step may fail if leadership is lost. The next leader then performs it.
-        for acted in [
+        for result in [
             self.raise_level(&view, &members).await,
             self.check_rollbacks(&view, &before, &silent).await,
             self.check_log_time(&view, verdict).await,
@@ -150,7 +150,7 @@ impl PeerHeartbeatLoop<'_> {
             self.check_slow_disks(&view).await,
             self.check_unreachable(&view, &known).await,
         ] {
-            if let Err(error) = acted {
+            if let Err(error) = result {
                 tracing::debug!(%error, "cannot act on all heartbeat results; will retry");
             }
         }
@@ -194,13 +194,13 @@ impl PeerHeartbeatLoop<'_> {
         };
         peer_heartbeat.fill_status(self.raft.local().state.level(), &mut own);
         let own = PeerHeartbeatResponse::of(&own, self.env.clock.elapsed_millis());
-        let mut heard = peer_heartbeat.responses();
-        heard.retain(|node, _| members.contains(node));
-        heard.insert(self.raft.this(), own);
+        let mut responses = peer_heartbeat.responses();
+        responses.retain(|node, _| members.contains(node));
+        responses.insert(self.raft.this(), own);
         let mut silent = BTreeMap::new();
         for (node, answer) in answers {
             match answer {
-                Ok(answer) => drop(heard.insert(node, answer)),
+                Ok(answer) => drop(responses.insert(node, answer)),
                 Err(reason) => drop(silent.insert(node, reason)),
             }
         }
@@ -398,8 +398,9 @@ impl PeerHeartbeatLoop<'_> {
         let Some(LogTimeEstimate { time, .. }) = peer_heartbeat.estimated_log_time() else {
             return BTreeMap::new();
         };
-        let heard = peer_heartbeat.clocks();
-        let recent = heard.iter().filter(|h| h.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
+        let responses = peer_heartbeat.clocks();
+        let recent =
+            responses.iter().filter(|h| h.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
         recent.map(|h| (h.node, log_clock::difference(h.at(now_ms), time))).collect()
     }
 
@@ -430,9 +431,10 @@ impl PeerHeartbeatLoop<'_> {
             return Ok(());
         }
         let voters: BTreeMap<NodeId, VoterDiskStats> = {
-            let heard = self.raft.peer_heartbeat().responses();
+            let responses = self.raft.peer_heartbeat().responses();
             let of = |node: &NodeId| {
-                let answer = heard.get(node).filter(|a| a.at_ms + RESPONSE_MAX_AGE_MS >= now_ms);
+                let answer =
+                    responses.get(node).filter(|a| a.at_ms + RESPONSE_MAX_AGE_MS >= now_ms);
                 let syncs = answer.map(|answer| answer.syncs).unwrap_or_default();
                 VoterDiskStats { syncs, is_ready: self.raft.is_ready(*node) }
             };

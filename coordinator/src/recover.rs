@@ -106,14 +106,14 @@ struct ExaminedDataDir {
 
 fn examine_data_dir(
     config: &Config,
-    home: &DataDir,
+    data_dir: &DataDir,
     held: BTreeSet<BundleId>,
 ) -> Result<ExaminedDataDir, ApiError> {
     let this = config.node_id;
-    let (snapshot, _) = SnapshotStore::inspect(home).map_err(|e| refusal(e.code(), &e))?;
-    let log = LogContents::read(home).map_err(|e| refusal(e.code(), &e))?;
+    let (snapshot, _) = SnapshotStore::inspect(data_dir).map_err(|e| refusal(e.code(), &e))?;
+    let log = LogContents::read(data_dir).map_err(|e| refusal(e.code(), &e))?;
     let replayed = replay(snapshot.as_ref(), &log)?;
-    let ReplayedState { state, last, committed, voters, mut members, has_gap, carried: _ } =
+    let ReplayedState { state, last, committed, voters, mut members, has_gap, inline: _ } =
         replayed;
     if has_gap {
         return Err(ApiError::new(
@@ -161,12 +161,12 @@ fn examine_data_dir(
         lost_bundles: state.bundles().filter(|(id, _)| is_lost(id)).count() as u64,
         lost_points,
         recoveries: state.recovery_count(),
-        has_diverged: divergence::recorded(home)?.is_some(),
+        has_diverged: divergence::recorded(data_dir)?.is_some(),
     };
     Ok(ExaminedDataDir { log, last, plan, state, held })
 }
 
-fn open_home(config: &Config, disk: Arc<dyn Disk>) -> Result<DataDir, ApiError> {
+fn open_data_dir(config: &Config, disk: Arc<dyn Disk>) -> Result<DataDir, ApiError> {
     let identity = DataDirIdentity { fleet: config.fleet.id, node: config.node_id };
     DataDir::open(disk, &config.data_dir, identity)
         .map_err(|error| ApiError::new(error.code(), error_chain(&error)))
@@ -192,9 +192,9 @@ async fn blocking<T: Send + 'static>(
 pub async fn examine(config: &Config, env: &Env) -> Result<ForcedRecoveryPlan, ApiError> {
     let config = config.clone();
     blocking(env, move || {
-        let home = open_home(&config, Arc::new(ReadOnlyDisk))?;
-        let held = held(&FileBundleStore::open_read_only(&home))?;
-        Ok(examine_data_dir(&config, &home, held)?.plan)
+        let data_dir = open_data_dir(&config, Arc::new(ReadOnlyDisk))?;
+        let held = held(&FileBundleStore::open_read_only(&data_dir))?;
+        Ok(examine_data_dir(&config, &data_dir, held)?.plan)
     })
     .await
 }
@@ -239,9 +239,9 @@ pub async fn responsive_peers(
 /// Returns whether this node and the responding ones form a quorum, which makes a forced recovery
 /// unnecessary.
 pub fn is_unneeded(plan: &ForcedRecoveryPlan, answering: &[ResponsivePeer]) -> bool {
-    let mut there: BTreeSet<NodeId> = answering.iter().map(|other| other.node).collect();
-    there.insert(plan.node);
-    plan.voters.have_majority(&there)
+    let mut responsive: BTreeSet<NodeId> = answering.iter().map(|other| other.node).collect();
+    responsive.insert(plan.node);
+    plan.voters.have_majority(&responsive)
 }
 
 /// Writes the recovery, after which the node starts as the fleet's only voter. Returns the index of
@@ -256,14 +256,14 @@ pub async fn force(
     let (config, expected) = (config.clone(), expected.clone());
     let now = env.clock.now();
     let opening = move || {
-        let home = open_home(&config, Arc::new(RealDisk))?;
+        let data_dir = open_data_dir(&config, Arc::new(RealDisk))?;
         // Open the storage as the coordinator does, so that anything it would reject is rejected
         // now.
-        let store = RaftLogStore::open(&home, LogOptions::default(), Driver::threads())
+        let store = RaftLogStore::open(&data_dir, LogOptions::default(), Driver::threads())
             .map_err(|error| refusal(error.code(), &error))?;
-        SnapshotStore::open(&home, store.bounds()).map_err(|e| refusal(e.code(), &e))?;
-        let held = held(&FileBundleStore::open_read_only(&home))?;
-        let looked = examine_data_dir(&config, &home, held)?;
+        SnapshotStore::open(&data_dir, store.bounds()).map_err(|e| refusal(e.code(), &e))?;
+        let held = held(&FileBundleStore::open_read_only(&data_dir))?;
+        let looked = examine_data_dir(&config, &data_dir, held)?;
         if looked.plan.last_index != expected.last_index {
             return Err(ApiError::new(
                 Code::Conflict,
@@ -283,7 +283,7 @@ pub async fn force(
         let made = single_voter_entries(node, &plan.member, last, &looked.log, now, commands)?;
         // Clear the marker before writing the log. After a crash in between, the node repeats its
         // history check.
-        storage::history::clear_divergence(&home).map_err(|error| {
+        storage::history::clear_divergence(&data_dir).map_err(|error| {
             ApiError::new(
                 Code::LocalIo,
                 format!(
@@ -332,7 +332,7 @@ fn holders(looked: &ExaminedDataDir) -> Vec<Command> {
                 node: this,
                 present: part(&present, round),
                 absent: part(&absent, round),
-                home: looked.state.home().changed,
+                location: looked.state.location().changed,
             })
         })
         .collect()

@@ -31,12 +31,12 @@ pub(crate) fn finding_command(
     let is_new = now.millis_since(created) < after_ms;
     let was_reported = voters.len() < VOTERS_MIN && after_ms > 0 && !is_new;
     let finding = FindingHandle::of_fleet(&FEW_VOTERS);
-    let standing = finding.open_finding(state);
+    let open = finding.open_finding(state);
     if !was_reported {
-        return standing.map(|_| finding.clear());
+        return open.map(|_| finding.clear());
     }
     let (message, remedy) = (message(voters.len()), remedy(voters, &membership.members));
-    let is_reported = standing.is_some_and(|it| it.message == message && it.remedy == remedy);
+    let is_reported = open.is_some_and(|it| it.message == message && it.remedy == remedy);
     (!is_reported).then(|| finding.raise(message).with_remedy(remedy).into())
 }
 

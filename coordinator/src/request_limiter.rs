@@ -70,7 +70,7 @@ fn request_bytes_max(path: &str) -> usize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum RequestClientKey {
     Certificate(u64),
-    Stranger,
+    Anonymous,
 }
 
 #[derive(Default)]
@@ -110,13 +110,13 @@ impl RequestLimiter {
     }
 
     /// Returns a permit for one more request, or `None` if the client has reached its limit.
-    fn try_acquire(&self, who: RequestClientKey, is_stream: bool) -> Option<InFlightPermit> {
-        let max = match (who, is_stream) {
-            (RequestClientKey::Stranger, _) => ANONYMOUS_REQUESTS_MAX,
+    fn try_acquire(&self, client: RequestClientKey, is_stream: bool) -> Option<InFlightPermit> {
+        let max = match (client, is_stream) {
+            (RequestClientKey::Anonymous, _) => ANONYMOUS_REQUESTS_MAX,
             (RequestClientKey::Certificate(_), true) => STREAMS_MAX,
             (RequestClientKey::Certificate(_), false) => REQUESTS_MAX,
         };
-        let key = (who, is_stream);
+        let key = (client, is_stream);
         let mut counted = self.lock();
         let count = counted.in_flight.entry(key).or_default();
         if *count >= max {
@@ -129,8 +129,10 @@ impl RequestLimiter {
 
     /// Returns whether a coordinator is calling the peer service. A coordinator's certificate is
     /// parsed only once.
-    fn is_peer(&self, who: RequestClientKey, path: &str, leaf: Option<&[u8]>) -> bool {
-        let (RequestClientKey::Certificate(hash), Some(leaf)) = (who, leaf) else { return false };
+    fn is_peer(&self, client: RequestClientKey, path: &str, leaf: Option<&[u8]>) -> bool {
+        let (RequestClientKey::Certificate(hash), Some(leaf)) = (client, leaf) else {
+            return false;
+        };
         if !path.starts_with(PEER_SERVICE_PREFIX) {
             return false;
         }
@@ -147,10 +149,10 @@ impl RequestLimiter {
     }
 }
 
-fn too_many(who: RequestClientKey) -> ApiError {
-    let whose = match who {
+fn too_many(client: RequestClientKey) -> ApiError {
+    let whose = match client {
         RequestClientKey::Certificate(_) => "from this certificate",
-        RequestClientKey::Stranger => "from clients without a certificate",
+        RequestClientKey::Anonymous => "from clients without a certificate",
     };
     ApiError::new(
         Code::Busy,
@@ -189,22 +191,22 @@ where
         let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
         let certificates = connection.and_then(TlsConnectInfo::peer_certs);
         let leaf = certificates.as_ref().and_then(|all| all.first()).map(AsRef::as_ref);
-        let who = leaf.map_or(RequestClientKey::Stranger, |leaf: &[u8]| {
+        let client = leaf.map_or(RequestClientKey::Anonymous, |leaf: &[u8]| {
             RequestClientKey::Certificate(self.request_limiter.hasher.hash_one(leaf))
         });
         let path = request.uri().path();
-        if self.request_limiter.is_peer(who, path, leaf) {
+        if self.request_limiter.is_peer(client, path, leaf) {
             return self.inner.call(request).boxed();
         }
-        let is_stream = who != RequestClientKey::Stranger && STREAMING_METHODS.contains(&path);
-        let max = match who {
+        let is_stream = client != RequestClientKey::Anonymous && STREAMING_METHODS.contains(&path);
+        let max = match client {
             RequestClientKey::Certificate(_) => request_bytes_max(path),
-            RequestClientKey::Stranger => MESSAGE_BYTES_MAX,
+            RequestClientKey::Anonymous => MESSAGE_BYTES_MAX,
         };
         // The largest requests need as much memory as uploads, so they share their limit.
         let is_upload = is_stream || max > KEY_PACKAGE_REQUEST_BYTES_MAX;
-        let Some(place) = self.request_limiter.try_acquire(who, is_upload) else {
-            return std::future::ready(Ok(Status::from(too_many(who)).into_http())).boxed();
+        let Some(place) = self.request_limiter.try_acquire(client, is_upload) else {
+            return std::future::ready(Ok(Status::from(too_many(client)).into_http())).boxed();
         };
         let request = if is_stream {
             request

@@ -15,7 +15,7 @@ fn crowd_limit_applies_per_certificate() {
     assert!(request_limiter.try_acquire(ONE, false).is_none());
     assert!(request_limiter.try_acquire(ONE, true).is_some(), "streams are counted for themselves");
     assert!(request_limiter.try_acquire(RequestClientKey::Certificate(2), false).is_some());
-    assert!(request_limiter.try_acquire(RequestClientKey::Stranger, false).is_some());
+    assert!(request_limiter.try_acquire(RequestClientKey::Anonymous, false).is_some());
     places.pop();
     assert!(request_limiter.try_acquire(ONE, false).is_some(), "a place was given back");
     places.clear();
@@ -26,7 +26,7 @@ fn crowd_limit_applies_per_certificate() {
 fn crowd_limit_is_shared_by_anonymous_clients() {
     let request_limiter = RequestLimiter::default();
     let places: Vec<InFlightPermit> = (0..=ANONYMOUS_REQUESTS_MAX)
-        .filter_map(|_| request_limiter.try_acquire(RequestClientKey::Stranger, false))
+        .filter_map(|_| request_limiter.try_acquire(RequestClientKey::Anonymous, false))
         .collect();
     assert_eq!(places.len(), ANONYMOUS_REQUESTS_MAX);
 }

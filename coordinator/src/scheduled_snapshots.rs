@@ -426,7 +426,7 @@ async fn raise(
     // Raise the finding again only if its message changed, and not merely because time has passed.
     let is_reported = finding
         .open_finding(state)
-        .is_some_and(|standing| *kind == SNAPSHOT_STALE || standing.message == message);
+        .is_some_and(|open| *kind == SNAPSHOT_STALE || open.message == message);
     if is_reported {
         return Ok(());
     }

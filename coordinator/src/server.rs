@@ -162,20 +162,23 @@ async fn serve(
         Some(last) => startup_checks::check_not_rolled_back(config.node_id, last, &peers).await?,
     }
     if last.is_some() {
-        levels.warn_before_rise(opened.home.level());
+        levels.warn_before_rise(opened.data_dir.level());
     }
-    let (snapshots, room, home) = (opened.snapshots, opened.room, opened.home.clone());
-    let marks =
-        peer_heartbeat::high_water_marks::LogHighWaterMarks::load(&env, &home, last.unwrap_or(0))
-            .await;
-    let carried =
+    let (snapshots, room, data_dir) = (opened.snapshots, opened.room, opened.data_dir.clone());
+    let marks = peer_heartbeat::high_water_marks::LogHighWaterMarks::load(
+        &env,
+        &data_dir,
+        last.unwrap_or(0),
+    )
+    .await;
+    let inline =
         InlineBundleWriter::new(env.clone(), opened.bundles.clone(), opened.ledger.clone());
     let machine = StateMachine::new(
         env.clone(),
         snapshots.clone(),
-        opened.home,
+        opened.data_dir,
         levels.max,
-        carried.clone(),
+        inline.clone(),
         opened.log.clone(),
     )
     .with_observer(witness);
@@ -201,7 +204,7 @@ async fn serve(
             store: opened.bundles,
             bucket,
             ledger: opened.ledger,
-            carried,
+            inline,
             snapshots: snapshots.clone(),
             room: room.clone(),
         },
@@ -268,7 +271,7 @@ async fn serve(
         status_server.set_readiness_check(move || {
             let is_initialized = is_initialized(&raft, authority.as_deref(), &raft.local().state);
             raft.readiness(shutdown.is_cancelled(), is_initialized, auto_promote)
-                .map_err(|why| why.to_string())
+                .map_err(|cause| cause.to_string())
         });
     }
     telemetry::serving(config.node_id, &config.listen, config.metrics_listen.as_deref());
@@ -305,7 +308,7 @@ async fn serve(
         ),
         task(
             "the log position tracking task stopped",
-            raft.peer_heartbeat().marks().save_periodically(&env, &home),
+            raft.peer_heartbeat().marks().save_periodically(&env, &data_dir),
         ),
         task("the connection monitor stopped", connections::watch(&raft, connection_limits, &held)),
         task("the scrub task stopped", bundle_manager.scrub_periodically(&env, config.scrub)),

@@ -45,7 +45,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::{
-    Actor, AuditSubject, Command, FleetRecord, Outcome, RecordAct, Request as CoreRequest, State,
+    Actor, AuditSubject, Command, FleetRecord, Outcome, RecordEvent, Request as CoreRequest, State,
 };
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -246,13 +246,13 @@ impl ServiceContext {
         if let Some(session) = write_id.map(convert::write_id).transpose()? {
             return self.propose_checked(core_request(Some(session), command)).await;
         }
-        let mut lent = self.sessions.acquire(&*self.env.random);
-        match self.propose_checked(core_request(Some(lent.write), command.clone())).await {
+        let mut acquired = self.sessions.acquire(&*self.env.random);
+        match self.propose_checked(core_request(Some(acquired.write), command.clone())).await {
             // The session expired after being idle for a day. The command was not applied, so it is
             // safe to retry.
             Err(error) if error.code() == Code::SessionExpired => {
-                lent.reset(&*self.env.random);
-                self.propose_checked(core_request(Some(lent.write), command)).await
+                acquired.reset(&*self.env.random);
+                self.propose_checked(core_request(Some(acquired.write), command)).await
             }
             done => done,
         }
@@ -295,10 +295,11 @@ impl ServiceContext {
         if !self.has_level(Level::new(2)).await? {
             return Ok(());
         }
-        let event = RecordAct { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
-        let command = Command::RecordAct(Box::new(event));
+        let event =
+            RecordEvent { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
+        let command = Command::RecordEvent(Box::new(event));
         match self.propose_checked(core_request(None, command)).await? {
-            Outcome::ActRecorded { .. } => Ok(()),
+            Outcome::EventRecorded { .. } => Ok(()),
             outcome => Err(unexpected(&outcome)),
         }
     }

@@ -79,12 +79,12 @@ impl SilenceWatch {
             // Raise the finding only for silence that this process observed, but keep an open
             // finding while it may still be true.
             let seen = of(now.millis_since(heard.max(first_look)));
-            let standing = open_severity(state, cluster);
-            let severity = seen.max(standing.min(of(silent_ms)));
-            if severity == standing {
+            let open = open_severity(state, cluster);
+            let severity = seen.max(open.min(of(silent_ms)));
+            if severity == open {
                 return None;
             }
-            let is_full = standing.is_none() && is_full(state, cluster);
+            let is_full = open.is_none() && is_full(state, cluster);
             if is_full && self.full.insert(cluster.id) {
                 tracing::warn!(
                     cluster = cluster.name,
@@ -100,7 +100,7 @@ impl SilenceWatch {
 /// Returns the severity of the cluster's open silent-agent finding, if any.
 fn open_severity(state: &State, cluster: &Cluster) -> Option<Severity> {
     let finding = FindingHandle::of_cluster(&AGENT_SILENT, cluster.id);
-    finding.open_finding(state).map(|standing| standing.severity)
+    finding.open_finding(state).map(|open| open.severity)
 }
 
 /// Returns `true` if the cluster has reached the finding limit.

@@ -2,7 +2,7 @@
 //! would be lost together with their cluster.
 
 use coordinator_core::finding_kinds::{BACKUPS_INSIDE_CLUSTER, BUCKET_OCCUPIED, BUCKET_UNUSED};
-use coordinator_core::{BundleHome, Cluster, Command, FindingHandle, State};
+use coordinator_core::{BundleLocation, Cluster, Command, FindingHandle, State};
 
 use coordinator_config::{BucketConfig, Config};
 
@@ -20,7 +20,7 @@ pub(crate) fn due_commands(
     let may_use_bucket =
         !config.is_trial && !waits_for_restore && occupied.open_finding(state).is_none();
     let is_unused =
-        config.bucket.is_some() && may_use_bucket && state.home().to == BundleHome::Disks;
+        config.bucket.is_some() && may_use_bucket && state.location().to == BundleLocation::Disks;
     let unused = FindingHandle::of_fleet(&BUCKET_UNUSED);
     let message = "a bucket is configured, but backups are stored only on the coordinators' disks";
     commands.extend(unused.reconcile(state, is_unused.then(|| unused.raise(message))));
@@ -48,10 +48,11 @@ fn hosts_coordinators(config: &Config, cluster: &Cluster) -> bool {
 /// Returns whether a cluster has backups, and none has left the coordinators' cluster.
 fn lacks_outside_copy(config: &Config, state: &State, cluster: &Cluster) -> bool {
     let Some(oldest) = state.points(&cluster.id).next() else { return false };
-    let home = state.home();
-    let is_in_bucket = home.to == BundleHome::Bucket
+    let location = state.location();
+    let is_in_bucket = location.to == BundleLocation::Bucket
         && config.bucket.as_ref().is_some_and(|bucket| !is_service(bucket))
-        && (home.settled || state.not_in_bucket().all(|(_, row)| row.facts.cluster != cluster.id));
+        && (location.settled
+            || state.not_in_bucket().all(|(_, row)| row.facts.cluster != cluster.id));
     let snapshots = config.scheduled_snapshots(state);
     let is_in_snapshot = snapshots.is_some_and(|it| it.include_bundles && !is_service(&it.to))
         && state.last_good_snapshot().is_some_and(|row| row.ended >= oldest.committed);
@@ -70,7 +71,7 @@ fn is_service(bucket: &BucketConfig) -> bool {
 mod tests {
     use std::path::Path;
 
-    use coordinator_core::{RaiseLevel, RecordClusterUids, RecordObjects, SetBundleHome};
+    use coordinator_core::{RaiseLevel, RecordClusterUids, RecordObjects, SetBundleLocation};
     use proto_types::Level;
 
     use super::*;
@@ -116,10 +117,11 @@ mod tests {
         assert_eq!(raised(&config(true, BUCKET), &state), [BUCKET_UNUSED.name, INSIDE]);
         assert!(due_commands(&config(false, BUCKET), &state, true).is_empty());
 
-        let begin = SetBundleHome::Begin { to: BundleHome::Bucket };
-        run_at(&mut state, now, Command::SetBundleHome(begin));
+        let begin = SetBundleLocation::Begin { to: BundleLocation::Bucket };
+        run_at(&mut state, now, Command::SetBundleLocation(begin));
         assert_eq!(raised(&config(true, BUCKET), &state), [INSIDE], "nothing is copied yet");
-        let (began, present) = (state.home().began, state.bundles().map(|(id, _)| *id).collect());
+        let (began, present) =
+            (state.location().began, state.bundles().map(|(id, _)| *id).collect());
         let record = RecordObjects { began, present, absent: vec![], gone: vec![] };
         run_at(&mut state, now, Command::RecordObjects(record));
         assert!(raised(&config(true, BUCKET), &state).is_empty());

@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 
 use bundle::{
-    BlobId, BlobLocation, BundleIdentity, Encoding, KeyBundleSecrets, Keyring, Piece, SealedBundle,
-    SealedGroup,
+    BlobId, BlobLocation, BundleIdentity, Encoding, EncryptedBundle, EncryptedGroup,
+    KeyBundleSecrets, Keyring, Piece,
 };
 use proto::env::Env;
 use proto_types::BundleFormat;
@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 use crate::encrypt::bundle_writer::{BlobPosition, BundleWriter};
 use crate::encrypt::item_collector::{ItemCollector, PieceSlot};
 use crate::encrypt::known_blobs::KnownBlobs;
-use crate::encrypt::worker::{DictionaryGroup, SealJob, SealWorker, SealedBatch};
+use crate::encrypt::worker::{DictionaryGroup, EncryptJob, EncryptWorker, EncryptedBatch};
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::source::{Entry, PieceData, ReadError, Source, SourceIssue, SourceIssues, StorageClass};
 pub use error::EncryptError;
@@ -55,7 +55,7 @@ pub const SECRET_BYTES_MAX: u64 = 64 << 20;
 pub type SourceReadList = (Arc<dyn Source>, Vec<Entry>);
 
 /// Inputs of the encryption pipeline.
-pub struct SealInput {
+pub struct EncryptInput {
     /// The newest format that the config bundle may have.
     pub format: BundleFormat,
     pub env: Env,
@@ -73,9 +73,9 @@ pub struct SealInput {
 }
 
 /// Output of the encryption pipeline.
-pub struct SealOutput {
+pub struct EncryptOutput {
     /// The finished config bundle and its path, or `None` if there was nothing new to encrypt.
-    pub bundle: Option<(SealedBundle, PathBuf)>,
+    pub bundle: Option<(EncryptedBundle, PathBuf)>,
     /// The items read from each source, in input order.
     pub collectors: Vec<ItemCollector>,
     /// The read issues of each source.
@@ -101,9 +101,12 @@ fn lock(claims: &BlobClaims) -> MutexGuard<'_, HashMap<[u8; 16], Option<NonZeroU
 }
 
 /// Reads and encrypts the given entries of each source.
-pub fn seal(input: &SealInput, sources: Vec<SourceReadList>) -> Result<SealOutput, EncryptError> {
+pub fn encrypt(
+    input: &EncryptInput,
+    sources: Vec<SourceReadList>,
+) -> Result<EncryptOutput, EncryptError> {
     std::thread::scope(|scope| {
-        let mut line = SealPipeline::new(scope, input, &sources);
+        let mut line = EncryptPipeline::new(scope, input, &sources);
         for (index, (source, mut entries)) in sources.into_iter().enumerate() {
             entries.reverse();
             while let Some(entry) = entries.pop() {
@@ -125,11 +128,11 @@ pub fn seal(input: &SealInput, sources: Vec<SourceReadList>) -> Result<SealOutpu
 /// The parts into which one source piece is split, with their destinations.
 type PieceParts = [Option<(PieceData, StorageClass)>; 2];
 
-type Batch = (u64, Result<SealedBatch, bundle::SealError>);
+type Batch = (u64, Result<EncryptedBatch, bundle::SealError>);
 
-struct SealPipeline<'scope, 'env> {
+struct EncryptPipeline<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
-    input: &'env SealInput,
+    input: &'env EncryptInput,
     format: BundleFormat,
     entries: usize,
     collectors: Vec<ItemCollector>,
@@ -137,7 +140,7 @@ struct SealPipeline<'scope, 'env> {
     lost: Vec<bool>,
     secrets: KeyBundleSecrets,
     secret_bytes: u64,
-    batch: Vec<SealJob>,
+    batch: Vec<EncryptJob>,
     batch_bytes: usize,
     /// The group of the entry that is being read.
     group: Option<DictionaryGroup>,
@@ -146,10 +149,10 @@ struct SealPipeline<'scope, 'env> {
     /// Number of the next batch to append. Keeping the order keeps neighboring files adjacent in
     /// the bundle, so that restoring a directory takes few reads.
     next_append: u64,
-    early: BTreeMap<u64, SealedBatch>,
+    early: BTreeMap<u64, EncryptedBatch>,
     claims: Arc<BlobClaims>,
     /// Number of blobs passed to the writer.
-    sealed: u32,
+    encrypted: u32,
     sender: SyncSender<Batch>,
     receiver: Receiver<Batch>,
     /// `None` until there is something to write.
@@ -157,10 +160,10 @@ struct SealPipeline<'scope, 'env> {
     event: ProgressEvent,
 }
 
-impl<'scope, 'env> SealPipeline<'scope, 'env> {
+impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
     fn new(
         scope: &'scope Scope<'scope, 'env>,
-        input: &'env SealInput,
+        input: &'env EncryptInput,
         sources: &[SourceReadList],
     ) -> Self {
         let (sender, receiver) = sync_channel(BATCHES_IN_FLIGHT);
@@ -199,7 +202,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             next_append: 0,
             early: BTreeMap::new(),
             claims: Arc::default(),
-            sealed: 0,
+            encrypted: 0,
             sender,
             receiver,
             writer: None,
@@ -228,7 +231,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                     self.record_issue(index, SourceIssue::UNREADABLE, &entry);
                 }
                 ReadError::Vanished => {}
-                ReadError::Because(trouble) => self.record_issue(index, trouble, &entry),
+                ReadError::Issue(issue) => self.record_issue(index, issue, &entry),
                 ReadError::Unreadable(_) => {
                     self.record_issue(index, SourceIssue::UNREADABLE, &entry)
                 }
@@ -313,8 +316,8 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                 Err(error) => return Ok(Err(error)),
             };
             let has_changed = end.has_changed;
-            if let Some(trouble) = end.trouble {
-                self.record_issue(source_index, trouble, entry);
+            if let Some(issue) = end.issue {
+                self.record_issue(source_index, issue, entry);
             }
             self.collectors[source_index].end_reading(item, end);
             // Read again if a value was newly found across a boundary, because its first piece was
@@ -381,7 +384,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         };
         let group = self.group.clone().filter(|_| encoding == Encoding::Compress);
         let bytes_max = if group.is_some() { GROUP_BATCH_BYTES } else { BATCH_BYTES };
-        self.batch.push(SealJob { slot, bytes, encoding, group });
+        self.batch.push(EncryptJob { slot, bytes, encoding, group });
         if self.batch_bytes >= bytes_max || self.batch.len() >= BATCH_BLOBS {
             self.send()?;
         }
@@ -405,7 +408,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             Box::new(move || {
                 // The channel has capacity for every batch in flight. A send error means that the
                 // backup has ended.
-                let _ = sender.send((number, worker.seal(jobs)));
+                let _ = sender.send((number, worker.encrypt(jobs)));
             }),
         );
         Ok(())
@@ -422,8 +425,8 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         Ok(())
     }
 
-    fn worker(&self) -> SealWorker {
-        SealWorker {
+    fn worker(&self) -> EncryptWorker {
+        EncryptWorker {
             format: self.format,
             keyring: self.input.keyring.clone(),
             identity: self.input.identity,
@@ -434,19 +437,19 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
     }
 
     /// Records the IDs and the order of a batch's blobs, and returns those to write.
-    fn register(&mut self, batch: SealedBatch) -> Vec<SealedGroup> {
+    fn register(&mut self, batch: EncryptedBatch) -> Vec<EncryptedGroup> {
         for (slot, id) in batch.ids {
             self.collectors[slot.source].set_blob_id(slot, id);
         }
         let mut claims = lock(&self.claims);
-        for blob in batch.groups.iter().flat_map(SealedGroup::blobs) {
-            self.sealed += 1;
-            claims.insert(half(blob.id()), NonZeroU32::new(self.sealed));
+        for blob in batch.groups.iter().flat_map(EncryptedGroup::blobs) {
+            self.encrypted += 1;
+            claims.insert(half(blob.id()), NonZeroU32::new(self.encrypted));
         }
         batch.groups
     }
 
-    fn append(&mut self, batch: SealedBatch) -> Result<(), EncryptError> {
+    fn append(&mut self, batch: EncryptedBatch) -> Result<(), EncryptError> {
         let new = self.register(batch);
         if new.is_empty() {
             return Ok(());
@@ -462,10 +465,10 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         Err(ended.and_then(Result::err).unwrap_or(EncryptError::Lost))
     }
 
-    fn finish(mut self) -> Result<SealOutput, EncryptError> {
+    fn finish(mut self) -> Result<EncryptOutput, EncryptError> {
         let written = if self.next_batch == 0 {
             // A single batch gains nothing from other threads.
-            let batch = self.worker().seal(std::mem::take(&mut self.batch))?;
+            let batch = self.worker().encrypt(std::mem::take(&mut self.batch))?;
             let groups = self.register(batch);
             (!groups.is_empty())
                 .then(|| bundle_writer::write(self.input, self.format, groups, self.entries))
@@ -477,7 +480,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
             self.writer.map(BundleWriter::finish)
         };
         let (bundle, records) = written.transpose()?.unwrap_or_default();
-        let id = bundle.as_ref().map(|(sealed, _)| sealed.id);
+        let id = bundle.as_ref().map(|(encrypted, _)| encrypted.id);
         let (claims, dek) = (lock(&self.claims), self.input.keyring.current_dek());
         let place = |blob: BlobId, plain_len| {
             self.input.known.get(blob).or_else(|| {
@@ -489,7 +492,7 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         };
         let collectors =
             self.collectors.into_iter().map(|collector| collector.resolve_locations(place));
-        Ok(SealOutput {
+        Ok(EncryptOutput {
             bundle,
             collectors: collectors.collect::<Result<_, _>>()?,
             source_issues: self.source_issues,

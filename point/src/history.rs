@@ -148,7 +148,7 @@ pub async fn walk(
         match list(info, &parts).map(&mut see) {
             Ok(ControlFlow::Break(())) => break,
             Ok(ControlFlow::Continue(())) => {}
-            Err(why) => unread.push((info.sequence, why)),
+            Err(reason) => unread.push((info.sequence, reason)),
         }
         for id in needs(info).filter(|id| last_use[id] == place) {
             parts.remove(&id);
@@ -164,7 +164,7 @@ fn list(
 ) -> Result<BackupView, String> {
     let part = |id: &BundleId| match parts.get(id) {
         Some(Ok(part)) => Ok(part),
-        Some(Err(why)) => Err(why.clone()),
+        Some(Err(reason)) => Err(reason.clone()),
         None => Err("its manifest was not read".to_owned()),
     };
     let own = part(&info.manifest)?;

@@ -49,7 +49,7 @@ pub struct VerifyReport {
 
 /// Reads every bundle of a backup and checks its hash, signature, fleet and cluster. Needs no key,
 /// and fails at the first missing or invalid bundle.
-pub async fn verify_sealed(
+pub async fn verify_without_key(
     store: &SharedStore,
     heads: &KnownHeads,
     env: &Env,

@@ -38,18 +38,18 @@ mod tests {
 
     #[test]
     fn checked_text_is_json_and_detects_bit_flips() {
-        let sealed = append_checksum(b"{\"sequence\": 12}".to_vec());
+        let checksummed = append_checksum(b"{\"sequence\": 12}".to_vec());
         assert_eq!(
-            sealed,
+            checksummed,
             b"{\"sequence\": 12}\n \t \t \t\t\t\t\t \t     \t\t \t\t\t\t  \t  \t  \n"
         );
-        let read: serde_json::Value = serde_json::from_slice(&sealed).unwrap();
+        let read: serde_json::Value = serde_json::from_slice(&checksummed).unwrap();
         assert_eq!(read["sequence"], 12);
-        assert!(is_intact(&sealed));
+        assert!(is_intact(&checksummed));
         assert!(is_intact(b"{\"sequence\": 12}\n") && is_intact(b"{}") && is_intact(b""));
-        for at in 0..sealed.len() {
+        for at in 0..checksummed.len() {
             for bit in 0..8 {
-                let mut changed = sealed.clone();
+                let mut changed = checksummed.clone();
                 changed[at] ^= 1 << bit;
                 let is_json = serde_json::from_slice::<serde_json::Value>(&changed).is_ok();
                 assert!(!is_json || !is_intact(&changed), "bit {bit} of byte {at}");

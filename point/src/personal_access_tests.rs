@@ -21,7 +21,7 @@ fn open(owner: &Keyring, wrapper: &Keyring, signers: &[&Keyring]) -> Result<KeyB
     let PointInfo { fleet, cluster, lineage, sequence, epoch, taken_ms: created, .. } = info;
     let identity = BundleIdentity { fleet, cluster, lineage, sequence, epoch, created };
     let (secrets, recovery) = (KeyBundleSecrets::new(), RecoverySecret::generate(random).public());
-    let (sealed, key, key_bundle) = bundle::seal_key_bundle(
+    let (encrypted, key, key_bundle) = bundle::encrypt_key_bundle(
         Vec::new(),
         owner,
         &secrets,
@@ -32,11 +32,19 @@ fn open(owner: &Keyring, wrapper: &Keyring, signers: &[&Keyring]) -> Result<KeyB
     )
     .unwrap();
     let read_key = ReadKey::derive(&key);
-    let record = ReaderRecord::seal(&read_key, (sealed.id, &key), owner, &secrets, random).unwrap();
-    let wraps =
-        bundle::seal_wraps(Vec::new(), wrapper, &key, sealed.id, &identity, &recovery, random);
+    let record =
+        ReaderRecord::encrypt(&read_key, (encrypted.id, &key), owner, &secrets, random).unwrap();
+    let wraps = bundle::encrypt_wraps(
+        Vec::new(),
+        wrapper,
+        &key,
+        encrypted.id,
+        &identity,
+        &recovery,
+        random,
+    );
     let (_, wraps) = bundle::add_reader_record(wraps.unwrap(), record.as_ref(), wrapper).unwrap();
-    (info.key_bundle, info.wraps) = (sealed.id, BundleId::of(&wraps));
+    (info.key_bundle, info.wraps) = (encrypted.id, BundleId::of(&wraps));
 
     let access = PersonalAccess::new(PersonalKey::generate(random), recovery);
     let signers = signers.iter().map(|keyring| keyring.signer()).collect();

@@ -175,17 +175,17 @@ impl PointInfo {
         self.statement.is_some()
     }
 
-    /// Checks that a manifest written for backup `sealed_for` belongs to this backup. Either it is
+    /// Checks that a manifest written for backup `encrypted_for` belongs to this backup. Either it is
     /// the backup's own, or `signer` has stated that the backup is unchanged from it (invariant
     /// K3).
     pub fn check_manifest(
         &self,
-        sealed_for: Sequence,
+        encrypted_for: Sequence,
         signer: &SigningPublicKey,
     ) -> Result<(), OpenError> {
         let sequence = self.original_sequence.unwrap_or(self.sequence);
         let Some(signature) = &self.statement else {
-            let (expected, found) = (sequence, sealed_for);
+            let (expected, found) = (sequence, encrypted_for);
             return if found == expected {
                 Ok(())
             } else {
@@ -202,10 +202,10 @@ impl PointInfo {
             manifest: self.manifest,
             key_bundle: self.key_bundle,
         };
-        if sealed_for < sequence && statement.is_signed_by(signer, signature) {
+        if encrypted_for < sequence && statement.is_signed_by(signer, signature) {
             Ok(())
         } else {
-            Err(OpenError::BadStatement { since: sealed_for })
+            Err(OpenError::BadStatement { since: encrypted_for })
         }
     }
 

@@ -88,8 +88,8 @@ impl Progress for Weak<dyn Progress> {
         self.upgrade().inspect(|progress| progress.on(event));
     }
 
-    fn on_wait(&self, why: &str) {
-        self.upgrade().inspect(|progress| progress.on_wait(why));
+    fn on_wait(&self, reason: &str) {
+        self.upgrade().inspect(|progress| progress.on_wait(reason));
     }
 }
 

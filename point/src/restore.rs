@@ -77,15 +77,15 @@ impl<'p> RestorePlan<'p> {
     ) -> Result<Self, RestoreError> {
         check_policy(request.on_conflict, targets)?;
         let manifest = point.manifest();
-        let shares =
+        let assignments =
             source_assignment::assign_sources(manifest, request.choice.sources.as_ref(), targets);
-        let sources = shares.iter().flatten().cloned().collect();
+        let sources = assignments.iter().flatten().cloned().collect();
         let mut parts = Vec::with_capacity(targets.len());
         let (mut empty, is_whole) = (None, request.choice.selects_everything());
-        for (target, share) in targets.iter().zip(shares) {
-            let is_all = manifest.proofs.iter().all(|proof| share.contains(&proof.source));
+        for (target, assigned) in targets.iter().zip(assignments) {
+            let is_all = manifest.proofs.iter().all(|proof| assigned.contains(&proof.source));
             let mut request = request.clone();
-            request.choice.sources = (!is_all).then_some(share);
+            request.choice.sources = (!is_all).then_some(assigned);
             match target.plan(point, request).await {
                 // Parents and dependencies alone do not count as a match for a filter.
                 Ok(part) if is_whole || part.planned().any(|planned| !planned.is_companion) => {

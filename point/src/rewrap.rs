@@ -73,7 +73,7 @@ impl OpenedKeys {
         recovery: &RecoveryPublic,
         read_key: Option<&ReadKey>,
     ) -> Result<(), ApiError> {
-        let wraps = self.seal(client, recovery, read_key);
+        let wraps = self.encrypt(client, recovery, read_key);
         let request = v1::ReplaceWrapsRequest {
             write_id: Some(client.next_write_id()),
             cluster_name: cluster.to_owned(),
@@ -87,7 +87,7 @@ impl OpenedKeys {
         client.call("replacing the wrapped keys", call).await.map(drop)
     }
 
-    fn seal(
+    fn encrypt(
         &self,
         client: &FleetClient,
         recovery: &RecoveryPublic,
@@ -105,12 +105,12 @@ impl OpenedKeys {
         };
         let record = match read_key {
             Some(read_key) => {
-                ReaderRecord::seal(read_key, (file.id, key), keyring, secrets, random)?
+                ReaderRecord::encrypt(read_key, (file.id, key), keyring, secrets, random)?
             }
             None => self.wraps.reader_record.clone(),
         };
         let wraps =
-            bundle::seal_wraps(Vec::new(), keyring, key, file.id, &identity, recovery, random)?;
+            bundle::encrypt_wraps(Vec::new(), keyring, key, file.id, &identity, recovery, random)?;
         Ok(bundle::add_reader_record(wraps, record.as_ref(), keyring)?.1)
     }
 }

@@ -174,25 +174,25 @@ impl SourceListing {
 
 /// An error that makes a whole source unreadable.
 #[derive(Debug, thiserror::Error)]
-#[error("{words}")]
+#[error("{message}")]
 pub struct SourceError {
     source_name: String,
     code: Code,
-    words: String,
+    message: String,
     cause: Option<SourceIssue>,
     is_from_server: bool,
 }
 
 impl SourceError {
     /// Creates an error. The message should name the source.
-    pub fn new(source: &str, code: Code, words: String) -> Self {
-        Self { source_name: source.to_owned(), code, words, cause: None, is_from_server: false }
+    pub fn new(source: &str, code: Code, message: String) -> Self {
+        Self { source_name: source.to_owned(), code, message, cause: None, is_from_server: false }
     }
 
     /// Creates the error for a failed request to the source's server.
     pub fn from_server(source: &str, code: Code, failure: &dyn std::fmt::Display) -> Self {
-        let words = format!("cannot read the source {source}: {failure}");
-        Self { is_from_server: true, ..Self::new(source, code, words) }
+        let message = format!("cannot read the source {source}: {failure}");
+        Self { is_from_server: true, ..Self::new(source, code, message) }
     }
 
     /// Returns whether the error was created by [`Self::from_server`].
@@ -212,8 +212,8 @@ impl SourceError {
 
     /// Creates the error for a source that stopped responding after it was listed.
     pub fn stopped_responding(source: &str) -> Self {
-        let words = format!("the source {source} stopped responding");
-        Self::new(source, Code::Unavailable, words)
+        let message = format!("the source {source} stopped responding");
+        Self::new(source, Code::Unavailable, message)
     }
 
     /// Returns the name of the unreachable source.
@@ -233,7 +233,7 @@ pub enum ReadError {
     /// The entry was deleted after it was listed. This is not a failure.
     Vanished,
     /// The source identified an issue to report to the user.
-    Because(SourceIssue),
+    Issue(SourceIssue),
     /// The entry exists but cannot be read.
     Unreadable(std::io::ErrorKind),
     /// The source stopped responding, so its other entries cannot be read either.
@@ -277,7 +277,7 @@ pub struct EntryMetadata {
     /// See [`bundle::Item::field_managers`].
     pub field_managers: Vec<u8>,
     /// An issue to report although the entry was read.
-    pub trouble: Option<SourceIssue>,
+    pub issue: Option<SourceIssue>,
     /// Whether the entry changed while it was being read. If so, it is read again.
     pub has_changed: bool,
 }
@@ -292,7 +292,7 @@ impl EntryMetadata {
             hard_link: None,
             xattrs: Vec::new(),
             field_managers: Vec::new(),
-            trouble: None,
+            issue: None,
             has_changed: false,
         }
     }

@@ -437,8 +437,8 @@ pub fn is_key_of(key: &PrivateKey, certificate: &[u8]) -> Result<bool, ApiError>
     Ok(certified.public_key().raw == key.0.subject_public_key_info())
 }
 
-fn unusable_ca_error(why: &str) -> ApiError {
-    ApiError::new(Code::Unauthenticated, format!("cannot use the CA: {why}"))
+fn unusable_ca_error(reason: &str) -> ApiError {
+    ApiError::new(Code::Unauthenticated, format!("cannot use the CA: {reason}"))
 }
 
 fn signing_error(error: &rcgen::Error) -> ApiError {

@@ -59,7 +59,7 @@ pub fn resolve_trusted_roots(
         .map(|former| &former.certificate)
         .chain([&ca_history.root])
         .collect();
-    let mut believed: Vec<bool> = roots.iter().map(|root| trusted.contains(root)).collect();
+    let mut is_trusted: Vec<bool> = roots.iter().map(|root| trusted.contains(root)).collect();
     for (at, former) in ca_history.former.iter().enumerate() {
         let next = roots[at + 1];
         let names_next = if former.link.is_empty() {
@@ -67,9 +67,9 @@ pub fn resolve_trusted_roots(
         } else {
             is_link(&former.certificate, &former.link, next)
         };
-        believed[at + 1] |= believed[at] && names_next;
+        is_trusted[at + 1] |= is_trusted[at] && names_next;
     }
-    if !believed[ca_history.former.len()] {
+    if !is_trusted[ca_history.former.len()] {
         return Err(ApiError::new(
             proto_types::Code::Unauthenticated,
             "the coordinators present a new root certificate that is not signed by the CA that \
@@ -79,7 +79,7 @@ pub fn resolve_trusted_roots(
     }
     let mut from_now_on = vec![ca_history.root.clone()];
     for (at, former) in ca_history.former.iter().enumerate().rev() {
-        if believed[at] && !former.ended && !from_now_on.contains(&former.certificate) {
+        if is_trusted[at] && !former.ended && !from_now_on.contains(&former.certificate) {
             from_now_on.push(former.certificate.clone());
         }
     }

@@ -62,17 +62,18 @@ pub fn channel_to_any(
     let connector = service_fn(move |_: Uri| {
         let (net, addresses, tls) = (net.clone(), addresses.clone(), tls.clone());
         // Split the timeout, so that an address that hangs leaves time for the others.
-        let share = deadlines.connect / u32::try_from(addresses.len()).unwrap_or(1).max(1);
+        let per_address = deadlines.connect / u32::try_from(addresses.len()).unwrap_or(1).max(1);
         async move {
             let mut last =
                 std::io::Error::other("cannot connect: no coordinator address is configured");
             for address in addresses.iter() {
-                let connecting = connect(&*net, address, &tls, share);
-                match tokio::time::timeout(share, connecting).await {
+                let connecting = connect(&*net, address, &tls, per_address);
+                match tokio::time::timeout(per_address, connecting).await {
                     Ok(Ok(stream)) => return Ok(TokioIo::new(stream)),
                     Ok(Err(error)) => last = error,
                     Err(_) => {
-                        let what = format!("connection to {address} timed out after {share:?}");
+                        let what =
+                            format!("connection to {address} timed out after {per_address:?}");
                         last = std::io::Error::new(std::io::ErrorKind::TimedOut, what);
                     }
                 }

@@ -27,7 +27,7 @@ impl TryFrom<&v1::DrillResult> for DrillResult {
     type Error = ApiError;
 
     fn try_from(message: &v1::DrillResult) -> Result<Self, ApiError> {
-        let invalid = |words| ApiError::new(Code::InvalidArgument, words);
+        let invalid = |text| ApiError::new(Code::InvalidArgument, text);
         let depth = DrillDepth::ALL.into_iter().find(|depth| *depth as i32 == message.depth);
         Ok(Self {
             sequence: Sequence::new(message.sequence),

@@ -66,7 +66,7 @@ pub struct FleetClient {
     newest: Mutex<Generation>,
     generation_file: Option<PathBuf>,
     /// The latest error of each operation that is currently failing.
-    trouble: Mutex<BTreeMap<String, ApiError>>,
+    errors: Mutex<BTreeMap<String, ApiError>>,
     preferred: AtomicUsize,
     policy: RetryPolicy,
     session: Mutex<WriteSession>,
@@ -173,7 +173,7 @@ impl FleetClient {
             memory: None,
             newest: Mutex::default(),
             generation_file: None,
-            trouble: Mutex::default(),
+            errors: Mutex::default(),
             preferred: AtomicUsize::new(0),
             policy,
             session,
@@ -193,7 +193,7 @@ impl FleetClient {
             memory: None,
             newest: Mutex::new(*self.newest.lock().unwrap_or_else(PoisonError::into_inner)),
             generation_file: None,
-            trouble: Mutex::default(),
+            errors: Mutex::default(),
             preferred: AtomicUsize::new(0),
             policy: RetryPolicy { total_timeout: Duration::ZERO, ..self.policy },
             session: Mutex::new(WriteSession::new(&self.env)),
@@ -318,16 +318,16 @@ impl FleetClient {
 
     /// Returns the error of an operation that is currently failing, if any.
     pub fn current_error(&self) -> Option<ApiError> {
-        let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        trouble.values().next().cloned()
+        let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        errors.values().next().cloned()
     }
 
     /// Records the current error of the operation `what`, or clears it.
-    pub fn set_current_error(&self, what: &str, why: Option<ApiError>) {
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        match why {
-            Some(why) => drop(trouble.insert(what.to_owned(), why)),
-            None => drop(trouble.remove(what)),
+    pub fn set_current_error(&self, what: &str, reason: Option<ApiError>) {
+        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        match reason {
+            Some(reason) => drop(errors.insert(what.to_owned(), reason)),
+            None => drop(errors.remove(what)),
         }
     }
 

@@ -112,8 +112,8 @@ fn parse_proc_files(stat: &str, status: &str, limits: &str) -> [(&'static str, O
     let field = |number: usize| -> Option<u64> {
         stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse().ok()
     };
-    let after = |text: &str, words: &str| -> Option<u64> {
-        let line = text.lines().find_map(|line| line.strip_prefix(words))?;
+    let after = |text: &str, prefix: &str| -> Option<u64> {
+        let line = text.lines().find_map(|line| line.strip_prefix(prefix))?;
         line.split_whitespace().next()?.parse().ok()
     };
     let ticks = field(14).zip(field(15)).map(|(user, system)| user + system);

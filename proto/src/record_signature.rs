@@ -77,8 +77,9 @@ impl SignedRecord {
         least_authority: u32,
         at: LogTime,
     ) -> Result<u32, ApiError> {
-        let untrusted = |why: &str| {
-            let message = format!("the fleet record is not signed by a trusted coordinator: {why}");
+        let untrusted = |reason: &str| {
+            let message =
+                format!("the fleet record is not signed by a trusted coordinator: {reason}");
             ApiError::new(Code::Unauthenticated, message)
         };
         let at = UnixTime::since_unix_epoch(Duration::from_millis(at.as_millis()));

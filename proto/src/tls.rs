@@ -139,10 +139,10 @@ impl ClientTls {
     }
 }
 
-pub(crate) fn unusable(what: &str, why: &str) -> ApiError {
+pub(crate) fn unusable(what: &str, reason: &str) -> ApiError {
     ApiError::new(
         Code::Unauthenticated,
-        format!("cannot use the {what}: {why}; check that it is the correct PEM file"),
+        format!("cannot use the {what}: {reason}; check that it is the correct PEM file"),
     )
 }
 

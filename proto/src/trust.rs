@@ -33,7 +33,7 @@ impl fmt::Debug for ReloadableVerifier {
 
 impl RootVerifiers {
     fn of(roots: Vec<Vec<u8>>) -> Result<Self, ApiError> {
-        let unusable = |why: String| crate::tls::unusable("ca", &why);
+        let unusable = |reason: String| crate::tls::unusable("ca", &reason);
         let mut store = RootCertStore::empty();
         for root in &roots {
             let root = CertificateDer::from(root.clone());

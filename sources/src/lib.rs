@@ -53,8 +53,8 @@ mod tests {
 
     #[test]
     fn every_counted_reason_has_a_displayed_form() {
-        let source_issues = all_issues().filter(|trouble| trouble.extent() == IssueScope::Items);
-        for stored in source_issues.filter_map(|trouble| trouble.details().unproved) {
+        let source_issues = all_issues().filter(|issue| issue.extent() == IssueScope::Items);
+        for stored in source_issues.filter_map(|issue| issue.details().incomplete_reason) {
             let stored = format!("2 {stored}");
             assert_ne!(stored_text::reason(&stored), stored);
         }

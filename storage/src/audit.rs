@@ -13,33 +13,33 @@ const DAMAGED_SUFFIX: &str = ".damaged";
 /// A coordinator's audit segment files. Clones refer to the same directory.
 #[derive(Debug, Clone)]
 pub struct AuditFiles {
-    home: DataDir,
+    data_dir: DataDir,
 }
 
 impl AuditFiles {
     /// Creates a handle without any I/O. The audit directory does not have to exist.
-    pub const fn new(home: DataDir) -> Self {
-        Self { home }
+    pub const fn new(data_dir: DataDir) -> Self {
+        Self { data_dir }
     }
 
     fn path(&self, number: u64) -> PathBuf {
-        self.home.audit_dir().join(format!("{number:016x}{SUFFIX}"))
+        self.data_dir.audit_dir().join(format!("{number:016x}{SUFFIX}"))
     }
 
     /// Durably writes a segment, replacing any existing file. After an error, the file's state is
     /// unknown.
     pub fn put(&self, number: u64, bytes: &[u8]) -> io::Result<()> {
-        let (disk, directory) = (&**self.home.disk(), self.home.audit_dir());
+        let (disk, directory) = (&**self.data_dir.disk(), self.data_dir.audit_dir());
         if !disk.exists(&directory)? {
             disk.create_dir_all(&directory)?;
-            disk.sync_dir(self.home.path())?;
+            disk.sync_dir(self.data_dir.path())?;
         }
         disk::replace_file(disk, &self.path(number), bytes)
     }
 
     /// Reads a segment. Returns `None` if the file does not exist.
     pub fn read(&self, number: u64) -> io::Result<Option<Vec<u8>>> {
-        match disk::read_file(&**self.home.disk(), &self.path(number)) {
+        match disk::read_file(&**self.data_dir.disk(), &self.path(number)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -53,14 +53,14 @@ impl AuditFiles {
         let mut aside = path.clone().into_os_string();
         aside.push(DAMAGED_SUFFIX);
         let aside = PathBuf::from(aside);
-        self.home.disk().rename(&path, &aside)?;
-        self.home.disk().sync_dir(&self.home.audit_dir())?;
+        self.data_dir.disk().rename(&path, &aside)?;
+        self.data_dir.disk().sync_dir(&self.data_dir.audit_dir())?;
         Ok(aside)
     }
 
     /// Returns the numbers of the segments on disk, in ascending order.
     pub fn numbers(&self) -> io::Result<Vec<u64>> {
-        let entries = match self.home.disk().list(&self.home.audit_dir()) {
+        let entries = match self.data_dir.disk().list(&self.data_dir.audit_dir()) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error),

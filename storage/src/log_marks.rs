@@ -45,8 +45,8 @@ pub fn write_marks(disk: &dyn Disk, dir: &Path, marks: &AcknowledgedMarks) -> io
 }
 
 fn line(node: NodeId, mark: AcknowledgedMark) -> String {
-    let words = format!("{} {} {}", node.get(), mark.start_id, mark.log_index);
-    format!("{words} {:08x}", crc32c::crc32c(words.as_bytes()))
+    let fields = format!("{} {} {}", node.get(), mark.start_id, mark.log_index);
+    format!("{fields} {:08x}", crc32c::crc32c(fields.as_bytes()))
 }
 
 fn parse(text: &str) -> Option<(NodeId, AcknowledgedMark)> {

@@ -52,10 +52,10 @@ impl RaftLogStore {
     /// # Errors
     /// Fails if durable data is missing or damaged, if the log belongs to another fleet or node, or
     /// if a newer version wrote it. It never falls back to an empty log.
-    pub fn open(home: &DataDir, options: LogOptions, driver: Driver) -> Result<Self, LogError> {
-        let (log, recovered) = LogHandle::open(home.locked_log_dir(), options, driver)?;
+    pub fn open(data_dir: &DataDir, options: LogOptions, driver: Driver) -> Result<Self, LogError> {
+        let (log, recovered) = LogHandle::open(data_dir.locked_log_dir(), options, driver)?;
         let memory = load(recovered, options.cache_bytes)
-            .map_err(|source| undecodable_record_error(home, source))?;
+            .map_err(|source| undecodable_record_error(data_dir, source))?;
         Ok(Self { log, memory: Arc::new(Mutex::new(memory)) })
     }
 
@@ -410,10 +410,11 @@ pub struct LogContents {
 impl LogContents {
     /// Reads the log in a data directory, which may be on a [`crate::disk::ReadOnlyDisk`]. Fails
     /// for the same reasons as [`RaftLogStore::open`].
-    pub fn read(home: &DataDir) -> Result<Self, LogError> {
-        let dir = home.log_dir();
-        let recovered = crate::log::read_only_replay(&**home.disk(), &dir, home.identity())?;
-        Self::decode(recovered).map_err(|source| undecodable_record_error(home, source))
+    pub fn read(data_dir: &DataDir) -> Result<Self, LogError> {
+        let dir = data_dir.log_dir();
+        let recovered =
+            crate::log::read_only_replay(&**data_dir.disk(), &dir, data_dir.identity())?;
+        Self::decode(recovered).map_err(|source| undecodable_record_error(data_dir, source))
     }
 
     fn decode(recovered: RecoveredLog) -> Result<Self, raft_codec::CodecError> {
@@ -436,10 +437,10 @@ impl LogContents {
 
 /// Builds the error for a record that has a valid checksum but cannot be decoded, which means that
 /// a different build wrote it.
-fn undecodable_record_error(home: &DataDir, source: raft_codec::CodecError) -> LogError {
+fn undecodable_record_error(data_dir: &DataDir, source: raft_codec::CodecError) -> LogError {
     LogError::Io {
         action: "decode a record in",
-        path: home.log_dir(),
+        path: data_dir.log_dir(),
         source: io::Error::new(io::ErrorKind::InvalidData, source),
     }
 }
@@ -459,8 +460,8 @@ fn load(recovered: RecoveredLog, cache_bytes: usize) -> Result<LogCache, raft_co
     // openraft would look for them and fail to start, so clamp the commit index. The leader resends
     // them.
     let last = memory.bounds().last;
-    let is_there = committed.map(|id| id.index) <= last.map(|id| id.index);
-    memory.committed = if is_there { committed } else { last };
+    let exists = committed.map(|id| id.index) <= last.map(|id| id.index);
+    memory.committed = if exists { committed } else { last };
     Ok(memory)
 }
 

@@ -40,8 +40,8 @@ fn verdict(rows: &[CallRow]) -> LinearizabilityVerdict {
 fn histories_checker_detects_violations() {
     use HistoryCallKind::{Commit, Open, Read, Start};
     use HistoryCallOutcome::{Done, StaleEpoch, StaleHead, Unknown};
-    if let Err(why) = tests::peers::checker() {
-        skip("histories_checker_detects_violations", &why);
+    if let Err(reason) = tests::peers::checker() {
+        skip("histories_checker_detects_violations", &reason);
         return;
     }
     let start = (Start, Done, 1, 10, 0, 1, 2);
@@ -95,8 +95,8 @@ const RESPONSES_MIN: usize = 300;
 
 #[test]
 fn histories_of_two_fleets_under_faults_are_linearizable() {
-    if let Err(why) = histories::available() {
-        skip("histories_of_two_fleets_under_faults_are_linearizable", &why);
+    if let Err(reason) = histories::available() {
+        skip("histories_of_two_fleets_under_faults_are_linearizable", &reason);
         return;
     }
     let _turn = crate::exclusive_lock();

@@ -32,7 +32,7 @@ impl Consul {
     /// Reports the test as skipped and returns `None` if Consul is unavailable.
     pub async fn start(test: &str, is_guarded: bool) -> Option<Self> {
         let program = peers::server("consul", VERSION)
-            .inspect_err(|why| crate::skip::skip(test, why))
+            .inspect_err(|reason| crate::skip::skip(test, reason))
             .ok()?;
         let (directory, ports) = (
             tempfile::tempdir().expect("a directory can be made"),

@@ -65,7 +65,7 @@ impl LinearizabilityRun {
 pub fn available() -> Result<(), String> {
     let net =
         NamespaceNetwork::create(2).ok_or("network namespaces are not permitted to this user")?;
-    net.try_partition(&[(1, 2)]).map_err(|why| format!("no packet filter: {why}"))?;
+    net.try_partition(&[(1, 2)]).map_err(|reason| format!("no packet filter: {reason}"))?;
     crate::peers::checker().map(drop)
 }
 

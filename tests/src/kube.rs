@@ -55,8 +55,8 @@ impl KubeServer {
     /// Like `start`, with additional API server flags. Such a server is never shared.
     pub async fn start_with(test: &str, directory: &Path, flags: &[&str]) -> Option<Self> {
         let found = tokio::task::spawn_blocking(peers::prepare).await.expect("it does not panic");
-        if let Err(why) = found {
-            crate::skip::skip(test, &why);
+        if let Err(reason) = found {
+            crate::skip::skip(test, &reason);
             return None;
         }
         std::fs::create_dir_all(directory).expect("a directory can be made");

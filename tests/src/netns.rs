@@ -120,7 +120,7 @@ impl NamespaceNetwork {
             enter();
             runtime.block_on(work())
         });
-        thread.join().unwrap_or_else(|why| std::panic::resume_unwind(why))
+        thread.join().unwrap_or_else(|reason| std::panic::resume_unwind(reason))
     }
 
     /// Installs one-way partitions, replacing any earlier ones. In each pair, the second host drops
@@ -153,13 +153,13 @@ impl NamespaceNetwork {
         let _ = input.write_all(rules.as_bytes());
         drop(input);
         let done = nft.wait_with_output().map_err(|error| error.to_string())?;
-        let words = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-        if done.status.success() { Ok(()) } else { Err(format!("nft: {words}")) }
+        let stderr = String::from_utf8_lossy(&done.stderr).trim().to_owned();
+        if done.status.success() { Ok(()) } else { Err(format!("nft: {stderr}")) }
     }
 
     /// Like [`NamespaceNetwork::try_partition`], but panics on failure.
     pub fn partition(&self, pairs: &[(u8, u8)]) {
-        self.try_partition(pairs).unwrap_or_else(|why| panic!("{why}"));
+        self.try_partition(pairs).unwrap_or_else(|reason| panic!("{reason}"));
     }
 }
 

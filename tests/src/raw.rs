@@ -172,13 +172,13 @@ impl RawCluster {
     }
 
     /// Encrypts the next backup with this cluster's keys.
-    pub fn seal(&self, contents: &[TestFileContent]) -> PointFiles {
-        self.seal_under(&self.keyring, contents)
+    pub fn encrypt(&self, contents: &[TestFileContent]) -> PointFiles {
+        self.encrypt_under(&self.keyring, contents)
     }
 
     /// Encrypts the next backup with another keyring.
-    pub fn seal_under(&self, keyring: &Keyring, contents: &[TestFileContent]) -> PointFiles {
-        PointFiles::seal(keyring, self.identity(), self.parent(), contents, &self.recovery)
+    pub fn encrypt_under(&self, keyring: &Keyring, contents: &[TestFileContent]) -> PointFiles {
+        PointFiles::encrypt(keyring, self.identity(), self.parent(), contents, &self.recovery)
     }
 
     /// Opens an upload lease for the next backup, retrying if an election interferes.
@@ -231,16 +231,16 @@ impl RawCluster {
     /// Builds the first message of a bundle upload that starts at `offset`.
     pub fn begin_message(
         lease: &RawUploadLease,
-        sealed: &TestBundle,
+        encrypted: &TestBundle,
         offset: u64,
     ) -> v1::UploadBundleBegin {
         v1::UploadBundleBegin {
             lease_id: lease.id.clone(),
             lease_log_index: lease.index,
-            bundle_id: sealed.id_bytes(),
-            bytes: sealed.file.len() as u64,
+            bundle_id: encrypted.id_bytes(),
+            bytes: encrypted.file.len() as u64,
             offset,
-            kind: sealed.kind().to_owned(),
+            kind: encrypted.kind().to_owned(),
         }
     }
 
@@ -249,10 +249,10 @@ impl RawCluster {
         &self,
         address: &str,
         lease: &RawUploadLease,
-        sealed: &TestBundle,
+        encrypted: &TestBundle,
     ) -> Result<Vec<u64>, ApiError> {
-        let sending = self.begin(address, Self::begin_message(lease, sealed, 0));
-        sending.send(&sealed.file).await;
+        let sending = self.begin(address, Self::begin_message(lease, encrypted, 0));
+        sending.send(&encrypted.file).await;
         Ok(sending.finish().await?.holders)
     }
 
@@ -262,10 +262,10 @@ impl RawCluster {
         &self,
         address: &str,
         lease: &RawUploadLease,
-        sealed: &TestBundle,
+        encrypted: &TestBundle,
     ) -> Vec<u64> {
         crate::wait::until("the upload is acknowledged", async || {
-            match self.upload(address, lease, sealed).await {
+            match self.upload(address, lease, encrypted).await {
                 Ok(holders) => Some(holders),
                 Err(error) if error.is_retryable() => None,
                 Err(error) => panic!("refused: {}: {error}", error.code()),
@@ -280,7 +280,7 @@ impl RawCluster {
             head.bundles.iter().map(|bundle| bundle.bundle_id.clone()).collect()
         });
         v1::ChangedPoint {
-            added: files.all().iter().map(|sealed| sealed.id_bytes()).collect(),
+            added: files.all().iter().map(|encrypted| encrypted.id_bytes()).collect(),
             dropped,
             manifest_id: files.manifest.id_bytes(),
             key_bundle_id: files.key.id_bytes(),
@@ -367,10 +367,10 @@ impl RawCluster {
         address: &str,
         contents: &[TestFileContent],
     ) -> Result<v1::Point, ApiError> {
-        let files = self.seal(contents);
+        let files = self.encrypt(contents);
         let lease = self.open_upload(address).await?;
-        for sealed in files.all() {
-            self.upload(address, &lease, sealed).await?;
+        for encrypted in files.all() {
+            self.upload(address, &lease, encrypted).await?;
         }
         let request = self.commit_request(&lease, self.changed(&files));
         self.commit(address, request).await

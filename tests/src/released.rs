@@ -40,8 +40,8 @@ pub struct ReleasedVersion {
 
 /// Returns all releases, oldest first.
 pub fn all(test: &str) -> &'static [ReleasedVersion] {
-    RELEASES.as_deref().unwrap_or_else(|why| {
-        skip(test, why);
+    RELEASES.as_deref().unwrap_or_else(|reason| {
+        skip(test, reason);
         &[]
     })
 }

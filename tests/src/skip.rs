@@ -20,8 +20,8 @@ pub fn kube_prometheus() -> Option<PathBuf> {
 /// expected results. It is kept next to the repository.
 pub fn data(product: &str) -> Result<PathBuf, String> {
     let path = workspace().join("../shared/data").join(product);
-    let why = format!("../shared/data/{product} is missing");
-    path.is_dir().then_some(path).ok_or(why)
+    let reason = format!("../shared/data/{product} is missing");
+    path.is_dir().then_some(path).ok_or(reason)
 }
 
 /// Checks that these programs from the `tools` group of `tests/peers/install` are in `PATH`.
@@ -104,13 +104,14 @@ pub fn skip_log() -> PathBuf {
 /// `why` selects the group in the summary. It starts with `GROUP: ` if that group of
 /// `tests/peers/install` is missing, or with the path of a missing input in `../shared`. If the test
 /// needs root, it contains "not permitted".
-pub fn skip(test: &str, why: &str) {
+pub fn skip(test: &str, reason: &str) {
     let mode = std::env::var("STRONGROOM_E2E").unwrap_or_default();
-    let is_required = mode == "required" || (mode == "programs" && !why.starts_with("../shared"));
-    assert!(!is_required, "{test} cannot run: {why}, and STRONGROOM_E2E={mode}");
-    print_uncaptured(&format!("skipped: {test}: {why}"));
+    let is_required =
+        mode == "required" || (mode == "programs" && !reason.starts_with("../shared"));
+    assert!(!is_required, "{test} cannot run: {reason}, and STRONGROOM_E2E={mode}");
+    print_uncaptured(&format!("skipped: {test}: {reason}"));
     // A single write keeps the lines of concurrent tests apart.
-    let line = format!("{}\t{test}\n", why.replace(['\n', '\t'], " "));
+    let line = format!("{}\t{test}\n", reason.replace(['\n', '\t'], " "));
     let log = std::fs::File::options().create(true).append(true).open(skip_log());
     log.and_then(|mut log| log.write_all(line.as_bytes())).expect("the skip log is writable");
 }

@@ -35,8 +35,8 @@ pub async fn same_rows(mut run: impl AsyncFnMut(Option<u16>) -> String) -> Resul
             let shown = run(Some(width)).await;
             match compare(&piped, &shown) {
                 Ok(()) => break,
-                Err(why) if attempt == ATTEMPTS => {
-                    return Err(format!("{width} columns: {why}\n{shown}\npiped:\n{piped}"));
+                Err(reason) if attempt == ATTEMPTS => {
+                    return Err(format!("{width} columns: {reason}\n{shown}\npiped:\n{piped}"));
                 }
                 Err(_) => piped = run(None).await,
             }

@@ -2,9 +2,9 @@
 //! the production encryption code. Tests can then corrupt them as needed.
 
 use bundle::{
-    BundleIdentity, ConfigSealer, Encoding, FileTime, Item, ItemKey, ItemKind, KeyBundleSecrets,
-    Keyring, Manifest, ManifestForm, ManifestTotals, Piece, Proof, ProofState, RecoveryPublic,
-    SealedBundle,
+    BundleIdentity, ConfigEncryptor, Encoding, EncryptedBundle, FileTime, Item, ItemKey, ItemKind,
+    KeyBundleSecrets, Keyring, Manifest, ManifestForm, ManifestTotals, Piece, Proof, ProofState,
+    RecoveryPublic,
 };
 use bytes::Bytes;
 use proto_types::{BundleFormat, BundleId};
@@ -13,7 +13,7 @@ use proto_types::{BundleFormat, BundleId};
 #[derive(Debug, Clone)]
 pub struct TestBundle {
     /// The bundle's metadata.
-    pub bundle: SealedBundle,
+    pub bundle: EncryptedBundle,
     /// The file's contents.
     pub file: Vec<u8>,
 }
@@ -65,7 +65,7 @@ impl TestFileContent {
 }
 
 impl TestBundle {
-    fn new((bundle, file): (SealedBundle, Vec<u8>)) -> Self {
+    fn new((bundle, file): (EncryptedBundle, Vec<u8>)) -> Self {
         Self { bundle, file }
     }
     /// Returns the bundle ID.
@@ -84,7 +84,7 @@ impl TestBundle {
 
 impl PointFiles {
     /// Encrypts a full backup. Panics if the contents are invalid.
-    pub fn seal(
+    pub fn encrypt(
         keyring: &Keyring,
         identity: BundleIdentity,
         parent: ParentBundles,
@@ -93,7 +93,7 @@ impl PointFiles {
     ) -> Self {
         let random = crate::env().random;
         let random = &*random;
-        let mut sealer = ConfigSealer::new(BundleFormat::V1, Vec::new(), keyring, identity)
+        let mut encryptor = ConfigEncryptor::new(BundleFormat::V1, Vec::new(), keyring, identity)
             .expect("one lineage");
         let mut secrets = KeyBundleSecrets::new();
         let mut placed = Vec::new();
@@ -103,13 +103,13 @@ impl PointFiles {
                 secrets.insert(keyring, &content.bytes);
                 None
             } else {
-                let sealed = sealer.seal(&blob, Encoding::Compress, random);
-                Some(sealed.expect("a test's contents are small"))
+                let encrypted = encryptor.encrypt(&blob, Encoding::Compress, random);
+                Some(encrypted.expect("a test's contents are small"))
             };
             placed.push((content, blob.id(), reference));
         }
-        let config = TestBundle::new(sealer.finish().expect("memory can be written"));
-        let (key, content_key, file) = bundle::seal_key_bundle(
+        let config = TestBundle::new(encryptor.finish().expect("memory can be written"));
+        let (key, content_key, file) = bundle::encrypt_key_bundle(
             Vec::new(),
             keyring,
             &secrets,
@@ -121,7 +121,7 @@ impl PointFiles {
         .expect("memory can be written");
         let key = TestBundle { bundle: key, file };
         let wraps = TestBundle::new(
-            bundle::seal_wraps(
+            bundle::encrypt_wraps(
                 Vec::new(),
                 keyring,
                 &content_key,
@@ -156,7 +156,7 @@ impl PointFiles {
             metadata: Default::default(),
         };
         let manifest = TestBundle::new(
-            bundle::seal_manifest(
+            bundle::encrypt_manifest(
                 Vec::new(),
                 keyring,
                 &identity,

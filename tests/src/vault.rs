@@ -72,7 +72,7 @@ impl Vault {
     /// if Vault is unavailable.
     pub async fn empty(test: &str, plan: VaultClusterOptions) -> Option<Self> {
         let program = peers::server("vault", plan.version.unwrap_or(VERSIONS[0]));
-        let program = program.inspect_err(|why| crate::skip::skip(test, why)).ok()?;
+        let program = program.inspect_err(|reason| crate::skip::skip(test, reason)).ok()?;
         let (directory, tap) =
             (tempfile::tempdir().expect("a directory can be made"), VaultInterceptor::default());
         let ca = plan.has_tls.then(|| certify(directory.path()));
@@ -146,15 +146,15 @@ impl Vault {
 
     /// Starts a node with its existing storage.
     pub async fn start_node(&mut self, node: usize) {
-        let (home, [own, cluster, _]) =
+        let (data_dir, [own, cluster, _]) =
             (self.path(&format!("node-{node}")), &self.nodes[node].ports);
-        std::fs::create_dir_all(&home).expect("a directory can be made");
+        std::fs::create_dir_all(&data_dir).expect("a directory can be made");
         let others = (0..self.nodes.len()).filter(|_| self.plan.retries_join);
         let join =
             |other| format!("retry_join {{ leader_api_addr = {:?} }}\n", self.address(other));
         let join: String = others.map(join).collect();
         let raft = format!(
-            "storage \"raft\" {{\npath = {home:?}\nnode_id = \"n{}\"\nperformance_multiplier = 2\n{join}}}",
+            "storage \"raft\" {{\npath = {data_dir:?}\nnode_id = \"n{}\"\nperformance_multiplier = 2\n{join}}}",
             own.number()
         );
         let tls = match self.plan.has_tls {

@@ -20,7 +20,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 /// Starts a webhook that denies objects called `name` with the message `words`, and returns its
 /// `clientConfig`. It stops with the test's runtime.
-pub async fn start_denying(name: &'static str, words: &'static str) -> Value {
+pub async fn start_denying(name: &'static str, message: &'static str) -> Value {
     let made = generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -39,7 +39,7 @@ pub async fn start_denying(name: &'static str, words: &'static str) -> Value {
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(socket).await else { return };
                 let answer =
-                    hyper::service::service_fn(move |request| review(request, name, words));
+                    hyper::service::service_fn(move |request| review(request, name, message));
                 let builder = Builder::new(TokioExecutor::new());
                 // Connection errors are for the client to handle.
                 let _ = builder.serve_connection(TokioIo::new(stream), answer).await;
@@ -53,13 +53,13 @@ pub async fn start_denying(name: &'static str, words: &'static str) -> Value {
 async fn review(
     request: Request<Incoming>,
     name: &str,
-    words: &str,
+    message: &str,
 ) -> Result<Response<Full<Bytes>>, hyper::Error> {
     let bytes = request.into_body().collect().await?.to_bytes();
     let asked: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let allowed = asked["request"]["name"] != name;
     let answer = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
         "response": {"uid": asked["request"]["uid"], "allowed": allowed,
-            "status": {"message": words}}});
+            "status": {"message": message}}});
     Ok(Response::new(Full::new(Bytes::from(answer.to_string()))))
 }

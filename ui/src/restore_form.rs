@@ -44,13 +44,13 @@ pub(crate) struct LocalSettings<'a> {
 pub(crate) fn url(backup: &str, args: &[String]) -> String {
     let cluster = backup.split('@').next().unwrap_or_default();
     let mut form = Params::default().with("cluster", cluster).with("at", backup);
-    let mut words = args.iter();
-    while let Some(flag) = words.next().map(|word| word.trim_start_matches('-')) {
+    let mut all_args = args.iter();
+    while let Some(flag) = all_args.next().map(|arg| arg.trim_start_matches('-')) {
         if TARGETS.iter().any(|(target, _)| *target == flag) {
             form = form.with("target", flag);
         }
         if !flag.starts_with("to-")
-            && let Some(value) = words.next()
+            && let Some(value) = all_args.next()
         {
             form = form.with(if flag == "point" { "at" } else { flag }, value);
         }

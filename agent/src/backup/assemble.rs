@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece};
-use point::encrypt::SealOutput;
+use point::encrypt::EncryptOutput;
 use point::encrypt::item_collector::{self, ItemCollector, retain_by_index};
 use point::source::{
     AtomicGroup, Entry, EntryAttributes, EntryVersion, SourceIssue, SourceIssues, StorageClass,
@@ -19,7 +19,7 @@ use super::previous::PreviousBackup;
 
 /// Maximum number of bundles retained for items that could not be listed. The same limit applies
 /// separately to items that were listed but could not be read.
-const CARRIED_BUNDLES_MAX: usize = 48;
+const CARRIED_OVER_BUNDLES_MAX: usize = 48;
 
 /// How a listed entry is handled. There can be very many, so data of the previous backup is
 /// referenced by index and not copied.
@@ -28,7 +28,7 @@ pub(crate) enum EntryDisposition {
     /// Unchanged from the previous backup's item at this index.
     Same { item: u32, place: StorageClass, atomic_group: Option<AtomicGroup> },
     /// Could not be listed, and is carried over from the previous backup. It cannot be reread.
-    Carried { item: u32 },
+    CarriedOver { item: u32 },
     /// Must be read. `entry` indexes the survey's entries.
     Read { entry: u32, last: PreviousItemMatch, atomic_group: Option<AtomicGroup> },
 }
@@ -48,7 +48,7 @@ impl EntryDisposition {
     /// Returns the index of the previous item that is certainly or probably identical.
     fn alike(&self) -> Option<usize> {
         match self {
-            Self::Same { item, .. } | Self::Carried { item } => Some(*item as usize),
+            Self::Same { item, .. } | Self::CarriedOver { item } => Some(*item as usize),
             Self::Read { last: PreviousItemMatch::Alike(item), .. } => Some(*item as usize),
             Self::Read { .. } => None,
         }
@@ -57,7 +57,7 @@ impl EntryDisposition {
     /// Returns the index of the previous item at the same path.
     fn last(&self) -> Option<u32> {
         match self {
-            Self::Same { item, .. } | Self::Carried { item } => Some(*item),
+            Self::Same { item, .. } | Self::CarriedOver { item } => Some(*item),
             Self::Read {
                 last: PreviousItemMatch::Alike(item) | PreviousItemMatch::Other(item),
                 ..
@@ -69,13 +69,13 @@ impl EntryDisposition {
     fn atomic_group(&self) -> Option<AtomicGroup> {
         match self {
             Self::Same { atomic_group, .. } | Self::Read { atomic_group, .. } => *atomic_group,
-            Self::Carried { .. } => None,
+            Self::CarriedOver { .. } => None,
         }
     }
 
     fn path<'a>(&self, items: &'a [Item], entries: &'a [Entry]) -> &'a [u8] {
         match self {
-            Self::Same { item, .. } | Self::Carried { item } => &items[*item as usize].key.path,
+            Self::Same { item, .. } | Self::CarriedOver { item } => &items[*item as usize].key.path,
             Self::Read { entry, .. } => &entries[*entry as usize].path,
         }
     }
@@ -104,7 +104,8 @@ impl SourceSurvey {
         // Items whose data is no longer stored cannot be carried over.
         let items = items_of(previous.filter(|previous| !previous.is_absent));
         let of_source = (0_u32..).zip(items).filter(|(_, item)| item.key.source == source);
-        let dispositions = of_source.map(|(item, _)| EntryDisposition::Carried { item }).collect();
+        let dispositions =
+            of_source.map(|(item, _)| EntryDisposition::CarriedOver { item }).collect();
         let metadata = metadata_of(previous, source).to_vec();
         Self {
             dispositions,
@@ -193,7 +194,7 @@ impl SourceSurvey {
         let is_listed = |path: &[u8]| {
             self.dispositions.binary_search_by(|disposition| path_of(disposition).cmp(path)).is_ok()
         };
-        let mut pinned = PinnedBundles::new(CARRIED_BUNDLES_MAX);
+        let mut pinned = PinnedBundles::new(CARRIED_OVER_BUNDLES_MAX);
         let mut missing = BTreeSet::new();
         for (index, item) in items.iter().enumerate() {
             let path = &item.key.path[..];
@@ -209,7 +210,7 @@ impl SourceSurvey {
             }
         }
         let missing = missing.into_iter().filter_map(|item| u32::try_from(item).ok());
-        self.dispositions.extend(missing.map(|item| EntryDisposition::Carried { item }));
+        self.dispositions.extend(missing.map(|item| EntryDisposition::CarriedOver { item }));
         self.dispositions.sort_by(|a, b| path_of(a).cmp(path_of(b)));
     }
 
@@ -403,14 +404,14 @@ pub(crate) fn usages(
 /// are omitted, and unreadable ones keep their previous content.
 pub(crate) fn assemble(
     surveys: &[SourceSurvey],
-    output: &mut SealOutput,
+    output: &mut EncryptOutput,
     previous: Option<&PreviousBackup>,
 ) -> ItemListChanges {
     let mut assembly = ChangesBuilder {
         previous,
-        pinned: PinnedBundles::new(CARRIED_BUNDLES_MAX),
+        pinned: PinnedBundles::new(CARRIED_OVER_BUNDLES_MAX),
         at: 0,
-        carried: Vec::new(),
+        carried_over: Vec::new(),
         changes: ItemListChanges::default(),
     };
     let collectors = std::mem::take(&mut output.collectors);
@@ -429,7 +430,7 @@ struct ChangesBuilder<'a> {
     /// Cursor into the previous item list.
     at: u32,
     /// Carried-over items that needed a modification.
-    carried: Vec<Item>,
+    carried_over: Vec<Item>,
     changes: ItemListChanges,
 }
 
@@ -448,11 +449,11 @@ impl ChangesBuilder<'_> {
             broken.iter().filter(|atomic_group| is_known && has_all(survey, **atomic_group));
         let whole: HashSet<AtomicGroup> = whole.copied().collect();
         let paths = |is_relevant: fn(SourceIssue) -> bool| -> HashSet<&[u8]> {
-            let meant = source_issues.iter().filter(|(trouble, _)| is_relevant(*trouble));
+            let meant = source_issues.iter().filter(|(issue, _)| is_relevant(*issue));
             meant.map(|(_, path)| &path[..]).collect()
         };
         let troubled = paths(|_| true);
-        let unreadable = paths(|trouble| trouble.details().is_there);
+        let unreadable = paths(|issue| issue.details().still_exists);
         let mut is_new = vec![false; collector.items.len()];
         let missed = std::mem::take(&mut collector.missed);
         let mut reads = item_collector::item_indexes(&missed);
@@ -484,10 +485,12 @@ impl ChangesBuilder<'_> {
                 (EntryDisposition::Same { item, .. }, None) => {
                     self.keep_item(*item, self.hint(*item))
                 }
-                (EntryDisposition::Carried { item }, None) if survey.is_as_last => {
+                (EntryDisposition::CarriedOver { item }, None) if survey.is_as_last => {
                     self.keep_item(*item, self.hint(*item));
                 }
-                (EntryDisposition::Carried { item }, None) => self.carry(*item, self.hint(*item)),
+                (EntryDisposition::CarriedOver { item }, None) => {
+                    self.carry_over_item(*item, self.hint(*item))
+                }
                 (EntryDisposition::Read { .. }, None) => {
                     if let Some(at) = disposition.last().filter(|_| is_known)
                         && let item = &last[at as usize]
@@ -495,7 +498,7 @@ impl ChangesBuilder<'_> {
                         && (self.pinned.try_pin(item) || atomic_group.is_some())
                     {
                         // Clear the version so that the next run rereads it.
-                        self.carry(at, None);
+                        self.carry_over_item(at, None);
                     }
                 }
             }
@@ -520,10 +523,10 @@ impl ChangesBuilder<'_> {
 
     /// Keeps a previous item whose neighbors may have changed. Drops its hard link, which would
     /// otherwise give it another item's content.
-    fn carry(&mut self, at: u32, hint: Option<EntryVersion>) {
+    fn carry_over_item(&mut self, at: u32, hint: Option<EntryVersion>) {
         let item = &items_of(self.previous)[at as usize];
         match item.hard_link {
-            Some(_) => self.carried.push(Item { hard_link: None, ..item.clone() }),
+            Some(_) => self.carried_over.push(Item { hard_link: None, ..item.clone() }),
             None => self.keep_item(at, hint),
         }
     }
@@ -531,7 +534,7 @@ impl ChangesBuilder<'_> {
     fn finish(mut self) -> ItemListChanges {
         let end = u32::try_from(items_of(self.previous).len()).unwrap_or(u32::MAX);
         self.changes.gone.extend(self.at..end);
-        self.changes.insert(self.carried);
+        self.changes.insert(self.carried_over);
         self.changes
     }
 }

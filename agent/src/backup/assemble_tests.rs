@@ -93,7 +93,7 @@ fn survey(source: &str, entries: Vec<Entry>, previous: Option<&PreviousBackup>) 
 /// Returns the previous item index of each entry that is not reread.
 fn kept(survey: &SourceSurvey) -> Vec<Option<u32>> {
     let kept = survey.dispositions.iter().map(|disposition| match disposition {
-        EntryDisposition::Same { item, .. } | EntryDisposition::Carried { item } => Some(*item),
+        EntryDisposition::Same { item, .. } | EntryDisposition::CarriedOver { item } => Some(*item),
         EntryDisposition::Read { .. } => None,
     });
     kept.collect()
@@ -198,8 +198,8 @@ fn backup_carries_over_unlistable_items() {
     assert_eq!(kept(&survey), [None, Some(1), Some(2), None, None]);
 
     // An unreadable item is kept, and a deleted one is not.
-    let trouble = (SourceIssue::UNREADABLE, b"b/d".to_vec());
-    let mut output = sealed(simulate_read(&mut survey, |_| false), vec![trouble]);
+    let issue = (SourceIssue::UNREADABLE, b"b/d".to_vec());
+    let mut output = encrypt_output(simulate_read(&mut survey, |_| false), vec![issue]);
     let changes = assemble(&[survey], &mut output, Some(&known));
     let (items, hints) = list(changes, Some(&known));
     let found: Vec<&[u8]> = items.iter().map(|item| &item.key.path[..]).collect();
@@ -249,8 +249,8 @@ fn list(
 }
 
 /// Builds the read result for one source.
-fn sealed(collector: ItemCollector, source_issues: SourceIssues) -> SealOutput {
-    SealOutput {
+fn encrypt_output(collector: ItemCollector, source_issues: SourceIssues) -> EncryptOutput {
+    EncryptOutput {
         bundle: None,
         collectors: vec![collector],
         source_issues: vec![source_issues],
@@ -280,7 +280,7 @@ fn backup_stores_atomic_group_completely_or_omits_it() {
     ] {
         let mut survey = survey("directory", entries(), last);
         let read = simulate_read(&mut survey, |entry| entry.path == b"state" && is_read);
-        let changes = assemble(&[survey], &mut sealed(read, vec![]), last);
+        let changes = assemble(&[survey], &mut encrypt_output(read, vec![]), last);
         let (items, _) = list(changes, last);
         let found: Vec<(&str, u64)> = items
             .iter()
@@ -306,14 +306,14 @@ fn backup_does_not_duplicate_reread_identical_items() {
     let mut touched = survey("directory", entries(), Some(&known));
     assert_eq!(kept(&touched), [Some(0), None, Some(2)]);
     let read = simulate_read(&mut touched, |_| true);
-    let changes = assemble(&[touched], &mut sealed(read, vec![]), Some(&known));
+    let changes = assemble(&[touched], &mut encrypt_output(read, vec![]), Some(&known));
     assert_eq!(changes, ItemListChanges { hints: vec![(1, moved)], ..ItemListChanges::default() });
 
     // An item that changed while being read is marked for rereading, but is not recorded as a
     // change.
     let mut touched = survey("directory", entries(), Some(&known));
     let read = simulate_read(&mut touched, |_| true);
-    let trouble = (SourceIssue::CHANGED_WHILE_READ, b"b".to_vec());
-    let changes = assemble(&[touched], &mut sealed(read, vec![trouble]), Some(&known));
+    let issue = (SourceIssue::CHANGED_WHILE_READ, b"b".to_vec());
+    let changes = assemble(&[touched], &mut encrypt_output(read, vec![issue]), Some(&known));
     assert_eq!(changes, ItemListChanges { hints: vec![(1, None)], ..ItemListChanges::default() });
 }

@@ -174,8 +174,8 @@ mod tests {
         assert_eq!(tables.changed().collect::<Vec<_>>(), ["a", "b"]);
         tables.mark_read(&[proof("a", ProofState::Proved), proof("b", away())]);
         assert_eq!(tables.changed().collect::<Vec<_>>(), ["b"]);
-        let unproved = ProofState::Unproved("one file".to_owned());
-        tables.mark_read(&[proof("a", away()), proof("b", unproved)]);
+        let incomplete = ProofState::Unproved("one file".to_owned());
+        tables.mark_read(&[proof("a", away()), proof("b", incomplete)]);
         assert!(!tables.are_changed());
     }
 }

@@ -7,7 +7,7 @@ use bundle::{Proof, ProofState};
 use proto_types::BundleId;
 
 /// A full manifest is due when a quarter of the base's items have changed.
-const CHANGED_SHARE: u64 = 4;
+const CHANGED_DIVISOR: u64 = 4;
 /// A full manifest is due after this many backups.
 const POINTS_MAX: u64 = 64;
 /// A full manifest is due when a backup would need more config bundles than this. A commit lists
@@ -66,7 +66,7 @@ pub(crate) fn full_manifest_reason(base: Option<DeltaStats>, asked: bool) -> Opt
     if asked {
         Some(FullReason::Asked)
     } else if shape.is_changed
-        && shape.delta_items.saturating_mul(CHANGED_SHARE) >= shape.base_items
+        && shape.delta_items.saturating_mul(CHANGED_DIVISOR) >= shape.base_items
     {
         Some(FullReason::Changed)
     } else if shape.points_since_base >= POINTS_MAX {

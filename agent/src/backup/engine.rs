@@ -43,7 +43,7 @@ use super::version_cache::VersionCache;
 use super::{BackupError, decide};
 use crate::backup_notifier::BackupNotifier;
 use crate::config::Config;
-use crate::home::AgentHome;
+use crate::home::StateDir;
 use crate::identity_secret::StateMirror;
 use access::AccessState;
 pub use access::{AccessWork, saved_access_log};
@@ -105,7 +105,7 @@ pub struct EngineStatus {
 pub struct Engine {
     config: Config,
     env: Env,
-    home: Arc<AgentHome>,
+    state_dir: Arc<StateDir>,
     client: Arc<FleetClient>,
     /// The pinned recovery key: the configured one or a successor.
     recovery: RecoveryPublic,
@@ -148,7 +148,7 @@ pub struct Engine {
     keeping: Option<oneshot::Receiver<()>>,
     rolled_back: Option<DetectedRollback>,
     /// Confirmations of acknowledged backups by other coordinators.
-    opinions: ConfirmationTracker,
+    confirmations: ConfirmationTracker,
     runs: u64,
     /// Whether the last backup missed an item that existed throughout it.
     has_missed: bool,
@@ -175,18 +175,18 @@ impl Engine {
     pub fn new(
         config: Config,
         env: Env,
-        home: AgentHome,
+        state_dir: StateDir,
         client: Arc<FleetClient>,
         recovery: RecoveryPublic,
     ) -> Result<Self, BackupError> {
         let configured_recovery = recovery;
-        let recovery = home.pinned_recovery(configured_recovery)?;
-        let hints = VersionCache::open(&home.version_cache_path()).map_err(|error| {
+        let recovery = state_dir.pinned_recovery(configured_recovery)?;
+        let hints = VersionCache::open(&state_dir.version_cache_path()).map_err(|error| {
             ApiError::new(Code::LocalIo, format!("cannot open the agent's cache: {error}"))
         })?;
-        let ack_journal = AckJournal::new(env.clone(), KnownHeads::load(&home.heads())?);
+        let ack_journal = AckJournal::new(env.clone(), KnownHeads::load(&state_dir.heads())?);
         let (config, followers) = prepare_sources(config, &env);
-        let loss = LossDetector::load(&config.state_dir, home.mirror().0.is_some());
+        let loss = LossDetector::load(&config.state_dir, state_dir.mirror().0.is_some());
         let tables = SourceConfigDigests::load(&config.state_dir, &config.sources);
         let uploads = RetryLog::new("upload", env.clock.clone());
         Ok(Self {
@@ -195,7 +195,7 @@ impl Engine {
             points: Arc::default(),
             config,
             env,
-            home: Arc::new(home),
+            state_dir: Arc::new(state_dir),
             client,
             recovery,
             configured_recovery,
@@ -216,7 +216,7 @@ impl Engine {
             ack_journal,
             keeping: None,
             rolled_back: None,
-            opinions: ConfirmationTracker::default(),
+            confirmations: ConfirmationTracker::default(),
             runs: 0,
             has_missed: false,
             status: EngineStatus::default(),
@@ -240,7 +240,7 @@ impl Engine {
     }
 
     pub(crate) fn mirror(&self) -> &StateMirror {
-        self.home.mirror()
+        self.state_dir.mirror()
     }
 
     /// Returns the directory in which backups are encrypted.
@@ -280,7 +280,7 @@ impl Engine {
             client: self.client.clone(),
             cluster_name: self.config.cluster.clone(),
             epoch: self.session.as_ref()?.epoch,
-            instance: self.home.instance(),
+            instance: self.state_dir.instance(),
             keyring: self.previous.as_ref()?.keyring.clone(),
             heads: self.ack_journal.heads(),
         })
@@ -288,7 +288,7 @@ impl Engine {
 
     /// Returns the cluster's current signing key.
     pub(crate) fn signing_key(&self) -> Arc<bundle::SigningKey> {
-        self.home.signing_key()
+        self.state_dir.signing_key()
     }
 
     /// Announces the newest backup to subscribers.
@@ -332,7 +332,7 @@ impl Engine {
         let previous = self.previous.take();
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         self.runs += 1;
-        let spool = self.home.spool(&format!("backup-{}", self.runs));
+        let spool = self.state_dir.spool(&format!("backup-{}", self.runs));
         let is_partial = (request.changes_only || request.skips_prefetched)
             && self.reported.is_some()
             && self.config.sources.iter().any(|source| source.settings.is_costly());

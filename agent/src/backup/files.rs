@@ -141,7 +141,7 @@ impl BackupFileBuilder<'_> {
         bundle::check_key_bundle(
             &keys.bundle_bytes,
             &keys.wraps_bytes,
-            &self.bundle_loader.home.store_secret().sealing(),
+            &self.bundle_loader.state_dir.store_secret().wrapping_kek(),
             self.recovery,
             &needs,
             &self.bundle_loader.expect(),
@@ -153,7 +153,7 @@ impl BackupFileBuilder<'_> {
         let delta = base.as_ref().map(|base| base.delta(&point, last, &changes)).transpose()?;
         let named = delta.as_ref().map(Manifest::config_bundles).unwrap_or_default();
         let changes = Arc::new(changes);
-        let sealed = match delta {
+        let encrypted = match delta {
             Some(delta) => self.manifest(predecessor, delta, None, Arc::default()).await?,
             None => {
                 let last = previous.map(|previous| previous.current.clone());
@@ -162,17 +162,17 @@ impl BackupFileBuilder<'_> {
         };
         let head = BackupHead {
             sequence: self.identity.sequence,
-            manifest: sealed.id(),
+            manifest: encrypted.id(),
             key_bundle: keys.bundle,
             wraps: keys.wraps,
         };
         let base = base.unwrap_or_else(|| {
             let dek = Some(self.keyring.current_dek());
-            let base = BaseManifest::of(sealed.id(), point.sequence, dek, changes.list(last));
+            let base = BaseManifest::of(encrypted.id(), point.sequence, dek, changes.list(last));
             BaseManifest { metadata: point.metadata.clone(), ..base }
         });
         let needs = needs_of(&head, &base, &named);
-        uploads.push(sealed);
+        uploads.push(encrypted);
         Ok(PreparedBackup { identity: self.identity, head, base, point, changes, needs, uploads })
     }
 
@@ -184,11 +184,11 @@ impl BackupFileBuilder<'_> {
             wraps: head.wraps,
             bundle_bytes: self
                 .bundle_loader
-                .load_sealed(head, head.key_bundle, BundleKind::Key)
+                .load_encrypted(head, head.key_bundle, BundleKind::Key)
                 .await?,
             wraps_bytes: self
                 .bundle_loader
-                .load_sealed(head, head.wraps, BundleKind::Wraps)
+                .load_encrypted(head, head.wraps, BundleKind::Wraps)
                 .await?,
             uploads: Vec::new(),
         })
@@ -205,7 +205,7 @@ impl BackupFileBuilder<'_> {
         let missing = needed.iter().any(|id| secrets.get(id).is_none());
         if let Some(previous) = previous.filter(|_| missing) {
             let old = self.old_keys(previous).await?;
-            let store_secret = self.bundle_loader.home.store_secret();
+            let store_secret = self.bundle_loader.state_dir.store_secret();
             let wraps = store_secret
                 .open_wraps(&old.wraps_bytes, &self.bundle_loader.expect())
                 .map_err(opening("the wrapped keys of the previous backup"))?;
@@ -224,7 +224,7 @@ impl BackupFileBuilder<'_> {
         secrets.retain(needed);
         let random = &*self.env.random;
         let predecessor = self.parent.map_or(BundleId::ZERO, |parent| parent.key_bundle);
-        let (sealed, content_key, bundle_bytes) = bundle::seal_key_bundle(
+        let (encrypted, content_key, bundle_bytes) = bundle::encrypt_key_bundle(
             Vec::new(),
             self.keyring,
             &secrets,
@@ -233,17 +233,23 @@ impl BackupFileBuilder<'_> {
             self.recovery,
             random,
         )?;
-        let wraps = bundle::seal_wraps(
+        let wraps = bundle::encrypt_wraps(
             Vec::new(),
             self.keyring,
             &content_key,
-            sealed.id,
+            encrypted.id,
             &self.identity,
             self.recovery,
             random,
         )?;
         let record = self.keyring.read_keys().last().map(|read_key| {
-            ReaderRecord::seal(read_key, (sealed.id, &content_key), self.keyring, &secrets, random)
+            ReaderRecord::encrypt(
+                read_key,
+                (encrypted.id, &content_key),
+                self.keyring,
+                &secrets,
+                random,
+            )
         });
         let record = record.transpose()?;
         if matches!(record, Some(None)) {
@@ -253,17 +259,17 @@ impl BackupFileBuilder<'_> {
             );
         }
         let record = record.flatten();
-        let (sealed_wraps, wraps_bytes) =
+        let (encrypted_wraps, wraps_bytes) =
             bundle::add_reader_record(wraps, record.as_ref(), self.keyring)?;
-        let (bundle, wraps) = (sealed.id, sealed_wraps.id);
+        let (bundle, wraps) = (encrypted.id, encrypted_wraps.id);
         let mut uploads = Vec::new();
-        for (sealed, bytes, name) in
-            [(sealed, &bundle_bytes, "key"), (sealed_wraps, &wraps_bytes, "wraps")]
+        for (encrypted, bytes, name) in
+            [(encrypted, &bundle_bytes, "key"), (encrypted_wraps, &wraps_bytes, "wraps")]
         {
             let path = self.spool.join(name);
             let mut file = create_private(&path)?;
             file.write_all(bytes).map_err(bundle::SealError::Write)?;
-            uploads.push(UploadFile { path, sealed });
+            uploads.push(UploadFile { path, encrypted });
         }
         Ok(KeyBundleFiles { bundle, wraps, bundle_bytes, wraps_bytes, uploads })
     }
@@ -280,11 +286,11 @@ impl BackupFileBuilder<'_> {
         let path = self.spool.join("manifest");
         let (keyring, identity) = (self.keyring.clone(), self.identity);
         let random = self.env.random.clone();
-        let sealing = move || -> Result<UploadFile, BackupError> {
+        let encrypt = move || -> Result<UploadFile, BackupError> {
             let writer = BufWriter::new(create_private(&path)?);
             let last = last.as_ref().map(|last| &last.items[..]).unwrap_or_default();
             let items = manifest.items.iter().chain(changes.list(last));
-            let (sealed, _): (_, BufWriter<File>) = bundle::seal_list(
+            let (encrypted, _): (_, BufWriter<File>) = bundle::encrypt_list(
                 writer,
                 &keyring,
                 &identity,
@@ -293,8 +299,8 @@ impl BackupFileBuilder<'_> {
                 items,
                 &*random,
             )?;
-            Ok(UploadFile { path, sealed })
+            Ok(UploadFile { path, encrypted })
         };
-        self.env.blocking("encrypt the manifest", sealing).await?
+        self.env.blocking("encrypt the manifest", encrypt).await?
     }
 }

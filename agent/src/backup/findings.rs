@@ -50,15 +50,15 @@ pub(crate) fn count(
 pub(crate) fn of_errors(errors: &[SourceError]) -> SourceIssueCounts {
     let of = |error: &'_ SourceError| {
         let source = error.source_name().to_owned();
-        error.issues().map(|trouble| ((source.clone(), trouble), 1)).collect::<Vec<_>>()
+        error.issues().map(|issue| ((source.clone(), issue), 1)).collect::<Vec<_>>()
     };
     errors.iter().flat_map(of).collect()
 }
 
 /// Formats issues with their paths, one per line, for the list in the agent's directory.
 pub(crate) fn lines(source: &str, found: &[(SourceIssue, Vec<u8>)]) -> String {
-    let line = |(trouble, path): &(SourceIssue, Vec<u8>)| {
-        format!("{source}\t{}\t{}\n", trouble.details().finding.name, path.escape_ascii())
+    let line = |(issue, path): &(SourceIssue, Vec<u8>)| {
+        format!("{source}\t{}\t{}\n", issue.details().finding.name, path.escape_ascii())
     };
     found.iter().map(line).collect()
 }
@@ -70,7 +70,7 @@ pub(crate) fn incomplete_reason(source_issues: &SourceIssueCounts, source: &str)
         return Some(format!("{OUT_OF_REACH}: as the last point has it"));
     }
     let reason = |issue: SourceIssue| {
-        let what = issue.details().unproved?;
+        let what = issue.details().incomplete_reason?;
         of(issue).map(|count| match issue.extent() {
             IssueScope::Items => format!("{count} {what}"),
             IssueScope::Source | IssueScope::Failure => what.to_owned(),
@@ -82,9 +82,7 @@ pub(crate) fn incomplete_reason(source_issues: &SourceIssueCounts, source: &str)
 
 /// Returns whether the data read from a source is known to be unusable.
 pub(crate) fn has_failed(source_issues: &SourceIssueCounts, source: &str) -> bool {
-    source_issues
-        .keys()
-        .any(|(of, trouble)| of == source && trouble.extent() == IssueScope::Failure)
+    source_issues.keys().any(|(of, issue)| of == source && issue.extent() == IssueScope::Failure)
 }
 
 /// Returns whether a backup read the source, rather than carrying it over from the previous backup.
@@ -107,7 +105,7 @@ pub(crate) fn incomplete(source_issues: &SourceIssueCounts) -> String {
 /// Keeps only the issues that appear while an item is read. The next backup does not reread the
 /// item, so it would miss them.
 pub(crate) fn seen_once(mut source_issues: SourceIssueCounts) -> SourceIssueCounts {
-    source_issues.retain(|(_, trouble), _| trouble.details().finding.end == FindingEnd::ByPerson);
+    source_issues.retain(|(_, issue), _| issue.details().finding.end == FindingEnd::ByPerson);
     source_issues
 }
 
@@ -137,15 +135,15 @@ pub(crate) fn report(
     let mut raised: Vec<v1::Finding> = rolled_back.map(head_rolled_back).into_iter().collect();
     let mut cleared = Vec::new();
     for source in sources {
-        for trouble in sources::all_issues() {
-            match source_issues.get(&(source.clone(), trouble)) {
+        for issue in sources::all_issues() {
+            match source_issues.get(&(source.clone(), issue)) {
                 Some(count) => {
-                    raised.push(raise(trouble.details().finding, source, message(trouble, *count)))
+                    raised.push(raise(issue.details().finding, source, message(issue, *count)))
                 }
                 // Unchanged items are not reread, so this issue appears only once. A user must
                 // clear it.
-                None if trouble.details().finding.end == FindingEnd::ByPerson => {}
-                None => cleared.push(clear(trouble.details().finding.name, source)),
+                None if issue.details().finding.end == FindingEnd::ByPerson => {}
+                None => cleared.push(clear(issue.details().finding.name, source)),
             }
         }
     }
@@ -165,10 +163,10 @@ pub(crate) fn critical_conditions(source_issues: &SourceIssueCounts) -> Vec<v1::
 /// Returns the open findings that would never be reevaluated: those of sources removed from the
 /// config, and a full disk, whose report an earlier agent could not record.
 pub(crate) fn orphaned_findings(
-    standing: Vec<v1::Finding>,
+    open: Vec<v1::Finding>,
     sources: &[String],
 ) -> impl Iterator<Item = v1::Finding> {
-    standing.into_iter().filter(|finding| {
+    open.into_iter().filter(|finding| {
         // Values under a hard-coded key are effectively plaintext at the source, whether or not it
         // is backed up.
         let stays = [source_finding_kinds::FIXED_KEY.name, source_finding_kinds::DROPPED.name]
@@ -195,7 +193,7 @@ fn head_rolled_back(DetectedRollback { acknowledged, offered }: DetectedRollback
 }
 
 fn message(issue: SourceIssue, count: u64) -> String {
-    let [one, several] = issue.details().words;
+    let [one, several] = issue.details().messages;
     match count {
         _ if issue.extent() != IssueScope::Items => one.to_owned(),
         1 => format!("1 {one}"),
@@ -224,7 +222,7 @@ mod tests {
 
     #[test]
     fn findings_of_removed_sources_are_cleared() {
-        let standing = [
+        let open = [
             ("source-special-file", "old"),
             ("source-emptied", "old"),
             ("agent-disk-full", ""),
@@ -233,14 +231,14 @@ mod tests {
             ("source-dropped", "old"),
             ("head-rolled-back", ""),
         ];
-        let standing = standing.map(|(kind, subject)| v1::Finding {
+        let open = open.map(|(kind, subject)| v1::Finding {
             kind: kind.to_owned(),
             subject: subject.to_owned(),
             ..v1::Finding::default()
         });
         let sources = ["conf".to_owned()];
-        let over = orphaned_findings(standing.to_vec(), &sources);
-        assert_eq!(over.collect::<Vec<_>>(), standing[..3]);
+        let over = orphaned_findings(open.to_vec(), &sources);
+        assert_eq!(over.collect::<Vec<_>>(), open[..3]);
     }
 
     #[test]

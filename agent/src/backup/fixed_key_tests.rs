@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bundle::{BundleIdentity, Kek, Keyring, SigningKey};
-use point::encrypt::{SECRET_BYTES_MAX, SealInput, seal};
+use point::encrypt::{EncryptInput, SECRET_BYTES_MAX, encrypt};
 use point::progress::NoProgress;
 use point::source::{
     Entry, EntryReader, FixedKeyDetector, ReadError, Source, SourceError, SourceIssue,
@@ -23,15 +23,15 @@ fn stream(len: usize) -> Vec<u8> {
     blocks.take(len).collect()
 }
 
-fn tag(sealed: &[u8]) -> [u8; 8] {
-    Sha256::digest([FIXED, sealed].concat())[..8].try_into().unwrap()
+fn tag(encrypted: &[u8]) -> [u8; 8] {
+    Sha256::digest([FIXED, encrypted].concat())[..8].try_into().unwrap()
 }
 
 /// Returns `name=ENC(hex)`, where the hex is the value XORed with the vendor's keystream, followed
 /// by its tag.
 fn vendor_encrypt(name: &str, value: &str) -> String {
-    let sealed: Vec<u8> = value.bytes().zip(stream(value.len())).map(|(a, b)| a ^ b).collect();
-    format!("{name}=ENC({}{})\n", hex::encode(&sealed), hex::encode(tag(&sealed)))
+    let encrypted: Vec<u8> = value.bytes().zip(stream(value.len())).map(|(a, b)| a ^ b).collect();
+    format!("{name}=ENC({}{})\n", hex::encode(&encrypted), hex::encode(tag(&encrypted)))
 }
 
 struct FixedKeySource(DirectorySource);
@@ -43,7 +43,9 @@ impl FixedKeyDetector for FixedKeySource {
             && text.lines().any(|line| {
                 let value = line.split_once("=ENC(").and_then(|(_, rest)| rest.strip_suffix(')'));
                 let bytes = value.and_then(|value| hex::decode(value).ok()).unwrap_or_default();
-                bytes.split_last_chunk::<8>().is_some_and(|(sealed, found)| tag(sealed) == *found)
+                bytes
+                    .split_last_chunk::<8>()
+                    .is_some_and(|(encrypted, found)| tag(encrypted) == *found)
             })
     }
 }
@@ -68,16 +70,20 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().join("data");
     std::fs::create_dir(&root).unwrap();
-    let sealed = vendor_encrypt("ldap", "hunter2");
+    let encrypted = vendor_encrypt("ldap", "hunter2");
     // A value encrypted with another key, and text that only resembles an encrypted value.
     let other = "ldap=ENC(00112233445566778899aabbccddeeff)\n";
     // A value that spans a piece boundary.
     let piece = usize::try_from(point::source::PIECE_BYTES).unwrap();
-    let long = [&"# nothing\n".repeat(piece / 10 - 2), sealed.as_str(), other].concat();
-    let at = long.find(&sealed).unwrap();
-    assert!(at < piece && at + sealed.len() > piece);
-    let files =
-        [("old.conf", sealed.as_str()), ("new.conf", other), ("notes", &sealed), ("x.conf", &long)];
+    let long = [&"# nothing\n".repeat(piece / 10 - 2), encrypted.as_str(), other].concat();
+    let at = long.find(&encrypted).unwrap();
+    assert!(at < piece && at + encrypted.len() > piece);
+    let files = [
+        ("old.conf", encrypted.as_str()),
+        ("new.conf", other),
+        ("notes", &encrypted),
+        ("x.conf", &long),
+    ];
     for (name, text) in files {
         std::fs::write(root.join(name), text).unwrap();
     }
@@ -89,7 +95,7 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     let (kek, signing) = (Kek::generate(&*env.random), SigningKey::generate(&*env.random));
     let keyring = Arc::new(Keyring::create(0, &kek, &signing, LogTime::ZERO, &*env.random));
     let entries = list_all(&*source).unwrap().0;
-    let input = SealInput {
+    let input = EncryptInput {
         format: BundleFormat::V2,
         env,
         keyring: keyring.clone(),
@@ -107,14 +113,14 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
         bytes_total: 0,
         secret_bytes_left: Some(SECRET_BYTES_MAX),
     };
-    let output = tokio::task::spawn_blocking(move || seal(&input, vec![(source, entries)]));
+    let output = tokio::task::spawn_blocking(move || encrypt(&input, vec![(source, entries)]));
     let output = output.await.unwrap().unwrap();
     let fixed = |name: &str| (SourceIssue::FIXED_KEY, name.as_bytes().to_vec());
     assert_eq!(output.source_issues[0], [fixed("old.conf"), fixed("x.conf")]);
     // Only the affected files are in the key bundle, unmodified and encrypted with the cluster's
     // own keys.
-    let id = keyring.blob_id(sealed.as_bytes());
-    assert_eq!(output.secrets.get(&id), Some(sealed.as_bytes()));
+    let id = keyring.blob_id(encrypted.as_bytes());
+    assert_eq!(output.secrets.get(&id), Some(encrypted.as_bytes()));
     for part in [&long[..piece], &long[piece..]] {
         assert_eq!(output.secrets.get(&keyring.blob_id(part.as_bytes())), Some(part.as_bytes()));
     }

@@ -16,7 +16,7 @@ use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequ
 
 use super::base::BaseManifest;
 use super::{BackupError, opening};
-use crate::home::AgentHome;
+use crate::home::StateDir;
 
 /// Identifies the newest acknowledged backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(crate) struct PreviousBackup {
 
 /// Loads the encrypted bundles of the newest backup.
 pub(crate) struct BundleLoader<'a> {
-    pub(crate) home: &'a AgentHome,
+    pub(crate) state_dir: &'a StateDir,
     pub(crate) client: &'a Arc<FleetClient>,
     pub(crate) cluster_name: &'a str,
     pub(crate) fleet: FleetId,
@@ -71,18 +71,19 @@ pub(crate) struct BundleLoader<'a> {
 impl BundleLoader<'_> {
     /// Returns the fleet, cluster and signer that every bundle of this cluster must match.
     pub(crate) fn expect(&self) -> BundleExpectation {
-        BundleExpectation::of(self.fleet, self.cluster).signed_by(self.home.signing_key().public())
+        BundleExpectation::of(self.fleet, self.cluster)
+            .signed_by(self.state_dir.signing_key().public())
     }
 
     /// Returns an encrypted bundle of `head`: the cached copy if it is intact, otherwise the
     /// coordinators' copy.
-    pub(crate) async fn load_sealed(
+    pub(crate) async fn load_encrypted(
         &self,
         head: &BackupHead,
         id: BundleId,
         kind: BundleKind,
     ) -> Result<Vec<u8>, BackupError> {
-        let path = self.home.bundle(id);
+        let path = self.state_dir.bundle(id);
         let env = self.client.env();
         let kept = env
             .blocking("read a cached bundle", move || {
@@ -96,7 +97,7 @@ impl BundleLoader<'_> {
         let (client, cluster) = (self.client.clone(), self.cluster_name);
         let store = FleetPointStore::open(client, cluster, selector, ReadPurpose::Restore).await?;
         let bytes = read_small(&store, id, kind).await?;
-        let path = self.home.bundle(id);
+        let path = self.state_dir.bundle(id);
         let copy = bytes.clone();
         // Decryption verifies the bytes. A copy that could not be cached is fetched again next
         // time.
@@ -110,14 +111,14 @@ impl BundleLoader<'_> {
     /// Decrypts the newest backup.
     pub(crate) async fn open(&self, head: BackupHead) -> Result<PreviousBackup, BackupError> {
         let expect = self.expect();
-        let wraps = self.load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let wraps = self.load_encrypted(&head, head.wraps, BundleKind::Wraps).await?;
         let wraps = self
-            .home
+            .state_dir
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
             .map_err(opening("the wrapped keys of the previous backup"))?;
         let recovery = wraps.names.recovery_key;
-        let keys = self.load_sealed(&head, head.key_bundle, BundleKind::Key).await?;
+        let keys = self.load_encrypted(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
                 .map_err(opening("the key bundle of the previous backup"))?;
@@ -142,7 +143,7 @@ impl BundleLoader<'_> {
         id: BundleId,
         keyring: &Keyring,
     ) -> Result<OpenedManifest, BackupError> {
-        let bytes = self.load_sealed(head, id, BundleKind::Manifest).await?;
+        let bytes = self.load_encrypted(head, id, BundleKind::Manifest).await?;
         bundle::open_manifest(&bytes, keyring, &self.expect().with_id(id))
             .map_err(opening("the manifest of the previous backup"))
     }

@@ -10,7 +10,7 @@ pub(crate) enum KekPresence {
     /// The data is too short, damaged, or not a KEK.
     Unusable,
     /// A valid KEK.
-    There,
+    Present,
 }
 
 /// Action to take when the agent starts.
@@ -34,7 +34,7 @@ pub(crate) const fn at_start(
     used_before: bool,
 ) -> KekStartupAction {
     match (current, is_prepared, used_before) {
-        (KekPresence::There, _, _) => KekStartupAction::Use,
+        (KekPresence::Present, _, _) => KekStartupAction::Use,
         (_, true, _) => KekStartupAction::UsePrepared,
         (KekPresence::Unusable, false, _) => KekStartupAction::Make(KekChange::Replaced),
         (KekPresence::Missing, false, true) => KekStartupAction::Make(KekChange::Created),
@@ -58,8 +58,8 @@ pub(super) const fn before_backup(
     is_the_one_in_use: bool,
 ) -> KekRefreshAction {
     match (current, is_the_one_in_use) {
-        (KekPresence::There, true) => KekRefreshAction::Keep,
-        (KekPresence::There, false) => KekRefreshAction::TakeOver(KekChange::ByHand),
+        (KekPresence::Present, true) => KekRefreshAction::Keep,
+        (KekPresence::Present, false) => KekRefreshAction::TakeOver(KekChange::ByHand),
         (KekPresence::Missing, _) => KekRefreshAction::Make(KekChange::Created),
         (KekPresence::Unusable, _) => KekRefreshAction::Make(KekChange::Replaced),
     }
@@ -71,11 +71,11 @@ mod tests {
 
     #[test]
     fn store_secret_at_start_and_before_a_backup() {
-        use KekPresence::{Missing, There, Unusable};
+        use KekPresence::{Missing, Present, Unusable};
         for (current, prepared, used, expected) in [
-            (There, false, true, KekStartupAction::Use),
-            (There, true, true, KekStartupAction::Use),
-            (There, false, false, KekStartupAction::Use),
+            (Present, false, true, KekStartupAction::Use),
+            (Present, true, true, KekStartupAction::Use),
+            (Present, false, false, KekStartupAction::Use),
             (Missing, true, true, KekStartupAction::UsePrepared),
             (Unusable, true, true, KekStartupAction::UsePrepared),
             (Missing, false, true, KekStartupAction::Make(KekChange::Created)),
@@ -90,8 +90,8 @@ mod tests {
             );
         }
         for (current, same, expected) in [
-            (There, true, KekRefreshAction::Keep),
-            (There, false, KekRefreshAction::TakeOver(KekChange::ByHand)),
+            (Present, true, KekRefreshAction::Keep),
+            (Present, false, KekRefreshAction::TakeOver(KekChange::ByHand)),
             (Missing, false, KekRefreshAction::Make(KekChange::Created)),
             (Unusable, false, KekRefreshAction::Make(KekChange::Replaced)),
         ] {

@@ -60,7 +60,7 @@ impl FileKekStorage {
 
 fn read(path: &Path) -> Result<StoredKek, HomeError> {
     match load_kek(path) {
-        Ok(kek) => Ok(StoredKek::There(kek)),
+        Ok(kek) => Ok(StoredKek::Present(kek)),
         Err(HomeError::KeyMissing { .. }) => Ok(StoredKek::Missing),
         // A different type of key, or one from a newer version, is an error instead: it was put
         // there by mistake, and nothing is lost yet.
@@ -78,7 +78,7 @@ impl KekStorage for FileKekStorage {
 
     fn prepared(&self) -> Result<Option<Kek>, HomeError> {
         match read(&self.path(NEXT_FILE))? {
-            StoredKek::There(kek) => Ok(Some(kek)),
+            StoredKek::Present(kek) => Ok(Some(kek)),
             // A crash truncated the file before anything was encrypted with the key.
             StoredKek::Missing | StoredKek::Unusable => Ok(None),
         }

@@ -32,7 +32,7 @@ fn read_kek(data: &SecretData, key: &str) -> Result<StoredKek, HomeError> {
     let Some(ByteString(bytes)) = data.get(key) else { return Ok(StoredKek::Missing) };
     let Some(text) = file_text(bytes).map(Zeroizing::new) else { return Ok(StoredKek::Unusable) };
     match Kek::from_text(&text) {
-        Ok(kek) => Ok(StoredKek::There(kek)),
+        Ok(kek) => Ok(StoredKek::Present(kek)),
         // A different type of key, or one from a newer version, was put there by mistake. Fail,
         // because nothing is lost yet.
         Err(source) if source.is_other_kind_or_version() => {
@@ -80,10 +80,11 @@ impl SecretKekStorage {
             })?;
         let opened = Self { secret: secret.excluded_from_backups(), name };
         let files = FileKekStorage::new(directory.to_owned());
-        if let StoredKek::There(kek) = files.current()? {
+        if let StoredKek::Present(kek) = files.current()? {
             let next = files.prepared()?;
             opened.update(|data| adopt(data, &kek, next.as_ref()))?;
-            let is_same = matches!(opened.current()?, StoredKek::There(there) if there.is(&kek));
+            let is_same =
+                matches!(opened.current()?, StoredKek::Present(existing) if existing.is(&kek));
             files.remove_after_migration(is_same)?;
         }
         Ok(opened)
@@ -113,7 +114,7 @@ impl KekStorage for SecretKekStorage {
 
     fn prepared(&self) -> Result<Option<Kek>, HomeError> {
         match read_kek(&self.read()?, NEXT_FILE)? {
-            StoredKek::There(kek) => Ok(Some(kek)),
+            StoredKek::Present(kek) => Ok(Some(kek)),
             StoredKek::Missing | StoredKek::Unusable => Ok(None),
         }
     }
@@ -161,11 +162,11 @@ mod tests {
         data.insert(KEK_FILE.to_owned(), text_of(&old));
         data.insert(NEXT_FILE.to_owned(), text_of(&new));
         promote_prepared(&mut data);
-        assert!(matches!(read_kek(&data, KEK_FILE), Ok(StoredKek::There(kek)) if kek.is(&new)));
+        assert!(matches!(read_kek(&data, KEK_FILE), Ok(StoredKek::Present(kek)) if kek.is(&new)));
         assert_eq!(data.len(), 1);
         // Run again, like a retry after a lost response.
         promote_prepared(&mut data);
-        assert!(matches!(read_kek(&data, KEK_FILE), Ok(StoredKek::There(kek)) if kek.is(&new)));
+        assert!(matches!(read_kek(&data, KEK_FILE), Ok(StoredKek::Present(kek)) if kek.is(&new)));
 
         for (n, cut) in [(1, b"too short".to_vec()), (2, vec![0xff; 40])] {
             data.insert(KEK_FILE.to_owned(), ByteString(cut.clone()));

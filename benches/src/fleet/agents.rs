@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use agent::backup::{AccessWork, BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::AgentHome;
+use agent::home::StateDir;
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use point::progress::NoProgress;
@@ -80,7 +80,7 @@ async fn enroll_one(fleet: &BenchFleet, operator: &FleetClient, number: usize) -
 /// An agent's configuration, state directory and client.
 pub(super) struct BenchAgentParts {
     pub(super) config: Config,
-    pub(super) home: AgentHome,
+    pub(super) state_dir: StateDir,
     pub(super) client: Arc<FleetClient>,
 }
 
@@ -95,11 +95,11 @@ pub(super) fn open(
     if let Some(first) = first {
         config.coordinators.sort_by_key(|address| address != first);
     }
-    let home = AgentHome::open(&config.state_dir, &SystemRandom)?;
+    let state_dir = StateDir::open(&config.state_dir, &SystemRandom)?;
     let tls = config.tls.load()?;
     let policy = RetryPolicy::default();
     let client = FleetClient::new(Env::system(), config.coordinators.clone(), &tls, policy)?;
-    Ok(BenchAgentParts { config, home, client })
+    Ok(BenchAgentParts { config, state_dir, client })
 }
 
 /// An agent that runs backups in a loop.
@@ -118,10 +118,10 @@ impl BackupWriter {
         number: usize,
         first: Option<&str>,
     ) -> Result<Self> {
-        let BenchAgentParts { config, home, client } = open(fleet, number, first)?;
+        let BenchAgentParts { config, state_dir, client } = open(fleet, number, first)?;
         let file = fleet.agent_directory(&name(number)).join("source/item");
         let recovery = point::files::load_recovery_public(&config.recovery_key)?;
-        let engine = Engine::new(config, Env::system(), home, client.clone(), recovery)?;
+        let engine = Engine::new(config, Env::system(), state_dir, client.clone(), recovery)?;
         let mut agent = Self { engine, client, file, changes: true };
         agent.write().await?;
         // The cache update holds the directory's lock, which must be free once the agent is dropped.

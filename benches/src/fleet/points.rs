@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::home::AgentHome;
+use agent::home::StateDir;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use proto::fleet_client::FleetClient;
@@ -22,7 +22,7 @@ use crate::strongroom::BenchFleet;
 
 /// Commits unchanged backups for one cluster.
 pub(super) struct UnchangedPointWriter {
-    home: AgentHome,
+    state_dir: StateDir,
     client: Arc<FleetClient>,
     statement: PointStatement,
     head: v1::Point,
@@ -35,10 +35,10 @@ impl UnchangedPointWriter {
         number: usize,
         first: Option<&str>,
     ) -> Result<Self> {
-        let BenchAgentParts { home, client, .. } = agents::open(fleet, number, first)?;
+        let BenchAgentParts { state_dir, client, .. } = agents::open(fleet, number, first)?;
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(client.next_write_id()),
-            instance_id: home.instance().as_bytes().to_vec().into(),
+            instance_id: state_dir.instance().as_bytes().to_vec().into(),
             agent: Some(simulated_agent::version()),
         };
         let session = client
@@ -59,7 +59,7 @@ impl UnchangedPointWriter {
             manifest: BundleId::from_slice(&head.manifest_id)?,
             key_bundle: BundleId::from_slice(&head.key_bundle_id)?,
         };
-        Ok(Self { home, client, statement, head })
+        Ok(Self { state_dir, client, statement, head })
     }
 
     /// Returns the agent's client.
@@ -81,7 +81,7 @@ impl UnchangedPointWriter {
     pub(super) async fn commit_for_tasks(&mut self, tasks: Vec<u64>) -> Result<()> {
         self.statement.sequence = self.statement.sequence.next();
         self.statement.taken = SystemClock.now();
-        let signature = self.home.signing_key().sign_statement(&self.statement);
+        let signature = self.state_dir.signing_key().sign_statement(&self.statement);
         let unchanged = v1::UnchangedPoint { signature: Bytes::copy_from_slice(&signature) };
         let request = v1::CommitPointRequest {
             write_id: Some(self.client.next_write_id()),
@@ -127,12 +127,12 @@ impl UnchangedPointWriter {
 
 /// Commits backups for all clusters until the fleet has `points` of them.
 pub(super) async fn load(fleet: &BenchFleet, points: usize) -> Result<()> {
-    let share = (points / CLUSTER_COUNT + 1) as u64;
+    let per_cluster = (points / CLUSTER_COUNT + 1) as u64;
     let mut tasks = JoinSet::new();
     for number in 0..CLUSTER_COUNT {
         let mut cluster = UnchangedPointWriter::start(fleet, number, None).await?;
         tasks.spawn(async move {
-            while cluster.statement.sequence.get() < share {
+            while cluster.statement.sequence.get() < per_cluster {
                 cluster.commit().await?;
             }
             anyhow::Ok(())

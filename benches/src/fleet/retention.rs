@@ -69,14 +69,14 @@ pub(super) fn measure(
 
     let verb =
         |words: &[&str]| process::run(fleet.operator().args(["--output", "json"]).args(words));
-    let act = made.act.to_string();
-    let shown = verb(&["pending", "show", &act])?;
+    let change_id = made.change_id.to_string();
+    let shown = verb(&["pending", "show", &change_id])?;
     let going = json(&shown)?
         .get("points_going")
         .and_then(Value::as_u64)
         .context("no points_going field")?;
     print_progress(&format!("pruning {going} backups and {} files on each disk", made.going.len()));
-    verb(&["pending", "approve", &act])?;
+    verb(&["pending", "approve", &change_id])?;
     let began = Instant::now();
     let (meanwhile, gone) = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| wait_until_gone(fleet, &made, began));
@@ -158,7 +158,7 @@ fn wait_until_gone(
     }
     let files_gone = began.elapsed();
     let mut staying = made.files.iter().filter(|(id, _)| !made.going.contains(id));
-    let is_there = |id| (0..NODES).all(|at| bundle_path(&fleet.data_dir(at), id).exists());
-    ensure!(staying.all(|(id, _)| is_there(id)), "a file that a backup needs was deleted");
+    let exists = |id| (0..NODES).all(|at| bundle_path(&fleet.data_dir(at), id).exists());
+    ensure!(staying.all(|(id, _)| exists(id)), "a file that a backup needs was deleted");
     Ok((points_gone, files_gone))
 }

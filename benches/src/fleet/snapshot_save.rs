@@ -223,14 +223,14 @@ fn gap<T>(
 /// Fills etcd with one key per backup, with a total size equal to our snapshot's data.
 async fn fill(peer: &EtcdCluster, keys: usize, total: u64) -> Result<()> {
     let each = usize::try_from(total)? / keys;
-    let share = keys / CLUSTER_COUNT + 1;
+    let per_cluster = keys / CLUSTER_COUNT + 1;
     let mut tasks = JoinSet::new();
     for number in 0..CLUSTER_COUNT {
         let node = number % peer.addresses().len();
         let prefix = format!("state-{keys}-{number}");
         let mut client = EtcdPutWriter::start(peer, node, prefix, each)?;
         tasks.spawn(async move {
-            for _ in 0..share {
+            for _ in 0..per_cluster {
                 client.write().await?;
             }
             anyhow::Ok(())

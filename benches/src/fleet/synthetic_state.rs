@@ -68,9 +68,9 @@ pub(super) fn install_state(
     codec::write_state(state, &mut encoded)?;
     let last = log_id(before.term, before.leader, index);
     for at in 0..NODES {
-        let home = DataDir::open_any(Arc::new(RealDisk), &fleet.data_dir(at))?;
-        let log = RaftLogStore::open(&home, LogOptions::default(), Driver::threads())?;
-        let (snapshots, _) = SnapshotStore::open(&home, log.bounds())?;
+        let data_dir = DataDir::open_any(Arc::new(RealDisk), &fleet.data_dir(at))?;
+        let log = RaftLogStore::open(&data_dir, LogOptions::default(), Driver::threads())?;
+        let (snapshots, _) = SnapshotStore::open(&data_dir, log.bounds())?;
         drop(log);
         let newest = snapshots.newest().context("a coordinator has no snapshot to grow")?;
         let meta = SnapshotMeta {
@@ -82,7 +82,7 @@ pub(super) fn install_state(
             writer.write(piece)?;
         }
         snapshots.publish(&writer.finish(None)?)?;
-        let audit = AuditFiles::new(home);
+        let audit = AuditFiles::new(data_dir);
         for segment in segments {
             audit.put(segment.number(), &segment.encode())?;
         }
@@ -114,7 +114,7 @@ fn commit_unchanged_points(
         while state.points(&cluster).count() < points / CLUSTER_COUNT + 1 {
             // Counting is slow, so commit 1,000 between counts.
             for _ in 0..1000 {
-                let command = statement(state, id, cluster, &opened.home)?;
+                let command = statement(state, id, cluster, &opened.state_dir)?;
                 let request = Request {
                     session: None,
                     time: state.log_time(),
@@ -146,7 +146,7 @@ fn statement(
     state: &State,
     fleet: proto_types::FleetId,
     cluster: ClusterId,
-    home: &agent::home::AgentHome,
+    state_dir: &agent::home::StateDir,
 ) -> Result<CommitPoint> {
     let row = state.cluster(&cluster).context("cluster not found")?;
     let head = state.newest_point(&cluster).context("the cluster has no backup")?;
@@ -169,7 +169,7 @@ fn statement(
         parent_manifest: head.manifest,
         taken: statement.taken,
         content: CommitContent::Unchanged {
-            signature: home.signing_key().sign_statement(&statement),
+            signature: state_dir.signing_key().sign_statement(&statement),
         },
         proofs: head.proofs.clone(),
         items: head.items,

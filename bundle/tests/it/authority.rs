@@ -5,8 +5,8 @@ use std::fs;
 use std::io::Write;
 
 use bundle::{
-    AuthorityError, RecoverySecret, SealError, open_authority, read_authority_key_owner,
-    seal_authority,
+    AuthorityError, RecoverySecret, SealError, encrypt_authority, open_authority,
+    read_authority_key_owner,
 };
 use proto_types::{Code, FleetId};
 use sha2::{Digest, Sha256};
@@ -24,50 +24,55 @@ fn recovery() -> RecoverySecret {
     RecoverySecret::from_text(&text).unwrap()
 }
 
-fn seal() -> Vec<u8> {
-    seal_authority(KEY, FLEET, CERTIFICATE, &recovery().public(), &CounterRandom::new(9)).unwrap()
+fn encrypt() -> Vec<u8> {
+    encrypt_authority(KEY, FLEET, CERTIFICATE, &recovery().public(), &CounterRandom::new(9))
+        .unwrap()
 }
 
 #[test]
 fn authority_requires_its_recovery_key_fleet_and_root() {
-    let (sealed, recovery) = (seal(), recovery());
-    assert_eq!(sealed.len(), 162 + KEY.len() + 16);
-    assert!(!sealed.windows(KEY.len()).any(|window| window == KEY));
-    assert_eq!(open_authority(&sealed, FLEET, CERTIFICATE, &recovery).unwrap().as_slice(), KEY);
-    let names = read_authority_key_owner(&sealed).unwrap();
+    let (encrypted, recovery) = (encrypt(), recovery());
+    assert_eq!(encrypted.len(), 162 + KEY.len() + 16);
+    assert!(!encrypted.windows(KEY.len()).any(|window| window == KEY));
+    assert_eq!(open_authority(&encrypted, FLEET, CERTIFICATE, &recovery).unwrap().as_slice(), KEY);
+    let names = read_authority_key_owner(&encrypted).unwrap();
     assert_eq!((names.fleet, names.recovery_key), (FLEET, recovery.public().fingerprint()));
     assert_eq!(names.root, <[u8; 32]>::from(Sha256::digest(CERTIFICATE)));
 
     let strange = FleetId::from_bytes([9; 16]);
-    let refused = open_authority(&sealed, strange, CERTIFICATE, &recovery).unwrap_err();
+    let refused = open_authority(&encrypted, strange, CERTIFICATE, &recovery).unwrap_err();
     assert_eq!(refused.code(), Code::WrongFleet);
-    let refused = open_authority(&sealed, FLEET, b"another", &recovery).unwrap_err();
+    let refused = open_authority(&encrypted, FLEET, b"another", &recovery).unwrap_err();
     assert_eq!(refused, AuthorityError::WrongRoot);
     let other = RecoverySecret::generate(&CounterRandom::new(10));
-    let refused = open_authority(&sealed, FLEET, CERTIFICATE, &other).unwrap_err();
+    let refused = open_authority(&encrypted, FLEET, CERTIFICATE, &other).unwrap_err();
     assert_eq!(refused.code(), Code::WrongKey);
     // Encrypting the same key twice gives different ciphertexts.
     let public = recovery.public();
-    let again = seal_authority(KEY, FLEET, CERTIFICATE, &public, &CounterRandom::new(11)).unwrap();
-    assert_ne!(sealed[96..], again[96..]);
-    let long = seal_authority(&[0; 513], FLEET, CERTIFICATE, &public, &CounterRandom::new(1));
+    let again =
+        encrypt_authority(KEY, FLEET, CERTIFICATE, &public, &CounterRandom::new(11)).unwrap();
+    assert_ne!(encrypted[96..], again[96..]);
+    let long = encrypt_authority(&[0; 513], FLEET, CERTIFICATE, &public, &CounterRandom::new(1));
     assert!(matches!(long.unwrap_err(), SealError::BlobTooLarge { found: 513, limit: 512 }));
 }
 
 #[test]
 fn authority_detects_every_bit_flip_and_truncation() {
-    let (sealed, recovery) = (seal(), recovery());
-    for at in 0..sealed.len() {
-        let mut damaged = sealed.clone();
+    let (encrypted, recovery) = (encrypt(), recovery());
+    for at in 0..encrypted.len() {
+        let mut damaged = encrypted.clone();
         damaged[at] ^= 1;
         assert!(open_authority(&damaged, FLEET, CERTIFICATE, &recovery).is_err(), "byte {at}");
-        assert!(open_authority(&sealed[..at], FLEET, CERTIFICATE, &recovery).is_err(), "cut {at}");
+        assert!(
+            open_authority(&encrypted[..at], FLEET, CERTIFICATE, &recovery).is_err(),
+            "cut {at}"
+        );
     }
-    let longer = [&sealed[..], &[0]].concat();
+    let longer = [&encrypted[..], &[0]].concat();
     let refused = open_authority(&longer, FLEET, CERTIFICATE, &recovery).unwrap_err();
     assert_eq!(refused, AuthorityError::Damaged);
     // Substitute another certificate's hash, keeping the unencrypted fields consistent.
-    let mut moved = sealed;
+    let mut moved = encrypted;
     moved[32..64].copy_from_slice(&Sha256::digest(b"another"));
     let refused = open_authority(&moved, FLEET, b"another", &recovery).unwrap_err();
     assert_eq!(refused, AuthorityError::Damaged);
@@ -77,7 +82,7 @@ fn authority_detects_every_bit_flip_and_truncation() {
 fn authority_frozen_v1_file_opens() {
     let path = directory().join(FROZEN);
     if let Ok(mut file) = fs::File::create_new(&path) {
-        file.write_all(&seal()).unwrap();
+        file.write_all(&encrypt()).unwrap();
         panic!("{FROZEN} was missing and has been recreated: was it deleted by mistake?");
     }
     let bytes = fs::read(path).unwrap();

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bundle::{
-    BlobId, BlobLocation, BundleExpectation, BundleIdentity, ConfigSealer, ContentKey, Encoding,
-    FileTime, Item, ItemKey, ItemKind, Kek, KeyBundleSecrets, Keyring, Manifest, ManifestForm,
-    ManifestTotals, Piece, Proof, ProofState, RecoverySecret, SealedBundle, SigningKey, Xattr,
-    seal_key_bundle, seal_manifest, seal_wraps,
+    BlobId, BlobLocation, BundleExpectation, BundleIdentity, ConfigEncryptor, ContentKey, Encoding,
+    EncryptedBundle, FileTime, Item, ItemKey, ItemKind, Kek, KeyBundleSecrets, Keyring, Manifest,
+    ManifestForm, ManifestTotals, Piece, Proof, ProofState, RecoverySecret, SigningKey, Xattr,
+    encrypt_key_bundle, encrypt_manifest, encrypt_wraps,
 };
 use ed25519_dalek::Signer;
 use proto_types::env::Random;
@@ -94,9 +94,9 @@ impl ClusterFixture {
         keyring.add_dek(born.plus_millis(30 * DAY_MILLIS), &random).unwrap();
 
         let mut config =
-            ConfigSealer::new(BundleFormat::V1, Vec::new(), &keyring, identity(1)).unwrap();
+            ConfigEncryptor::new(BundleFormat::V1, Vec::new(), &keyring, identity(1)).unwrap();
         let mut put = |bytes: &[u8], encoding| {
-            config.seal(&keyring.identify(bytes), encoding, &random).unwrap()
+            config.encrypt(&keyring.identify(bytes), encoding, &random).unwrap()
         };
         let map = put(CONFIG_MAP, Encoding::Compress);
         let token = put(TOKEN, Encoding::Secret);
@@ -106,7 +106,7 @@ impl ClusterFixture {
         let mut secrets = KeyBundleSecrets::new();
         let unseal = secrets.insert(&keyring, UNSEAL_KEY);
         let store = secrets.insert(&keyring, STORE_SECRET);
-        let (key, content_key, key_bytes) = seal_key_bundle(
+        let (key, content_key, key_bytes) = encrypt_key_bundle(
             Vec::new(),
             &keyring,
             &secrets,
@@ -116,7 +116,7 @@ impl ClusterFixture {
             &random,
         )
         .unwrap();
-        let (_, wraps) = seal_wraps(
+        let (_, wraps) = encrypt_wraps(
             Vec::new(),
             &keyring,
             &content_key,
@@ -159,8 +159,8 @@ impl ClusterFixture {
             proofs: vec![Proof { source: "files".into(), state: ProofState::Proved }],
             metadata: Default::default(),
         };
-        let (full_sealed, full_file) =
-            seal_manifest(Vec::new(), &keyring, &identity(1), BundleId::ZERO, &full, &random)
+        let (full_bundle, full_file) =
+            encrypt_manifest(Vec::new(), &keyring, &identity(1), BundleId::ZERO, &full, &random)
                 .unwrap();
 
         let mut second = full.clone();
@@ -174,9 +174,9 @@ impl ClusterFixture {
             Proof { source: "files".into(), state: ProofState::Unproved("not looked at".into()) },
             Proof { source: "vault".into(), state: ProofState::Failed("truncated".into()) },
         ];
-        let delta = bundle::delta(full_sealed.id, &full, &second).unwrap();
-        let (delta_sealed, delta_file) =
-            seal_manifest(Vec::new(), &keyring, &identity(2), full_sealed.id, &delta, &random)
+        let delta = bundle::delta(full_bundle.id, &full, &second).unwrap();
+        let (delta_bundle, delta_file) =
+            encrypt_manifest(Vec::new(), &keyring, &identity(2), full_bundle.id, &delta, &random)
                 .unwrap();
 
         Self {
@@ -192,10 +192,10 @@ impl ClusterFixture {
             wraps,
             full,
             full_file,
-            full_id: full_sealed.id,
+            full_id: full_bundle.id,
             second,
             delta_file,
-            delta_id: delta_sealed.id,
+            delta_id: delta_bundle.id,
             keyring,
         }
     }
@@ -288,12 +288,15 @@ pub(crate) fn config_of(
     keyring: &Keyring,
     random: &dyn Random,
     plaintexts: &[&[u8]],
-) -> (SealedBundle, Vec<u8>, Vec<bundle::BlobRef>) {
-    let mut sealer = ConfigSealer::new(BundleFormat::V1, Vec::new(), keyring, identity(1)).unwrap();
+) -> (EncryptedBundle, Vec<u8>, Vec<bundle::BlobRef>) {
+    let mut encryptor =
+        ConfigEncryptor::new(BundleFormat::V1, Vec::new(), keyring, identity(1)).unwrap();
     let refs = plaintexts
         .iter()
-        .map(|plain| sealer.seal(&keyring.identify(plain), Encoding::Compress, random).unwrap())
+        .map(|plain| {
+            encryptor.encrypt(&keyring.identify(plain), Encoding::Compress, random).unwrap()
+        })
         .collect();
-    let (sealed, file) = sealer.finish().unwrap();
-    (sealed, file, refs)
+    let (encrypted, file) = encryptor.finish().unwrap();
+    (encrypted, file, refs)
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bundle::{BlobOpener, BlobRef, BlobSealer, ConfigSealer, OpenError, verify_bytes};
+use bundle::{BlobEncryptor, BlobOpener, BlobRef, ConfigEncryptor, OpenError, verify_bytes};
 use proptest::prelude::*;
 use proto_types::{BundleFormat, Code};
 
@@ -19,16 +19,16 @@ pub(crate) fn similar_objects(kind: &str) -> Vec<Vec<u8>> {
 }
 
 /// Writes a bundle with one group.
-pub(crate) fn seal(
+pub(crate) fn encrypt(
     world: &ClusterFixture,
     format: BundleFormat,
     plaintexts: &[Vec<u8>],
 ) -> (Vec<BlobRef>, Vec<u8>) {
     let keyring = &world.keyring;
     let blobs: Vec<_> = plaintexts.iter().map(|it| keyring.identify(it)).collect();
-    let group = BlobSealer::new(format, keyring, FLEET, CLUSTER)
-        .seal_similar(&blobs, &CounterRandom::new(2));
-    let mut config = ConfigSealer::new(format, Vec::new(), keyring, identity(1)).unwrap();
+    let group = BlobEncryptor::new(format, keyring, FLEET, CLUSTER)
+        .encrypt_similar(&blobs, &CounterRandom::new(2));
+    let mut config = ConfigEncryptor::new(format, Vec::new(), keyring, identity(1)).unwrap();
     (config.append_group(&group.unwrap()).unwrap(), config.finish().unwrap().1)
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn open(
 fn older_formats_have_no_dictionary() {
     let world = ClusterFixture::new(1);
     for (format, records) in [(BundleFormat::V3, 3), (BundleFormat::V4, 5)] {
-        let (_, file) = seal(&world, format, &similar_objects("Boat"));
+        let (_, file) = encrypt(&world, format, &similar_objects("Boat"));
         assert_eq!(
             verify_bytes(&file, &world.expect()).unwrap().header.header().blob_count,
             records
@@ -66,8 +66,8 @@ fn older_formats_have_no_dictionary() {
 #[test]
 fn substituted_dictionary_is_reported_as_damage() {
     let world = ClusterFixture::new(1);
-    let (blobs, mut file) = seal(&world, BundleFormat::V4, &similar_objects("Boat"));
-    let (_, other) = seal(&world, BundleFormat::V4, &similar_objects("Ship"));
+    let (blobs, mut file) = encrypt(&world, BundleFormat::V4, &similar_objects("Boat"));
+    let (_, other) = encrypt(&world, BundleFormat::V4, &similar_objects("Ship"));
     let end = blobs[0].offset as usize;
     file[..end].copy_from_slice(&other[..end]);
     assert_eq!(open(&world, &file, &blobs[0], 0).unwrap_err().code(), Code::Damaged);
@@ -87,7 +87,7 @@ proptest! {
     ) {
         let world = ClusterFixture::new(1);
         let plaintexts: Vec<_> = suffixes.iter().map(|it| [shared.as_bytes(), it].concat()).collect();
-        let (blobs, file) = seal(&world, BundleFormat::V4, &plaintexts);
+        let (blobs, file) = encrypt(&world, BundleFormat::V4, &plaintexts);
         for copy in [0, 1] {
             let opened = blobs.iter().map(|blob| open(&world, &file, blob, copy).unwrap());
             prop_assert_eq!(&opened.collect::<Vec<_>>(), &plaintexts);

@@ -137,7 +137,7 @@ fn generate() -> [Vec<u8>; 5] {
     let grant = user.signing_key().sign_access_entry(&second).unwrap();
     let statement = Acknowledgement { position: grant.position(), is_backfilling: true };
     let package =
-        KeyPackage::seal(world.keyring.read_keys(), [&key], owner, &world.random).unwrap();
+        KeyPackage::encrypt(world.keyring.read_keys(), [&key], owner, &world.random).unwrap();
     let lines = [
         ("signers", signers.to_vec()),
         ("grant", grant.to_vec()),

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 
-use bundle::{BlobRef, ConfigSealer, Encoding, verify_bytes};
+use bundle::{BlobRef, ConfigEncryptor, Encoding, verify_bytes};
 use proto_types::{BundleFormat, SignedHeader};
 use sha2::{Digest, Sha256};
 
@@ -60,18 +60,19 @@ impl FormatFixture {
         plaintexts
     }
 
-    fn seal(&self, world: &ClusterFixture) -> (Vec<BlobRef>, Vec<u8>) {
+    fn encrypt(&self, world: &ClusterFixture) -> (Vec<BlobRef>, Vec<u8>) {
         if self.format == BundleFormat::V4 {
-            return dictionary::seal(world, self.format, &self.plaintexts());
+            return dictionary::encrypt(world, self.format, &self.plaintexts());
         }
         let (keyring, random) = (&world.keyring, CounterRandom::new(2));
-        let mut config = ConfigSealer::new(self.format, Vec::new(), keyring, identity(1)).unwrap();
+        let mut config =
+            ConfigEncryptor::new(self.format, Vec::new(), keyring, identity(1)).unwrap();
         let plaintexts = self.plaintexts();
         let mut blobs = Vec::new();
         for (index, plaintext) in plaintexts.iter().enumerate() {
             let is_last = index + 1 == plaintexts.len();
             let encoding = if is_last { Encoding::Compress } else { Encoding::Secret };
-            blobs.push(config.seal(&keyring.identify(plaintext), encoding, &random).unwrap());
+            blobs.push(config.encrypt(&keyring.identify(plaintext), encoding, &random).unwrap());
         }
         (blobs, config.finish().unwrap().1)
     }
@@ -89,7 +90,7 @@ fn frozen_newer_files_are_untouched_and_open() {
         let world = ClusterFixture::new(1);
         let verified = verify_bytes(&file, &world.expect()).unwrap();
         assert_eq!(verified.header.header().format, frozen.format);
-        let (blobs, _) = frozen.seal(&world);
+        let (blobs, _) = frozen.encrypt(&world);
         for (blob, plaintext) in blobs.iter().zip(frozen.plaintexts()) {
             assert_eq!(dictionary::open(&world, &file, blob, 0).unwrap(), plaintext);
         }
@@ -103,7 +104,7 @@ fn frozen_newer_files_are_never_written_again() {
         match fs::File::create_new(frozen.path()) {
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists),
             Ok(mut file) => {
-                file.write_all(&frozen.seal(&ClusterFixture::new(1)).1).unwrap();
+                file.write_all(&frozen.encrypt(&ClusterFixture::new(1)).1).unwrap();
                 panic!("{} was missing and is written anew: was it deleted?", frozen.name);
             }
         }

@@ -126,8 +126,8 @@ fn invariant_k2_manifest_binds_every_identity_field() {
         for (name, change) in changes {
             let forged = forge_header(file, change);
             let outcome = open_manifest(&forged, &world.keyring, &BundleExpectation::anything());
-            let sealed = OpenError::Sealed { kind: BundleKind::Manifest, index: 0 };
-            assert_eq!(outcome.unwrap_err().to_string(), sealed.to_string(), "{name}");
+            let encrypted = OpenError::Sealed { kind: BundleKind::Manifest, index: 0 };
+            assert_eq!(outcome.unwrap_err().to_string(), encrypted.to_string(), "{name}");
         }
         let other_dek = world.keyring.dek_ids().into_iter();
         let other_dek = other_dek.filter(|dek| *dek != world.keyring.current_dek()).collect();
@@ -228,7 +228,7 @@ fn invariant_k2_every_wrap_bit_flip_is_detected() {
 fn invariant_k2_records_bind_their_index_and_count() {
     let world = ClusterFixture::new(1);
     let manifest = crate::manifest::large(&world, 1);
-    let file = crate::manifest::seal(&world, 1, &manifest);
+    let file = crate::manifest::encrypt(&world, 1, &manifest);
     let records = records_of(&file);
     assert_eq!(records.len(), 4);
     let open = |records: &[Vec<u8>]| {
@@ -240,7 +240,7 @@ fn invariant_k2_records_bind_their_index_and_count() {
     moved.swap(1, 2);
     let mut doubled = records.clone();
     doubled[2] = doubled[1].clone();
-    let other = crate::manifest::seal(&world, 1, &crate::manifest::large(&world, 2));
+    let other = crate::manifest::encrypt(&world, 1, &crate::manifest::large(&world, 2));
     let mut replaced = records.clone();
     replaced[0] = records_of(&other)[1].clone();
     for bad in [&moved, &doubled, &replaced, &records[..3].to_vec(), &records[1..].to_vec()] {

@@ -193,7 +193,7 @@ fn gcm(key: &[u8; 32], nonce: &[u8], msg: &[u8], aad: &[u8]) -> Vec<u8> {
 }
 
 /// Decrypts and decodes a record.
-fn unseal(key: &[u8; 32], aad: &[u8], record: &[u8]) -> Vec<u8> {
+fn decrypt(key: &[u8; 32], aad: &[u8], record: &[u8]) -> Vec<u8> {
     let encoded = gcm(key, &record[4..16], &record[16..], aad);
     match encoded[0] {
         0 => encoded[1..].to_vec(),
@@ -245,7 +245,7 @@ fn content_key_by_kek(wraps: &ParsedBundleFile) -> Vec<u8> {
     let mut wrap = Cursor(&wraps.records[0][4..]);
     assert_eq!(wrap.bytes(4), [1, 0, 1, 0]);
     assert_eq!(wrap.bytes(4), wraps.kek_generation);
-    let (commitment, nonce, sealed) = (wrap.bytes(32), wrap.bytes(12), wrap.bytes(48));
+    let (commitment, nonce, encrypted) = (wrap.bytes(32), wrap.bytes(12), wrap.bytes(48));
     assert!(wrap.0.is_empty());
     assert_eq!(hkdf(&kek, &[b"strongroom kek wrap commitment v1", nonce]), commitment);
     let aad = list(&[
@@ -257,7 +257,7 @@ fn content_key_by_kek(wraps: &ParsedBundleFile) -> Vec<u8> {
         &wraps.kek_generation,
         &wraps.predecessor,
     ]);
-    gcm(&hkdf(&kek, &[b"strongroom kek wrap key v1", nonce]), nonce, sealed, &aad)
+    gcm(&hkdf(&kek, &[b"strongroom kek wrap key v1", nonce]), nonce, encrypted, &aad)
 }
 
 fn content_key_by_recovery(wraps: &ParsedBundleFile) -> Vec<u8> {
@@ -278,7 +278,7 @@ fn content_key_by_recovery(wraps: &ParsedBundleFile) -> Vec<u8> {
     assert_eq!(suite, [0x20, 0, 1, 0, 2, 0]);
     assert_eq!(wrap.bytes(32), fingerprint.as_slice());
     assert_eq!(wraps.recovery_key, fingerprint.as_slice());
-    let (encapsulated, commitment, sealed) = (wrap.bytes(32), wrap.bytes(32), wrap.bytes(48));
+    let (encapsulated, commitment, encrypted) = (wrap.bytes(32), wrap.bytes(32), wrap.bytes(48));
     assert!(wrap.0.is_empty());
     let context = list(&[
         b"strongroom recovery wrap v1",
@@ -301,7 +301,7 @@ fn content_key_by_recovery(wraps: &ParsedBundleFile) -> Vec<u8> {
     let mut exported = [0; 32];
     receiver.export(b"strongroom recovery wrap commitment v1", &mut exported).unwrap();
     assert_eq!(exported, commitment);
-    receiver.open(sealed, &context).unwrap()
+    receiver.open(encrypted, &context).unwrap()
 }
 
 struct DecryptedKeys {
@@ -337,7 +337,7 @@ fn keys(file: &ParsedBundleFile, content_key: &[u8]) -> DecryptedKeys {
             &index,
             &file.blob_count,
         ]);
-        unseal(&hkdf(content_key, &[b"strongroom key bundle record key v1", &index]), &aad, record)
+        decrypt(&hkdf(content_key, &[b"strongroom key bundle record key v1", &index]), &aad, record)
     });
     let keyring = ProtobufMessage::parse(&plain.next().unwrap());
     assert_eq!(keyring.number(1), 0);
@@ -373,7 +373,7 @@ fn a_spec_based_reader_decrypts_newer_frozen_files() {
             let key = hkdf(keys.dek(dek_id), &[b"strongroom blob key v1", &id]);
             let names: [&[u8]; 7] =
                 [b"strongroom blob v1", SUITE, &config.fleet, &config.cluster, dek_id, &[1], &id];
-            assert_eq!(unseal(&key, &list(&names), record), plaintext);
+            assert_eq!(decrypt(&key, &list(&names), record), plaintext);
         }
     }
 }
@@ -395,7 +395,7 @@ fn a_spec_based_reader_decrypts_blobs_with_a_dictionary() {
         for start in [offset - back, offset + forward] {
             let key = hkdf(keys.dek(dek_id), &[b"strongroom dictionary key v1"]);
             let aad = list(&[b"strongroom dictionary v1", SUITE, fleet, cluster, dek_id]);
-            let dictionary = unseal(&key, &aad, &config.bytes[start..start + length]);
+            let dictionary = decrypt(&key, &aad, &config.bytes[start..start + length]);
             let mut zstd = zstd::bulk::Decompressor::with_dictionary(&dictionary).unwrap();
             assert_eq!(zstd.decompress(data.0, 1000).unwrap(), plaintext);
         }
@@ -425,7 +425,7 @@ fn manifest(file: &ParsedBundleFile, keys: &DecryptedKeys) -> Vec<ProtobufMessag
             &file.blob_count,
         ]);
         let info: [&[u8]; 3] = [b"strongroom manifest record key v1", &file.sequence, &index];
-        stream.extend(unseal(&hkdf(keys.dek(dek_id), &info), &aad, record));
+        stream.extend(decrypt(&hkdf(keys.dek(dek_id), &info), &aad, record));
     }
     let mut messages = Vec::new();
     let mut cursor = Cursor(&stream);
@@ -469,7 +469,7 @@ fn content(
                 &id,
             ]);
             let key = hkdf(keys.dek(dek_id), &[b"strongroom blob key v1", &id]);
-            let plain = unseal(&key, &aad, record);
+            let plain = decrypt(&key, &aad, record);
             assert_eq!(plain.len() as u64, piece.number(3));
             assert_eq!(id, keys.blob_id(&plain));
             content.extend(plain);

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bundle::{
     BlobId, Kek, KeyBundleSecrets, KeyRequirements, OpenError, RecoveryPublic, RecoverySecret,
-    SealError, check_key_bundle, open_key_bundle, open_manifest, open_wraps_with_kek,
-    open_wraps_with_recovery, read_wrapped_keys_info, seal_key_bundle, seal_wraps,
+    SealError, check_key_bundle, encrypt_key_bundle, encrypt_wraps, open_key_bundle, open_manifest,
+    open_wraps_with_kek, open_wraps_with_recovery, read_wrapped_keys_info,
 };
 use proto_types::{BundleId, BundleKind, Code, DekId, Generation};
 
@@ -133,7 +133,7 @@ fn invariant_b4_check_names_missing_keys_and_secrets() {
 fn invariant_b4_wraps_of_another_key_bundle_are_refused() {
     let world = ClusterFixture::new(1);
     let wrap = |content_key, key_bundle| {
-        let (_, wraps) = seal_wraps(
+        let (_, wraps) = encrypt_wraps(
             Vec::new(),
             &world.keyring,
             content_key,
@@ -167,7 +167,7 @@ fn rewrapping_moves_no_data() {
     let mut world = ClusterFixture::new(1);
     let (old, new) = (&world.kek, Kek::generate(&world.random));
     world.keyring.add_kek(&new);
-    let (sealed, wraps) = seal_wraps(
+    let (encrypted, wraps) = encrypt_wraps(
         Vec::new(),
         &world.keyring,
         &world.content_key,
@@ -177,7 +177,7 @@ fn rewrapping_moves_no_data() {
         &world.random,
     )
     .unwrap();
-    assert_eq!(sealed.header.header().kek_generation, Generation::new(2));
+    assert_eq!(encrypted.header.header().kek_generation, Generation::new(2));
     let opened = open_wraps_with_kek(&wraps, &new, &world.expect()).unwrap();
     open_key_bundle(&world.key, &opened.content_key, &world.expect()).unwrap();
     let error = open_wraps_with_kek(&wraps, old, &world.expect()).err().unwrap();
@@ -192,7 +192,7 @@ fn keyrings_of_many_generations_round_trip() {
         world.keyring.add_kek(&Kek::generate(&world.random));
     }
     let secrets = KeyBundleSecrets::new();
-    let (_, content_key, file) = seal_key_bundle(
+    let (_, content_key, file) = encrypt_key_bundle(
         Vec::new(),
         &world.keyring,
         &secrets,
@@ -230,7 +230,7 @@ fn a_recovery_key_with_invalid_curve_point_fails() {
     let world = ClusterFixture::new(1);
     let mut bad = world.recovery.public();
     bad.hpke = [0; 32];
-    let outcome = seal_wraps(
+    let outcome = encrypt_wraps(
         Vec::new(),
         &world.keyring,
         &world.content_key,

@@ -67,16 +67,16 @@ fn aes_256_gcm_matches_the_nist_vector() {
          49a6b525b16aedf5aa0de657ba637b39",
     );
     let aad = hex("feedfacedeadbeeffeedfacedeadbeefabaddad2");
-    let sealed = hex(
+    let encrypted = hex(
         "522dc1f099567d07f47f37a32a84427d643a8cdcbfe5c0c97598a2bd2555d1aa8cb08e48590dbb3da7b08b10\
          56828838c5f61e6393ba7a0abcc9f66276fc6ece0f4e1768cddf8853bb2d551b",
     );
     let cipher = Aes256Gcm::new_from_slice(&key).unwrap();
     let nonce = Nonce::from(nonce);
     let found = cipher.encrypt(&nonce, Payload { msg: &plain, aad: &aad }).unwrap();
-    assert_eq!(found, sealed);
-    assert_eq!(cipher.decrypt(&nonce, Payload { msg: &sealed, aad: &aad }).unwrap(), plain);
-    let mut damaged = sealed;
+    assert_eq!(found, encrypted);
+    assert_eq!(cipher.decrypt(&nonce, Payload { msg: &encrypted, aad: &aad }).unwrap(), plain);
+    let mut damaged = encrypted;
     damaged[0] ^= 1;
     assert!(cipher.decrypt(&nonce, Payload { msg: &damaged, aad: &aad }).is_err());
 }
@@ -101,10 +101,10 @@ fn hpke_x25519_hkdf_sha256_matches_rfc_9180() {
     receiver.export(b"", &mut exported).unwrap();
     let expected = "3853fe2b4035195a573ffc53856e77058e15d9ea064de3e59f4961d0095250ee";
     assert_eq!(exported[..], hex(expected));
-    let sealed = hex(
+    let encrypted = hex(
         "f938558b5d72f1a23810b4be2ab4f84331acc02fc97babc53a52ae8218a355a96d8770ac83d07bea87e13c512a",
     );
-    let opened = receiver.open(&sealed, &hex("436f756e742d30")).unwrap();
+    let opened = receiver.open(&encrypted, &hex("436f756e742d30")).unwrap();
     assert_eq!(opened, hex("4265617574792069732074727574682c20747275746820626561757479"));
 }
 

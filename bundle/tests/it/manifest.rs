@@ -2,8 +2,8 @@
 
 use bundle::{
     BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestError, ManifestForm,
-    ManifestTotals, OpenError, Piece, Proof, ProofState, SealError, Xattr, delta, diff, merge,
-    open_manifest, seal_manifest,
+    ManifestTotals, OpenError, Piece, Proof, ProofState, SealError, Xattr, delta, diff,
+    encrypt_manifest, merge, open_manifest,
 };
 use proptest::prelude::*;
 use proto_types::{BundleId, BundleKind, Code, DekId, Sequence};
@@ -23,9 +23,9 @@ pub(crate) fn large(world: &ClusterFixture, tint: u8) -> Manifest {
     Manifest { totals: ManifestTotals::of(&items), items, ..world.full.clone() }
 }
 
-pub(crate) fn seal(world: &ClusterFixture, sequence: u64, manifest: &Manifest) -> Vec<u8> {
+pub(crate) fn encrypt(world: &ClusterFixture, sequence: u64, manifest: &Manifest) -> Vec<u8> {
     let keyring = &world.keyring;
-    let (_, file) = seal_manifest(
+    let (_, file) = encrypt_manifest(
         Vec::new(),
         keyring,
         &identity(sequence),
@@ -60,7 +60,7 @@ fn manifest_full_and_delta_round_trip() {
 fn manifest_over_one_record_round_trips() {
     let world = ClusterFixture::new(1);
     let manifest = large(&world, 1);
-    let file = seal(&world, 1, &manifest);
+    let file = encrypt(&world, 1, &manifest);
     assert_eq!(header_of(&file).blob_count, 4);
     let opened = open_manifest(&file, &world.keyring, &world.expect()).unwrap();
     assert_eq!(opened.manifest, manifest);
@@ -72,7 +72,7 @@ fn manifest_over_one_record_round_trips() {
     one.items.push(item("small", ItemKind::File, vec![]));
     one.items[0].xattrs = vec![Xattr { name: b"user.x".to_vec(), value: vec![7; 3 << 20] }];
     one.totals = ManifestTotals::of(&one.items);
-    let file = seal(&world, 1, &one);
+    let file = encrypt(&world, 1, &one);
     assert_eq!(header_of(&file).blob_count, 4);
     assert_eq!(open_manifest(&file, &world.keyring, &world.expect()).unwrap().manifest, one);
 }
@@ -86,7 +86,7 @@ fn manifest_without_items_round_trips() {
         proofs: vec![],
         ..world.full.clone()
     };
-    let file = seal(&world, 1, &empty);
+    let file = encrypt(&world, 1, &empty);
     assert_eq!(open_manifest(&file, &world.keyring, &world.expect()).unwrap().manifest, empty);
 }
 
@@ -155,7 +155,7 @@ fn manifests_that_contradict_themselves_are_refused() {
         change(&mut manifest);
         let error = manifest.check().unwrap_err();
         assert_eq!(error.code(), Code::Damaged, "{name}: {error}");
-        let sealed = seal_manifest(
+        let encrypted = encrypt_manifest(
             Vec::new(),
             &world.keyring,
             &identity(manifest.sequence.get()),
@@ -163,9 +163,9 @@ fn manifests_that_contradict_themselves_are_refused() {
             &manifest,
             &world.random,
         );
-        assert!(matches!(sealed, Err(SealError::Manifest(_))), "{name}");
+        assert!(matches!(encrypted, Err(SealError::Manifest(_))), "{name}");
     }
-    let sealed = seal_manifest(
+    let encrypted = encrypt_manifest(
         Vec::new(),
         &world.keyring,
         &identity(3),
@@ -173,7 +173,7 @@ fn manifests_that_contradict_themselves_are_refused() {
         &world.full,
         &world.random,
     );
-    assert!(matches!(sealed, Err(SealError::Manifest(ManifestError::Field { .. }))));
+    assert!(matches!(encrypted, Err(SealError::Manifest(ManifestError::Field { .. }))));
 }
 
 #[test]
@@ -359,19 +359,21 @@ fn any_item() -> impl Strategy<Value = Item> {
 }
 
 fn any_manifest(sequence: u64) -> impl Strategy<Value = Manifest> {
-    (prop::collection::vec(any_item(), 0..20), "[a-z ]{0,9}").prop_map(move |(mut items, why)| {
-        items.sort_by(|a, b| a.key.cmp(&b.key));
-        items.dedup_by(|a, b| a.key == b.key);
-        Manifest {
-            sequence: Sequence::new(sequence),
-            key_bundle: BundleId::from_bytes([1; 32]),
-            form: ManifestForm::Full,
-            totals: ManifestTotals::of(&items),
-            items,
-            proofs: vec![Proof { source: "a".into(), state: ProofState::Failed(why) }],
-            metadata: Default::default(),
-        }
-    })
+    (prop::collection::vec(any_item(), 0..20), "[a-z ]{0,9}").prop_map(
+        move |(mut items, reason)| {
+            items.sort_by(|a, b| a.key.cmp(&b.key));
+            items.dedup_by(|a, b| a.key == b.key);
+            Manifest {
+                sequence: Sequence::new(sequence),
+                key_bundle: BundleId::from_bytes([1; 32]),
+                form: ManifestForm::Full,
+                totals: ManifestTotals::of(&items),
+                items,
+                proofs: vec![Proof { source: "a".into(), state: ProofState::Failed(reason) }],
+                metadata: Default::default(),
+            }
+        },
+    )
 }
 
 proptest! {
@@ -383,10 +385,10 @@ proptest! {
         let open = |file: &[u8]| {
             open_manifest(file, &world.keyring, &world.expect()).unwrap().manifest
         };
-        prop_assert_eq!(&open(&seal(&world, 1, &old)), &old);
+        prop_assert_eq!(&open(&encrypt(&world, 1, &old)), &old);
         let base = BundleId::from_bytes([5; 32]);
         let change = delta(base, &old, &new).unwrap();
-        let change = open(&seal(&world, 2, &change));
+        let change = open(&encrypt(&world, 2, &change));
         prop_assert_eq!(merge(base, old.clone(), change).unwrap(), new.clone());
         let found = diff(&old.items, &new.items);
         let both = old.items.iter().filter(|a| new.items.iter().any(|b| a.key == b.key)).count();

@@ -86,7 +86,7 @@ fn only_its_readers_decrypt_a_key_package() {
     let (world, [alice, bob, carol]) = (cluster_with_read_key(), [10, 11, 12].map(user));
     let keys = [world.keyring.read_keys()[0].duplicate(), ReadKey::derive(&world.content_key)];
     let readers = [alice.public(), bob.public()];
-    let mut package = KeyPackage::seal(&keys, &readers, OWNER, &world.random).unwrap();
+    let mut package = KeyPackage::encrypt(&keys, &readers, OWNER, &world.random).unwrap();
     for reader in [&alice, &bob] {
         let opened = package.open(reader, OWNER).unwrap();
         let found: Vec<_> = opened.iter().map(|key| (key.id(), key.created_at())).collect();
@@ -100,9 +100,9 @@ fn only_its_readers_decrypt_a_key_package() {
 #[test]
 fn key_packages_are_bound_to_fleet_and_cluster() {
     let (world, alice) = (cluster_with_read_key(), user(10));
-    let seal =
-        || KeyPackage::seal(world.keyring.read_keys(), [&alice.public()], OWNER, &world.random);
-    let (package, later) = (seal().unwrap(), seal().unwrap());
+    let encrypt =
+        || KeyPackage::encrypt(world.keyring.read_keys(), [&alice.public()], OWNER, &world.random);
+    let (package, later) = (encrypt().unwrap(), encrypt().unwrap());
     assert!(package.open(&alice, (FLEET, ClusterId::ZERO)).is_none());
     assert!(package.open(&alice, (FleetId::ZERO, CLUSTER)).is_none());
     let mixed = KeyPackage { keys: later.keys, ..package };
@@ -113,7 +113,7 @@ fn key_packages_are_bound_to_fleet_and_cluster() {
 fn damaged_key_packages_and_envelopes_are_rejected() {
     let (world, alice) = (cluster_with_read_key(), user(10));
     let keys = world.keyring.read_keys();
-    let package = KeyPackage::seal(keys, [&alice.public()], OWNER, &world.random).unwrap();
+    let package = KeyPackage::encrypt(keys, [&alice.public()], OWNER, &world.random).unwrap();
     assert_eq!(package.envelopes[0].1.len(), 80);
     let parts: [fn(&mut KeyPackage) -> &mut Vec<u8>; 2] =
         [|it| &mut it.keys, |it| &mut it.envelopes[0].1];
@@ -135,7 +135,7 @@ fn an_invalid_public_key_gets_no_envelope() {
     let (world, alice) = (cluster_with_read_key(), user(10));
     let readers = [PersonalPublicKey { hpke: [0; 32], ..alice.public() }, alice.public()];
     let package =
-        KeyPackage::seal(world.keyring.read_keys(), &readers, OWNER, &world.random).unwrap();
+        KeyPackage::encrypt(world.keyring.read_keys(), &readers, OWNER, &world.random).unwrap();
     assert_eq!(package.envelopes.len(), 1);
     assert!(package.open(&alice, OWNER).is_some());
 }

@@ -2,7 +2,7 @@
 
 use bundle::{
     ContentKey, KeyBundle, KeyBundleSecrets, OpenError, ReadKey, ReaderRecord, add_reader_record,
-    read_reader_record, seal_key_bundle, seal_wraps,
+    encrypt_key_bundle, encrypt_wraps, read_reader_record,
 };
 use proto_types::access::LogPosition;
 use proto_types::{AccessHash, BundleId};
@@ -34,7 +34,7 @@ impl ReaderFixture {
             secrets.insert(keyring, plaintext);
         }
         let identity = identity(1);
-        let (sealed, content_key, key) = seal_key_bundle(
+        let (encrypted, content_key, key) = encrypt_key_bundle(
             Vec::new(),
             keyring,
             &secrets,
@@ -44,11 +44,23 @@ impl ReaderFixture {
             random,
         )
         .unwrap();
-        let wraps =
-            seal_wraps(Vec::new(), keyring, &content_key, sealed.id, &identity, &recovery, random);
+        let wraps = encrypt_wraps(
+            Vec::new(),
+            keyring,
+            &content_key,
+            encrypted.id,
+            &identity,
+            &recovery,
+            random,
+        );
         let read_key = keyring.read_keys().last().unwrap();
-        let record =
-            ReaderRecord::seal(read_key, (sealed.id, &content_key), keyring, &secrets, random);
+        let record = ReaderRecord::encrypt(
+            read_key,
+            (encrypted.id, &content_key),
+            keyring,
+            &secrets,
+            random,
+        );
         let (_, wraps) =
             add_reader_record(wraps.unwrap(), record.unwrap().as_ref(), keyring).unwrap();
         Self { key, content_key, wraps }

@@ -4,10 +4,10 @@ use aes_gcm::aead::{Aead, Payload};
 use aes_gcm::{Aes256Gcm, KeyInit};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bundle::{
-    BlobOpener, BundleExpectation, ConfigSealer, KeyBundleSecrets, OpenError, READER_SECRETS_MAX,
-    ReadKey, ReaderRecord, SealError, add_reader_record, open_key_bundle, open_manifest,
-    open_wraps_with_kek, open_wraps_with_recovery, read_reader_record, seal_key_bundle,
-    seal_manifest, seal_wraps,
+    BlobOpener, BundleExpectation, ConfigEncryptor, KeyBundleSecrets, OpenError,
+    READER_SECRETS_MAX, ReadKey, ReaderRecord, SealError, add_reader_record, encrypt_key_bundle,
+    encrypt_manifest, encrypt_wraps, open_key_bundle, open_manifest, open_wraps_with_kek,
+    open_wraps_with_recovery, read_reader_record,
 };
 use hkdf::Hkdf;
 use proto_types::{BundleFormat, BundleId, Code};
@@ -47,10 +47,14 @@ fn invariant_k4_a_readers_keyring_cannot_sign() {
     for error in [
         keyring.add_read_key(POSITION, random).err(),
         keyring.signing_key().err(),
-        ConfigSealer::new(BundleFormat::V3, Vec::new(), &keyring, identity).unwrap().finish().err(),
-        seal_manifest(Vec::new(), &keyring, &identity, zero, &world.full, random).err(),
-        seal_key_bundle(Vec::new(), &keyring, &secrets, &identity, zero, &recovery, random).err(),
-        seal_wraps(Vec::new(), &keyring, key, world.key_id, &identity, &recovery, random).err(),
+        ConfigEncryptor::new(BundleFormat::V3, Vec::new(), &keyring, identity)
+            .unwrap()
+            .finish()
+            .err(),
+        encrypt_manifest(Vec::new(), &keyring, &identity, zero, &world.full, random).err(),
+        encrypt_key_bundle(Vec::new(), &keyring, &secrets, &identity, zero, &recovery, random)
+            .err(),
+        encrypt_wraps(Vec::new(), &keyring, key, world.key_id, &identity, &recovery, random).err(),
     ] {
         assert!(matches!(error, Some(SealError::ReadOnly)), "{error:?}");
     }
@@ -137,7 +141,8 @@ fn old_read_keys_cannot_decrypt_backups_after_rotation() {
 
     let (keyring, zero) = (&world.keyring, BundleId::ZERO);
     let (_, manifest) =
-        seal_manifest(Vec::new(), keyring, &identity(1), zero, &world.full, &world.random).unwrap();
+        encrypt_manifest(Vec::new(), keyring, &identity(1), zero, &world.full, &world.random)
+            .unwrap();
     let copied = before.open(&world, &old).unwrap().keyring;
     assert!(matches!(
         open_manifest(&manifest, &copied, &world.expect()),
@@ -176,18 +181,18 @@ fn a_derived_read_key_fits_only_its_key_bundle() {
     let (expect, key) = (world.expect(), &world.content_key);
     assert!(matches!(read_reader_record(&world.wraps, &expect), Err(OpenError::NoReadKey)));
     let keys = open_key_bundle(&world.key, key, &expect).unwrap();
-    let seal = |secrets| {
+    let encrypt = |secrets| {
         let derived = ReadKey::derive(key);
-        ReaderRecord::seal(&derived, (world.key_id, key), &keys.keyring, secrets, &world.random)
+        ReaderRecord::encrypt(&derived, (world.key_id, key), &keys.keyring, secrets, &world.random)
     };
-    let record = seal(&keys.secrets).unwrap().unwrap();
+    let record = encrypt(&keys.secrets).unwrap().unwrap();
     let opened = record.open_key_bundle(&world.key, &[ReadKey::derive(key)], &expect).unwrap();
     assert_eq!(opened.secrets.len(), 2);
     let other = ReaderFixture::new(&world, &[]).content_key;
     assert!(record.find_key(&[ReadKey::derive(&other)]).is_none());
 
     let none = KeyBundleSecrets::new();
-    let record = seal(&none).unwrap().unwrap();
+    let record = encrypt(&none).unwrap().unwrap();
     let result = record.open_key_bundle(&world.key, &[ReadKey::derive(key)], &expect);
     assert!(matches!(result, Err(OpenError::Contents { .. })), "it lacks the secrets' keys");
 }
@@ -201,9 +206,15 @@ fn the_largest_reader_record_fits_in_its_file() {
         secrets.insert(keyring, &number.to_le_bytes());
     }
     let wraps_of = |secrets: &KeyBundleSecrets| {
-        let record =
-            ReaderRecord::seal(&keyring.read_keys()[0], (*key_id, key), keyring, secrets, random);
-        let wraps = seal_wraps(Vec::new(), keyring, key, *key_id, &identity(1), &recovery, random);
+        let record = ReaderRecord::encrypt(
+            &keyring.read_keys()[0],
+            (*key_id, key),
+            keyring,
+            secrets,
+            random,
+        );
+        let wraps =
+            encrypt_wraps(Vec::new(), keyring, key, *key_id, &identity(1), &recovery, random);
         add_reader_record(wraps.unwrap(), record.unwrap().as_ref(), keyring).unwrap().1
     };
     let largest = wraps_of(&secrets);

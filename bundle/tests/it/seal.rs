@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Cursor;
 
 use bundle::{
-    BlobOpener, BlobSealer, BundleExpectation, BundleOrigin, ConfigSealer, Encoding,
+    BlobEncryptor, BlobOpener, BundleExpectation, BundleOrigin, ConfigEncryptor, Encoding,
     MAX_BLOB_BYTES, OpenError, SealError, read_header, verify_bytes, verify_file,
 };
 use proptest::prelude::*;
@@ -19,12 +19,12 @@ use crate::cluster_fixture::{
 fn config_round_trips_by_reference() {
     let world = ClusterFixture::new(1);
     let plaintexts = [CONFIG_MAP, TOKEN, TINY];
-    let (sealed, file, refs) = config_of(&world.keyring, &world.random, &plaintexts);
-    assert_eq!(sealed.id, BundleId::of(&file));
-    assert_eq!(sealed.bytes, file.len() as u64);
-    assert_eq!(sealed.header.header().blob_count, 3);
-    assert_eq!(sealed.header.header().kind, BundleKind::Config);
-    assert_eq!(sealed.header.header().dek_ids, [world.keyring.current_dek()]);
+    let (encrypted, file, refs) = config_of(&world.keyring, &world.random, &plaintexts);
+    assert_eq!(encrypted.id, BundleId::of(&file));
+    assert_eq!(encrypted.bytes, file.len() as u64);
+    assert_eq!(encrypted.header.header().blob_count, 3);
+    assert_eq!(encrypted.header.header().kind, BundleKind::Config);
+    assert_eq!(encrypted.header.header().dek_ids, [world.keyring.current_dek()]);
     assert_eq!(refs[0].offset, 16);
     assert_eq!(refs[1].offset, 16 + refs[0].record_len());
     // One raw byte takes the encoding byte, the byte itself, and the tag.
@@ -38,17 +38,17 @@ fn config_round_trips_by_reference() {
         assert_eq!(opener.open(record, blob).unwrap().as_slice(), *plain);
     }
     let verified = verify_file(Cursor::new(&file), &world.expect()).unwrap();
-    assert_eq!((verified.id, verified.bytes), (sealed.id, sealed.bytes));
+    assert_eq!((verified.id, verified.bytes), (encrypted.id, encrypted.bytes));
     assert_eq!(verified.origin, BundleOrigin::Proven);
-    assert_eq!(verified.header, sealed.header);
+    assert_eq!(verified.header, encrypted.header);
 }
 
 #[test]
 fn config_without_blobs_is_valid() {
     let world = ClusterFixture::new(1);
-    let (sealed, file, _) = config_of(&world.keyring, &world.random, &[]);
-    assert_eq!(verify_bytes(&file, &world.expect()).unwrap().id, sealed.id);
-    assert!(sealed.header.header().dek_ids.is_empty());
+    let (encrypted, file, _) = config_of(&world.keyring, &world.random, &[]);
+    assert_eq!(verify_bytes(&file, &world.expect()).unwrap().id, encrypted.id);
+    assert!(encrypted.header.header().dek_ids.is_empty());
 }
 
 /// Tests file lengths around the size of the window that is buffered for the trailer.
@@ -59,9 +59,9 @@ fn config_of_any_length_verifies() {
     for len in 1400..1500 {
         let mut noise = vec![0; len];
         proto_types::env::Random::fill(&world.random, &mut noise);
-        let (sealed, file, _) = config_of(&world.keyring, &world.random, &[&noise]);
-        assert_eq!(verify_bytes(&file, &world.expect()).unwrap().id, sealed.id);
-        assert_eq!(verify_file(Cursor::new(&file), &world.expect()).unwrap().id, sealed.id);
+        let (encrypted, file, _) = config_of(&world.keyring, &world.random, &[&noise]);
+        assert_eq!(verify_bytes(&file, &world.expect()).unwrap().id, encrypted.id);
+        assert_eq!(verify_file(Cursor::new(&file), &world.expect()).unwrap().id, encrypted.id);
         lengths.insert(file.len());
     }
     let window = proto_types::MAX_TRAILER_BYTES;
@@ -83,11 +83,11 @@ fn config_header_is_read_without_the_body() {
 #[test]
 fn secrets_show_only_their_bucket() {
     let world = ClusterFixture::new(1);
-    let mut sealer = BlobSealer::new(BundleFormat::V1, &world.keyring, FLEET, CLUSTER);
+    let mut encryptor = BlobEncryptor::new(BundleFormat::V1, &world.keyring, FLEET, CLUSTER);
     let mut record_len = |len: usize| {
         let secret = vec![b'a'; len];
         let blob = world.keyring.identify(&secret);
-        sealer.seal(&blob, Encoding::Secret, &world.random).unwrap().record().len()
+        encryptor.encrypt(&blob, Encoding::Secret, &world.random).unwrap().record().len()
     };
     // Length, nonce, encoding byte, bucket, tag.
     assert_eq!(record_len(1), 4 + 12 + 1 + 256 + 16);
@@ -98,40 +98,43 @@ fn secrets_show_only_their_bucket() {
 #[test]
 fn blobs_over_the_limit_are_refused() {
     let world = ClusterFixture::new(1);
-    let mut sealer = BlobSealer::new(BundleFormat::V1, &world.keyring, FLEET, CLUSTER);
+    let mut encryptor = BlobEncryptor::new(BundleFormat::V1, &world.keyring, FLEET, CLUSTER);
     let huge = vec![0; MAX_BLOB_BYTES + 1];
-    let refused = sealer.seal(&world.keyring.identify(&huge), Encoding::Compress, &world.random);
+    let refused =
+        encryptor.encrypt(&world.keyring.identify(&huge), Encoding::Compress, &world.random);
     let error = refused.err().unwrap();
     assert!(matches!(error, SealError::BlobTooLarge { .. }));
     assert_eq!(error.code(), Code::TooLarge);
     let largest = world.keyring.identify(&huge[1..]);
     for encoding in [Encoding::Compress, Encoding::Secret] {
-        let sealed = sealer.seal(&largest, encoding, &world.random).unwrap();
+        let encrypted = encryptor.encrypt(&largest, encoding, &world.random).unwrap();
         let mut config =
-            ConfigSealer::new(BundleFormat::V1, Vec::new(), &world.keyring, identity(1)).unwrap();
-        let blob = config.append(&sealed).unwrap();
+            ConfigEncryptor::new(BundleFormat::V1, Vec::new(), &world.keyring, identity(1))
+                .unwrap();
+        let blob = config.append(&encrypted).unwrap();
         let (_, file) = config.finish().unwrap();
         verify_bytes(&file, &world.expect()).unwrap();
         let mut opener = BlobOpener::new(&world.keyring, FLEET, CLUSTER);
-        assert_eq!(opener.open(sealed.record(), &blob).unwrap().len(), MAX_BLOB_BYTES);
+        assert_eq!(opener.open(encrypted.record(), &blob).unwrap().len(), MAX_BLOB_BYTES);
     }
 }
 
 #[test]
-fn threads_seal_and_one_appends() {
+fn threads_encrypt_and_one_appends() {
     let world = ClusterFixture::new(1);
     let plaintexts: Vec<Vec<u8>> = (0..40_u8).map(|n| vec![n; 100]).collect();
     let (keyring, random) = (&world.keyring, &world.random);
-    let sealed: Vec<_> = std::thread::scope(|scope| {
+    let encrypted: Vec<_> = std::thread::scope(|scope| {
         let halves: Vec<_> = plaintexts
             .chunks(20)
             .map(|half| {
                 scope.spawn(move || {
-                    let mut sealer = BlobSealer::new(BundleFormat::V1, keyring, FLEET, CLUSTER);
+                    let mut encryptor =
+                        BlobEncryptor::new(BundleFormat::V1, keyring, FLEET, CLUSTER);
                     half.iter()
                         .map(|plain| {
                             let blob = keyring.identify(plain);
-                            sealer.seal(&blob, Encoding::Compress, random).unwrap()
+                            encryptor.encrypt(&blob, Encoding::Compress, random).unwrap()
                         })
                         .collect::<Vec<_>>()
                 })
@@ -139,8 +142,9 @@ fn threads_seal_and_one_appends() {
             .collect();
         halves.into_iter().flat_map(|half| half.join().unwrap()).collect()
     });
-    let mut config = ConfigSealer::new(BundleFormat::V1, Vec::new(), keyring, identity(1)).unwrap();
-    let refs: Vec<_> = sealed.iter().map(|blob| config.append(blob).unwrap()).collect();
+    let mut config =
+        ConfigEncryptor::new(BundleFormat::V1, Vec::new(), keyring, identity(1)).unwrap();
+    let refs: Vec<_> = encrypted.iter().map(|blob| config.append(blob).unwrap()).collect();
     let before = config.bytes_written();
     let (_, file) = config.finish().unwrap();
     assert_eq!(refs.last().unwrap().record_range().end, before);
@@ -169,18 +173,18 @@ fn repacking_does_not_reencrypt() {
     assert!(opener.repack(record(&old_refs[0]), &old_refs[1]).is_err());
 
     let mut older =
-        ConfigSealer::new(BundleFormat::V1, Vec::new(), &world.keyring, identity(2)).unwrap();
+        ConfigEncryptor::new(BundleFormat::V1, Vec::new(), &world.keyring, identity(2)).unwrap();
     assert!(matches!(older.append(&kept), Err(SealError::Format { .. })), "it may be of any");
     let mut config =
-        ConfigSealer::new(BundleFormat::V3, Vec::new(), &world.keyring, identity(2)).unwrap();
+        ConfigEncryptor::new(BundleFormat::V3, Vec::new(), &world.keyring, identity(2)).unwrap();
     let token = world.keyring.identify(TOKEN);
-    let token = config.seal(&token, Encoding::Secret, &world.random).unwrap();
+    let token = config.encrypt(&token, Encoding::Secret, &world.random).unwrap();
     let moved = config.append(&kept).unwrap();
     assert_eq!((moved.id, moved.dek, token.dek), (old_refs[1].id, old_dek, new_dek));
-    let (sealed, file) = config.finish().unwrap();
+    let (encrypted, file) = config.finish().unwrap();
     let mut deks = [old_dek, new_dek];
     deks.sort();
-    assert_eq!(sealed.header.header().dek_ids, deks);
+    assert_eq!(encrypted.header.header().dek_ids, deks);
     for (blob, plain) in [(token, TOKEN), (moved, TINY)] {
         let range = blob.record_range();
         let record = &file[range.start as usize..range.end as usize];
@@ -239,19 +243,19 @@ fn a_failing_writer_is_an_error_with_its_code() {
         }
     }
     let world = ClusterFixture::new(1);
-    let error = ConfigSealer::new(BundleFormat::V1, DiskFullWriter, &world.keyring, identity(1))
+    let error = ConfigEncryptor::new(BundleFormat::V1, DiskFullWriter, &world.keyring, identity(1))
         .err()
         .unwrap();
     assert_eq!(error.code(), Code::NoSpace);
 }
 
 #[test]
-fn a_keyring_seals_only_its_own_lineage() {
+fn a_keyring_encrypts_only_its_own_lineage() {
     let world = ClusterFixture::new(1);
     let mut other = identity(1);
     other.lineage = 3;
     let error =
-        ConfigSealer::new(BundleFormat::V1, Vec::new(), &world.keyring, other).err().unwrap();
+        ConfigEncryptor::new(BundleFormat::V1, Vec::new(), &world.keyring, other).err().unwrap();
     assert!(matches!(error, SealError::Lineage { keyring: 0, identity: 3 }));
 }
 
@@ -266,16 +270,16 @@ proptest! {
     ) {
         let world = ClusterFixture::new(2);
         let random = CounterRandom::new(seed);
-        let mut config = ConfigSealer::new(BundleFormat::V1, Vec::new(), &world.keyring, identity(1)).unwrap();
+        let mut config = ConfigEncryptor::new(BundleFormat::V1, Vec::new(), &world.keyring, identity(1)).unwrap();
         let mut expected = Vec::new();
         for (unit, times, secret) in plaintexts {
             let plain = unit.repeat(times);
             let encoding = if secret { Encoding::Secret } else { Encoding::Compress };
-            let blob = config.seal(&world.keyring.identify(&plain), encoding, &random).unwrap();
+            let blob = config.encrypt(&world.keyring.identify(&plain), encoding, &random).unwrap();
             expected.push((blob, plain));
         }
-        let (sealed, file) = config.finish().unwrap();
-        prop_assert_eq!(verify_bytes(&file, &world.expect()).unwrap().id, sealed.id);
+        let (encrypted, file) = config.finish().unwrap();
+        prop_assert_eq!(verify_bytes(&file, &world.expect()).unwrap().id, encrypted.id);
         let mut opener = BlobOpener::new(&world.keyring, FLEET, CLUSTER);
         for (blob, plain) in expected {
             let range = blob.record_range();

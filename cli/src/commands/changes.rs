@@ -129,9 +129,9 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs) -> String {
     let late = view.clusters.iter().flat_map(|of| &of.late_sources).map(String::as_str);
     let late = Vec::from_iter(late.collect::<BTreeSet<_>>()).join(", ");
     if !late.is_empty() {
-        let words =
+        let message =
             "changes in these sources appear only after the next scheduled or manual backup";
-        text.push_str(&format!("{words}: {}\n", plain(&late)));
+        text.push_str(&format!("{message}: {}\n", plain(&late)));
     }
     for ClusterChangesView { cluster, notes, unread, error, .. } in &view.clusters {
         let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {

@@ -111,7 +111,7 @@ impl ExplainView {
         let known: Vec<String> =
             kinds.chain(Code::ALL.iter().map(|code| normalize_name(code.as_str()))).collect();
         let remedy = match point::closest_match(&name, known.iter().map(String::as_str)) {
-            Some(alike) => format!("did you mean `strongroom explain {alike}`?"),
+            Some(suggestion) => format!("did you mean `strongroom explain {suggestion}`?"),
             None => "run `strongroom explain` to list all findings and error codes".to_owned(),
         };
         let message = format!("unknown finding or error code {word:?}");
@@ -138,7 +138,7 @@ impl ExplainView {
 
 impl FindingKindView {
     fn of(entry: (FindingReporter, &'static FindingKind)) -> Self {
-        let (teller, kind) = entry;
+        let (reporter, kind) = entry;
         let otherwise = kind.otherwise.iter();
         let otherwise = otherwise
             .map(|(severity, when)| ConditionalSeverityView { severity: severity.as_str(), when });
@@ -149,13 +149,13 @@ impl FindingKindView {
             meaning: kind.meaning,
             remedy: kind.remedy,
             ends: kind.end.as_str(),
-            told_by: teller.as_str(),
+            told_by: reporter.as_str(),
             entry,
         }
     }
 
     fn explain(&self) -> String {
-        let (teller, kind) = self.entry;
+        let (reporter, kind) = self.entry;
         let clear = format!(
             "run `strongroom finding clear --kind {}` with the --cluster, --node and --subject that \
              `strongroom finding list` shows",
@@ -170,14 +170,14 @@ impl FindingKindView {
                 )
             }
         };
-        let (key, directory) = teller.directory();
+        let (key, directory) = reporter.directory();
         let title = format!("{} (finding): {}\n", self.kind, severities(kind));
         title
             + &labeled_rows(&[
                 ("meaning", self.meaning),
                 ("fix", self.remedy),
                 ("clears", &ends),
-                ("logs", &teller.logs().join("\n")),
+                ("logs", &reporter.logs().join("\n")),
                 (key, directory),
             ])
     }

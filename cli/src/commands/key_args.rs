@@ -85,8 +85,8 @@ fn key_flags(kek: Option<&PathBuf>, recovery: &RecoveryArgs) -> Vec<String> {
     let files = kek.into_iter().map(|file| ("--kek", file));
     let files = files.chain(recovery.recovery_key.iter().map(|file| ("--recovery-key", file)));
     let files = files.chain(recovery.shares.share.iter().map(|file| ("--share", file)));
-    let words = files.flat_map(|(option, file)| [option.to_owned(), file.display().to_string()]);
-    words.chain(recovery.shares.shares.then(|| "--shares".to_owned())).collect()
+    let args = files.flat_map(|(option, file)| [option.to_owned(), file.display().to_string()]);
+    args.chain(recovery.shares.shares.then(|| "--shares".to_owned())).collect()
 }
 
 impl SeveralKeyArgs {

@@ -63,12 +63,12 @@ pub(crate) async fn run(verb: SourceCommand, context: &Context) -> Result<()> {
         }
         let mut text = table.render();
         for app in &view.applications {
-            if let Some(why) = &app.obstacle {
-                let words = format!(
-                    "# {}/{} cannot be backed up from this machine: {why}",
+            if let Some(reason) = &app.obstacle {
+                let message = format!(
+                    "# {}/{} cannot be backed up from this machine: {reason}",
                     app.namespace, app.name
                 );
-                text.push_str(&format!("\n{}\n", point::escape::plain(&words)));
+                text.push_str(&format!("\n{}\n", point::escape::plain(&message)));
             }
             text.extend(app.config.iter().map(|table| format!("\n# for agent.toml\n{table}")));
         }

@@ -1,7 +1,7 @@
 //! Demo step that tries to commit a backup without the key bundle that decrypts it, using the
 //! cluster's real certificate and signing key. Every coordinator must reject it (invariant B4).
 
-use bundle::{ConfigSealer, Encoding, Keyring, SealedBundle, SigningKey};
+use bundle::{ConfigEncryptor, Encoding, EncryptedBundle, Keyring, SigningKey};
 use bytes::Bytes;
 use client::{Error, Result};
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -65,12 +65,12 @@ impl Demo<'_> {
                 async move { BackupClient::new(channel).open_upload(request).await }
             })
             .await?;
-        let sealed = self.seal(&session, &head, &signing)?;
+        let encrypted = self.encrypt(&session, &head, &signing)?;
         let mut added = Vec::new();
-        for (bundle, bytes) in &sealed {
+        for (bundle, bytes) in &encrypted {
             added.push(upload(&client, &lease, bundle, bytes).await?);
         }
-        let manifest = sealed[1].0.id;
+        let manifest = encrypted[1].0.id;
         let mut refusals = Vec::new();
         for (key_bundle_id, wraps_id) in
             [(Bytes::new(), Bytes::new()), (head.key_bundle_id.clone(), head.wraps_id.clone())]
@@ -104,12 +104,12 @@ impl Demo<'_> {
     }
 
     /// Builds a manifest and a config bundle, encrypted with a key that is in no key bundle.
-    fn seal(
+    fn encrypt(
         &self,
         session: &v1::OpenAgentSessionResponse,
         head: &v1::Point,
         signing: &SigningKey,
-    ) -> Result<[(SealedBundle, Vec<u8>); 2]> {
+    ) -> Result<[(EncryptedBundle, Vec<u8>); 2]> {
         let random: &dyn Random = &*self.context.env.random;
         let now = self.context.env.clock.now();
         let unfit = |what: &str| {
@@ -129,10 +129,10 @@ impl Demo<'_> {
         let failed = |error: bundle::SealError| {
             Error::new(error.code(), format!("cannot encrypt the test bundle: {error}"))
         };
-        let mut config =
-            ConfigSealer::new(BundleFormat::V1, Vec::new(), &keyring, identity).map_err(failed)?;
+        let mut config = ConfigEncryptor::new(BundleFormat::V1, Vec::new(), &keyring, identity)
+            .map_err(failed)?;
         let blob = keyring.identify(b"configuration that nobody could ever open again");
-        config.seal(&blob, Encoding::Compress, random).map_err(failed)?;
+        config.encrypt(&blob, Encoding::Compress, random).map_err(failed)?;
         let config = config.finish().map_err(failed)?;
         let manifest = bundle::Manifest {
             sequence: identity.sequence,
@@ -145,9 +145,15 @@ impl Demo<'_> {
             metadata: Default::default(),
         };
         let predecessor = BundleId::from_slice(&head.manifest_id).map_err(|_| unfit("manifest"))?;
-        let manifest =
-            bundle::seal_manifest(Vec::new(), &keyring, &identity, predecessor, &manifest, random)
-                .map_err(failed)?;
+        let manifest = bundle::encrypt_manifest(
+            Vec::new(),
+            &keyring,
+            &identity,
+            predecessor,
+            &manifest,
+            random,
+        )
+        .map_err(failed)?;
         Ok([config, manifest])
     }
 
@@ -196,7 +202,7 @@ impl Demo<'_> {
 async fn upload(
     client: &FleetClient,
     lease: &v1::OpenUploadResponse,
-    bundle: &SealedBundle,
+    bundle: &EncryptedBundle,
     bytes: &[u8],
 ) -> Result<Bytes> {
     let begin = v1::UploadBundleBegin {

@@ -50,8 +50,8 @@ impl CliRunner {
     ) -> Result<RunningCliCommand> {
         let arguments: Vec<OsString> =
             arguments.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
-        let words = arguments.iter().take(2).map(|word| word.to_string_lossy());
-        let what = words.filter(|word| !word.starts_with('-')).collect::<Vec<_>>().join(" ");
+        let args = arguments.iter().take(2).map(|arg| arg.to_string_lossy());
+        let what = args.filter(|arg| !arg.starts_with('-')).collect::<Vec<_>>().join(" ");
         let mut command = Command::new(&self.exe);
         command
             .arg("--operator-dir")

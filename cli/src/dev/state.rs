@@ -176,10 +176,10 @@ fn read(path: &Path) -> Result<Option<PersistedDemoState>> {
         return Ok(None);
     }
     let text = std::fs::read(path).map_err(|error| Error::io("read", path, &error))?;
-    let unusable = |why: String| {
+    let unusable = |reason: String| {
         Error::new(
             Code::InvalidConfig,
-            format!("{} cannot be used: {why}", point::escape::path(path)),
+            format!("{} cannot be used: {reason}", point::escape::path(path)),
         )
         .with_remedy("use another --data directory, or remove this one")
     };

@@ -22,26 +22,26 @@ const WRITES_MAX: usize = 200;
 
 /// One item of a plan.
 struct PlanLine {
-    word: &'static str,
+    label: &'static str,
     path: String,
-    why: String,
+    reason: String,
     wave: usize,
 }
 
 impl PlanLine {
     /// Describes an item. A predicted failure replaces its action and its reason.
-    fn new(word: &'static str, path: &str, why: String, validation: &PlanValidation) -> Self {
-        let (word, why) = match validation.failures.get(path) {
-            Some(failure) => ("FAILED", format!("cannot {word}: {}", plain(failure))),
+    fn new(label: &'static str, path: &str, reason: String, validation: &PlanValidation) -> Self {
+        let (label, reason) = match validation.failures.get(path) {
+            Some(failure) => ("FAILED", format!("cannot {label}: {}", plain(failure))),
             None if validation.recreated.contains(path) => {
-                ("recreate", format!("deleted and created again; {why}"))
+                ("recreate", format!("deleted and created again; {reason}"))
             }
-            None => (word, why),
+            None => (label, reason),
         };
         Self {
-            word,
+            label,
             path: if path.is_empty() { ".".to_owned() } else { plain(path) },
-            why,
+            reason,
             wave: 0,
         }
     }
@@ -67,23 +67,23 @@ pub(crate) fn plan_lines(
         | RestoreAction::Refused => true,
     };
     let line = |planned: PlannedItemView<'_>| {
-        let (word, path) = (action_word(planned.action), String::from_utf8_lossy(planned.path));
+        let (label, path) = (action_label(planned.action), String::from_utf8_lossy(planned.path));
         PlanLine {
             wave: planned.wave,
-            ..PlanLine::new(word, &path, reason_text(&planned), validation)
+            ..PlanLine::new(label, &path, reason_text(&planned), validation)
         }
     };
     let mut lines: Vec<PlanLine> = part.planned().filter(is_shown).map(line).collect();
     let (mut deletions, mut kept) = (0, Vec::new());
     for extra in part.extras() {
-        let word = if extra.is_deleted { "delete" } else { "extra" };
-        let line = PlanLine::new(word, &extra.path, plain(&extra.reason), validation);
+        let label = if extra.is_deleted { "delete" } else { "extra" };
+        let line = PlanLine::new(label, &extra.path, plain(&extra.reason), validation);
         deletions += u64::from(extra.is_deleted);
         if extra.is_deleted { lines.push(line) } else { kept.push(line) }
     }
     let first = ["CONFLICT", "FAILED", "REFUSED", "delete", "recreate"];
-    let rank = |word: &str| first.iter().position(|it| *it == word).unwrap_or(first.len());
-    lines.sort_by_key(|line| (rank(line.word), line.wave));
+    let rank = |label: &str| first.iter().position(|it| *it == label).unwrap_or(first.len());
+    lines.sort_by_key(|line| (rank(line.label), line.wave));
     let mut text = format!("plan for {} ({})\n", plain(&destination(part)), part.target());
     text += &list_lines(lines, all);
     text += &totals_line(&PlanTotals::of(part.planned()), deletions);
@@ -100,10 +100,10 @@ pub(crate) fn plan_lines(
 fn list_lines(lines: Vec<PlanLine>, all: bool) -> String {
     let limit = if all { usize::MAX } else { LINES_MAX };
     let lines =
-        collapse_skipped(lines, |line| (!all && line.word == "skip").then(|| line.why.clone()));
+        collapse_skipped(lines, |line| (!all && line.label == "skip").then(|| line.reason.clone()));
     let mut text = String::new();
-    for (PlanLine { word, path, why, .. }, others) in lines.iter().take(limit) {
-        text += &format!("  {word:<9} {path}{} ({why})\n", and_more(*others));
+    for (PlanLine { label, path, reason, .. }, others) in lines.iter().take(limit) {
+        text += &format!("  {label:<9} {path}{} ({reason})\n", and_more(*others));
     }
     match lines.iter().skip(limit).map(|(_, others)| 1 + others).sum::<usize>() {
         0 => text,
@@ -168,7 +168,7 @@ fn reason_text(planned: &PlannedItemView<'_>) -> String {
     }
 }
 
-const fn action_word(action: RestoreAction) -> &'static str {
+const fn action_label(action: RestoreAction) -> &'static str {
     match action {
         RestoreAction::Create => "create",
         RestoreAction::Overwrite => "overwrite",
@@ -180,7 +180,7 @@ const fn action_word(action: RestoreAction) -> &'static str {
     }
 }
 
-const fn outcome_word(outcome: ItemOutcome) -> &'static str {
+const fn outcome_label(outcome: ItemOutcome) -> &'static str {
     match outcome {
         ItemOutcome::Created => "created",
         ItemOutcome::Overwritten => "overwritten",
@@ -285,7 +285,7 @@ fn is_left_different(planned: &PlannedItemView<'_>) -> bool {
 }
 
 fn difference_lines(difference: &ItemDifference) -> String {
-    let (action, path) = (action_word(difference.action), plain(&difference.path));
+    let (action, path) = (action_label(difference.action), plain(&difference.path));
     let changes: String =
         difference.changes.iter().map(|it| format!("  {}\n", plain(it))).collect();
     let rendered = difference.rendered.clone().finished(crate::output::is_wide());
@@ -298,10 +298,10 @@ fn item_lines(report: &TargetReport) -> String {
         (item.outcome == ItemOutcome::Skipped).then(|| item.note.clone())
     });
     let line = |(item, others): (&ItemReport, usize)| {
-        let (word, path) = (outcome_word(item.outcome), plain(&item.path) + &and_more(others));
+        let (label, path) = (outcome_label(item.outcome), plain(&item.path) + &and_more(others));
         match item.note.as_str() {
-            "" => format!("  {word:<11} {path}\n"),
-            note => format!("  {word:<11} {path} ({})\n", plain(note)),
+            "" => format!("  {label:<11} {path}\n"),
+            note => format!("  {label:<11} {path} ({})\n", plain(note)),
         }
     };
     let deleted = report.deleted().map(|path| format!("  {:<11} {}\n", "deleted", plain(path)));

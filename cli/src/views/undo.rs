@@ -35,17 +35,17 @@ fn target_lines(target: &UndoTargetView, all: bool) -> String {
     let mut text = format!("undo plan for {} ({})\n", plain(&target.to), plain(&target.target));
     let items = |action| target.plan.iter().filter(move |item| item.action == action);
     let limit = if all { usize::MAX } else { LINES_MAX };
-    for (action, word, limit) in [
+    for (action, label, limit) in [
         (UndoAction::Conflict, "CONFLICT", usize::MAX),
         (UndoAction::Keep, "keep", usize::MAX),
         (UndoAction::Revert, "revert", limit),
         (UndoAction::Delete, "delete", limit),
     ] {
         for item in items(action).take(limit) {
-            text += &format!("  {word:<9} {} ({})\n", plain(&item.path), plain(&item.reason));
+            text += &format!("  {label:<9} {} ({})\n", plain(&item.path), plain(&item.reason));
         }
         if let more @ 1.. = items(action).count().saturating_sub(limit) {
-            text += &format!("  ... and {more} more to {word}; use --dry-run to list all\n");
+            text += &format!("  ... and {more} more to {label}; use --dry-run to list all\n");
         }
     }
     if !target.plan.is_empty() {

@@ -6,8 +6,8 @@ use crate::{run_in, strongroom};
 #[test]
 fn backup_now_reports_an_unreachable_agent() {
     let directory = tempfile::tempdir().unwrap();
-    let words = ["--output", "json", "backup", "now", "--socket", "agent.sock", "--full"];
-    let ran = run_in(directory.path(), words.into_iter().chain(["--limit-rate", "16MiB"]));
+    let args = ["--output", "json", "backup", "now", "--socket", "agent.sock", "--full"];
+    let ran = run_in(directory.path(), args.into_iter().chain(["--limit-rate", "16MiB"]));
     assert_eq!(ran.code, 3, "{}", ran.stderr);
     assert_eq!(ran.error()["code"], "UNAVAILABLE");
     assert!(ran.error()["message"].as_str().unwrap().contains("agent.sock"));
@@ -17,12 +17,12 @@ fn backup_now_reports_an_unreachable_agent() {
 fn restore_rejects_missing_or_conflicting_selectors() {
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
-    let restore = |words: &[&str]| {
+    let restore = |args: &[&str]| {
         let mut all = vec!["restore", "--to", "out", "--kek", "agent/kek.key"];
-        all.extend(words);
+        all.extend(args);
         run_in(directory.path(), all)
     };
-    for (words, expected) in [
+    for (args, expected) in [
         (&[][..], "--from FILE"),
         (&["--at", "14:05"], "--from FILE"),
         (&["--cluster", "a", "--at", "tomorrow"], "\"tomorrow\""),
@@ -56,9 +56,9 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         (&["--cluster", "a", "--label", "x>1"], "\"x>1\""),
         (&["--cluster", "a", "--label", "x in (1,2"], "\"x in (1,2\""),
     ] {
-        let ran = restore(words);
-        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
-        assert!(ran.stderr.contains(expected), "{words:?}: {}", ran.stderr);
+        let ran = restore(args);
+        assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);
+        assert!(ran.stderr.contains(expected), "{args:?}: {}", ran.stderr);
     }
 }
 
@@ -66,8 +66,8 @@ fn restore_rejects_missing_or_conflicting_selectors() {
 fn what_kubernetes_variables_set_is_ignored_for_directories() {
     let mut command = strongroom();
     command.env("KUBECONFIG", "nowhere").env("STRONGROOM_SOCKET", "nowhere");
-    let words = ["restore", "--from", "none.srx", "--to", "out", "--kek", "none.key"];
-    let ran = command.args(words).output().unwrap();
+    let args = ["restore", "--from", "none.srx", "--to", "out", "--kek", "none.key"];
+    let ran = command.args(args).output().unwrap();
     let stderr = String::from_utf8(ran.stderr).unwrap();
     assert!(stderr.starts_with("error[KEY_MISSING]"), "{stderr}");
 }
@@ -76,15 +76,15 @@ fn what_kubernetes_variables_set_is_ignored_for_directories() {
 fn empty_variables_are_treated_as_unset() {
     const VARIABLES: [&str; 5] =
         ["KUBECONFIG", "STRONGROOM_SOCKET", "STRONGROOM_OUTPUT", "STRONGROOM_OPERATOR_DIR", "HOME"];
-    for (words, expected) in [
+    for (args, expected) in [
         (&["restore", "--cluster", "harbour", "--to-kubernetes"][..], "--kek"),
         (&["status"], "HOME"),
     ] {
         let mut command = strongroom();
         command.envs(VARIABLES.map(|name| (name, "")));
-        let ran = command.args(words).output().unwrap();
+        let ran = command.args(args).output().unwrap();
         let stderr = String::from_utf8(ran.stderr).unwrap();
-        assert!(stderr.contains(expected), "{words:?}: {stderr}");
+        assert!(stderr.contains(expected), "{args:?}: {stderr}");
     }
 }
 
@@ -93,16 +93,16 @@ fn a_non_export_file_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
     std::fs::write(directory.path().join("file"), "something else entirely").unwrap();
-    for words in [
+    for args in [
         &["restore", "--from", "file", "--to", "out", "--kek", "agent/kek.key"][..],
         &["backup", "verify", "--from", "file"],
         &["backup", "show", "--from", "file"],
     ] {
-        let ran = run_in(directory.path(), words);
-        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
+        let ran = run_in(directory.path(), args);
+        assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);
         assert!(
             ran.stderr.contains("unrecognized") && ran.stderr.contains("exported backup"),
-            "{words:?}: {}",
+            "{args:?}: {}",
             ran.stderr
         );
     }
@@ -136,9 +136,9 @@ fn dev_rejects_unsafe_data_and_target_directories() {
 #[test]
 fn findings_commands_require_user_credentials() {
     let directory = tempfile::tempdir().unwrap();
-    for words in [&["finding", "list"][..], &["finding", "clear", "--kind", "disk-full"]] {
-        let ran = run_in(directory.path(), ["--operator-dir", "nowhere"].iter().chain(words));
-        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
+    for args in [&["finding", "list"][..], &["finding", "clear", "--kind", "disk-full"]] {
+        let ran = run_in(directory.path(), ["--operator-dir", "nowhere"].iter().chain(args));
+        assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);
         assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
         assert!(ran.stderr.contains("nowhere/operator.toml"), "{}", ran.stderr);
     }
@@ -159,28 +159,28 @@ fn every_time_flag_prints_the_parsed_time() {
     assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
     let restore = ["restore", "--cluster", "a", "--to", "out", "--kek", "agent/kek.key", "--at"];
     let export = ["backup", "export", "--offline", "agent", "--out", "out", "--at"];
-    let run = |words: &[&str], moment: &str| {
+    let run = |args: &[&str], moment: &str| {
         let mut command = strongroom();
         command.current_dir(directory.path()).env("TZ", "Europe/Berlin");
-        command.args(["--operator-dir", "nowhere"]).args(words).arg(moment);
+        command.args(["--operator-dir", "nowhere"]).args(args).arg(moment);
         let ran = command.output().unwrap();
-        assert!(!ran.status.success(), "{words:?}");
+        assert!(!ran.status.success(), "{args:?}");
         String::from_utf8(ran.stderr).unwrap()
     };
-    for (words, option) in [(&restore[..], "--at"), (&export, "--at")] {
-        let stderr = run(words, "24.12.2020 00:50");
+    for (args, option) in [(&restore[..], "--at"), (&export, "--at")] {
+        let stderr = run(args, "24.12.2020 00:50");
         let understood = format!("{option} is 2020-12-24 00:50:00 +01:00 (");
-        assert!(stderr.starts_with(&understood), "{words:?}: {stderr}");
+        assert!(stderr.starts_with(&understood), "{args:?}: {stderr}");
     }
-    for (words, option, day) in [
+    for (args, option, day) in [
         (&restore[..], "--at", "23:59:59"),
         (&export, "--at", "23:59:59"),
         (&["audit", "list", "--since"], "--since", "00:00:00"),
         (&["audit", "list", "--until"], "--until", "23:59:59"),
     ] {
-        let stderr = run(words, "2020-12-24");
+        let stderr = run(args, "2020-12-24");
         assert!(stderr.starts_with(&format!("{option} is 2020-12-24 {day} +01:00 (")), "{stderr}");
-        let refused = run(words, "12/24/2020");
+        let refused = run(args, "12/24/2020");
         assert!(refused.starts_with("error[INVALID_ARGUMENT]: "), "{refused}");
         let parts = [option, "\"12/24/2020\"", "ambiguous"];
         assert!(parts.iter().all(|part| refused.contains(part)), "{refused}");

@@ -126,8 +126,8 @@ fn vault_unseal_prompt_hides_input_and_retries_typos() {
 
 #[test]
 fn tables_and_help_wrap_only_on_a_terminal() {
-    for words in ["explain", "restore --help"] {
-        let line = format!("stty cols 72; '{}' {words}", env!("CARGO_BIN_EXE_strongroom"));
+    for args in ["explain", "restore --help"] {
+        let line = format!("stty cols 72; '{}' {args}", env!("CARGO_BIN_EXE_strongroom"));
         let mut script = Command::new("script");
         script
             .args(["-qec", &line, "/dev/null"])
@@ -136,7 +136,7 @@ fn tables_and_help_wrap_only_on_a_terminal() {
             .stdin(Stdio::null());
         let shown = String::from_utf8(script.env("PATH", "/usr/bin:/bin").output().unwrap().stdout)
             .unwrap();
-        let piped = crate::run(words.split(' ')).stdout;
+        let piped = crate::run(args.split(' ')).stdout;
         let widest = |text: &str| text.lines().map(|line| line.chars().count()).max().unwrap();
         assert!(widest(&piped) > 100, "{piped}");
         // The usage and the examples are commands, which are never wrapped.
@@ -153,20 +153,20 @@ fn tables_and_help_wrap_only_on_a_terminal() {
 
 #[test]
 fn color_requires_a_terminal_that_allows_it() {
-    let shown = |setting: &str, words: &str| {
-        let line = format!("{setting} '{}' {words}", env!("CARGO_BIN_EXE_strongroom"));
+    let shown = |setting: &str, args: &str| {
+        let line = format!("{setting} '{}' {args}", env!("CARGO_BIN_EXE_strongroom"));
         let mut script = Command::new("script");
         script.args(["-qec", &line, "/dev/null"]).env_clear().env("PATH", "/usr/bin:/bin");
         String::from_utf8(script.stdin(Stdio::null()).output().unwrap().stdout).unwrap()
     };
-    for (words, colored) in
+    for (args, colored) in
         [("--help", "Usage:"), ("explain", "critical"), ("explain nonsense", "help:")]
     {
-        let text = shown("TERM=xterm", words);
+        let text = shown("TERM=xterm", args);
         assert!(text.contains(&format!("m{colored}\u{1b}[0m")), "{text:?}");
-        let piped = crate::run(words.split(' '));
+        let piped = crate::run(args.split(' '));
         for text in
-            [shown("NO_COLOR=1", words), shown("TERM=dumb", words), piped.stdout + &piped.stderr]
+            [shown("NO_COLOR=1", args), shown("TERM=dumb", args), piped.stdout + &piped.stderr]
         {
             assert!(text.contains(colored) && !text.contains('\u{1b}'), "{text:?}");
         }

@@ -21,7 +21,7 @@ fn help_fits_one_screen_and_names_every_command() {
     assert!(exit_codes.contains("\n  7  wrong or missing key\n"), "{exit_codes}");
     let version = format!("strongroom {}", env!("CARGO_PKG_VERSION"));
     assert!(run(["--version"]).stdout.starts_with(&version));
-    for words in [
+    for args in [
         &["restore", "--help"][..],
         &["backup", "now", "--help"],
         &["dev", "--help"],
@@ -30,19 +30,19 @@ fn help_fits_one_screen_and_names_every_command() {
         &["finding", "clear", "--help"],
         &["coordinator", "run", "--help"],
     ] {
-        assert_eq!(run(words).code, 0, "{words:?}");
+        assert_eq!(run(args).code, 0, "{args:?}");
     }
 }
 
 #[test]
 fn yaml_output_has_the_data_of_json_output() {
-    for words in [&["version"][..], &["explain"], &["explain", "nonsense"], &["frobnicate"]] {
-        let [json, yaml] = ["-ojson", "-oyaml"].map(|format| run([words, &[format]].concat()));
+    for args in [&["version"][..], &["explain"], &["explain", "nonsense"], &["frobnicate"]] {
+        let [json, yaml] = ["-ojson", "-oyaml"].map(|format| run([args, &[format]].concat()));
         assert_eq!(json.code, yaml.code);
         let (json, yaml) = (json.stdout + &json.stderr, yaml.stdout + &yaml.stderr);
         assert!(!yaml.starts_with('{'), "{yaml}");
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
-        assert_eq!(serde_saphyr::from_str::<serde_json::Value>(&yaml).unwrap(), json, "{words:?}");
+        assert_eq!(serde_saphyr::from_str::<serde_json::Value>(&yaml).unwrap(), json, "{args:?}");
     }
 }
 
@@ -54,7 +54,7 @@ fn usage_errors_keep_their_line_breaks() {
 
 #[test]
 fn usage_errors_exit_2_with_a_one_line_message() {
-    for (words, expected) in [
+    for (args, expected) in [
         (&[][..], "command"),
         (&["frobnicate"], "'frobnicate'"),
         (&["status", "--loud"], "'--loud'"),
@@ -72,27 +72,27 @@ fn usage_errors_exit_2_with_a_one_line_message() {
         (&["dev", "--once"], "--source"),
         (&["--log-level", "a=b=c", "status"], "--log-level"),
     ] {
-        let ran = run(words);
-        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
-        assert!(ran.stderr.starts_with("error[INVALID_ARGUMENT]: "), "{words:?}: {}", ran.stderr);
+        let ran = run(args);
+        assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);
+        assert!(ran.stderr.starts_with("error[INVALID_ARGUMENT]: "), "{args:?}: {}", ran.stderr);
         let first = ran.stderr.lines().next().unwrap();
-        assert!(first.contains(expected), "{words:?}: {first}");
-        assert_eq!(ran.stdout, "", "{words:?}");
+        assert!(first.contains(expected), "{args:?}: {first}");
+        assert_eq!(ran.stdout, "", "{args:?}");
     }
 }
 
 #[test]
 fn usage_errors_honor_json_output() {
-    for words in [
+    for args in [
         &["--output", "json", "frobnicate"][..],
         &["frobnicate", "--output=json"],
         &["frobnicate", "-o", "json"],
         &["frobnicate", "-ojson"],
         &["frobnicate", "-o=json"],
     ] {
-        let ran = run(words);
+        let ran = run(args);
         assert_eq!(ran.code, 2);
-        assert_eq!(ran.error()["code"], "INVALID_ARGUMENT", "{words:?}");
+        assert_eq!(ran.error()["code"], "INVALID_ARGUMENT", "{args:?}");
     }
     let by_environment =
         strongroom().env("STRONGROOM_OUTPUT", "json").arg("status").output().unwrap();

@@ -39,7 +39,7 @@ impl Client {
             return Ok(false);
         }
         let owner = (self.fleet(), cluster.id);
-        let package = KeyPackage::seal(&read_keys, [reader], owner, &*self.env().random)
+        let package = KeyPackage::encrypt(&read_keys, [reader], owner, &*self.env().random)
             .map_err(|error| Error::new(error.code(), error.to_string()))?;
         let request = v1::ShareReadKeysRequest {
             write_id: Some(self.next_write_id()),

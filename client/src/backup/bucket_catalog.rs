@@ -59,12 +59,15 @@ impl BucketReader {
     fn numbered(&self, cluster: &Cluster, sequence: Sequence) -> Result<&PointRow> {
         let listing = self.listing();
         listing.state().point(&cluster.id, sequence).ok_or_else(|| {
-            let why = match listing.removed(cluster.id).any(|it| it.sequence == sequence) {
+            let reason = match listing.removed(cluster.id).any(|it| it.sequence == sequence) {
                 true => "it was pruned, or its objects were deleted",
                 false => "the catalog does not list it",
             };
             let (url, name) = (self.url(), plain(&cluster.name));
-            Error::new(Code::PointNotFound, format!("{url} has no backup {name}@{sequence}: {why}"))
+            Error::new(
+                Code::PointNotFound,
+                format!("{url} has no backup {name}@{sequence}: {reason}"),
+            )
         })
     }
 

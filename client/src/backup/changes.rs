@@ -197,27 +197,27 @@ impl ChangesQuery<'_> {
         if cluster.head_sequence == 0 {
             return Ok(None);
         }
-        let past = self
+        let backups = self
             .repository
             .open_history(&cluster.name, Some(self.since), self.keys, &self.heads)
             .await?;
-        let mut answer = self.read(&past).await?;
+        let mut answer = self.read(&backups).await?;
         answer.removed = self.repository.take_removed(&cluster.name, &mut answer.unread).await?;
         Ok(Some(answer))
     }
 
-    async fn read(&self, past: &ClusterBackups) -> Result<ClusterChanges> {
+    async fn read(&self, backups: &ClusterBackups) -> Result<ClusterChanges> {
         let is_later =
             |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
         // Include the first backup after the range, which closes a gap if there is one.
         let points =
-            &past.points[past.points.iter().take_while(is_later).count().saturating_sub(1)..];
-        let reader = past.reader(self.keys);
+            &backups.points[backups.points.iter().take_while(is_later).count().saturating_sub(1)..];
+        let reader = backups.reader(self.keys);
         let what = (&self.wanted, Some(self.since));
         let (mut timeline, mut unread) =
             sources::history::timeline(&reader, points, what, &NoProgress).await?;
         let has_any = !timeline.steps.is_empty()
-            || past.opened.manifest().items.iter().any(|item| (self.wanted)(item));
+            || backups.opened.manifest().items.iter().any(|item| (self.wanted)(item));
         let changed = timeline
             .steps
             .iter()
@@ -225,7 +225,7 @@ impl ChangesQuery<'_> {
             .flat_map(|pair| pair.sides())
             .flatten();
         let namespaces =
-            self.items.matched_namespaces(changed.chain(&past.opened.manifest().items));
+            self.items.matched_namespaces(changed.chain(&backups.opened.manifest().items));
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
             let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
@@ -242,12 +242,12 @@ impl ChangesQuery<'_> {
         unread.extend(rendered.iter().flatten().filter_map(|rendered| rendered.unread.clone()));
         unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
         unread.dedup_by_key(|(sequence, _)| *sequence);
-        let roots = past.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
+        let roots = backups.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
         let roots = roots.filter(|root| root.kind == ItemKind::Record && (self.wanted)(root));
         let servers = roots.map(|root| root.key.source.clone()).collect();
         let is_origin_proven =
-            past.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
-        let (newest, removed) = (past.points[0].committed_ms, Vec::new());
+            backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
+        let (newest, removed) = (backups.points[0].committed_ms, Vec::new());
         Ok(ClusterChanges {
             timeline,
             rendered,
@@ -276,7 +276,7 @@ fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Res
     let code = code_of(&answers[0].1)
         .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
     let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
-    let words = format!(
+    let message = format!(
         "changes may be missing: {} of {} could not be read fully: {}{more}",
         names.len(),
         count(answers.len() as u64, "cluster"),
@@ -289,5 +289,5 @@ fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Res
         }
         false => "the output shows the cause for each cluster",
     };
-    Err(Error::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
+    Err(Error::new(code.unwrap_or(Code::Partial), message).with_remedy(remedy))
 }

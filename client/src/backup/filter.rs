@@ -111,8 +111,8 @@ impl ItemFilter {
         let source = self.source.iter().map(|source| format!("--source {source}"));
         let options: Vec<_> =
             self.namespace.iter().map(|of| format!("-n {of}")).chain(source).collect();
-        let words = format!("nothing in {place} matches {}", options.join(" "));
-        let error = Error::new(Code::NothingMatches, words).with_flags_in(&options.join(" "));
+        let message = format!("nothing in {place} matches {}", options.join(" "));
+        let error = Error::new(Code::NothingMatches, message).with_flags_in(&options.join(" "));
         (!options.is_empty()).then(|| error.with_remedy(LIST_ITEMS))
     }
 }

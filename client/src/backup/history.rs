@@ -135,8 +135,8 @@ pub async fn history(
         };
         let alike = searched.alike.as_ref().map(|path| format!("; did you mean {}?", plain(path)));
         let alike = alike.unwrap_or_default();
-        let words = format!("{text} not found in {read} of {cluster}{unread}{alike}");
-        return Err(Error::new(Code::NothingMatches, words).with_remedy(LIST_ITEMS));
+        let message = format!("{text} not found in {read} of {cluster}{unread}{alike}");
+        return Err(Error::new(Code::NothingMatches, message).with_remedy(LIST_ITEMS));
     }
     labels.require_match(&format!("the history of {text}"))?;
     found.retain(|key, _| labels.contains(key));
@@ -263,21 +263,21 @@ async fn search_repository(
         None => only_cluster(repository).await?,
     };
     let mut heads = Mutex::new(repository.heads()?);
-    let past = repository.open_history(&cluster, None, keys, &heads).await?;
+    let backups = repository.open_history(&cluster, None, keys, &heads).await?;
     repository.save_heads(heads.get_mut().unwrap_or_else(PoisonError::into_inner))?;
-    let (reader, (bar, listener)) = (past.reader(keys), session.manifest_progress());
+    let (reader, (bar, listener)) = (backups.reader(keys), session.manifest_progress());
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
             let wanted = filter(kinds);
-            sources::history::timeline(&reader, &past.points, (&wanted, None), &listener).await
+            sources::history::timeline(&reader, &backups.points, (&wanted, None), &listener).await
         };
         let mut kinds = Arc::new(KindCatalog::default());
-        Arc::make_mut(&mut kinds).add_backup(&past.opened).await?;
+        Arc::make_mut(&mut kinds).add_backup(&backups.opened).await?;
         let (mut timeline, mut unread) = search(&kinds).await?;
         // The name may belong to a kind that only older backups have.
         if !kinds.is_empty() && (timeline.version_runs().is_empty() || text.contains(',')) {
             let newest = kinds.clone();
-            Arc::make_mut(&mut kinds).add_history(&reader, &past.points).await?;
+            Arc::make_mut(&mut kinds).add_history(&reader, &backups.points).await?;
             if kinds != newest {
                 (timeline, unread) = search(&kinds).await?;
             }
@@ -297,7 +297,7 @@ async fn search_repository(
     let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
     let unread = unread.into_iter().chain(removed).map(view).collect();
     let is_unknown = timeline.steps.is_empty();
-    let items = &past.opened.manifest().items;
+    let items = &backups.opened.manifest().items;
     let alike = is_unknown.then(|| sources::history::nearest(text, items)).flatten().map(path_of);
     let (files, bucket) = (Vec::new(), session.bucket().map(|bucket| bucket.url().to_owned()));
     Ok(HistorySearchResult { cluster, files, bucket, timeline, rendered, unread, alike, kinds })
@@ -341,8 +341,8 @@ async fn search_files(
     let first = all[0].1.info().clone();
     if let Some((_, other)) = all.iter().find(|(_, other)| other.info().cluster != first.cluster) {
         let (one, other) = (&first.cluster_name, &other.info().cluster_name);
-        let words = format!("the files belong to different clusters, {one} and {other}");
-        return Err(Error::usage(words).with_remedy("pass files from one cluster only"));
+        let message = format!("the files belong to different clusters, {one} and {other}");
+        return Err(Error::usage(message).with_remedy("pass files from one cluster only"));
     }
     all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
     all.dedup_by_key(|(_, opened)| opened.info().sequence);
@@ -396,9 +396,9 @@ impl VersionViewBuilder<'_> {
         let (after, at) = timeline.time_of(version_run.first);
         let (or_earlier, local) =
             (timeline.follows_gap(version_run.first), datetime::local(at, self.zone));
-        let is_there = change != ItemChangeKind::Deleted;
+        let exists = change != ItemChangeKind::Deleted;
         let is_other = version_run != newest && newest.change != ItemChangeKind::Deleted;
-        let (restore_args, caveat) = if is_there {
+        let (restore_args, caveat) = if exists {
             self.restore_command_with_caveat(version_run, is_other)
         } else {
             (None, None)
@@ -415,7 +415,7 @@ impl VersionViewBuilder<'_> {
                 None if or_earlier => format!("{local} or earlier"),
                 None => local,
             },
-            size: is_there.then_some(version_run.item.size),
+            size: exists.then_some(version_run.item.size),
             command: restore_args
                 .as_ref()
                 .map(|args| restore_command(args, &self.options.key_args)),
@@ -434,15 +434,17 @@ impl VersionViewBuilder<'_> {
     ) -> (Option<Vec<String>>, Option<String>) {
         let (place, caveat) = match self.ways.of(version_run) {
             RestoreCandidate::Proved(place) => (place, None),
-            RestoreCandidate::Unproved(place, why) => {
-                let why = stored_text::reason(why);
-                (place, Some(format!("the source is incomplete in this backup: {why}")))
+            RestoreCandidate::Unproved(place, reason) => {
+                let reason = stored_text::reason(reason);
+                (place, Some(format!("the source is incomplete in this backup: {reason}")))
             }
-            RestoreCandidate::Failed(why) => {
-                let why = stored_text::reason(why);
+            RestoreCandidate::Failed(reason) => {
+                let reason = stored_text::reason(reason);
                 return (
                     None,
-                    Some(format!("the source failed in every backup that has this version: {why}")),
+                    Some(format!(
+                        "the source failed in every backup that has this version: {reason}"
+                    )),
                 );
             }
         };
@@ -470,8 +472,8 @@ impl VersionViewBuilder<'_> {
     fn command(&self, item: &Item, place: usize, is_other: bool) -> Vec<String> {
         let HistorySearchResult { cluster, files, timeline, .. } = self.searched;
         let info = &timeline.points[place].info;
-        let mut words = Vec::new();
-        let mut add = |option: &str, value: String| words.extend([option.to_owned(), value]);
+        let mut args = Vec::new();
+        let mut add = |option: &str, value: String| args.extend([option.to_owned(), value]);
         match files.get(place) {
             Some(file) => add("--from", file.to_string_lossy().into_owned()),
             None => add("--point", format!("{cluster}@{}", info.sequence)),
@@ -479,7 +481,7 @@ impl VersionViewBuilder<'_> {
         if let Some(url) = &self.searched.bucket {
             add("--from", url.clone());
         }
-        words.extend(targets::item_args(item, info, self.has_children(item, place), is_other));
-        words
+        args.extend(targets::item_args(item, info, self.has_children(item, place), is_other));
+        args
     }
 }

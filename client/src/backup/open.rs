@@ -272,8 +272,8 @@ pub(crate) async fn open_export_file(
                 "an export needs random access: save it to a regular file first",
             ),
         };
-        let words = format!("{} is {what}, not an export", escape::path(file));
-        return Err(Error::usage(words).with_remedy(how));
+        let message = format!("{} is {what}, not an export", escape::path(file));
+        return Err(Error::usage(message).with_remedy(how));
     }
     let heads = session.optional_pins()?;
     let store = match ExportPointStore::open(file, session.env()).await {
@@ -288,8 +288,8 @@ pub(crate) async fn open_export_file(
                          --partial` restores the intact items and lists the others",
                     ));
                 }
-                Err(stranger @ ExportError::NotAnExport { .. }) => {
-                    return Err(Error::from(stranger).with_remedy(NOT_AN_EXPORT_REMEDY));
+                Err(wrong_format @ ExportError::NotAnExport { .. }) => {
+                    return Err(Error::from(wrong_format).with_remedy(NOT_AN_EXPORT_REMEDY));
                 }
                 Err(hopeless) if refused.code() == Code::Damaged => {
                     return Err(Error::from(hopeless).with_remedy(UNUSABLE_EXPORT_REMEDY));

@@ -144,7 +144,7 @@ async fn verify_located(
 ) -> Result<VerifyView> {
     let store = found.store.clone();
     let mut report =
-        inspect::verify_sealed(&store, &found.heads, session.env(), progress.clone()).await?;
+        inspect::verify_without_key(&store, &found.heads, session.env(), progress.clone()).await?;
     if !keys.is_empty() {
         let opened = found.open_with_any(keys, session).await?;
         inspect::verify_opened(&opened, &mut report, progress).await?;

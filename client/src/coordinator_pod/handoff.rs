@@ -5,7 +5,7 @@
 //! Neither etcd nor a backup of the Secret can then reveal that key.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bundle::{RecoveryPublic, RecoverySecret, open_authority, seal_authority};
+use bundle::{RecoveryPublic, RecoverySecret, encrypt_authority, open_authority};
 use proto::authority::{IntermediateCa, PrivateKey};
 use proto_types::env::Random;
 use proto_types::{Code, FleetId, NodeId};
@@ -48,7 +48,7 @@ pub(crate) fn encode(
     let recipient = RecoveryPublic::from_text(one_time_key).map_err(invalid)?;
     let (key, chain) = (fleet.intermediate.key().as_der(), fleet.intermediate.chain());
     let key =
-        seal_authority(key, fleet.id, chain.as_bytes(), &recipient, random).map_err(invalid)?;
+        encrypt_authority(key, fleet.id, chain.as_bytes(), &recipient, random).map_err(invalid)?;
     let encoded = EncodedHandoff {
         fleet: fleet.id.to_string(),
         name: fleet.name.clone(),

@@ -371,11 +371,11 @@ fn read_offset(text: &str, word: &str) -> Result<Offset, String> {
     let offset = parts.and_then(|parts| parts.offset()).ok_or_else(|| unknown(word))?;
     let minutes = offset.seconds() / 60;
     // West of Greenwich, only Newfoundland and the Marquesas use half-hour offsets.
-    let is_there = match minutes {
+    let is_valid = match minutes {
         ..0 => minutes >= -12 * 60 && (minutes % 60 == 0 || [-570, -210, -150].contains(&minutes)),
         _ => minutes <= 14 * 60 && minutes % 15 == 0,
     };
-    match is_there {
+    match is_valid {
         true => Ok(offset),
         false => Err(format!(
             "{word} is not a valid UTC offset; if you meant a range, pass a single time"

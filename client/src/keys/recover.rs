@@ -134,12 +134,12 @@ fn write(recovered: &[RecoveredKeyFiles], out: &Path) -> Result<()> {
     private_file::make_directory(out)?;
     let mut made = Vec::new();
     // Skip keys that an earlier run has already written.
-    let is_there = |keys: &&RecoveredKeyFiles| {
+    let exists = |keys: &&RecoveredKeyFiles| {
         keys.files.iter().all(|(path, text)| {
-            InputLimit::CREDENTIAL.read(path).is_ok_and(|there| *there == text.as_bytes())
+            InputLimit::CREDENTIAL.read(path).is_ok_and(|existing| *existing == text.as_bytes())
         })
     };
-    for keys in recovered.iter().filter(|keys| !is_there(keys)) {
+    for keys in recovered.iter().filter(|keys| !exists(keys)) {
         point::git_ignore::ignore(&keys.view.directory)?;
         private_file::make_directory(&keys.view.directory)?;
         made.push(private_file::create_all(&keys.files)?);

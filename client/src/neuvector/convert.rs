@@ -29,12 +29,12 @@ pub struct NeuVectorWriteView {
 pub fn split(file: &Path, to: &Path, keys: &[PathBuf], force: bool) -> Result<NeuVectorWriteView> {
     let (export, view) = load(file, to, keys, force)?;
     if !export.header.has_all() && !force {
-        let words = format!(
+        let message = format!(
             "{} does not have all sections, so the controllers would start with a partial \
              configuration",
             escape::path(file)
         );
-        return Err(Error::new(Code::Partial, words)
+        return Err(Error::new(Code::Partial, message)
             .with_remedy("export all sections, or pass --as-it-is to write it anyway"));
     }
     // Write the version file last. Controllers that find it treat any missing file as empty.

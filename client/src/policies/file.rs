@@ -47,7 +47,8 @@ pub(super) fn warn(file: &PolicyFile, observer: &dyn Observer) {
 }
 
 fn text(path: &Path) -> Result<String> {
-    let refused = |why| Error::new(Code::InvalidConfig, format!("{} {why}", escape::path(path)));
+    let refused =
+        |reason| Error::new(Code::InvalidConfig, format!("{} {reason}", escape::path(path)));
     let bytes = LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
         true => refused(format!("cannot be read: {error}")),
         false => Error::io("read", path, &error),

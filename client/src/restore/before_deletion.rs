@@ -174,7 +174,7 @@ impl DeletionSearch {
     fn explain(&self, backup: &Recommendation, session: &Session) -> (String, Vec<String>) {
         let (backups, mut warnings) = (&self.history.backups, Vec::new());
         let id = |index: usize| backup_id(&backups[index]);
-        let why = match self.choice {
+        let explanation = match self.choice {
             TimelineChoice::Deleted { part, deletion, .. } => {
                 let (label, states) = (self.history.label(part), &self.history.states[part]);
                 let size = |index: usize| states[index].contents.items.len();
@@ -217,8 +217,10 @@ impl DeletionSearch {
                 count(unread.count() as u64, "later backup")
             ));
         }
-        let reason =
-            format!("{BEFORE_DELETION} is {}, committed {}: {why}", backup.point, backup.committed);
+        let reason = format!(
+            "{BEFORE_DELETION} is {}, committed {}: {explanation}",
+            backup.point, backup.committed
+        );
         (plain(&reason), warnings.iter().map(|warning| plain(warning)).collect())
     }
 

@@ -116,8 +116,9 @@ impl UndoCommand {
             Ok(path) if !word.starts_with("--") => shell::quoted(&path.to_string_lossy()),
             _ => shell::quoted(word),
         };
-        let words = args.fleet.iter().chain(&args.key).map(word);
-        let command = words.fold(format!("strongroom undo {id}"), |line, word| line + " " + &word);
+        let all_args = args.fleet.iter().chain(&args.key).map(word);
+        let command =
+            all_args.fold(format!("strongroom undo {id}"), |line, word| line + " " + &word);
         Self { id: id.to_owned(), command }
     }
 

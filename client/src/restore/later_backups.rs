@@ -42,11 +42,11 @@ async fn find(
     wanted: &HistoryItemFilter,
 ) -> Result<Option<Sequence>> {
     let history = search_newer(opened, context.key, wanted, context.session).await?;
-    for (point, why) in &history.unread {
+    for (point, reason) in &history.unread {
         context
             .session
             .observer()
-            .warn(&format!("cannot check backup {point} for newer items: {why}"));
+            .warn(&format!("cannot check backup {point} for newer items: {reason}"));
     }
     Ok(last_before_loss(&history.seen))
 }

@@ -74,9 +74,9 @@ pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
     match source {
         Some(source) if !sources().any(|known| known == source) => {
             let known = plain(&sources().collect::<Vec<_>>().join(", "));
-            let words =
+            let message =
                 format!("the backup has no source {}; its sources are {known}", plain(source));
-            Err(Error::new(Code::NothingMatches, words))
+            Err(Error::new(Code::NothingMatches, message))
         }
         Some(_) | None => Ok(()),
     }
@@ -110,20 +110,20 @@ pub(super) async fn explain_no_match(
         let mut each = exclude.each().zip(exclude.globs());
         let by = each.find(|(pattern, _)| matches_item(item, pattern, is_of_several));
         let by = by.map(|(_, glob)| plain(glob)).unwrap_or_default();
-        let words = format!(
+        let message = format!(
             "{}; the backup has {path}, but --exclude {by} excludes it",
             error.cli_message()
         );
-        return Error::new(error.code(), words)
+        return Error::new(error.code(), message)
             .with_flags_in("but --exclude")
             .with_remedy("remove that flag, or use a narrower pattern");
     }
     let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
-    if let Some(words) = items
+    if let Some(message) = items
         .filter(|item| is_asked_for(item))
         .find_map(|item| targets::wrong_target_hint(&request.targets, item))
     {
-        return error.with_remedy(plain(&words));
+        return error.with_remedy(plain(&message));
     }
     let wanted =
         move |item: &Item| is_asked_for(item) && !matches_item(item, &exclude, is_of_several);
@@ -176,8 +176,8 @@ pub(super) fn matches_item(item: &Item, patterns: &Patterns, is_of_several: bool
 pub(super) fn note_if_unchanged(opened: &OpenedPoint, is_idle: bool, session: &Session) {
     let committed = opened.info().committed_ms;
     let age = datetime::age(committed, LogTime::max(session.env().clock.now(), committed));
-    if let Some(words) = unchanged_hint(opened.store().offered_as(), is_idle, &age) {
-        session.observer().note(&session.adapt_advice(&words));
+    if let Some(message) = unchanged_hint(opened.store().offered_as(), is_idle, &age) {
+        session.observer().note(&session.adapt_advice(&message));
     }
 }
 
@@ -206,8 +206,11 @@ mod tests {
             (at, true, false),
             (RecencyClaim::Exactly, true, false),
         ] {
-            let words = unchanged_hint(offered, is_idle, "4s");
-            assert_eq!(words.is_some_and(|words| words.contains("backup history")), expects_hint);
+            let message = unchanged_hint(offered, is_idle, "4s");
+            assert_eq!(
+                message.is_some_and(|message| message.contains("backup history")),
+                expects_hint
+            );
         }
     }
 }

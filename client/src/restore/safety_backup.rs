@@ -26,10 +26,10 @@ pub(super) async fn find_or_take(
             if let Err(error) =
                 request_backup(context.session, socket, BackupOptions::default()).await
             {
-                let words = format!(
+                let message = format!(
                     "the agent could not back up the current state ({error:#}); saving it in a safety file instead"
                 );
-                context.session.observer().warn(&words);
+                context.session.observer().warn(&message);
                 return None;
             }
         }

@@ -72,15 +72,15 @@ impl UnmatchedRestore<'_> {
         if let Some(item) = here.items.iter().next().or_else(alike) {
             let path = plain(&path_of(item));
             if self.is_by_label && is_called_so {
-                let words = format!(
+                let text = format!(
                     "{}; the backup contains {path}, but its labels do not match",
                     error.cli_message()
                 );
-                return Error::new(error.code(), words);
+                return Error::new(error.code(), text);
             }
-            let words = format!("{}; the backup contains {path}", error.cli_message());
+            let text = format!("{}; the backup contains {path}", error.cli_message());
             let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
-            return Error::new(error.code(), words).with_remedy(remedy);
+            return Error::new(error.code(), text).with_remedy(remedy);
         }
         if self.context.backup.is_file() {
             return error.with_remedy(
@@ -92,11 +92,11 @@ impl UnmatchedRestore<'_> {
         let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
         if let Some(item) = items.iter().find(is_here) {
             let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
-            let words = format!(
+            let text = format!(
                 "{}; the backup contains {path} in source {source}, but another flag excludes it",
                 error.cli_message()
             );
-            return Error::new(error.code(), words);
+            return Error::new(error.code(), text);
         }
         if let Some(kind) = self.unknown_kinds.first() {
             let message = format!("--kind {}: this backup has no kind with that name", plain(kind));
@@ -106,12 +106,12 @@ impl UnmatchedRestore<'_> {
                     quoted(&plain(kind))
                 ));
         }
-        let words = format!(
+        let text = format!(
             "{}; {}",
             error.cli_message(),
             found.describe_absence(cluster, "no other backup")
         );
-        Error::new(error.code(), plain(&words)).with_remedy(plain(&found.remedy(cluster)))
+        Error::new(error.code(), plain(&text)).with_remedy(plain(&found.remedy(cluster)))
     }
 
     /// Extends the error with the backup that has the selection, and the command that restores it.
@@ -125,7 +125,7 @@ impl UnmatchedRestore<'_> {
             true => format!("is in {point}"),
             false => "was already being deleted in the backups that have it".to_owned(),
         };
-        let words = format!("{}; {path}{more} {place}", error.cli_message());
-        found.add_to(Error::new(error.code(), words), self.context.observer)
+        let message = format!("{}; {path}{more} {place}", error.cli_message());
+        found.add_to(Error::new(error.code(), message), self.context.observer)
     }
 }

@@ -71,7 +71,7 @@ fn problem(report: &TargetReport, code: Code) -> Error {
         return Error::new(code, plain(&message)).with_remedy(code.remedy());
     }
     let example = report.first_bad().map(|item| format!("{} ({})", plain(&item.path), item.note));
-    let words = match (code, report.count(ItemOutcome::Failed)) {
+    let text = match (code, report.count(ItemOutcome::Failed)) {
         (Code::Partial, 0) => {
             let unread = report.count(ItemOutcome::NotCompared);
             format!("{} could not be compared with the backup", count(unread as u64, "item"))
@@ -89,7 +89,7 @@ fn problem(report: &TargetReport, code: Code) -> Error {
     let remedy = std::iter::once(remedy).chain(advice).collect::<Vec<_>>().join("; ");
     let (example, note) =
         (example.unwrap_or_default(), report.first_bad().map_or("", |it| &it.note));
-    Error::new(code, format!("{words}, for example {example}"))
+    Error::new(code, format!("{text}, for example {example}"))
         .with_flags_in(note)
         .with_remedy(remedy)
 }

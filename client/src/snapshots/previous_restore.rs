@@ -8,7 +8,7 @@ use crate::audit::entry::EntryView;
 use crate::{Client, Result};
 
 /// Number of audit events to search, since rejected ones may come between accepted ones.
-const ACTS_MAX: u64 = 100;
+const EVENTS_MAX: u64 = 100;
 
 /// Returns whether the last completed restore used this snapshot.
 pub(super) async fn has_restored(client: &Client, found: &RestorableSnapshot) -> Result<bool> {
@@ -28,6 +28,6 @@ pub(super) async fn has_restored(client: &Client, found: &RestorableSnapshot) ->
 async fn newest(client: &Client, act: &str, before: u64) -> Result<Option<EntryView>> {
     let request =
         v1::ListActsRequest { act: act.to_owned(), before, ..v1::ListActsRequest::default() };
-    let entries = client.audit_pages(request, ACTS_MAX).await?;
+    let entries = client.audit_pages(request, EVENTS_MAX).await?;
     Ok(entries.into_iter().find(|entry| entry.code.is_none()))
 }

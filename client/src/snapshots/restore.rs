@@ -122,9 +122,9 @@ fn check_key(found: &RestorableSnapshot, recovery: &LoadedRecoveryKey) -> Result
     let known = KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
     recovery.check(known, "the snapshot's fleet")?;
     let Some(authority) = found.state.authority() else { return Ok(()) };
-    let (root, sealed) = (&authority.root_certificate, &authority.sealed_root_key);
+    let (root, encrypted) = (&authority.root_certificate, &authority.sealed_root_key);
     let opened =
-        FleetSeed::reopen(fleet.id, &fleet.name, root, sealed, Vec::new(), recovery.secret());
+        FleetSeed::reopen(fleet.id, &fleet.name, root, encrypted, Vec::new(), recovery.secret());
     opened.map(drop).map_err(|error| {
         Error::new(
             error.code(),

@@ -238,9 +238,9 @@ impl HealthSummary {
         unprotected.sort_by_cached_key(|cluster| health(cluster));
 
         let voters = status.nodes.iter().filter(|node| node.voter);
-        let (there, voters) = (voters.clone().filter(|n| n.reachable).count(), voters.count());
+        let (reachable, voters) = (voters.clone().filter(|n| n.reachable).count(), voters.count());
         // A response that is not stale was confirmed by a quorum.
-        let has_majority = !status.stale || voters == 0 || there > voters / 2;
+        let has_majority = !status.stale || voters == 0 || reachable > voters / 2;
         let is_found = |node: &NodeView| {
             let of_it = |finding: &&FindingView| finding.node_id == Some(node.node_id);
             status.findings.iter().filter(of_it).any(|found| found.kind == COORDINATOR_SILENT.name)
@@ -274,9 +274,9 @@ impl HealthSummary {
         let description = sentence(counted.len(), &unprotected, warned, revoked);
         let summary = if !has_majority {
             format!(
-                "no quorum: {there} of {voters} coordinators {} reachable, and {} are needed. Backups and \
+                "no quorum: {reachable} of {voters} coordinators {} reachable, and {} are needed. Backups and \
                  restores through the coordinators are unavailable",
-                if there == 1 { "is" } else { "are" },
+                if reachable == 1 { "is" } else { "are" },
                 voters / 2 + 1
             )
         } else if status.restoring {

@@ -31,7 +31,7 @@ pub(super) enum QuorumVerdict {
     /// No coordinator has responded, but some still may.
     Slow { who: String },
     /// The Kubernetes API server refuses port forwarding, so nothing is known about the coordinators.
-    Denied { why: String },
+    Denied { reason: String },
     /// There is no quorum. `alone` is the responding coordinator that reaches the most voters, if
     /// any.
     NoMajority { who: String, alone: Option<Box<SingleNodeStatus>> },
@@ -39,7 +39,7 @@ pub(super) enum QuorumVerdict {
 
 enum CoordinatorProbeResult {
     /// The connection failed, with the reason.
-    Away(String),
+    Unavailable(String),
     /// The kubeconfig does not allow port forwarding, with the reason.
     Denied(String),
     /// The connection succeeded, but there was no response.
@@ -59,17 +59,17 @@ impl CoordinatorProbeResult {
     fn is_worth_asking(&self) -> bool {
         match self {
             Self::Answered(status) => {
-                let (reached, voters) = reachable_voters(status);
-                voters == 0 || reached > voters / 2
+                let (reachable, voters) = reachable_voters(status);
+                voters == 0 || reachable > voters / 2
             }
             Self::Refused(error) => !error.code().is_retryable(),
-            Self::Away(_) | Self::Denied(_) | Self::Slow => false,
+            Self::Unavailable(_) | Self::Denied(_) | Self::Slow => false,
         }
     }
 
     fn reason(&self) -> &str {
         match self {
-            Self::Away(why) | Self::Denied(why) => why,
+            Self::Unavailable(reason) | Self::Denied(reason) => reason,
             Self::Slow => "accepts connections but does not respond",
             Self::Refused(error) => error.cli_message(),
             Self::Answered(_) => "reachable from this machine, but not from that coordinator",
@@ -83,7 +83,7 @@ async fn probe(address: &str, client: &Client) -> CoordinatorProbeResult {
     let is_proxied = client.connection().env().net.proxy_for(address).is_some();
     let mut heard = match is_proxied {
         true => CoordinatorProbeResult::Slow,
-        false => CoordinatorProbeResult::Away("connection timed out".to_owned()),
+        false => CoordinatorProbeResult::Unavailable("connection timed out".to_owned()),
     };
     let asking = async {
         while !heard.is_worth_asking() {
@@ -93,7 +93,7 @@ async fn probe(address: &str, client: &Client) -> CoordinatorProbeResult {
                 heard = match client.connection().env().net.connect(address).await {
                     Ok(_) => CoordinatorProbeResult::Slow,
                     Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
-                        CoordinatorProbeResult::Away("connection refused".to_owned())
+                        CoordinatorProbeResult::Unavailable("connection refused".to_owned())
                     }
                     Err(error)
                         if error.kind() == std::io::ErrorKind::PermissionDenied
@@ -101,11 +101,13 @@ async fn probe(address: &str, client: &Client) -> CoordinatorProbeResult {
                     {
                         CoordinatorProbeResult::Denied(error.to_string())
                     }
-                    Err(error) => CoordinatorProbeResult::Away(error.to_string()),
+                    Err(error) => CoordinatorProbeResult::Unavailable(error.to_string()),
                 };
             }
-            if !matches!(heard, CoordinatorProbeResult::Away(_) | CoordinatorProbeResult::Denied(_))
-            {
+            if !matches!(
+                heard,
+                CoordinatorProbeResult::Unavailable(_) | CoordinatorProbeResult::Denied(_)
+            ) {
                 let answer = client.brief_status(true).await;
                 heard = answer.map_or_else(CoordinatorProbeResult::Refused, |status| {
                     CoordinatorProbeResult::Answered(status.into())
@@ -140,8 +142,8 @@ pub(super) async fn probe_all(client: &Client) -> QuorumVerdict {
     });
     let best = answers.min_by_key(|(_, status)| std::cmp::Reverse(reachable_voters(status).0));
     let Some((at, status)) = best else {
-        if let Some((_, _, CoordinatorProbeResult::Denied(why))) = all.first() {
-            return QuorumVerdict::Denied { why: why.clone() };
+        if let Some((_, _, CoordinatorProbeResult::Denied(reason))) = all.first() {
+            return QuorumVerdict::Denied { reason: reason.clone() };
         }
         let each: Vec<String> = all
             .iter()
@@ -160,9 +162,9 @@ pub(super) async fn probe_all(client: &Client) -> QuorumVerdict {
             None => format!("{} at {}: unreachable from that coordinator", node.name, node.address),
         }
     });
-    let (reached, voters) = reachable_voters(status);
+    let (reachable, voters) = reachable_voters(status);
     let who = format!(
-        "no quorum: the coordinator at {} reaches {reached} of {}, including itself, and {} are needed ({})",
+        "no quorum: the coordinator at {} reaches {reachable} of {}, including itself, and {} are needed ({})",
         all[at].0,
         count(voters as u64, "voter"),
         voters / 2 + 1,

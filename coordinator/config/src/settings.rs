@@ -165,10 +165,10 @@ mod tests {
 
     #[test]
     fn what_new_node_inherits_is_only_shared_sections() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("coordinator.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("coordinator.toml");
         std::fs::write(&path, CONFIG).unwrap();
-        std::fs::write(home.path().join("bucket.env"), "AWS_ACCESS_KEY_ID=x\n").unwrap();
+        std::fs::write(directory.path().join("bucket.env"), "AWS_ACCESS_KEY_ID=x\n").unwrap();
         let settings = SharedFleetSettings::load(&path).unwrap();
         assert_eq!(settings.sections(), ["bucket", "limits", "snapshots"]);
         let [file] = settings.files() else { panic!("{settings:?}") };
@@ -178,7 +178,7 @@ mod tests {
         );
         assert!(!format!("{settings:?}").contains("AWS"), "it may be logged");
         let text = settings.text();
-        let gone = home.path().join("gone.pem").display().to_string();
+        let gone = directory.path().join("gone.pem").display().to_string();
         for part in [
             "credentials = \"settings/bucket.credentials\"",
             &gone,

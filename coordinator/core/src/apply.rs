@@ -61,9 +61,9 @@ fn execute(
         Command::RaiseFinding(command) => findings::raise(state, context, command),
         Command::ClearFinding(command) => Ok(findings::clear(state, context, sender, command)),
         Command::AddNode(command) => members::add(state, context, command),
-        Command::BeginChange(command) => members::begin(state, context, command),
-        Command::SealChange(command) => members::seal(state, *command),
-        Command::EndChange(command) => members::end(state, context, *command),
+        Command::BeginVoterChange(command) => members::begin(state, context, command),
+        Command::SealVoterChange(command) => members::seal(state, *command),
+        Command::EndVoterChange(command) => members::end(state, context, *command),
         Command::RemoveNode(command) => members::remove(state, context, command),
         Command::SealSnapshot(_) => {
             require_fleet(state)?;
@@ -80,7 +80,7 @@ fn execute(
         Command::AbandonRestore(command) => snapshot_restore::abandon(state, context, command),
         Command::RecoverByForce(command) => forced_recovery::recover(state, context, command),
         Command::MoveNode(command) => node_address::move_node(state, context, command),
-        Command::SetBundleHome(command) => bucket::set_home(state, context, *command),
+        Command::SetBundleLocation(command) => bucket::set_location(state, context, *command),
         Command::AnnounceObject(command) => bucket::announce(state, command),
         Command::RecordReadability(command) => bucket::record_readability(state, command),
         Command::RecordObjects(command) => bucket::record(state, command),
@@ -94,7 +94,7 @@ fn execute(
         Command::RaiseLevel(command) => Ok(levels::raise(state, context, *command)),
         Command::FreezeTime(command) => time::freeze(state, context, command),
         Command::ConfirmTime(_) => Ok(time::confirm(state, context, request.time)),
-        Command::RecordAct(command) => audit::record_act(state, context, sender, command),
+        Command::RecordEvent(command) => audit::record_event(state, context, sender, command),
         Command::Keys(command) => keys::run(state, context, command),
         Command::CreateEnrolToken(command) => enrollment::create(state, context, command),
         Command::RedeemEnrolToken(command) => enrollment::redeem(state, context, command),
@@ -102,10 +102,12 @@ fn execute(
         Command::RecordCertificate(command) => enrollment::renew(state, context, command),
         Command::RevokeParty(command) => enrollment::revoke(state, context, sender, command),
         Command::DecideEnrolment(command) => enrollment::decide(state, context, *command),
-        Command::RequestAct(command) => pending_changes::request(state, context, sender, command),
-        Command::DecideAct(command) => pending_changes::decide(state, context, sender, *command),
-        Command::PerformAct(command) => pending_changes::perform(state, context, *command),
-        Command::SetActDelay(command) => pending_changes::set_delay(state, *command),
+        Command::RequestChange(command) => {
+            pending_changes::request(state, context, sender, command)
+        }
+        Command::DecideChange(command) => pending_changes::decide(state, context, sender, *command),
+        Command::PerformChange(command) => pending_changes::perform(state, context, *command),
+        Command::SetChangeDelay(command) => pending_changes::set_delay(state, *command),
         Command::HoldPoint(command) => holds::hold(state, context, sender, *command),
         Command::SetPolicies(command) => policies::set_policies(state, context, sender, command),
         Command::SetLabels(command) => policies::set_labels(state, context, sender, command),

@@ -44,7 +44,7 @@ pub const SOURCE_BYTES_MAX: usize = 32;
 pub const REASON_BYTES_MAX: usize = 200;
 /// Maximum size of a commit's log entry, as estimated by `CommitPoint::entry_bytes`.
 pub const COMMIT_BYTES_MAX: u64 = 4096;
-pub use proto_types::CARRIED_BYTES_MAX;
+pub use proto_types::INLINE_BYTES_MAX;
 
 /// Maximum number of labels per cluster.
 pub const LABELS_MAX: usize = 32;
@@ -132,13 +132,13 @@ pub const PENDING_ENROLLMENTS_MAX: usize = 4096;
 pub const ENROLL_APPROVED_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// Default delay for pending changes: three days.
-pub const ACT_DELAY_MS: u64 = 72 * 60 * 60 * 1000;
+pub const CHANGE_DELAY_MS: u64 = 72 * 60 * 60 * 1000;
 /// Minimum delay for pending changes, if the fleet has enabled the minimum: one day.
-pub const ACT_DELAY_FLOOR_MS: u64 = 24 * 60 * 60 * 1000;
+pub const CHANGE_DELAY_FLOOR_MS: u64 = 24 * 60 * 60 * 1000;
 /// Maximum delay for pending changes: 92 days.
-pub const ACT_DELAY_MS_MAX: u64 = 92 * 24 * 60 * 60 * 1000;
+pub const CHANGE_DELAY_MS_MAX: u64 = 92 * 24 * 60 * 60 * 1000;
 /// Maximum number of pending changes.
-pub const PENDING_ACTS_MAX: usize = 64;
+pub const PENDING_CHANGES_MAX: usize = 64;
 
 /// Maximum duration of a hold from its creation or extension: ten years. A mistyped hold cannot be
 /// shortened.

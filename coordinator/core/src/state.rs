@@ -34,12 +34,12 @@ use proto_types::{
 };
 
 use crate::model::{
-    AccessState, ActDelay, AgentSchedules, AuditLog, Authority, BackupCoverage, BundleHomeState,
-    BundleRow, CaRotationState, Cluster, ClusterLimit, DelayedRow, DrillHistory, EnrollToken,
+    AccessState, AgentSchedules, AuditLog, Authority, BackupCoverage, BundleLocationState,
+    BundleRow, CaRotationState, ChangeDelay, Cluster, ClusterLimit, DrillHistory, EnrollToken,
     Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold, JoinToken, KeyManagementState,
-    ManualSnapshot, NodeRow, ObjectRow, PendingEnrollment, PersonalKeys, PointRow, PrincipalId,
-    PrincipalRow, ReadLease, RetentionState, Session, SnapshotRestoreRow, SnapshotRow, TaskTable,
-    TimeFreeze, UploadLease, VoterChangeRow,
+    ManualSnapshot, NodeRow, ObjectRow, PendingChangeRow, PendingEnrollment, PersonalKeys,
+    PointRow, PrincipalId, PrincipalRow, ReadLease, RetentionState, Session, SnapshotRestoreRow,
+    SnapshotRow, TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
 };
 
 /// The state of the whole fleet. Clones share structure and are cheap.
@@ -65,7 +65,7 @@ pub struct State {
     pub(crate) restore: Option<SnapshotRestoreRow>,
     /// Forced recoveries, numbered from 1.
     pub(crate) recoveries: OrdMap<u64, Arc<ForcedRecoveryRow>>,
-    pub(crate) home: BundleHomeState,
+    pub(crate) location: BundleLocationState,
     /// Bucket objects that no backup needs, by generation and bundle ID.
     pub(crate) objects: OrdMap<(LogIndex, BundleId), ObjectRow>,
     pub(crate) last_snapshot: Option<SnapshotRow>,
@@ -87,8 +87,8 @@ pub struct State {
     /// Keyed by the SHA-256 hash of the token's secret.
     pub(crate) enrol_tokens: OrdMap<[u8; 32], Arc<EnrollToken>>,
     /// Pending changes, by the log index of their request.
-    pub(crate) acts: OrdMap<LogIndex, Arc<DelayedRow>>,
-    pub(crate) act_delay: ActDelay,
+    pub(crate) pending_changes: OrdMap<LogIndex, Arc<PendingChangeRow>>,
+    pub(crate) change_delay: ChangeDelay,
     /// Holds by cluster and backup. May include expired holds.
     pub(crate) holds: OrdMap<(ClusterId, Sequence), Hold>,
     /// Key erasure records, by the ID of the change that deleted the cluster.

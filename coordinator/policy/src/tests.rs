@@ -229,7 +229,7 @@ fn a_test_that_fails_refuses_the_file() {
         ),
     ] {
         let tested = parse(&format!("{FLEET}tests:\n  - {test}\n")).unwrap().test(&state);
-        let expected = fails.map(|why| format!("f.yaml line 15: test failed: {why}"));
+        let expected = fails.map(|reason| format!("f.yaml line 15: test failed: {reason}"));
         assert_eq!(tested.err().map(|error| error.message().to_owned()), expected);
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, CatalogMerge, CatalogRecord, FleetRecord, RecordName,
+    BundleLocation, CATALOG_LEVEL, CatalogMerge, CatalogRecord, FleetRecord, RecordName,
     RecoveredCluster,
 };
 use proto::ApiError;
@@ -97,7 +97,7 @@ impl SnapshotCatalog {
 impl RestorableSnapshot {
     /// Whether the fleet kept its bundles in a bucket.
     pub fn uses_bucket(&self) -> bool {
-        self.state.home().to == BundleHome::Bucket
+        self.state.location().to == BundleLocation::Bucket
     }
 
     /// Whether the fleet wrote a catalog, and the snapshot cannot be used without the bucket.

@@ -114,7 +114,7 @@ pub(super) fn inspect_with_checksums(
     file: impl Read,
     mut on_checksum: impl FnMut(&str),
 ) -> Result<SnapshotInspection, SnapshotFileError> {
-    let stranger = |what: &str| SnapshotFileError::NotASnapshot { what: what.to_owned() };
+    let wrong_format = |what: &str| SnapshotFileError::NotASnapshot { what: what.to_owned() };
     let unpacked =
         ZstdFrameReader::new(BufReader::with_capacity(CHUNK_BYTES, file)).map_err(unreadable)?;
     let mut archive = tar::Archive::new(unpacked);
@@ -124,11 +124,11 @@ pub(super) fn inspect_with_checksums(
     for entry in archive.entries().map_err(unreadable)?.raw(true) {
         let mut entry = entry.map_err(|error| match (error.kind(), check.meta.is_some()) {
             (io::ErrorKind::UnexpectedEof, _) => SnapshotFileError::CutShort,
-            (_, false) => stranger("it cannot be decompressed"),
+            (_, false) => wrong_format("it cannot be decompressed"),
             (_, true) => damaged("the archive", error.to_string()),
         })?;
         let name = entry.path().ok().and_then(|path| path.to_str().map(str::to_owned));
-        let name = name.ok_or_else(|| stranger("an entry has no readable name"))?;
+        let name = name.ok_or_else(|| wrong_format("an entry has no readable name"))?;
         if entry.header().entry_type() != tar::EntryType::Regular {
             return Err(damaged(&name.escape_debug().to_string(), "is not a regular file"));
         }
@@ -415,12 +415,12 @@ struct MetaVersionHeader {
 }
 
 pub(super) fn read_meta(text: &[u8]) -> Result<SnapshotFileMeta, SnapshotFileError> {
-    let stranger =
+    let wrong_format =
         |what: &str| SnapshotFileError::NotASnapshot { what: format!("its {META} {what}") };
     let head: MetaVersionHeader =
-        serde_json::from_slice(text).map_err(|_| stranger("cannot be read"))?;
+        serde_json::from_slice(text).map_err(|_| wrong_format("cannot be read"))?;
     if head.format != FORMAT {
-        return Err(stranger("describes a different format"));
+        return Err(wrong_format("describes a different format"));
     }
     if !(VERSION_WITHOUT_AUDIT..=VERSION).contains(&head.version) {
         return Err(SnapshotFileError::Version { found: head.version });

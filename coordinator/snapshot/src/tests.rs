@@ -331,7 +331,7 @@ fn snapshot_file_may_omit_only_lost_bundles() {
         node: NodeId::new(1),
         present: held.absent_bundles().into_iter().take(1).collect(),
         absent: vec![],
-        home: LogIndex::new(0),
+        location: LogIndex::new(0),
     });
     let voters = Voters::of([NodeId::new(1)].into());
     let request = Request { session: None, time: LogTime::from_millis(9), sender: None, command };

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use coordinator_core::limits::AUDIT_REFUSAL_MS;
-use coordinator_core::{Actor, AuditSender, AuditSubject, Command, RecordAct, Request};
+use coordinator_core::{Actor, AuditSender, AuditSubject, Command, RecordEvent, Request};
 use proto::env::Env;
 use proto_types::{Code, Level, LogTime};
 use tokio::sync::Notify;
@@ -92,7 +92,7 @@ pub(crate) async fn record_refusals(env: &Env, raft: &RaftNode, refusals: &Refus
             continue;
         }
         for ((actor, act, code), sender, count) in refusals.take_due(env.clock.elapsed_millis()) {
-            let command = RecordAct {
+            let command = RecordEvent {
                 act: act.clone(),
                 subject: AuditSubject::default(),
                 refusal: code.as_str().to_owned(),
@@ -102,7 +102,7 @@ pub(crate) async fn record_refusals(env: &Env, raft: &RaftNode, refusals: &Refus
                 session: None,
                 time: LogTime::ZERO,
                 sender: Some(sender.clone()),
-                command: Command::RecordAct(Box::new(command)),
+                command: Command::RecordEvent(Box::new(command)),
             };
             if let Err(error) = raft.propose(request).await {
                 tracing::debug!(%error, "cannot record a denied request in the audit log; will retry");

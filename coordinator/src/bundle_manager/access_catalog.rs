@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use coordinator_core::{
     ACCESS_CATALOG_LEVEL, ACCESS_DIRECTORY, AccessRecord, AccessRecordName, AccessSubject,
-    BundleHome, State,
+    BundleLocation, State,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -43,7 +43,7 @@ pub(super) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
         if is_trial
             || inner.bucket.is_none()
             || !inner.raft.status().is_leader
-            || state.home().changed.get() == 0
+            || state.location().changed.get() == 0
             || bundle_manager.require_not_superseded().is_err()
         {
             sync = AccessSync::default();
@@ -65,7 +65,9 @@ pub(super) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
 /// Returns the records that the bucket must have, which are none once the bundles have left it, or
 /// if a rollback has lowered the feature level.
 fn wanted_records(state: &State) -> AccessRecords {
-    match state.level() >= ACCESS_CATALOG_LEVEL && (is_in_bucket(state) || !state.home().settled) {
+    match state.level() >= ACCESS_CATALOG_LEVEL
+        && (is_in_bucket(state) || !state.location().settled)
+    {
         true => AccessRecord::all(state),
         false => AccessRecords::new(),
     }
@@ -73,7 +75,7 @@ fn wanted_records(state: &State) -> AccessRecords {
 
 /// Returns whether every coordinator may write and erase records. That is never so in a trial restore.
 fn is_in_bucket(state: &State) -> bool {
-    state.home().to == BundleHome::Bucket
+    state.location().to == BundleLocation::Bucket
 }
 
 fn generation_of(state: &State) -> u32 {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordinator_core::{AnnounceObject, BundleHome, Command, Outcome, RecordObjects, State};
+use coordinator_core::{AnnounceObject, BundleLocation, Command, Outcome, RecordObjects, State};
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex, SignedHeader};
 use storage::bundles::{BucketBundleStore, BundleError, BundleStore};
@@ -151,7 +151,7 @@ fn is_referenced(state: &State, bundle: &BundleId, generation: LogIndex) -> bool
 impl BundleManager {
     /// Returns whether the bundles of new backups are stored in the bucket.
     pub(crate) fn stores_in_bucket(&self) -> bool {
-        self.inner.raft.local().state.home().to == BundleHome::Bucket
+        self.inner.raft.local().state.location().to == BundleLocation::Bucket
     }
 
     /// Returns the generation in the names of the objects that are uploaded under a lease.
@@ -171,7 +171,7 @@ impl BundleManager {
         mut pieces: ChunkStream,
     ) -> Result<(), ApiError> {
         self.require_not_superseded()?;
-        self.reach_bucket().await?;
+        self.check_bucket().await?;
         let receiving = self.begin_write(upload.bundle)?;
         let command = Command::AnnounceObject(AnnounceObject {
             lease: upload.lease,
@@ -353,7 +353,7 @@ impl BundleManager {
         }
         telemetry::object_lost(bundle);
         let command = Command::RecordObjects(RecordObjects {
-            began: state.home().began,
+            began: state.location().began,
             present: vec![],
             absent: vec![bundle],
             gone: vec![],

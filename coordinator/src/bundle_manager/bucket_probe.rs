@@ -124,7 +124,7 @@ impl BundleManagerInner {
 impl BundleManager {
     /// Checks that this node's bucket is the fleet's. A recent result is reused, which is enough
     /// for read-only callers.
-    pub(super) async fn reach_bucket(&self) -> Result<(), ApiError> {
+    pub(super) async fn check_bucket(&self) -> Result<(), ApiError> {
         self.require_same(self.check_marker_and_probe(false).await?)
     }
 
@@ -139,8 +139,8 @@ impl BundleManager {
         self.require_same(self.nodes_with_other_bucket(true).await?)
     }
 
-    fn require_same(&self, strangers: Vec<NodeId>) -> Result<(), ApiError> {
-        if strangers.is_empty() {
+    fn require_same(&self, mismatched: Vec<NodeId>) -> Result<(), ApiError> {
+        if mismatched.is_empty() {
             return Ok(());
         }
         Err(ApiError::new(
@@ -148,16 +148,16 @@ impl BundleManager {
             format!(
                 "{}. Use the same [bucket] section on every coordinator. If the bucket is a \
                  directory, mount the same network share (not a copy) on all of them",
-                self.describe_bucket_mismatch(&strangers)
+                self.describe_bucket_mismatch(&mismatched)
             ),
         )
         .with_metadata(proto::detail::CONFIG_SECTION, "bucket"))
     }
 
     /// Formats a message that lists the nodes that cannot see this node's writes.
-    pub(super) fn describe_bucket_mismatch(&self, strangers: &[NodeId]) -> String {
+    pub(super) fn describe_bucket_mismatch(&self, mismatched: &[NodeId]) -> String {
         let nodes: Vec<String> =
-            strangers.iter().map(|node| format!("coordinator {node}")).collect();
+            mismatched.iter().map(|node| format!("coordinator {node}")).collect();
         format!(
             "files that coordinator {} writes to {} are not visible to {}",
             self.inner.this,
@@ -186,10 +186,10 @@ impl BundleManager {
         let since_ms = if was_reported { asked_ms } else { asked_ms.saturating_sub(RECENT_MS) };
         // Only one probe runs at a time, and callers that waited reuse its result.
         let mut sign = self.inner.sign.lock().await;
-        if let Some((_, strangers)) =
+        if let Some((_, mismatched)) =
             sign.last.as_ref().filter(|(began_ms, _)| *began_ms > since_ms)
         {
-            return Ok(strangers.clone());
+            return Ok(mismatched.clone());
         }
         let began_ms = clock.elapsed_millis();
         let before = sign.left.take();
@@ -205,9 +205,9 @@ impl BundleManager {
                 Ok(self.nodes_missing_probe(left, &voters).await)
             };
         }
-        let strangers = self.nodes_missing_probe(left, &voters).await;
-        sign.last = Some((began_ms, strangers.clone()));
-        Ok(strangers)
+        let mismatched = self.nodes_missing_probe(left, &voters).await;
+        sign.last = Some((began_ms, mismatched.clone()));
+        Ok(mismatched)
     }
 
     /// Returns the nodes that do not see a probe, or none if a quorum sees it.

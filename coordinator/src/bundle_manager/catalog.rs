@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::BUCKET_UNREACHABLE;
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, CatalogRecord, Cluster, FindingHandle, FindingScope, PrincipalId,
-    RECOVERY_LEVEL, RecordExtent, RecordName, State, limits,
+    BundleLocation, CATALOG_LEVEL, CatalogRecord, Cluster, FindingHandle, FindingScope,
+    PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State, limits,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -55,7 +55,7 @@ impl Fingerprint {
         let (mut urgent, mut routine) = (DefaultHasher::new(), DefaultHasher::new());
         let agent =
             state.principal(&PrincipalId::Agent(cluster.id)).map(|row| (row.least, row.issued));
-        (state.home().changed.get(), cluster.lineage, agent).hash(&mut urgent);
+        (state.location().changed.get(), cluster.lineage, agent).hash(&mut urgent);
         let mut wraps = BundleId::ZERO;
         for point in state.points(&cluster.id) {
             (point.sequence.get(), point.committed.as_millis()).hash(&mut routine);
@@ -106,8 +106,8 @@ pub(super) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let view = bundle_manager.inner.raft.local();
-        let (state, home) = (&view.state, view.state.home());
-        let was_used = home.changed.get() != 0;
+        let (state, location) = (&view.state, view.state.location());
+        let was_used = location.changed.get() != 0;
         // A trial shares the bucket with a running fleet, and a new fleet may await its restore.
         if is_trial
             || bundle_manager.inner.bucket.is_none()
@@ -118,9 +118,10 @@ pub(super) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
             sync = CatalogSync::default();
             continue;
         }
-        let is_written = state.level() >= CATALOG_LEVEL && was_used && home.settled;
+        let is_written = state.level() >= CATALOG_LEVEL && was_used && location.settled;
         let generation = state.fleet().map_or(0, |fleet| fleet.generation);
-        let phase = (generation, home.changed.get(), is_written, state.keeps_earlier_generations());
+        let phase =
+            (generation, location.changed.get(), is_written, state.keeps_earlier_generations());
         if sync.phase != phase {
             sync = CatalogSync { phase, ..CatalogSync::default() };
         }
@@ -136,7 +137,7 @@ pub(super) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
         }
         has_failed = result.is_err();
         if let Err(error) = result {
-            if home.to == BundleHome::Bucket {
+            if location.to == BundleLocation::Bucket {
                 tracing::warn!(%error, "cannot update the catalog in the bucket; will retry");
             }
             if was_used {
@@ -166,7 +167,7 @@ impl CatalogSync {
         is_written: bool,
     ) -> Result<(), ApiError> {
         let state = view.state.clone();
-        let in_bucket = is_written && state.home().to == BundleHome::Bucket;
+        let in_bucket = is_written && state.location().to == BundleLocation::Bucket;
         let current = bundle_manager.blocking("fingerprint-clusters", move |_| {
             let of = |cluster| match in_bucket {
                 true => Fingerprint::of(&state, cluster),
@@ -180,11 +181,11 @@ impl CatalogSync {
             return Ok(());
         }
         let state = &view.state;
-        if state.home().changed.get() == 0 {
+        if state.location().changed.get() == 0 {
             // A bucket that the fleet has never used has no marker, unless the fleet was rolled back.
             (self.synced, self.next_round_ms) = (current.clone(), now_ms + RELIST_MS);
         } else {
-            bundle_manager.reach_bucket().await?;
+            bundle_manager.check_bucket().await?;
         }
         let names = bundle_manager.list_catalog(None).await?;
         // A cluster whose records cannot be read must not keep the others out of the catalog.
@@ -282,7 +283,7 @@ impl BundleManager {
         let finding = FindingHandle::of_fleet(&BUCKET_UNREACHABLE);
         let is_unreported = error.is_some()
             && state.level() >= RECOVERY_LEVEL
-            && state.home().to == BundleHome::Bucket
+            && state.location().to == BundleLocation::Bucket
             && outage.open_finding(&state).is_none()
             && state.objects_to_delete().next().is_some();
         let due = error.filter(|_| is_unreported).map(|error| {
@@ -303,7 +304,7 @@ impl BundleManager {
     /// is only logged: the leader retries.
     pub(crate) async fn write_head_record(&self, view: &AppliedStateView, cluster: ClusterId) {
         let (state, index) = (view.state.clone(), view.applied);
-        if state.home().to != BundleHome::Bucket || state.level() < CATALOG_LEVEL {
+        if state.location().to != BundleLocation::Bucket || state.level() < CATALOG_LEVEL {
             return;
         }
         let writing = self.blocking("write-head-record", move |inner| {

@@ -42,7 +42,7 @@ impl BundleManager {
         let ids = ids.to_vec();
         self.blocking("acknowledge", move |inner| {
             let _gate = gate;
-            inner.check_inline_sync(inner.carried.sync_for(&ids))?;
+            inner.check_inline_sync(inner.inline.sync_for(&ids))?;
             let mut held = Vec::new();
             for id in ids {
                 if let Some(bytes) = inner.store.size(&id).map_err(store_error)? {

@@ -68,9 +68,10 @@ mod tests {
 
     fn open(disk: &SimDisk) -> SnapshotStore {
         let identity = DataDirIdentity { fleet: FLEET, node: THIS };
-        let home = DataDir::open_or_create(Arc::new(disk.clone()), Path::new("/home"), identity);
+        let data_dir =
+            DataDir::open_or_create(Arc::new(disk.clone()), Path::new("/home"), identity);
         let log = LogBounds { purged: None, last: Some(log_id(1, 1, 99)) };
-        SnapshotStore::open(&home.unwrap(), log).unwrap().0
+        SnapshotStore::open(&data_dir.unwrap(), log).unwrap().0
     }
 
     fn publish(store: &SnapshotStore, index: u64) {

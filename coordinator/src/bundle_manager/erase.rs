@@ -27,17 +27,17 @@ pub(crate) async fn run_erasures(bundle_manager: &BundleManager) {
     let mut forgetting = None;
     loop {
         let state = changes.borrow_and_update().state.clone();
-        let owed: Vec<(LogIndex, Erasure)> = state
+        let pending: Vec<(LogIndex, Erasure)> = state
             .unacknowledged_erasures(bundle_manager.inner.this)
-            .map(|(act, erasure)| (act, erasure.clone()))
+            .map(|(change_id, erasure)| (change_id, erasure.clone()))
             .collect();
-        if owed.is_empty() {
+        if pending.is_empty() {
             if changes.changed().await.is_err() {
                 return std::future::pending().await;
             }
             continue;
         }
-        match bundle_manager.erase(&owed, &mut forgetting).await {
+        match bundle_manager.erase(&pending, &mut forgetting).await {
             Ok(()) => forgetting = None,
             Err(error) => {
                 tracing::info!(%error, "cannot finish erasing a deleted cluster's keys on this \
@@ -51,13 +51,13 @@ pub(crate) async fn run_erasures(bundle_manager: &BundleManager) {
 impl BundleManager {
     async fn erase(
         &self,
-        owed: &[(LogIndex, Erasure)],
+        pending: &[(LogIndex, Erasure)],
         forgetting: &mut Option<LogPurgeTarget>,
     ) -> Result<(), ApiError> {
         // Purge the log first. Otherwise a restart would recreate the inline bundles from it.
         self.inner.raft.purge_entire_log(forgetting).await?;
-        let clusters: BTreeSet<ClusterId> = owed.iter().map(|(_, row)| row.cluster).collect();
-        let objects: Vec<_> = owed.iter().flat_map(|(_, row)| row.objects.clone()).collect();
+        let clusters: BTreeSet<ClusterId> = pending.iter().map(|(_, row)| row.cluster).collect();
+        let objects: Vec<_> = pending.iter().flat_map(|(_, row)| row.objects.clone()).collect();
         let gate = self.inner.gate.clone().lock_owned().await;
         self.blocking("erase-keys", move |inner| {
             let _gate = gate;
@@ -70,14 +70,14 @@ impl BundleManager {
             clusters.iter().try_for_each(|cluster| access_catalog::erase_keys(inner, *cluster))
         })
         .await?;
-        for (act, erasure) in owed {
-            let command = AcknowledgeErasure { act: *act, node: self.inner.this };
+        for (change_id, erasure) in pending {
+            let command = AcknowledgeErasure { change_id: *change_id, node: self.inner.this };
             let command = Command::Keys(Box::new(KeysCommand::AcknowledgeErasure(command)));
             match self.inner.raft.propose(core_request(None, command)).await?.0 {
                 Outcome::KeysNoted { .. } => tracing::info!(
                     event = "keys_erased",
                     cluster = %erasure.cluster,
-                    "act" = act.get(),
+                    "act" = change_id.get(),
                     "erased a deleted cluster's keys on this coordinator"
                 ),
                 // The erasure record was removed in the meantime, so no acknowledgment is needed.
@@ -101,7 +101,7 @@ fn erase_files(
     let held = inner.store.list().map_err(store_error)?;
     let partials = inner.store.partials().map_err(store_error)?;
     let aside = inner.store.quarantined().map_err(store_error)?;
-    let arriving = inner.carried.unpublished();
+    let arriving = inner.inline.unpublished();
     let state = inner.raft.local().state;
     let live = claims.iter().filter(|claim| state.accepts_bundles_for(&claim.lease));
     let live: BTreeSet<BundleId> = live.map(|claim| claim.bundle).collect();

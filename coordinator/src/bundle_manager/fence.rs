@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::FLEET_SUPERSEDED;
 use coordinator_core::{
-    BundleHome, CLAIMS_DIRECTORY, FindingHandle, RECOVERY_LEVEL, State, claim_name, limits,
+    BundleLocation, CLAIMS_DIRECTORY, FindingHandle, RECOVERY_LEVEL, State, claim_name, limits,
     newest_claim,
 };
 use proto::ApiError;
@@ -54,7 +54,7 @@ impl Fence {
         let state = self.raft.local().state;
         // A restore that made no claim could not take a generation above the existing claims.
         if state.is_superseded_by(newest)
-            && state.home().name_base == 0
+            && state.location().name_base == 0
             && let Some(restore) = state.fleet().and_then(|fleet| fleet.restored_from)
             && let Some(began) = log_began(&state)
             && Claimant::of(restore.as_bytes()).is_exempt(bucket, newest, began)?
@@ -242,9 +242,11 @@ impl BundleManager {
 
     /// If backups are stored in the bucket, checks with a new listing that it is still this fleet's.
     pub(crate) async fn confirm_not_superseded(&self) -> Result<(), ApiError> {
-        match self.inner.raft.local().state.home().to {
-            BundleHome::Bucket => self.blocking("list-claims", |inner| inner.check_claims()).await,
-            BundleHome::Disks => Ok(()),
+        match self.inner.raft.local().state.location().to {
+            BundleLocation::Bucket => {
+                self.blocking("list-claims", |inner| inner.check_claims()).await
+            }
+            BundleLocation::Disks => Ok(()),
         }
     }
 
@@ -253,7 +255,8 @@ impl BundleManager {
         let (inner, state) = (&self.inner, self.inner.raft.local().state);
         let seen = inner.fence.seen.load(Ordering::SeqCst);
         // A trial only reads the bucket, and a fleet that has never used it may await its restore.
-        match !inner.is_trial && state.home().changed.get() != 0 && state.is_superseded_by(seen) {
+        match !inner.is_trial && state.location().changed.get() != 0 && state.is_superseded_by(seen)
+        {
             true => Err(superseded_error(seen)),
             false => Ok(()),
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use coordinator_core::finding_kinds::FLEET_RECORD_OUTDATED;
 use coordinator_core::{
-    BundleHome, FLEET_RECORD_DIRECTORY, FLEET_RECORD_INTERVAL_MS, FindingHandle, FleetRecord,
+    BundleLocation, FLEET_RECORD_DIRECTORY, FLEET_RECORD_INTERVAL_MS, FindingHandle, FleetRecord,
     FleetRecordName, RECOVERY_LEVEL, RaiseFinding, RecordedMember, State, limits,
 };
 use proto::ApiError;
@@ -56,7 +56,7 @@ pub(super) async fn maintain(bundle_manager: &BundleManager) {
         }
         let is_synced = synced.as_ref().is_some_and(|(state, due_ms)| match is_wanted {
             true => now_ms < *due_ms && !FleetRecord::needs_rewrite(state, &view.state),
-            false => *due_ms == u64::MAX && state.home() == view.state.home(),
+            false => *due_ms == u64::MAX && state.location() == view.state.location(),
         });
         if is_synced && !is_reported {
             inner.recorded_index.fetch_max(view.applied.get(), Ordering::SeqCst);
@@ -86,10 +86,10 @@ pub(super) async fn maintain(bundle_manager: &BundleManager) {
                 tracing::warn!(%error, "cannot update the fleet record in the bucket; will retry");
                 let due = outdated_finding(&error);
                 // The messages of other errors vary, and say nothing new.
-                let is_news = finding.open_finding(&view.state).is_none_or(|open| {
+                let is_new = finding.open_finding(&view.state).is_none_or(|open| {
                     error.code() == Code::Rollback && open.message != due.message
                 });
-                if is_news && inner.raft.status().is_leader {
+                if is_new && inner.raft.status().is_leader {
                     bundle_manager.record_finding(due.into()).await;
                 }
                 tokio::time::sleep(BACKOFF).await;
@@ -111,11 +111,11 @@ fn outdated_finding(cause: &ApiError) -> RaiseFinding {
 impl BundleManager {
     /// Returns whether the bucket must have a record. It does until a move to the disks has finished.
     pub(crate) fn has_fleet_record(&self, state: &State) -> bool {
-        let home = state.home();
-        let is_leaving = !home.settled && self.inner.bucket.is_some();
+        let location = state.location();
+        let is_leaving = !location.settled && self.inner.bucket.is_some();
         !self.inner.is_trial
             && state.level() >= RECOVERY_LEVEL
-            && (home.to == BundleHome::Bucket || is_leaving)
+            && (location.to == BundleLocation::Bucket || is_leaving)
     }
 
     /// Writes a record with the changes up to `index`. They are committed already, so a failure only
@@ -141,7 +141,7 @@ impl BundleManager {
     /// Makes the newest record current. Returns a state that any later recovery includes.
     async fn update_fleet_record(&self) -> Result<Arc<State>, ApiError> {
         // A record in a copy of the bucket would not be found.
-        self.reach_bucket().await?;
+        self.check_bucket().await?;
         for _ in 0..ATTEMPTS {
             // If this writer is slow, it may create a serial that others have already passed. Their
             // records are certain to have only the changes from before its listing.
@@ -168,8 +168,9 @@ impl BundleManager {
 
     /// Deletes the records once the bundles have left the bucket. Returns whether it has.
     async fn delete_fleet_records(&self, state: &State) -> Result<bool, ApiError> {
-        let home = state.home();
-        let has_left = home.changed.get() != 0 && home.to == BundleHome::Disks && home.settled;
+        let location = state.location();
+        let has_left =
+            location.changed.get() != 0 && location.to == BundleLocation::Disks && location.settled;
         let is_own = !self.inner.is_trial && state.level() >= RECOVERY_LEVEL;
         // Backups that only the catalog lists need the record too.
         if !has_left || !is_own || !self.knows_whole_catalog(state) {

@@ -46,7 +46,7 @@ impl BundleManager {
 fn remove(inner: &Arc<BundleManagerInner>, bundles: &[BundleId]) -> Result<u64, ApiError> {
     let claims = inner.check_ledger(inner.ledger.all_claims())?;
     let claimed: BTreeSet<BundleId> = claims.iter().map(|claim| claim.bundle).collect();
-    let arriving = inner.carried.unpublished();
+    let arriving = inner.inline.unpublished();
     let state = inner.raft.local().state;
     let mut removed = 0;
     for bundle in bundles {

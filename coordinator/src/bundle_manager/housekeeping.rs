@@ -177,7 +177,7 @@ impl BundleManager {
         // them in the meantime. A voter change needs the exact holders, so they are then reported
         // immediately.
         let in_log_too = state.change().is_some()
-            || !state.home().settled
+            || !state.location().settled
             || self.inner.env.clock.elapsed_millis()
                 >= self.inner.named.load(Ordering::Relaxed) + INLINE_REPORT_INTERVAL_MS;
         let mut news = Vec::new();
@@ -195,7 +195,7 @@ impl BundleManager {
         }
         let ids: Vec<BundleId> = news.iter().map(|(id, _)| *id).collect();
         self.blocking("sync-carried", move |inner| {
-            inner.check_inline_sync(inner.carried.sync_for(&ids))
+            inner.check_inline_sync(inner.inline.sync_for(&ids))
         })
         .await?;
         for part in news.chunks(limits::RECORDED_HOLDERS_MAX) {
@@ -206,7 +206,7 @@ impl BundleManager {
                 node: self.inner.this,
                 present: ids(true),
                 absent: ids(false),
-                home: state.home().changed,
+                location: state.location().changed,
             });
             self.inner.raft.propose(core_request(None, command)).await?;
         }
@@ -253,7 +253,7 @@ fn remove_abandoned(
     let partials = inner.store.partials().map_err(store_error)?;
     // List these before reading the state too, because inline bundles are written just before the
     // state that references them is published.
-    let arriving = inner.carried.unpublished();
+    let arriving = inner.inline.unpublished();
     let state = inner.raft.local().state;
 
     let is_live = |claim: &UploadClaim| state.accepts_bundles_for(&claim.lease);
@@ -300,7 +300,7 @@ fn remove_abandoned(
     // Free the memory held by bucket uploads that have ended.
     if let Some(bucket) = &inner.bucket {
         for (bundle, generation) in bucket.incomplete_uploads() {
-            let is_copy = state.home().copies == generation;
+            let is_copy = state.location().copies == generation;
             if !is_copy && !state.is_announced(generation, &bundle) {
                 inner.check_write(bucket.for_generation(generation).abandon(&bundle))?;
             }

@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinator_core::{BundleHome, BundleRow, Command, RecordObjects, State, limits};
+use coordinator_core::{BundleLocation, BundleRow, Command, RecordObjects, State, limits};
 use futures::StreamExt;
 use proto::ApiError;
 use proto_types::{BundleId, LogIndex, LogTime};
@@ -96,9 +96,9 @@ fn compare(
     let mut differences = InventoryDiff::default();
     for (bundle, generation, bytes) in objects {
         let key = (bundle, generation);
-        match found.get(&key).filter(|there| there.bytes == bytes) {
+        match found.get(&key).filter(|existing| existing.bytes == bytes) {
             None => differences.lost.push(key),
-            Some(there) if known.get(&key).is_some_and(|before| before != there) => {
+            Some(existing) if known.get(&key).is_some_and(|before| before != existing) => {
                 differences.changed.push((bundle, generation, bytes));
             }
             Some(_) => {}
@@ -119,10 +119,10 @@ fn objects(state: &State) -> impl Iterator<Item = (BundleId, LogIndex, u64)> {
 
 /// Returns whether the bucket needs to be listed.
 pub(super) fn is_used(state: &State) -> bool {
-    let home = state.home();
-    home.changed.get() != 0
-        && (home.to == BundleHome::Bucket
-            || !home.settled
+    let location = state.location();
+    location.changed.get() != 0
+        && (location.to == BundleLocation::Bucket
+            || !location.settled
             || state.is_left_in_bucket()
             || may_have_lost(state))
 }
@@ -175,8 +175,8 @@ pub(super) async fn run_listings(bundle_manager: &BundleManager) {
         };
         bucket_listings.last.send_replace(look);
         tokio::time::sleep(rest).await;
-        let share = u32::try_from(known.len() / OBJECTS_PER_INTERVAL).unwrap_or(u32::MAX);
-        let every = LIST_INTERVAL.saturating_mul(share.saturating_add(1));
+        let factor = u32::try_from(known.len() / OBJECTS_PER_INTERVAL).unwrap_or(u32::MAX);
+        let every = LIST_INTERVAL.saturating_mul(factor.saturating_add(1));
         // Wake on a request or on the timeout.
         let _ = tokio::time::timeout(every, bucket_listings.asked.notified()).await;
     }
@@ -225,7 +225,7 @@ impl BundleManager {
         known: &mut BucketInventory,
     ) -> Result<BTreeSet<BundleId>, ApiError> {
         // Objects missing from the wrong bucket, or from an unmounted share, are not lost.
-        self.reach_bucket().await?;
+        self.check_bucket().await?;
         let list = self.blocking("list-bucket", |inner| {
             inner.objects(LogIndex::new(0))?.inventory().map_err(store_error)
         });
@@ -295,7 +295,7 @@ impl BundleManager {
         for part in lost.chunks(limits::RECORDED_HOLDERS_MAX) {
             part.iter().for_each(|bundle| telemetry::object_lost(*bundle));
             let command = Command::RecordObjects(RecordObjects {
-                began: state.home().began,
+                began: state.location().began,
                 present: vec![],
                 absent: part.to_vec(),
                 gone: vec![],
@@ -329,8 +329,8 @@ impl BundleManager {
         if found.is_empty() {
             return;
         }
-        let home = *self.inner.raft.local().state.home();
-        if home.to == BundleHome::Disks {
+        let location = *self.inner.raft.local().state.location();
+        if location.to == BundleLocation::Disks {
             for (bundle, generation) in found {
                 if let Err(error) = self.download_lost_bundle(bundle, generation).await {
                     tracing::warn!(%bundle, %error, "cannot fetch a bundle that reappeared in the bucket; will retry");
@@ -342,7 +342,7 @@ impl BundleManager {
         let mut present = BTreeSet::new();
         for (bundle, generation) in found {
             let copied = self.blocking("take-back-object", move |inner| {
-                let store = inner.objects(home.copies)?;
+                let store = inner.objects(location.copies)?;
                 store.copy_from(&bundle, generation).map_err(store_error)
             });
             match copied.await {
@@ -361,7 +361,7 @@ impl BundleManager {
         let present: Vec<BundleId> = present.into_iter().collect();
         for part in present.chunks(limits::RECORDED_HOLDERS_MAX) {
             let command = Command::RecordObjects(RecordObjects {
-                began: home.began,
+                began: location.began,
                 present: part.to_vec(),
                 absent: vec![],
                 gone: vec![],

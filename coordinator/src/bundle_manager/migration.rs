@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::{BUCKET_DIFFERS, BUCKET_UNREACHABLE};
 use coordinator_core::{
-    BundleHome, Command, FindingHandle, Outcome, RECOVERY_LEVEL, RecordObjects, SetBundleHome,
-    State, Voters,
+    BundleLocation, Command, FindingHandle, Outcome, RECOVERY_LEVEL, RecordObjects,
+    SetBundleLocation, State, Voters,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -89,12 +89,13 @@ async fn monitor_reachability(bundle_manager: &BundleManager) {
 
 /// Returns the severity of an unreachable bucket, or `None` if the bucket is not needed.
 fn unreachable_severity(state: &State, voters: &Voters) -> Option<Severity> {
-    let home = state.home();
-    if home.to == BundleHome::Bucket || !home.settled {
+    let location = state.location();
+    if location.to == BundleLocation::Bucket || !location.settled {
         return Some(Severity::Critical);
     }
     // If bundles were never stored in a bucket, there is nothing to delete there.
-    let is_deleting = home.changed.get() != 0 && deletable_objects(state, voters).next().is_some();
+    let is_deleting =
+        location.changed.get() != 0 && deletable_objects(state, voters).next().is_some();
     is_deleting.then_some(Severity::Warning)
 }
 
@@ -148,9 +149,9 @@ impl BundleManager {
     ) -> Result<bool, ApiError> {
         let raft = &self.inner.raft;
         let state = raft.local().state;
-        let home = *state.home();
-        if home.changed.get() == 0 || !raft.status().is_leader {
-            return Ok(home.changed.get() != 0 && !home.settled);
+        let location = *state.location();
+        if location.changed.get() == 0 || !raft.status().is_leader {
+            return Ok(location.changed.get() != 0 && !location.settled);
         }
         // Confirm leadership. A former leader could safely run the rest, but the work would be
         // wasted.
@@ -162,9 +163,9 @@ impl BundleManager {
             tracing::debug!(%error, "cannot delete unreferenced bucket objects; will retry");
             0
         });
-        let home = *view.state.home();
-        let is_there = match home.to {
-            BundleHome::Bucket => {
+        let location = *view.state.location();
+        let exists = match location.to {
+            BundleLocation::Bucket => {
                 let copied = self.copy_to_bucket(&view.state).await?;
                 if copied > 0 {
                     return Ok(true);
@@ -172,31 +173,35 @@ impl BundleManager {
                 // Disk copies must not be released in favor of an object that cannot be read.
                 view.state.not_in_bucket().all(|(_, row)| row.has_no_copy())
                     && !view.state.bundles().any(|(_, row)| row.depends_on_disks())
-                    && (home.settled || self.verify_earlier_objects(&view.state).await?)
+                    && (location.settled || self.verify_earlier_objects(&view.state).await?)
             }
-            BundleHome::Disks => view.state.not_on_disks(&view.durable_on()) == 0,
+            BundleLocation::Disks => view.state.not_on_disks(&view.durable_on()) == 0,
         };
-        if is_there && (!home.settled || view.state.is_left_in_bucket()) {
+        if exists && (!location.settled || view.state.is_left_in_bucket()) {
             // Finishing releases the disk copies, and objects may have vanished since they were
             // copied. The listing records such losses, which makes the log refuse the command.
-            if home.to == BundleHome::Bucket
+            if location.to == BundleLocation::Bucket
                 && self.fresh_bucket_listing().await.confirmed_at(std::iter::empty()).is_none()
             {
                 return Ok(true);
             }
-            let command = SetBundleHome::Settle { began: home.began };
-            let request = core_request(None, Command::SetBundleHome(command));
+            let command = SetBundleLocation::Settle { began: location.began };
+            let request = core_request(None, Command::SetBundleLocation(command));
             match raft.propose_here(request).await?.0 {
                 Outcome::Refused(refusal) => {
                     tracing::debug!(%refusal, "the bundle migration is not finished yet")
                 }
                 _ => {
-                    tracing::info!(event = "bundles_moved", to = home.to.as_str(), "bundles moved");
+                    tracing::info!(
+                        event = "bundles_moved",
+                        to = location.to.as_str(),
+                        "bundles moved"
+                    );
                     self.wake();
                 }
             }
         }
-        Ok(deleted > 0 || !home.settled)
+        Ok(deleted > 0 || !location.settled)
     }
 
     /// Deletes released objects and then records the deletions, so that an object recorded as
@@ -227,7 +232,7 @@ impl BundleManager {
             telemetry::object_deleted(*bundle, *generation);
         }
         let deleted = batch.len();
-        let began = view.state.home().began;
+        let began = view.state.location().began;
         let record = RecordObjects { began, present: vec![], absent: vec![], gone: batch };
         self.inner.raft.propose_here(core_request(None, Command::RecordObjects(record))).await?;
         Ok(deleted)
@@ -239,7 +244,7 @@ impl BundleManager {
     /// Those disk copies are released when this migration finishes, and the bucket may have been
     /// emptied in the meantime. A lost object is copied again.
     async fn verify_earlier_objects(&self, state: &State) -> Result<bool, ApiError> {
-        let copies = state.home().copies;
+        let copies = state.location().copies;
         let brought_back = state.bundles().filter(|(_, row)| !row.holders.is_empty());
         let mut are_there = true;
         let brought_back =
@@ -260,7 +265,7 @@ impl BundleManager {
 
     /// Copies one batch of bundles to the bucket and records them.
     async fn copy_to_bucket(&self, state: &State) -> Result<usize, ApiError> {
-        let home = *state.home();
+        let location = *state.location();
         let missing: Vec<(BundleId, u64)> = state
             .not_in_bucket()
             .filter(|(_, row)| !row.has_no_copy())
@@ -270,9 +275,9 @@ impl BundleManager {
         if missing.is_empty() {
             return Ok(0);
         }
-        self.reach_bucket().await?;
+        self.check_bucket().await?;
         let copies = missing.into_iter().map(|(bundle, bytes)| async move {
-            let copied = self.copy_one(bundle, bytes, home.copies).await;
+            let copied = self.copy_one(bundle, bytes, location.copies).await;
             if let Err(error) = &copied {
                 tracing::warn!(%bundle, %error, "cannot copy a bundle to the bucket; will retry");
             }
@@ -289,7 +294,7 @@ impl BundleManager {
         // If the migration was reversed in the meantime, these objects are unreferenced. The log
         // derives their names from the bundles.
         let copied = present.len();
-        let record = RecordObjects { began: home.began, present, absent: vec![], gone: vec![] };
+        let record = RecordObjects { began: location.began, present, absent: vec![], gone: vec![] };
         self.inner.raft.propose_here(core_request(None, Command::RecordObjects(record))).await?;
         Ok(copied)
     }
@@ -318,15 +323,15 @@ impl BundleManager {
         let (mut unreachable, mut differs) = (None, None);
         if need.is_some() {
             let reached = async {
-                let strangers = self.check_marker_and_probe(false).await?;
+                let mismatched = self.check_marker_and_probe(false).await?;
                 let listing = self.blocking("list-bucket", |inner| {
                     marker::require_listable(inner.objects(LogIndex::new(0))?.bucket())
                 });
-                listing.await.map(|()| strangers)
+                listing.await.map(|()| mismatched)
             };
             match reached.await {
-                Ok(strangers) if strangers.is_empty() => {}
-                Ok(strangers) => differs = Some(self.describe_bucket_mismatch(&strangers)),
+                Ok(mismatched) if mismatched.is_empty() => {}
+                Ok(mismatched) => differs = Some(self.describe_bucket_mismatch(&mismatched)),
                 Err(error) => {
                     unreachable =
                         Some(format!("coordinator {this} cannot reach the bucket: {error}"));
@@ -413,18 +418,18 @@ mod tests {
     /// Starts a migration to the bucket, reverses it, and finishes the reverse migration.
     fn move_there_and_back(state: &mut State, mut each: impl FnMut(&State)) {
         let now = state.log_time();
-        for to in [BundleHome::Bucket, BundleHome::Disks] {
-            run_at(state, now, Command::SetBundleHome(SetBundleHome::Begin { to }));
+        for to in [BundleLocation::Bucket, BundleLocation::Disks] {
+            run_at(state, now, Command::SetBundleLocation(SetBundleLocation::Begin { to }));
             each(state);
         }
-        let began = state.home().began;
-        run_at(state, now, Command::SetBundleHome(SetBundleHome::Settle { began }));
+        let began = state.location().began;
+        run_at(state, now, Command::SetBundleLocation(SetBundleLocation::Settle { began }));
     }
 
     /// Records that node 1, the only voter, holds these bundles.
     fn record_held_on_node_1(state: &mut State, present: Vec<BundleId>) -> Voters {
-        let (node, home, now) = (NodeId::new(1), state.home().changed, state.log_time());
-        let record = RecordHolders { node, present, absent: vec![], home };
+        let (node, location, now) = (NodeId::new(1), state.location().changed, state.log_time());
+        let record = RecordHolders { node, present, absent: vec![], location };
         run_at(state, now, Command::RecordHolders(record));
         Voters::of([node].into())
     }
@@ -458,7 +463,7 @@ mod tests {
             assert_eq!(unreachable_severity(state, &voters), Some(Severity::Critical));
         });
         assert_eq!(unreachable_severity(&state, &voters), Some(Severity::Warning));
-        let (began, gone) = (state.home().began, state.objects_to_delete().collect());
+        let (began, gone) = (state.location().began, state.objects_to_delete().collect());
         let record = RecordObjects { began, present: vec![], absent: vec![], gone };
         run_at(&mut state, now, Command::RecordObjects(record));
         assert_eq!(unreachable_severity(&state, &voters), None);

@@ -41,10 +41,11 @@ pub(crate) struct LogHighWaterMarks {
 
 impl LogHighWaterMarks {
     /// Loads the saved marks for a coordinator whose log ends at `log_index`.
-    pub(crate) async fn load(env: &Env, home: &DataDir, log_index: u64) -> Self {
-        let home = home.clone();
-        let read =
-            env.blocking("read-marks", move || read_marks(&**home.disk(), home.path())).await;
+    pub(crate) async fn load(env: &Env, data_dir: &DataDir, log_index: u64) -> Self {
+        let data_dir = data_dir.clone();
+        let read = env
+            .blocking("read-marks", move || read_marks(&**data_dir.disk(), data_dir.path()))
+            .await;
         // If the file is unreadable, the leader sends the marks again.
         let known = read.ok().and_then(Result::ok).unwrap_or_default();
         Self {
@@ -85,7 +86,7 @@ impl LogHighWaterMarks {
     }
 
     /// Saves changed marks to the file until the future is dropped.
-    pub(crate) async fn save_periodically(&self, env: &Env, home: &DataDir) {
+    pub(crate) async fn save_periodically(&self, env: &Env, data_dir: &DataDir) {
         let mut written = self.known().clone();
         loop {
             tokio::time::sleep(WRITE_INTERVAL).await;
@@ -93,8 +94,8 @@ impl LogHighWaterMarks {
             if known == written {
                 continue;
             }
-            let (home, marks) = (home.clone(), known.clone());
-            let writing = move || write_marks(&**home.disk(), home.path(), &marks);
+            let (data_dir, marks) = (data_dir.clone(), known.clone());
+            let writing = move || write_marks(&**data_dir.disk(), data_dir.path(), &marks);
             match env.blocking("write-marks", writing).await {
                 Ok(Ok(())) => written = known,
                 // Disk failures are reported by the operations that depend on the disk.

@@ -12,7 +12,7 @@ use super::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LevelBlocker {
     /// The node has not responded in the last few seconds.
-    NotHeard(NodeId),
+    Unresponsive(NodeId),
     /// The node's version is too old.
     Older {
         node: NodeId,
@@ -34,7 +34,7 @@ pub(crate) fn supported(
     for node in members {
         let answer =
             answers.get(node).filter(|a| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
-        let Some(answer) = answer else { return Err(LevelBlocker::NotHeard(*node)) };
+        let Some(answer) = answer else { return Err(LevelBlocker::Unresponsive(*node)) };
         let max = answer.levels.max;
         if max < wanted {
             let version = answer.version.clone();
@@ -42,14 +42,14 @@ pub(crate) fn supported(
         }
         lowest = Some(lowest.map_or(max, |lowest: Level| lowest.min(max)));
     }
-    lowest.ok_or(LevelBlocker::NotHeard(NodeId::new(0)))
+    lowest.ok_or(LevelBlocker::Unresponsive(NodeId::new(0)))
 }
 
 impl LevelBlocker {
     /// Returns the error for a command that requires level `needed`.
     pub(crate) fn refusal(&self, needed: Level, active: Level) -> ApiError {
         match self {
-            Self::NotHeard(node) => ApiError::new(
+            Self::Unresponsive(node) => ApiError::new(
                 Code::Unavailable,
                 format!(
                     "this operation is unavailable until every coordinator confirms that it has \
@@ -101,7 +101,7 @@ mod tests {
             let version = "0.1.0".to_owned();
             Err(LevelBlocker::Older { node: NodeId::new(node), max: ONE, version })
         };
-        let silent = |node: u64| Err(LevelBlocker::NotHeard(NodeId::new(node)));
+        let silent = |node: u64| Err(LevelBlocker::Unresponsive(NodeId::new(node)));
         let now = 100_000;
         for (rows, expected) in [
             (vec![(1, TWO, now), (2, TWO, now), (3, TWO, now)], Ok(TWO)),

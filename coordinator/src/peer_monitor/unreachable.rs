@@ -46,7 +46,7 @@ impl UnreachablePeers {
         let silence =
             self.silent.entry(node).or_insert(PeerOutage { since_ms: now_ms, logged_ms: None });
         let away_ms = now_ms.saturating_sub(silence.since_ms);
-        let word = match silence.logged_ms {
+        let event = match silence.logged_ms {
             None if away_ms >= UNREACHABLE_AFTER_MS => ReachabilityEvent::Gone,
             Some(logged_at) if now_ms >= logged_at.saturating_add(LOG_INTERVAL_MS) => {
                 ReachabilityEvent::StillGone { away_ms }
@@ -54,7 +54,7 @@ impl UnreachablePeers {
             _ => return None,
         };
         silence.logged_ms = Some(now_ms);
-        Some(word)
+        Some(event)
     }
 
     /// Returns how long a node has been unresponsive, or `None` if it responded in the last round.
@@ -79,8 +79,8 @@ mod tests {
         // The node is briefly busy, then unreachable for 25 minutes.
         for second in 0..1600 {
             let answers = !(10..13).contains(&second) && !(20..1520).contains(&second);
-            if let Some(word) = away.record(node, answers, second * 1000) {
-                logged.push((second, word));
+            if let Some(event) = away.record(node, answers, second * 1000) {
+                logged.push((second, event));
             }
         }
         let still = |seconds: u64| ReachabilityEvent::StillGone { away_ms: seconds * 1000 };

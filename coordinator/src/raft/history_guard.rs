@@ -44,7 +44,7 @@ pub(super) struct HistoryGuard(Arc<Inner>);
 
 struct Inner {
     env: Env,
-    home: DataDir,
+    data_dir: DataDir,
     log: RaftLogStore,
     /// Random, to distinguish this process from an earlier leader with the same term.
     process_id: u64,
@@ -63,15 +63,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl HistoryGuard {
-    pub(super) fn new(env: Env, home: DataDir, log: RaftLogStore) -> Self {
+    pub(super) fn new(env: Env, data_dir: DataDir, log: RaftLogStore) -> Self {
         // Without the summary, only entries after the newest snapshot can be compared.
-        let saved = storage::history::read_summary(&home).ok().flatten();
+        let saved = storage::history::read_summary(&data_dir).ok().flatten();
         let saved = saved.filter(|_| log.bounds().last.is_some());
         let applied = saved.and_then(|bytes| History::decode(&*bytes).ok()).unwrap_or_default();
         Self(Arc::new(Inner {
             process_id: env.random.next_u64().max(1),
             env,
-            home,
+            data_dir,
             log,
             applied: Mutex::new(applied),
             received: Mutex::default(),
@@ -99,7 +99,7 @@ impl HistoryGuard {
     pub(super) fn save(&self) -> io::Result<()> {
         let _saving = lock(&self.0.saving);
         let bytes = lock(&self.0.applied).encode_to_vec();
-        storage::history::write_summary(&self.0.home, &bytes)
+        storage::history::write_summary(&self.0.data_dir, &bytes)
     }
 
     /// Returns the leader's part of an append request, with the answer to a pending challenge.
@@ -209,7 +209,7 @@ impl HistoryGuard {
 
     /// The answer to the leader. It is retryable, so that the leader backs off.
     fn refusal(&self, reason: &str) -> ApiError {
-        let error = divergence::error(self.0.home.identity().node, reason);
+        let error = divergence::error(self.0.data_dir.identity().node, reason);
         ApiError::new(Code::Unavailable, error.message())
     }
 
@@ -217,6 +217,6 @@ impl HistoryGuard {
     pub(super) async fn diverged(&self) -> ApiError {
         let mut divergence = self.0.divergence.subscribe();
         let reason = divergence.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
-        divergence::record(&self.0.env, &self.0.home, reason.unwrap_or_default()).await
+        divergence::record(&self.0.env, &self.0.data_dir, reason.unwrap_or_default()).await
     }
 }

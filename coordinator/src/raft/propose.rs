@@ -159,13 +159,13 @@ impl RaftNode {
     /// audit log. Otherwise the first actions in a new fleet would not be recorded. There is no
     /// delay if a member is too old or unreachable.
     async fn await_audit_log(&self, request: &Request) -> Result<(), ApiError> {
-        let is_act =
+        let is_recorded =
             request.command.audit_rule().is_some_and(|rule| rule.when != AuditCondition::Refused);
         let is_party =
             request.sender.as_ref().is_some_and(|s| !matches!(s.actor, Actor::Coordinator(_)));
         let mut published = self.published.clone();
         let has_log = |view: &AppliedStateView| view.state.level() >= AUDIT_LOG_LEVEL;
-        if is_act && is_party && self.audit_level_is_imminent().await {
+        if is_recorded && is_party && self.audit_level_is_imminent().await {
             let limit = self.timing.leader_timeout() / 2;
             if tokio::time::timeout(limit, published.wait_for(has_log)).await.is_err() {
                 return Err(ApiError::new(

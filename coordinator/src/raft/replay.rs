@@ -27,7 +27,7 @@ pub(crate) struct ReplayedState {
     /// All Raft members after the last entry.
     pub(crate) members: BTreeMap<NodeId, Member>,
     /// Inline bundles from the log entries. Their files may not have reached the disk.
-    pub(crate) carried: BTreeMap<BundleId, Vec<u8>>,
+    pub(crate) inline: BTreeMap<BundleId, Vec<u8>>,
     /// Whether there is a gap between the snapshot and the log, so that no entry could be applied.
     pub(crate) has_gap: bool,
 }
@@ -41,7 +41,7 @@ pub(crate) fn replay(
     let mut state = State::new();
     let mut last = None;
     let mut membership = StoredMembership::default();
-    let mut carried = BTreeMap::new();
+    let mut inline = BTreeMap::new();
     if let Some(snapshot) = snapshot {
         let mut reader = BufReader::with_capacity(1 << 20, snapshot.reader());
         state = codec::read_known_state(&mut reader)
@@ -70,7 +70,7 @@ pub(crate) fn replay(
                 if let (Command::CommitPoint(commit), Outcome::Committed { .. }) =
                     (request.command, applied.outcome)
                 {
-                    carried.extend(commit.into_inline_bundles());
+                    inline.extend(commit.into_inline_bundles());
                 }
             }
             EntryPayload::Membership(changed) => {
@@ -86,7 +86,7 @@ pub(crate) fn replay(
         committed: LogIndex::new(committed.min(end)),
         voters: voters(&membership),
         members: members(&membership),
-        carried,
+        inline,
         has_gap,
     })
 }

@@ -25,7 +25,7 @@ use crate::inline_bundles::{InlineBundleGuard, InlineBundleWriter};
 #[derive(Clone)]
 pub(super) struct SkippedEntrySaver {
     pub(super) env: Env,
-    pub(super) carried: InlineBundleWriter,
+    pub(super) inline: InlineBundleWriter,
     pub(super) log: RaftLogStore,
 }
 
@@ -36,12 +36,12 @@ impl SkippedEntrySaver {
         bundles: Vec<(BundleId, Vec<u8>)>,
         sync: bool,
     ) -> io::Result<InlineBundleGuard> {
-        let carried = self.carried.clone();
+        let inline = self.inline.clone();
         self.env
             .blocking("put-carried", move || {
-                let arriving = carried.put(&bundles)?;
+                let arriving = inline.put(&bundles)?;
                 if sync {
-                    carried.sync()?;
+                    inline.sync()?;
                 }
                 Ok::<_, crate::inline_bundles::InlineBundleError>(arriving)
             })

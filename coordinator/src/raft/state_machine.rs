@@ -40,7 +40,7 @@ use coordinator_config::Member;
 struct ApplyBatch {
     closed: Vec<Arc<AuditSegment>>,
     /// Inline bundles from commits, to be written to their own files.
-    carried: Vec<(BundleId, Vec<u8>)>,
+    inline: Vec<(BundleId, Vec<u8>)>,
     /// Whether a caller on this node is waiting for the entry's result.
     is_asked: bool,
 }
@@ -49,10 +49,10 @@ struct ApplyBatch {
 pub(crate) struct StateMachine {
     env: Env,
     snapshots: SnapshotStore,
-    home: DataDir,
+    data_dir: DataDir,
     audit_store: AuditStore,
     feed: UpdateFeed,
-    carried: InlineBundleWriter,
+    inline: InlineBundleWriter,
     skipped_entry_saver: SkippedEntrySaver,
     guard: HistoryGuard,
     level_max: Level,
@@ -118,9 +118,9 @@ impl StateMachine {
     pub(crate) fn new(
         env: Env,
         snapshots: SnapshotStore,
-        home: DataDir,
+        data_dir: DataDir,
         level_max: Level,
-        carried: InlineBundleWriter,
+        inline: InlineBundleWriter,
         log: RaftLogStore,
     ) -> Self {
         let state = State::new();
@@ -132,18 +132,18 @@ impl StateMachine {
             time_set_at: LogIndex::new(0),
         });
         Self {
-            guard: HistoryGuard::new(env.clone(), home.clone(), log.clone()),
+            guard: HistoryGuard::new(env.clone(), data_dir.clone(), log.clone()),
             skipped_entry_saver: SkippedEntrySaver {
                 env: env.clone(),
-                carried: carried.clone(),
+                inline: inline.clone(),
                 log,
             },
             env,
             snapshots,
-            audit_store: AuditStore::new(home.clone()),
+            audit_store: AuditStore::new(data_dir.clone()),
             feed: UpdateFeed::default(),
-            home,
-            carried,
+            data_dir,
+            inline,
             level_max,
             snapshot_time: Arc::default(),
             state,
@@ -236,7 +236,7 @@ impl StateMachine {
         if let Command::RaiseLevel(command) = &request.command {
             // Record the level in the `HOME` file before applying it, so that an older version
             // refuses this directory.
-            self.home.raise_level(command.to).map_err(io::Error::other)?;
+            self.data_dir.raise_level(command.to).map_err(io::Error::other)?;
         }
         let voters = &self.nodes.0;
         let context = LogContext { index: LogIndex::new(index), voters };
@@ -272,7 +272,7 @@ impl StateMachine {
         if let (Command::CommitPoint(commit), Outcome::Committed { .. }) =
             (request.command, &applied.outcome)
         {
-            batch.carried.extend(commit.into_inline_bundles());
+            batch.inline.extend(commit.into_inline_bundles());
         }
         Ok(OutcomeBytes::new(codec::encode_outcome(&applied.outcome)))
     }
@@ -329,11 +329,11 @@ impl RaftStateMachine<C> for StateMachine {
                 .map_err(io::Error::other)??;
         }
         let brought: Vec<_> =
-            batch.carried.iter().map(|(id, bytes)| (*id, bytes.len() as u64)).collect();
+            batch.inline.iter().map(|(id, bytes)| (*id, bytes.len() as u64)).collect();
         let mut arriving = None;
         if !brought.is_empty() {
             // No sync is needed, because the log keeps them until a snapshot replaces it.
-            arriving = Some(self.skipped_entry_saver.put(batch.carried, false).await?);
+            arriving = Some(self.skipped_entry_saver.put(batch.inline, false).await?);
         }
         self.publish();
         drop(arriving);
@@ -354,7 +354,7 @@ impl RaftStateMachine<C> for StateMachine {
             env: self.env.clone(),
             snapshots: self.snapshots.clone(),
             state: self.state.clone(),
-            carried: self.carried.clone(),
+            inline: self.inline.clone(),
             guard: self.guard.clone(),
             snapshot_time: self.snapshot_time.clone(),
             meta: SnapshotMeta {
@@ -377,7 +377,7 @@ impl RaftStateMachine<C> for StateMachine {
             kept = self.skipped_entry_saver.save_bundles(next, last).await?;
         }
         let (expected, store) = (meta.clone(), self.snapshots.clone());
-        let (home, level_max) = (self.home.clone(), self.level_max);
+        let (data_dir, level_max) = (self.data_dir.clone(), self.level_max);
         self.guard.record_snapshot(meta.last_log_id.map_or(0, |id| id.index() + 1));
         let guard = self.guard.clone();
         let accept = move |state: &State| {
@@ -385,7 +385,7 @@ impl RaftStateMachine<C> for StateMachine {
             if !is_own {
                 guard.save()?;
             }
-            home.raise_level(state.level()).map_err(io::Error::other)
+            data_dir.raise_level(state.level()).map_err(io::Error::other)
         };
         let (state, found) = self
             .env
@@ -423,7 +423,7 @@ pub(crate) struct StateSnapshotBuilder {
     env: Env,
     snapshots: SnapshotStore,
     state: State,
-    carried: InlineBundleWriter,
+    inline: InlineBundleWriter,
     guard: HistoryGuard,
     snapshot_time: Arc<AtomicU64>,
     meta: SnapshotMeta,
@@ -434,7 +434,7 @@ impl RaftSnapshotBuilder<C> for StateSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<C, SnapshotData>, io::Error> {
         let (snapshots, state) = (self.snapshots.clone(), self.state.clone());
-        let (carried, guard) = (self.carried.clone(), self.guard.clone());
+        let (inline, guard) = (self.inline.clone(), self.guard.clone());
         let meta = self.meta.clone();
         let written = meta.clone();
         let snapshot = self
@@ -442,7 +442,7 @@ impl RaftSnapshotBuilder<C> for StateSnapshotBuilder {
             .blocking("build-snapshot", move || {
                 // Entries covered by a snapshot are purged and never replayed, so their inline
                 // bundles must be on stable storage first.
-                carried.sync().map_err(io::Error::other)?;
+                inline.sync().map_err(io::Error::other)?;
                 guard.save()?;
                 SnapshotData::write(&snapshots, &written, &state)
             })

@@ -25,23 +25,23 @@ use super::*;
 
 const NO_RESERVE: BundleOptions = BundleOptions { reserve_bytes: 0 };
 
-fn home(disk: &SimDisk) -> DataDir {
+fn data_dir(disk: &SimDisk) -> DataDir {
     let identity = DataDirIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
     DataDir::open_or_create(Arc::new(disk.clone()), Path::new("/home"), identity).unwrap()
 }
 
 fn machine(disk: &SimDisk) -> StateMachine {
-    let home = home(disk);
-    let log = RaftLogStore::open(&home, LogOptions::default(), Driver::Inline).unwrap();
-    let (snapshots, _) = SnapshotStore::open(&home, log.bounds()).unwrap();
-    let store = Arc::new(FileBundleStore::open(&home, NO_RESERVE).unwrap());
-    let carried = InlineBundleWriter::new(Env::system(), store, Arc::new(MemoryLedger::new()));
-    StateMachine::new(Env::system(), snapshots, home, Level::NEWEST, carried, log)
+    let data_dir = data_dir(disk);
+    let log = RaftLogStore::open(&data_dir, LogOptions::default(), Driver::Inline).unwrap();
+    let (snapshots, _) = SnapshotStore::open(&data_dir, log.bounds()).unwrap();
+    let store = Arc::new(FileBundleStore::open(&data_dir, NO_RESERVE).unwrap());
+    let inline = InlineBundleWriter::new(Env::system(), store, Arc::new(MemoryLedger::new()));
+    StateMachine::new(Env::system(), snapshots, data_dir, Level::NEWEST, inline, log)
 }
 
 fn held_after_a_power_cut(disk: &SimDisk, id: BundleId) -> bool {
     disk.crash(CrashLoss::Unsynced);
-    let store = FileBundleStore::open(&home(disk), NO_RESERVE).unwrap();
+    let store = FileBundleStore::open(&data_dir(disk), NO_RESERVE).unwrap();
     store.contains(&id).unwrap() && store.verify(&id).is_ok()
 }
 
@@ -210,9 +210,9 @@ async fn invariant_b1_conflicting_snapshot_loses_no_bundle() {
 #[tokio::test]
 async fn invariant_r3_failure_saving_skipped_bundles_stops_node() {
     let (raft, mut skipped_entry_saver, _) = with_log(&SimDisk::new()).await;
-    let files = FileBundleStore::open(&home(&SimDisk::new()), NO_RESERVE).unwrap();
+    let files = FileBundleStore::open(&data_dir(&SimDisk::new()), NO_RESERVE).unwrap();
     let store = Arc::new(FaultyBundleStore::new(Arc::new(files)));
-    skipped_entry_saver.carried =
+    skipped_entry_saver.inline =
         InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
     store.inject(BundleFault::Error(BundleOperation::Finish));
     let (vote, meta, data) = conflicting_snapshot();
@@ -225,29 +225,29 @@ async fn invariant_r3_failure_saving_skipped_bundles_stops_node() {
 fn invariant_r3_failed_sync_leaves_bundles_unsynced() {
     for is_synced in [false, true] {
         let disk = SimDisk::new();
-        let files = FileBundleStore::open(&home(&disk), NO_RESERVE).unwrap();
+        let files = FileBundleStore::open(&data_dir(&disk), NO_RESERVE).unwrap();
         let store = Arc::new(FaultyBundleStore::new(Arc::new(files)));
-        let carried =
+        let inline =
             InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
         let (id, bytes) = bundle();
-        let arriving = carried.put(&[(id, bytes.clone())]).unwrap();
+        let arriving = inline.put(&[(id, bytes.clone())]).unwrap();
         // A bundle written both by `apply` and for a snapshot stays protected until both guards are
         // dropped.
-        drop(carried.put(&[(id, bytes)]).unwrap());
-        assert_eq!(carried.unpublished(), [id].into());
+        drop(inline.put(&[(id, bytes)]).unwrap());
+        assert_eq!(inline.unpublished(), [id].into());
         drop(arriving);
-        assert!(carried.unpublished().is_empty());
+        assert!(inline.unpublished().is_empty());
         store.inject(BundleFault::Error(BundleOperation::Finish));
         // Unrelated bundles trigger no sync, so nothing fails.
-        carried.sync_for(&[BundleId::ZERO]).unwrap();
-        carried.sync_for(&[id]).unwrap_err();
+        inline.sync_for(&[BundleId::ZERO]).unwrap();
+        inline.sync_for(&[id]).unwrap_err();
         if is_synced {
-            carried.sync_for(&[id]).unwrap();
+            inline.sync_for(&[id]).unwrap();
             // No sync happens when nothing is unsynced.
             store.inject(BundleFault::Error(BundleOperation::Finish));
-            carried.sync().unwrap();
+            inline.sync().unwrap();
         }
-        drop((carried, store));
+        drop((inline, store));
         assert_eq!(held_after_a_power_cut(&disk, id), is_synced);
     }
 }

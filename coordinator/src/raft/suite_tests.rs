@@ -29,17 +29,25 @@ impl StoreBuilder<C, RaftLogStore, StateMachine, TempDir> for SuiteStoreBuilder 
         let directory = TempDir::new().expect("a temporary directory");
         let identity =
             DataDirIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
-        let home =
+        let data_dir =
             DataDir::open_or_create(Arc::new(RealDisk), &directory.path().join("data"), identity)
                 .expect("a new data directory");
-        let log =
-            RaftLogStore::open(&home, LogOptions::default(), Driver::threads()).expect("a new log");
-        let (snapshots, _) = SnapshotStore::open(&home, log.bounds()).expect("no snapshots yet");
-        let store = FileBundleStore::open(&home, BundleOptions::default()).expect("no bundles yet");
+        let log = RaftLogStore::open(&data_dir, LogOptions::default(), Driver::threads())
+            .expect("a new log");
+        let (snapshots, _) =
+            SnapshotStore::open(&data_dir, log.bounds()).expect("no snapshots yet");
+        let store =
+            FileBundleStore::open(&data_dir, BundleOptions::default()).expect("no bundles yet");
         let ledger = Arc::new(MemoryLedger::new());
-        let carried = InlineBundleWriter::new(Env::system(), Arc::new(store), ledger);
-        let mut machine =
-            StateMachine::new(Env::system(), snapshots, home, Level::NEWEST, carried, log.clone());
+        let inline = InlineBundleWriter::new(Env::system(), Arc::new(store), ledger);
+        let mut machine = StateMachine::new(
+            Env::system(),
+            snapshots,
+            data_dir,
+            Level::NEWEST,
+            inline,
+            log.clone(),
+        );
         machine.applied_state().await.expect("an empty state");
         Ok((directory, log, machine))
     }

@@ -97,11 +97,11 @@ impl InFlightBatches {
         batch: &mut Vec<QueuedWrite>,
     ) {
         let mut counts = self.0.subscribe();
-        let company = tokio::time::sleep(LINGER_MAX);
-        tokio::pin!(company);
+        let linger = tokio::time::sleep(LINGER_MAX);
+        tokio::pin!(linger);
         loop {
             let count = *counts.borrow_and_update();
-            let is_worth = batch.len() >= CONCURRENT_BATCH_ENTRIES_MIN || company.is_elapsed();
+            let is_worth = batch.len() >= CONCURRENT_BATCH_ENTRIES_MIN || linger.is_elapsed();
             if count == 0 || (count < BATCHES_MAX && is_worth) {
                 return;
             }
@@ -109,7 +109,7 @@ impl InFlightBatches {
             tokio::select! {
                 biased;
                 _ = counts.changed() => {}
-                () = &mut company, if !company.is_elapsed() => {}
+                () = &mut linger, if !linger.is_elapsed() => {}
                 more = waiting.recv_many(batch, room), if room > 0 => if more == 0 { return },
             }
         }

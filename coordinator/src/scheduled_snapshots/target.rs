@@ -41,7 +41,7 @@ pub(super) struct SavedScheduledSnapshot {
 }
 
 pub(super) fn io_error<'a>(
-    doing: &'a str,
+    action: &'a str,
     path: &'a Path,
 ) -> impl FnOnce(io::Error) -> ApiError + 'a {
     move |error| {
@@ -49,7 +49,7 @@ pub(super) fn io_error<'a>(
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Code::NoSpace,
             _ => Code::LocalIo,
         };
-        let mut text = format!("cannot {doing} {}: {error}", path.display());
+        let mut text = format!("cannot {action} {}: {error}", path.display());
         if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
             text = format!("{text}; {READ_ONLY_ADVICE}");
         }
@@ -317,14 +317,14 @@ fn save_to_bucket(
     let (out, written) = write(bucket.writer(name, bytes_max).map_err(bucket_error)?, begun)?;
     let proof = written.wait_for_verification().map_err(file_error)?;
     out.finish().map_err(bucket_error)?;
-    let mut there = Sha256Reader::new(bucket.reader(name));
-    let found = proof.read_back(&mut there).map_err(file_error);
+    let mut existing = Sha256Reader::new(bucket.reader(name));
+    let found = proof.read_back(&mut existing).map_err(file_error);
     if found.is_err()
         && let Err(error) = bucket.delete(name)
     {
         tracing::warn!(%error, "cannot remove an invalid snapshot");
     }
-    found.map(|()| (proof.bytes, there.finalize()))
+    found.map(|()| (proof.bytes, existing.finalize()))
 }
 
 #[cfg(test)]

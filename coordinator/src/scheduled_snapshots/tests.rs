@@ -44,14 +44,14 @@ fn fleet() -> State {
 
 #[test]
 fn default_snapshots_begin_when_the_bucket_is_used() {
-    use coordinator_core::{BundleHome, SetBundleHome};
+    use coordinator_core::{BundleLocation, SetBundleLocation};
     let bucket = "[bucket]\nurl = 's3://b'\n";
     let [default, never] =
         ["", "[snapshots]\nschedule = 'never'"].map(|more| config(&format!("{bucket}{more}")));
     let mut state = fleet();
-    let move_to = |to| Command::SetBundleHome(SetBundleHome::Begin { to });
+    let move_to = |to| Command::SetBundleLocation(SetBundleLocation::Begin { to });
     assert!(default.scheduled_snapshots(&state).is_none());
-    apply_ok(&mut state, move_to(BundleHome::Bucket));
+    apply_ok(&mut state, move_to(BundleLocation::Bucket));
     let target = default.scheduled_snapshots(&state).unwrap().to.url.clone();
     assert_eq!(target, "s3://b/snapshots");
     assert!(never.scheduled_snapshots(&state).is_none());
@@ -65,7 +65,7 @@ fn default_snapshots_begin_when_the_bucket_is_used() {
         ..SnapshotRow::default()
     };
     apply_ok(&mut state, Command::RecordSnapshot(Box::new(RecordSnapshot { snapshot })));
-    apply_ok(&mut state, move_to(BundleHome::Disks));
+    apply_ok(&mut state, move_to(BundleLocation::Disks));
     assert!(!is_schedule_missing(&default, &state));
 }
 

@@ -2,8 +2,8 @@
 //! holds, and key erasure records.
 
 use coordinator_core::{
-    Command, DecideAct, DelayedAct, DelayedRow, Erasure, Hold, HoldPoint, Outcome, Refusal,
-    RequestAct, SetActDelay, State,
+    Command, DecideChange, Erasure, Hold, HoldPoint, Outcome, PendingChange, PendingChangeRow,
+    Refusal, RequestChange, SetChangeDelay, State,
 };
 use proto::identity::Role;
 use proto::v1::acts_server::Acts;
@@ -31,11 +31,11 @@ impl ServiceContext {
         let state = self.view(false).await?.state;
         let what = match (message.delete_cluster.as_str(), message.shorten_delay_ms) {
             (name, 0) if !name.is_empty() => {
-                DelayedAct::DeleteCluster { cluster: selection::cluster(&state, name)?.id }
+                PendingChange::DeleteCluster { cluster: selection::cluster(&state, name)?.id }
             }
             ("", delay_ms) if delay_ms > 0 => {
                 cluster_limit::require_unlimited(&state, "shorten the delay for pending changes")?;
-                DelayedAct::ShortenDelay { delay_ms }
+                PendingChange::ShortenDelay { delay_ms }
             }
             _ => {
                 return Err(convert::invalid(
@@ -43,27 +43,29 @@ impl ServiceContext {
                 ));
             }
         };
-        let command = Command::RequestAct(RequestAct { what });
+        let command = Command::RequestChange(RequestChange { what });
         match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::ActRequested { act } => Ok(act),
+            Outcome::ChangeRequested { change_id } => Ok(change_id),
             outcome => Err(super::unexpected(&outcome)),
         }
     }
 
     /// Lets a limited user decide only on the deletion of a cluster within the limit.
-    async fn require_decidable(&self, act: LogIndex) -> Result<(), ApiError> {
+    async fn require_decidable(&self, change_id: LogIndex) -> Result<(), ApiError> {
         let view = self.raft.read().await?;
         if cluster_limit::current(&view.state).is_none() {
             return Ok(());
         }
-        let find = |state: &State| state.acts().find(|(id, _)| *id == act).map(|it| it.1.clone());
+        let find = |state: &State| {
+            state.pending_changes().find(|(id, _)| *id == change_id).map(|it| it.1.clone())
+        };
         match find(&cluster_limit::filter(view.clone()).state).map(|row| row.what) {
-            Some(DelayedAct::DeleteCluster { .. }) => Ok(()),
+            Some(PendingChange::DeleteCluster { .. }) => Ok(()),
             Some(_) => cluster_limit::require_unlimited(&view.state, "decide on this change"),
             // The change has ended. If this request is a retry, `apply` has its result.
-            None if act <= view.applied && find(&view.state).is_none() => Ok(()),
+            None if change_id <= view.applied && find(&view.state).is_none() => Ok(()),
             None => {
-                let refusal = Refusal::ActUnknown { act };
+                let refusal = Refusal::ChangeUnknown { change_id };
                 Err(refusal_error(&refusal))
             }
         }
@@ -71,13 +73,13 @@ impl ServiceContext {
 
     async fn decide_change(
         &self,
-        act: LogIndex,
+        change_id: LogIndex,
         message: v1::DecideActRequest,
     ) -> Result<v1::DecideActResponse, ApiError> {
-        self.require_decidable(act).await?;
-        let command = Command::DecideAct(DecideAct { act, approve: message.approve });
+        self.require_decidable(change_id).await?;
+        let command = Command::DecideChange(DecideChange { change_id, approve: message.approve });
         match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::ActDecided { due, .. } => {
+            Outcome::ChangeDecided { due, .. } => {
                 Ok(v1::DecideActResponse { due_ms: due.as_millis() })
             }
             outcome => Err(super::unexpected(&outcome)),
@@ -125,24 +127,29 @@ impl ServiceContext {
         &self,
         message: v1::SetActDelayRequest,
     ) -> Result<v1::SetActDelayResponse, ApiError> {
-        let delay = SetActDelay { delay_ms: message.delay_ms, floor: message.floor };
-        match self.write(message.write_id.as_ref(), Command::SetActDelay(delay)).await? {
-            Outcome::ActDelaySet { .. } => Ok(v1::SetActDelayResponse {}),
+        let delay = SetChangeDelay { delay_ms: message.delay_ms, floor: message.floor };
+        match self.write(message.write_id.as_ref(), Command::SetChangeDelay(delay)).await? {
+            Outcome::ChangeDelaySet { .. } => Ok(v1::SetActDelayResponse {}),
             outcome => Err(super::unexpected(&outcome)),
         }
     }
 }
 
 fn change_messages(state: &State, now: LogTime) -> Vec<v1::WaitingAct> {
-    state.acts().map(|(id, row)| change_message(state, id, row, now)).collect()
+    state.pending_changes().map(|(id, row)| change_message(state, id, row, now)).collect()
 }
 
-fn change_message(state: &State, id: LogIndex, row: &DelayedRow, now: LogTime) -> v1::WaitingAct {
+fn change_message(
+    state: &State,
+    id: LogIndex,
+    row: &PendingChangeRow,
+    now: LogTime,
+) -> v1::WaitingAct {
     let (what, cluster, delay_ms) = match &row.what {
-        DelayedAct::DeleteCluster { cluster } => ("delete-cluster", Some(cluster), 0),
-        DelayedAct::ShortenDelay { delay_ms } => ("shorten-delay", None, *delay_ms),
-        DelayedAct::SetPolicies { .. } => ("apply-policy", None, 0),
-        DelayedAct::SetLabels { cluster, .. } => ("label-cluster", Some(cluster), 0),
+        PendingChange::DeleteCluster { cluster } => ("delete-cluster", Some(cluster), 0),
+        PendingChange::ShortenDelay { delay_ms } => ("shorten-delay", None, *delay_ms),
+        PendingChange::SetPolicies { .. } => ("apply-policy", None, 0),
+        PendingChange::SetLabels { cluster, .. } => ("label-cluster", Some(cluster), 0),
     };
     let named = cluster.and_then(|cluster| state.cluster(cluster));
     v1::WaitingAct {
@@ -298,7 +305,7 @@ impl ActsService {
         let stale = request.get_ref().stale;
         let view = self.0.view(stale).await?;
         let state = &view.state;
-        let (delay, now) = (state.act_delay(), self.0.raft.log_time_now().await);
+        let (delay, now) = (state.change_delay(), self.0.raft.log_time_now().await);
         Ok(v1::ListWaitingActsResponse {
             read: Some(self.0.read_info(&view, stale)),
             acts: change_messages(state, now),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use coordinator_core::{
-    Actor, AuditEntry, AuditHead, AuditSubject, Command, Outcome, RecordAct, State,
+    Actor, AuditEntry, AuditHead, AuditSubject, Command, Outcome, RecordEvent, State,
 };
 use futures::future::join_all;
 use proto::identity::Role;
@@ -419,9 +419,11 @@ impl AuditService {
         let (action, text) = proto::backup_use::describe(message)?;
         let sequence = Some(Sequence::new(message.sequence));
         let subject = AuditSubject { sequence, ..AuditSubject::cluster(cluster) }.with_text(&text);
-        let event = RecordAct { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
-        match self.0.write(message.write_id.as_ref(), Command::RecordAct(Box::new(event))).await? {
-            Outcome::ActRecorded { .. } => Ok(v1::RecordBackupUseResponse {}),
+        let event =
+            RecordEvent { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
+        match self.0.write(message.write_id.as_ref(), Command::RecordEvent(Box::new(event))).await?
+        {
+            Outcome::EventRecorded { .. } => Ok(v1::RecordBackupUseResponse {}),
             outcome => Err(super::unexpected(&outcome)),
         }
     }

@@ -1,7 +1,9 @@
 //! Handlers that set the bundle storage location (disks or bucket) and report the migration
 //! progress.
 
-use coordinator_core::{BundleHomeState, Command, Outcome, SetBundleHome, SnapshotRow, State};
+use coordinator_core::{
+    BundleLocationState, Command, Outcome, SetBundleLocation, SnapshotRow, State,
+};
 use proto::v1::BundleHome as WireLocation;
 use proto::{ApiError, v1};
 use proto_types::{Code, LogTime};
@@ -14,10 +16,10 @@ impl ServiceContext {
         &self,
         message: v1::SetBundleHomeRequest,
     ) -> Result<v1::SetBundleHomeResponse, ApiError> {
-        use coordinator_core::BundleHome;
+        use coordinator_core::BundleLocation;
         let to = match message.home() {
-            WireLocation::Disks => BundleHome::Disks,
-            WireLocation::Bucket => BundleHome::Bucket,
+            WireLocation::Disks => BundleLocation::Disks,
+            WireLocation::Bucket => BundleLocation::Bucket,
             WireLocation::Unspecified => {
                 return Err(convert::invalid("home: specify either disks or bucket"));
             }
@@ -25,22 +27,22 @@ impl ServiceContext {
         self.view(false).await?;
         // This runs even if the bucket is already the location, because a bucket that has lost its
         // marker is reused only at an admin's request.
-        if to == BundleHome::Bucket {
+        if to == BundleLocation::Bucket {
             if self.config.is_trial {
-                let why = "this is a trial fleet, and its bucket belongs to the live fleet; once the live \
+                let reason = "this is a trial fleet, and its bucket belongs to the live fleet; once the live \
                     fleet is permanently gone, remove [trial] from every config";
-                return Err(ApiError::new(Code::Conflict, why));
+                return Err(ApiError::new(Code::Conflict, reason));
             }
             self.claim_bucket().await?;
         }
-        let command = Command::SetBundleHome(SetBundleHome::Begin { to });
+        let command = Command::SetBundleLocation(SetBundleLocation::Begin { to });
         match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::BundleHomeSet { .. } => {}
+            Outcome::BundleLocationSet { .. } => {}
             outcome => return Err(super::unexpected(&outcome)),
         }
         self.bundle_manager.wake();
         let look = self.bundle_manager.fresh_bucket_listing().await;
-        let status = self.bundle_home_of(&self.raft.local().state, &look);
+        let status = self.location_status(&self.raft.local().state, &look);
         Ok(v1::SetBundleHomeResponse { status: Some(status) })
     }
 
@@ -79,7 +81,7 @@ impl ServiceContext {
         Ok(())
     }
 
-    pub(super) async fn bundle_home(
+    pub(super) async fn bundle_location(
         &self,
         stale: bool,
     ) -> Result<v1::GetBundleHomeResponse, ApiError> {
@@ -87,14 +89,14 @@ impl ServiceContext {
         let view = self.view(stale).await?;
         // The method is not refused by default, because a stale read must work without a quorum.
         cluster_limit::require_unlimited(&view.state, "view the bundle storage location")?;
-        let status = self.bundle_home_of(&view.state, &look);
+        let status = self.location_status(&view.state, &look);
         Ok(v1::GetBundleHomeResponse {
             read: Some(self.read_info(&view, stale)),
             status: Some(status),
         })
     }
 
-    fn bundle_home_of(&self, state: &State, look: &BucketListingResult) -> v1::BundleHomeStatus {
+    fn location_status(&self, state: &State, look: &BucketListingResult) -> v1::BundleHomeStatus {
         let voters = self.raft.local().durable_on();
         let (mut bundles, mut bytes, mut in_bucket, mut bucket_bytes) = (0, 0, 0, 0);
         for (_, row) in state.bundles() {
@@ -120,16 +122,16 @@ impl ServiceContext {
             } else {
                 look.confirmed_at(state.bundles().map(|(id, _)| id)).map_or(0, LogTime::as_millis)
             },
-            ..migration_status(state.home())
+            ..migration_status(state.location())
         }
     }
 }
 
 /// Returns a status with the storage location and the state of the migration, without counts.
-fn migration_status(location: &BundleHomeState) -> v1::BundleHomeStatus {
+fn migration_status(location: &BundleLocationState) -> v1::BundleHomeStatus {
     let to = match location.to {
-        coordinator_core::BundleHome::Disks => WireLocation::Disks,
-        coordinator_core::BundleHome::Bucket => WireLocation::Bucket,
+        coordinator_core::BundleLocation::Disks => WireLocation::Disks,
+        coordinator_core::BundleLocation::Bucket => WireLocation::Bucket,
     };
     let (settled, began_index) = (location.settled, location.began.get());
     v1::BundleHomeStatus { home: to.into(), settled, began_index, ..Default::default() }

@@ -68,12 +68,12 @@ fn find<'a>(
     match which {
         Which::Sequence(sequence) => {
             state.point(&cluster.id, Sequence::new(*sequence)).ok_or_else(|| {
-                let was_there = (1..cluster.head.sequence.get()).contains(sequence);
-                let why = match was_there && state.policies().is_some() {
+                let existed = (1..cluster.head.sequence.get()).contains(sequence);
+                let reason = match existed && state.policies().is_some() {
                     true => " (it may have been pruned; check `strongroom audit list`)",
                     false => "",
                 };
-                point_not_found(&cluster.name, &format!("with number {sequence}{why}"))
+                point_not_found(&cluster.name, &format!("with number {sequence}{reason}"))
             })
         }
         Which::AtMs(at) => state

@@ -160,7 +160,9 @@ impl LocalControl {
         let actor = Actor::Operator { name: requester.to_owned(), role: OperatorRole::Admin };
         request.sender = Some(AuditSender { actor, certificate: None, via: self.0.config.node_id });
         match self.0.propose_checked(request).await? {
-            Outcome::RetentionSet { act, .. } => Ok(act.map(proto_types::LogIndex::get)),
+            Outcome::RetentionSet { change_id, .. } => {
+                Ok(change_id.map(proto_types::LogIndex::get))
+            }
             outcome => Err(super::unexpected(&outcome)),
         }
     }

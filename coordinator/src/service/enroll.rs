@@ -67,7 +67,7 @@ impl JoinService {
         &self,
         message: v1::EnrolRequest,
     ) -> Result<v1::EnrolResponse, ApiError> {
-        let _heard = self.try_acquire_permit()?;
+        let _permit = self.try_acquire_permit()?;
         let shared = self.shared();
         let authority = shared.require_authority()?;
         shared.require_issuing()?;

@@ -354,7 +354,7 @@ impl FleetService {
         request: Request<v1::GetBundleHomeRequest>,
     ) -> Result<v1::GetBundleHomeResponse, ApiError> {
         self.0.caller(&request)?.operator("view the bundle storage location", Role::Viewer)?;
-        self.0.bundle_home(request.get_ref().stale).await
+        self.0.bundle_location(request.get_ref().stale).await
     }
 
     async fn preview_time(

@@ -31,7 +31,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) struct JoinService {
     shared: ServiceContext,
-    heard: Semaphore,
+    permits: Semaphore,
 }
 
 /// Returns the unexpired join token with this hash. Hashes are compared in constant time, so the
@@ -51,7 +51,7 @@ fn find_join_token(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinT
 
 impl JoinService {
     pub(crate) fn new(shared: ServiceContext) -> Self {
-        Self { shared, heard: Semaphore::new(CONCURRENT_JOINS_MAX) }
+        Self { shared, permits: Semaphore::new(CONCURRENT_JOINS_MAX) }
     }
 
     pub(super) const fn shared(&self) -> &ServiceContext {
@@ -62,11 +62,11 @@ impl JoinService {
     pub(super) fn try_acquire_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         let busy =
             |_| ApiError::new(Code::Busy, "too many coordinators are joining at once; try again");
-        self.heard.try_acquire().map_err(busy)
+        self.permits.try_acquire().map_err(busy)
     }
 
     async fn join(&self, message: v1::JoinFleetRequest) -> Result<v1::JoinFleetResponse, ApiError> {
-        let _heard = self.try_acquire_permit()?;
+        let _permit = self.try_acquire_permit()?;
         let authority = self.shared.require_authority()?;
         self.shared.require_issuing()?;
         let fleet = self.shared.config.fleet.id;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AddNode, BeginChange, Command, MoveNode, NodeState, Outcome, RemoveNode, VoterChangeRef,
+    AddNode, BeginVoterChange, Command, MoveNode, NodeState, Outcome, RemoveNode, VoterChangeRef,
     VoterChangeRow,
 };
 use proto::{ApiError, v1};
@@ -79,7 +79,7 @@ impl ServiceContext {
         }
         let mut voters = require_settled_voters(&view)?.clone();
         if voters.insert(node) {
-            let command = Command::BeginChange(BeginChange { voters, remove: None });
+            let command = Command::BeginVoterChange(BeginVoterChange { voters, remove: None });
             self.write(message.write_id.as_ref(), command).await?;
         }
         Ok(v1::PromoteNodeResponse {})
@@ -96,7 +96,7 @@ impl ServiceContext {
         }
         let mut voters = require_settled_voters(&view)?.clone();
         let command = if voters.remove(&node) {
-            Command::BeginChange(BeginChange { voters, remove: Some(node) })
+            Command::BeginVoterChange(BeginVoterChange { voters, remove: Some(node) })
         } else {
             Command::RemoveNode(RemoveNode { node })
         };
@@ -133,9 +133,9 @@ impl ServiceContext {
     ) -> Result<v1::AbandonChangeResponse, ApiError> {
         let view = self.view(false).await?;
         let begun = view.state.change().map(|change| change.begun).unwrap_or_default();
-        let command = Command::EndChange(VoterChangeRef { begun });
+        let command = Command::EndVoterChange(VoterChangeRef { begun });
         match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::ChangeEnded { done } => Ok(v1::AbandonChangeResponse { done }),
+            Outcome::VoterChangeEnded { done } => Ok(v1::AbandonChangeResponse { done }),
             outcome => Err(super::unexpected(&outcome)),
         }
     }

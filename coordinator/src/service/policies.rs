@@ -58,14 +58,14 @@ impl ServiceContext {
         command: Command,
     ) -> Result<(v1::RetentionChange, AppliedStateView), ApiError> {
         let outcome = self.write(write_id, command).await?;
-        let Outcome::RetentionSet { act, withdrawn } = outcome else {
+        let Outcome::RetentionSet { change_id, withdrawn } = outcome else {
             return Err(super::unexpected(&outcome));
         };
         let view = self.view(false).await?;
         let now = self.raft.log_time_now().await;
-        let row = view.state.acts().find(|(number, _)| Some(*number) == act);
+        let row = view.state.pending_changes().find(|(number, _)| Some(*number) == change_id);
         let due = row.and_then(|(_, row)| view.state.due(row, now));
-        Ok((change_message(act, due, withdrawn), view))
+        Ok((change_message(change_id, due, withdrawn), view))
     }
 
     async fn label_cluster(
@@ -112,7 +112,7 @@ impl ServiceContext {
                 parse_and_test(Some(file), &view)?.policies.into(),
             ),
             Some(Asked::Act(id)) => {
-                ProposedRetentionChange::of_act(&view.state, LogIndex::new(*id))?
+                ProposedRetentionChange::of_change(&view.state, LogIndex::new(*id))?
             }
         };
         let mut clusters: Vec<_> = match message.cluster_name.as_str() {
@@ -179,9 +179,9 @@ impl PoliciesService {
         let view = self.0.view(stale).await?;
         let state = &view.state;
         if initial_policies::needs_initial_policies(&self.0.config, state) {
-            let why = "the fleet's initial policy file has not taken effect yet; if this persists, \
+            let reason = "the fleet's initial policy file has not taken effect yet; if this persists, \
                     check the leader's log";
-            return Err(ApiError::new(Code::Unavailable, why));
+            return Err(ApiError::new(Code::Unavailable, reason));
         }
         let (in_force, waiting) = (state.active_policies(), state.pending_policies());
         Ok(v1::GetPoliciesResponse {

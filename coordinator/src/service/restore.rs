@@ -331,7 +331,7 @@ impl RestoreService {
     /// Warns if the restored fleet uses a bucket that it has not claimed.
     async fn warn_if_unfenced(&self, generation: u32) {
         let state = self.0.raft.local().state;
-        let is_unclaimed = state.home().changed.get() != 0 && state.home().name_base == 0;
+        let is_unclaimed = state.location().changed.get() != 0 && state.location().name_base == 0;
         if !is_unclaimed || self.0.config.is_trial || state.level() < RECOVERY_LEVEL {
             return;
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordinator_core::finding_kinds::STATE_LARGE;
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, FindingHandle, Outcome,
+    BundleLocation, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, FindingHandle, Outcome,
     SNAPSHOT_KEYS_LEVEL, SealSnapshot, State, codec, limits,
 };
 use futures::StreamExt;
@@ -206,7 +206,7 @@ impl ServiceContext {
         };
         // An older CLI discards a snapshot that it cannot read, so the previous one must stay protected.
         let is_kept = is_manual && is_readable(&state);
-        let in_bucket = state.home().to == BundleHome::Bucket;
+        let in_bucket = state.location().to == BundleLocation::Bucket;
         let level = if in_bucket { CATALOG_LEVEL } else { SNAPSHOT_KEYS_LEVEL };
         if is_kept && view.state.level() >= level {
             let command = Command::RecordManualSnapshot(view.applied);

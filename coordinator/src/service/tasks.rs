@@ -213,8 +213,8 @@ impl TasksService {
             (result.signing_input(self.0.config.fleet.id, cluster), message.signature.to_vec());
         if !is_agent && !proto::drill::is_signed_with_certificate(&certificate, &signed, &signature)
         {
-            let words = "the drill result is not signed with the key of your client certificate";
-            return Err(ApiError::new(Code::BadSignature, words));
+            let text = "the drill result is not signed with the key of your client certificate";
+            return Err(ApiError::new(Code::BadSignature, text));
         }
         let task = (message.task > 0).then(|| LogIndex::new(message.task));
         let command = Box::new(RecordDrill { cluster, result, certificate, signature, task });

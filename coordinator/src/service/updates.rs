@@ -47,8 +47,8 @@ struct UpdateWatch {
     confirm_at: Option<Instant>,
 }
 
-fn updates_gone_error(why: &str, oldest: LogIndex) -> ApiError {
-    let message = format!("{why}; list again, then watch from the `read` position of that list");
+fn updates_gone_error(reason: &str, oldest: LogIndex) -> ApiError {
+    let message = format!("{reason}; list again, then watch from the `read` position of that list");
     ApiError::new(Code::UpdatesGone, message).with_metadata("oldest_log_index", oldest)
 }
 
@@ -140,8 +140,8 @@ impl UpdateWatch {
             ));
         }
         if after > view.applied {
-            let why = format!("the log ends at index {}, before {after}", view.applied);
-            return Err(updates_gone_error(&why, feed.floor()));
+            let reason = format!("the log ends at index {}, before {after}", view.applied);
+            return Err(updates_gone_error(&reason, feed.floor()));
         }
         feed.between(after, after, 0)?;
         let one = match &*request.cluster {

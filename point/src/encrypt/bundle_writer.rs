@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{Scope, ScopedJoinHandle};
 
-use bundle::{BlobRef, ConfigSealer, SealedBundle, SealedGroup};
+use bundle::{BlobRef, ConfigEncryptor, EncryptedBundle, EncryptedGroup};
 use proto_types::BundleFormat;
 
-use crate::encrypt::{EncryptError, SealInput};
+use crate::encrypt::{EncryptError, EncryptInput};
 
 /// The buffered output file.
 type Buffer = std::io::BufWriter<std::fs::File>;
@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// The finished bundle and its path, if anything was written, and the position of each blob in
 /// order.
-pub(super) type BundleWriteOutput = (Option<(SealedBundle, PathBuf)>, Vec<BlobPosition>);
+pub(super) type BundleWriteOutput = (Option<(EncryptedBundle, PathBuf)>, Vec<BlobPosition>);
 
 /// Position of a blob in the bundle. It is kept small because there can be very many, and all use
 /// the same key.
@@ -29,7 +29,7 @@ pub(super) struct BlobPosition {
 
 /// Handle to the writer thread.
 pub(super) struct BundleWriter<'scope> {
-    batches: SyncSender<Vec<SealedGroup>>,
+    batches: SyncSender<Vec<EncryptedGroup>>,
     thread: ScopedJoinHandle<'scope, Result<BundleWriteOutput, EncryptError>>,
 }
 
@@ -37,7 +37,7 @@ impl<'scope> BundleWriter<'scope> {
     /// Starts a bundle. `blobs` is the estimated number of blobs.
     pub(super) fn begin<'env>(
         scope: &'scope Scope<'scope, 'env>,
-        input: &'env SealInput,
+        input: &'env EncryptInput,
         format: BundleFormat,
         blobs: usize,
     ) -> Self {
@@ -49,7 +49,7 @@ impl<'scope> BundleWriter<'scope> {
 
     /// Appends blobs in order. Returns `false` if the writer has stopped, in which case
     /// [`Self::finish`] returns the error.
-    pub(super) fn append(&self, batch: Vec<SealedGroup>) -> bool {
+    pub(super) fn append(&self, batch: Vec<EncryptedGroup>) -> bool {
         self.batches.send(batch).is_ok()
     }
 
@@ -62,21 +62,21 @@ impl<'scope> BundleWriter<'scope> {
 
 /// Writes a bundle on the current thread. `blobs` is the estimated number of blobs.
 pub(super) fn write(
-    input: &SealInput,
+    input: &EncryptInput,
     format: BundleFormat,
-    groups: impl IntoIterator<Item = SealedGroup>,
+    groups: impl IntoIterator<Item = EncryptedGroup>,
     blobs: usize,
 ) -> Result<BundleWriteOutput, EncryptError> {
     let file = crate::files::create_private(&input.spool)?;
     let buffer = Buffer::with_capacity(BUFFER_BYTES, file);
-    let mut sealer = ConfigSealer::new(format, buffer, &input.keyring, input.identity)?;
+    let mut encryptor = ConfigEncryptor::new(format, buffer, &input.keyring, input.identity)?;
     let mut places = Vec::with_capacity(blobs);
     for group in groups {
-        for BlobRef { offset, sealed_len, .. } in sealer.append_group(&group)? {
+        for BlobRef { offset, sealed_len, .. } in encryptor.append_group(&group)? {
             places.push(BlobPosition { offset, sealed_len });
         }
     }
     // No fsync is needed: after a crash the spool is cleared, and nothing refers to it.
-    let (sealed, _file) = sealer.finish()?;
-    Ok((Some((sealed, input.spool.clone())), places))
+    let (encrypted, _file) = encryptor.finish()?;
+    Ok((Some((encrypted, input.spool.clone())), places))
 }

@@ -15,7 +15,7 @@ pub enum EncryptError {
     /// The source is unreachable.
     #[error(transparent)]
     Source(#[from] SourceError),
-    #[error("cannot encrypt the backup: {}", describe_seal_error(.0))]
+    #[error("cannot encrypt the backup: {}", describe_cause(.0))]
     Seal(#[from] SealError),
     /// The location of an encrypted blob is unknown. This is a bug.
     #[error("part of an item was lost between reading and encryption; this is a bug")]
@@ -36,7 +36,7 @@ impl EncryptError {
 
 /// Describes an encryption error. A full disk is attributed to the agent's host, because
 /// coordinator disks can also fill up.
-fn describe_seal_error(error: &SealError) -> String {
+fn describe_cause(error: &SealError) -> String {
     match error.code() {
         Code::NoSpace => {
             "the disk that holds the agent's state_dir is full; free space where the agent runs, \

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry::{Occupied, Vacant};
 use std::sync::Arc;
 
-use bundle::{BlobId, BlobSealer, BundleIdentity, Encoding, Keyring, SealError, SealedGroup};
+use bundle::{BlobEncryptor, BlobId, BundleIdentity, Encoding, EncryptedGroup, Keyring, SealError};
 use proto::env::Env;
 use proto_types::BundleFormat;
 use zeroize::Zeroizing;
@@ -32,14 +32,14 @@ impl DictionaryGroup {
 }
 
 /// One piece to encrypt.
-pub(super) struct SealJob {
+pub(super) struct EncryptJob {
     pub(super) slot: PieceSlot,
     pub(super) bytes: Zeroizing<Vec<u8>>,
     pub(super) encoding: Encoding,
     pub(super) group: Option<DictionaryGroup>,
 }
 
-impl Drop for SealJob {
+impl Drop for EncryptJob {
     /// Wipes the plaintext in bulk, which is many times faster than `Zeroizing`'s byte-wise writes.
     fn drop(&mut self) {
         let mut bytes = std::mem::take(&mut *self.bytes);
@@ -50,13 +50,13 @@ impl Drop for SealJob {
 }
 
 /// The result of a batch.
-pub(super) struct SealedBatch {
+pub(super) struct EncryptedBatch {
     pub(super) ids: Vec<(PieceSlot, BlobId)>,
     /// The blobs that were neither stored already nor encrypted by another batch.
-    pub(super) groups: Vec<SealedGroup>,
+    pub(super) groups: Vec<EncryptedGroup>,
 }
 
-pub(super) struct SealWorker {
+pub(super) struct EncryptWorker {
     pub(super) format: BundleFormat,
     pub(super) keyring: Arc<Keyring>,
     pub(super) identity: BundleIdentity,
@@ -65,12 +65,12 @@ pub(super) struct SealWorker {
     pub(super) env: Env,
 }
 
-impl SealWorker {
+impl EncryptWorker {
     /// Encrypts a batch. Consumes the worker, so that it holds no references once the result is
     /// delivered.
-    pub(super) fn seal(self, jobs: Vec<SealJob>) -> Result<SealedBatch, SealError> {
+    pub(super) fn encrypt(self, jobs: Vec<EncryptJob>) -> Result<EncryptedBatch, SealError> {
         let BundleIdentity { fleet, cluster, .. } = self.identity;
-        let mut sealer = BlobSealer::new(self.format, &self.keyring, fleet, cluster);
+        let mut encryptor = BlobEncryptor::new(self.format, &self.keyring, fleet, cluster);
         let random = &*self.env.random;
         let (mut ids, mut separate) = (Vec::new(), Vec::new());
         let mut similar: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -82,13 +82,13 @@ impl SealWorker {
             }
             match &job.group {
                 Some(group) => similar.entry(group).or_default().push(blob),
-                None => separate.push(sealer.seal(&blob, job.encoding, random)?),
+                None => separate.push(encryptor.encrypt(&blob, job.encoding, random)?),
             }
         }
-        let groups = similar.values().map(|blobs| sealer.seal_similar(blobs, random));
+        let groups = similar.values().map(|blobs| encryptor.encrypt_similar(blobs, random));
         let mut groups = groups.collect::<Result<Vec<_>, _>>()?;
         groups.extend((!separate.is_empty()).then(|| separate.into()));
-        Ok(SealedBatch { ids, groups })
+        Ok(EncryptedBatch { ids, groups })
     }
 
     /// Claims a blob for encryption. Returns `false` if another job already has.

@@ -79,11 +79,11 @@ impl ExportIndex {
         require_supported_version(path, &file, file_bytes)?;
         let places = TarEntryRanges::find(path, &file, file_bytes)?;
         let text = read_text(path, &file, POINT_NAME, places.point)?;
-        let stranger = |what| ExportError::NotAnExport { path: path.to_owned(), what };
+        let wrong_format = |what| ExportError::NotAnExport { path: path.to_owned(), what };
         let head: ExportFormatHeader = serde_json::from_slice(&text)
-            .map_err(|_| stranger("its point.json has an unknown format"))?;
+            .map_err(|_| wrong_format("its point.json has an unknown format"))?;
         if head.format != FORMAT {
-            return Err(stranger("its point.json has an unknown format"));
+            return Err(wrong_format("its point.json has an unknown format"));
         }
         let damaged = |what| ExportError::Damaged {
             path: path.to_owned(),
@@ -245,14 +245,14 @@ struct TarEntryRanges {
 impl TarEntryRanges {
     fn find(path: &Path, file: &File, file_bytes: u64) -> Result<Self, ExportError> {
         let cut = || ExportError::CutShort { path: path.to_owned(), bytes: file_bytes };
-        let stranger = |what| ExportError::NotAnExport { path: path.to_owned(), what };
+        let wrong_format = |what| ExportError::NotAnExport { path: path.to_owned(), what };
         let damaged = |entry: &str, what| ExportError::Damaged {
             path: path.to_owned(),
             entry: entry.to_owned(),
             what,
         };
         if let Some(what) = non_export_reason(file) {
-            return Err(stranger(what));
+            return Err(wrong_format(what));
         }
         if file_bytes < BLOCK_BYTES {
             return Err(cut());
@@ -263,11 +263,11 @@ impl TarEntryRanges {
         let mut end = 0;
         let mut archive = tar::Archive::new(file);
         let entries =
-            archive.entries_with_seek().map_err(|_| stranger("it is not a tar archive"))?;
+            archive.entries_with_seek().map_err(|_| wrong_format("it is not a tar archive"))?;
         for entry in entries {
             // An invalid header means damage, and a missing one means truncation.
             let entry = entry.map_err(|_| match point {
-                None => stranger("it is not a tar archive"),
+                None => wrong_format("it is not a tar archive"),
                 Some(_) if file_bytes < end + BLOCK_BYTES => cut(),
                 Some(_) => damaged("a header", "cannot be read"),
             })?;
@@ -279,7 +279,7 @@ impl TarEntryRanges {
                 return Err(cut());
             }
             if point.is_none() && name != POINT_NAME {
-                return Err(stranger(FOREIGN));
+                return Err(wrong_format(FOREIGN));
             }
             if sums.is_some() {
                 return Err(damaged(&name, "comes after the checksum file"));
@@ -296,7 +296,7 @@ impl TarEntryRanges {
                 return Err(damaged(&name, "is not expected in an export"));
             }
         }
-        let point = point.ok_or_else(|| stranger("it is an empty tar archive"))?;
+        let point = point.ok_or_else(|| wrong_format("it is an empty tar archive"))?;
         let sums = sums.ok_or_else(cut)?;
         if file_bytes < end + END_BYTES {
             return Err(cut());

@@ -91,14 +91,14 @@ impl<'a> HistoryReader<'a> {
         }
         let store = &**self.through.store();
         let wraps = read_unlisted(store, info.wraps).await?;
-        let sealed = read_unlisted(store, info.key_bundle).await?;
+        let encrypted = read_unlisted(store, info.key_bundle).await?;
         let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(info.cluster));
         // The newest keyring also has the former KEKs.
         let former = DecryptionKey::Keyring(self.through.keyring().clone());
-        let mut unlocked = unlock(info, &former, known, &wraps, &sealed);
+        let mut unlocked = unlock(info, &former, known, &wraps, &encrypted);
         for opener in self.others.iter().flat_map(|(openers, _)| openers) {
             if unlocked.as_ref().is_err_and(|error| error.code() == Code::WrongKey) {
-                unlocked = unlock(info, opener, known, &wraps, &sealed);
+                unlocked = unlock(info, opener, known, &wraps, &encrypted);
             }
         }
         let bundle = unlocked?.keys;

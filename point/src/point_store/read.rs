@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_bounded_in_sealed_and_plain_bytes() {
+    fn ranges_are_bounded_in_encrypted_and_plain_bytes() {
         let id = BundleId::from_bytes([1; 32]);
         let mut offset = 16;
         let mut wanted = Vec::new();

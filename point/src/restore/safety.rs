@@ -19,7 +19,7 @@ use proto_types::env::Random;
 use proto_types::{BundleFormat, BundleId, BundleKind, LogTime};
 
 use super::{JournalRecord, RestoreError};
-use crate::encrypt::{self, EncryptError, SealInput, SealOutput};
+use crate::encrypt::{self, EncryptError, EncryptInput, EncryptOutput};
 use crate::export::{ExportKind, ExportWriter};
 use crate::opened::{OpenedPoint, PointError};
 use crate::personal_access::PersonalAccess;
@@ -46,7 +46,7 @@ pub async fn hold(point: &OpenedPoint) -> bool {
 
 /// A safety file under construction.
 pub struct SafetyFile {
-    input: SealInput,
+    input: EncryptInput,
     info: PointInfo,
     keys: Vec<u8>,
     wraps: Vec<u8>,
@@ -102,7 +102,7 @@ impl SafetyFile {
         (info.key_bundle, info.wraps) = (BundleId::of(&keys), BundleId::of(&wraps));
         let mut spool = OsString::from(&out);
         spool.push(".spool");
-        let input = SealInput {
+        let input = EncryptInput {
             // Use the oldest format, so that older versions can read the file.
             format: BundleFormat::V1,
             env: point.env().clone(),
@@ -129,24 +129,24 @@ impl SafetyFile {
         let write = move || {
             let source = MemorySource::new(Self::SOURCE, record.items);
             let (entries, _) = list_all(&source).map_err(|e| RestoreError::SafetySeal(e.into()))?;
-            let output = file.seal(Arc::new(source), entries)?;
+            let output = file.encrypt(Arc::new(source), entries)?;
             file.finish(output)
         };
         point.env().blocking("create a safety file", write).await?
     }
 
     /// Reads and encrypts the entries to save. Blocking.
-    pub fn seal(
+    pub fn encrypt(
         &self,
         source: Arc<dyn Source>,
         entries: Vec<Entry>,
-    ) -> Result<SealOutput, RestoreError> {
-        encrypt::seal(&self.input, vec![(source, entries)]).map_err(RestoreError::SafetySeal)
+    ) -> Result<EncryptOutput, RestoreError> {
+        encrypt::encrypt(&self.input, vec![(source, entries)]).map_err(RestoreError::SafetySeal)
     }
 
     /// Writes the encrypted data and its manifest, and returns the file's path. Blocking.
-    pub fn finish(self, output: SealOutput) -> Result<PathBuf, RestoreError> {
-        let seal_failed = |error: EncryptError| RestoreError::SafetySeal(error);
+    pub fn finish(self, output: EncryptOutput) -> Result<PathBuf, RestoreError> {
+        let encrypt_failed = |error: EncryptError| RestoreError::SafetySeal(error);
         let items: Vec<Item> =
             output.collectors.into_iter().flat_map(|collector| collector.items).collect();
         let identity = self.input.identity;
@@ -162,7 +162,7 @@ impl SafetyFile {
             }],
             metadata: Default::default(),
         };
-        let (sealed, bytes) = bundle::seal_manifest(
+        let (encrypted, bytes) = bundle::encrypt_manifest(
             Vec::new(),
             &self.input.keyring,
             &identity,
@@ -170,14 +170,14 @@ impl SafetyFile {
             &manifest,
             &*self.input.env.random,
         )
-        .map_err(|error| seal_failed(error.into()))?;
+        .map_err(|error| encrypt_failed(error.into()))?;
 
         let mut info = self.describe(&manifest);
-        info.manifest = sealed.id;
+        info.manifest = encrypted.id;
         let config = output.bundle.as_ref();
         let entry = |id, kind: &str, bytes| BundleEntry { id, kind: kind.to_owned(), bytes };
         info.bundles = config.map(|(c, _)| entry(c.id, "config", c.bytes)).into_iter().collect();
-        info.bundles.push(entry(info.manifest, "manifest", sealed.bytes));
+        info.bundles.push(entry(info.manifest, "manifest", encrypted.bytes));
         info.bundles.push(entry(info.key_bundle, "key", self.keys.len() as u64));
         info.bundles.push(entry(info.wraps, "wraps", self.wraps.len() as u64));
         self.write(&info, config.map(|(_, path)| path.as_path()), &bytes)
@@ -243,7 +243,7 @@ fn personal_key_files(
         (access.key.safety_file_kek(identity.cluster), SigningKey::generate(random));
     let keyring = Keyring::create(identity.lineage, &kek, &signing, identity.created, random);
     let (secrets, recovery) = (KeyBundleSecrets::new(), &access.recovery);
-    let (sealed, key, keys) = bundle::seal_key_bundle(
+    let (encrypted, key, keys) = bundle::encrypt_key_bundle(
         Vec::new(),
         &keyring,
         &secrets,
@@ -252,8 +252,15 @@ fn personal_key_files(
         recovery,
         random,
     )?;
-    let (_, wraps) =
-        bundle::seal_wraps(Vec::new(), &keyring, &key, sealed.id, identity, recovery, random)?;
+    let (_, wraps) = bundle::encrypt_wraps(
+        Vec::new(),
+        &keyring,
+        &key,
+        encrypted.id,
+        identity,
+        recovery,
+        random,
+    )?;
     Ok((Arc::new(keyring), keys, wraps))
 }
 

@@ -29,7 +29,7 @@ pub(super) fn assign_sources(
     // A source with no fitting items goes to the first target that accepts items of any kind.
     let is_general = |place: &usize| best.values().any(|fits| fits[*place] == TargetFit::Copy);
     let general = (0..targets.len()).find(is_general);
-    let mut shares = vec![BTreeSet::new(); targets.len()];
+    let mut assignments = vec![BTreeSet::new(); targets.len()];
     for (source, fits) in best {
         if chosen.is_some_and(|chosen| !chosen.contains(source)) {
             continue;
@@ -39,9 +39,9 @@ pub(super) fn assign_sources(
             TargetFit::Never => general,
             most => fits.iter().position(|fit| *fit == most),
         };
-        if let Some(share) = place.and_then(|place| shares.get_mut(place)) {
-            share.insert(source.to_owned());
+        if let Some(sources) = place.and_then(|place| assignments.get_mut(place)) {
+            sources.insert(source.to_owned());
         }
     }
-    shares
+    assignments
 }

@@ -34,10 +34,10 @@ impl SelectionSurvey {
         choice: &RestoreItemSelection,
         targets: &[Box<dyn RestoreTarget>],
     ) -> Result<Self, RestoreError> {
-        let shares = assign_sources(point.manifest(), choice.sources.as_ref(), targets);
+        let assignments = assign_sources(point.manifest(), choice.sources.as_ref(), targets);
         let mut survey = Self::default();
-        for (target, share) in targets.iter().zip(shares) {
-            let choice = RestoreItemSelection { sources: Some(share), ..choice.clone() };
+        for (target, sources) in targets.iter().zip(assignments) {
+            let choice = RestoreItemSelection { sources: Some(sources), ..choice.clone() };
             let selected = choice.matching_indexes(point).await?;
             if selected.is_empty() {
                 return Ok(Self::default());

@@ -204,18 +204,18 @@ fn each_source_goes_to_its_best_fitting_target() {
         ("machine", "file", ItemKind::File),
         ("silent", "", ItemKind::File),
     ]);
-    let shares = |kinds: &[Option<ItemKind>], chosen: Option<&str>| {
+    let assignments = |kinds: &[Option<ItemKind>], chosen: Option<&str>| {
         let chosen = chosen.map(|source| BTreeSet::from([source.to_owned()]));
-        let shares =
+        let assignments =
             source_assignment::assign_sources(&point, chosen.as_ref(), &fake_targets(kinds));
-        let share = |share: BTreeSet<String>| share.into_iter().collect::<Vec<_>>().join(" ");
-        shares.into_iter().map(share).collect::<Vec<_>>()
+        let sources = |sources: BTreeSet<String>| sources.into_iter().collect::<Vec<_>>().join(" ");
+        assignments.into_iter().map(sources).collect::<Vec<_>>()
     };
     let objects = Some(ItemKind::Object);
-    assert_eq!(shares(&[None], None), ["cluster machine silent"]);
-    assert_eq!(shares(&[objects], None), ["cluster"]);
-    assert_eq!(shares(&[None, objects], None), ["machine silent", "cluster"]);
-    assert_eq!(shares(&[None, objects], Some("machine")), ["machine", ""]);
+    assert_eq!(assignments(&[None], None), ["cluster machine silent"]);
+    assert_eq!(assignments(&[objects], None), ["cluster"]);
+    assert_eq!(assignments(&[None, objects], None), ["machine silent", "cluster"]);
+    assert_eq!(assignments(&[None, objects], Some("machine")), ["machine", ""]);
 }
 
 #[test]

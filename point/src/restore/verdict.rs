@@ -98,7 +98,7 @@ pub fn is_empty_backup(opened: &OpenedPoint, is_chosen: impl Fn(&String) -> bool
 /// Returns the sources that are not complete according to the signed manifest. The store's unsigned
 /// status is ignored.
 pub fn incomplete_sources(opened: &OpenedPoint) -> Vec<ProofInfo> {
-    let unproved = |proof: &Proof| {
+    let incomplete = |proof: &Proof| {
         let (state, reason) = match &proof.state {
             ProofState::Proved => return None,
             ProofState::Unproved(reason) => ("unproved", reason),
@@ -107,5 +107,5 @@ pub fn incomplete_sources(opened: &OpenedPoint) -> Vec<ProofInfo> {
         let (source, state) = (proof.source.clone(), state.to_owned());
         Some(ProofInfo { source, state, reason: stored_text::reason(reason) })
     };
-    opened.manifest().proofs.iter().filter_map(unproved).collect()
+    opened.manifest().proofs.iter().filter_map(incomplete).collect()
 }

@@ -29,12 +29,12 @@ pub struct IssueDetails {
     /// The finding to report.
     pub finding: &'static FindingKind,
     /// Singular and plural messages, shown after the item count.
-    pub words: [&'static str; 2],
+    pub messages: [&'static str; 2],
     /// Reason why the source is incomplete, shown after the item count. `None` if the issue does
     /// not affect the backup status.
-    pub unproved: Option<&'static str>,
+    pub incomplete_reason: Option<&'static str>,
     /// Whether an affected item still exists, so that its version from the previous backup is kept.
-    pub is_there: bool,
+    pub still_exists: bool,
 }
 
 impl IssueDetails {
@@ -42,9 +42,9 @@ impl IssueDetails {
     pub const fn of_source(
         finding: &'static FindingKind,
         message: &'static str,
-        unproved: Option<&'static str>,
+        incomplete_reason: Option<&'static str>,
     ) -> Self {
-        Self { finding, words: [message; 2], unproved, is_there: false }
+        Self { finding, messages: [message; 2], incomplete_reason, still_exists: false }
     }
 }
 
@@ -52,10 +52,10 @@ impl SourceIssue {
     /// The source cannot be read at all.
     pub const UNREACHABLE: Self = Self::of_source(&IssueDetails {
         finding: &finding::OUT_OF_REACH,
-        words: ["the source is unreachable: backups keep its data from the last successful read";
+        messages: ["the source is unreachable: backups keep its data from the last successful read";
             2],
-        unproved: None,
-        is_there: true,
+        incomplete_reason: None,
+        still_exists: true,
     });
     /// The server is running but cannot provide a snapshot.
     pub const NOT_READY: Self = Self::of_source(&IssueDetails::of_source(
@@ -79,38 +79,38 @@ impl SourceIssue {
     /// An item could not be read.
     pub const UNREADABLE: Self = Self::new(&IssueDetails {
         finding: &finding::UNREADABLE,
-        words: [
+        messages: [
             "item could not be read: the newest backup keeps its previous version, if there is one",
             "items could not be read: the newest backup keeps their previous versions, if there are any",
         ],
-        unproved: Some("unreadable"),
-        is_there: true,
+        incomplete_reason: Some("unreadable"),
+        still_exists: true,
     });
     /// An item was read only partially.
     pub const INCOMPLETE: Self = Self::new(&IssueDetails {
         finding: &finding::INCOMPLETE,
-        words: [
+        messages: [
             "item was read incompletely: the newest backup keeps its previous version, if there is one",
             "items were read incompletely: the newest backup keeps their previous versions, if \
              there are any",
         ],
-        unproved: Some("incomplete"),
-        is_there: true,
+        incomplete_reason: Some("incomplete"),
+        still_exists: true,
     });
     /// An item changed every time it was read.
     pub const CHANGED_WHILE_READ: Self = Self::new(&IssueDetails {
         finding: &finding::CHANGED_WHILE_READ,
-        words: [
+        messages: [
             "file changed each time it was read; its newest copy may mix two states",
             "files changed each time they were read; their newest copy may mix two states",
         ],
-        unproved: Some("changed while read"),
-        is_there: false,
+        incomplete_reason: Some("changed while read"),
+        still_exists: false,
     });
     /// An item contains values encrypted with a publicly known key.
     pub const FIXED_KEY: Self = Self::new(&IssueDetails {
         finding: &finding::FIXED_KEY,
-        words: [
+        messages: [
             "item contains values encrypted with a vendor's publicly known fixed key; backups \
              encrypt them with this cluster's keys, but they are effectively plaintext in the \
              source",
@@ -118,38 +118,38 @@ impl SourceIssue {
              encrypt them with this cluster's keys, but they are effectively plaintext in the \
              source",
         ],
-        unproved: None,
-        is_there: false,
+        incomplete_reason: None,
+        still_exists: false,
     });
     /// A key does not fit in the key bundle.
     pub const KEYS_TOO_LARGE: Self = Self::new(&IssueDetails {
         finding: &finding::KEYS_TOO_LARGE,
-        words: [
+        messages: [
             "key does not fit in the key bundle: it is backed up in the config bundle",
             "keys do not fit in the key bundle: they are backed up in the config bundle",
         ],
-        unproved: None,
-        is_there: false,
+        incomplete_reason: None,
+        still_exists: false,
     });
     /// A configured pattern that selects items or names a key matches nothing.
     pub const PATTERN_UNMATCHED: Self = Self::new(&IssueDetails {
         finding: &finding::PATTERN_UNMATCHED,
-        words: [
+        messages: [
             "pattern that selects items or keys matches nothing",
             "patterns that select items or keys match nothing",
         ],
-        unproved: None,
-        is_there: false,
+        incomplete_reason: None,
+        still_exists: false,
     });
     /// A pattern that may be a precaution matches nothing.
     pub const PATTERN_UNUSED: Self = Self::new(&IssueDetails {
         finding: &finding::PATTERN_UNUSED,
-        words: [
+        messages: [
             "pattern in `keys`, `exclude` or `status` matches nothing",
             "patterns in `keys`, `exclude` or `status` match nothing",
         ],
-        unproved: None,
-        is_there: false,
+        incomplete_reason: None,
+        still_exists: false,
     });
 
     /// Issues that any source can have.

@@ -100,8 +100,8 @@ impl SourceTable<'_> {
     }
 
     /// Records a validation problem.
-    pub fn problem(&mut self, key: &str, words: impl std::fmt::Display) {
-        self.problems.push(format!("sources.{key}: {words}"));
+    pub fn problem(&mut self, key: &str, message: impl std::fmt::Display) {
+        self.problems.push(format!("sources.{key}: {message}"));
     }
 
     /// Compiles the patterns of a key, recording a problem if they are invalid.

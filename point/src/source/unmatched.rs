@@ -18,9 +18,9 @@ pub fn unmatched(
     let Selection { include, exclude } = selection;
     let taken = entries.iter().map(|entry| &entry.path[..]);
     let in_keys = entries.iter().filter(|entry| entry.place == StorageClass::KeyBundle);
-    let pattern_issue = |trouble, key: &str, patterns: &Patterns, number: usize| {
+    let pattern_issue = |issue, key: &str, patterns: &Patterns, number: usize| {
         let glob = patterns.globs().get(number).map_or("", String::as_str);
-        (trouble, format!("{key}: {glob}").into_bytes())
+        (issue, format!("{key}: {glob}").into_bytes())
     };
     let mut source_issues = Vec::new();
     for number in include.unmatched(taken) {
@@ -32,11 +32,11 @@ pub fn unmatched(
         ));
     }
     for number in keys.unmatched(in_keys.map(|entry| &entry.path[..])) {
-        let trouble = match keys.may_be_a_name(number) {
+        let issue = match keys.may_be_a_name(number) {
             true => SourceIssue::PATTERN_UNMATCHED,
             false => SourceIssue::PATTERN_UNUSED,
         };
-        source_issues.push(pattern_issue(trouble, "keys", keys, number));
+        source_issues.push(pattern_issue(issue, "keys", keys, number));
     }
     for number in (0..exclude.globs().len()).filter(|number| !left_out.contains(number)) {
         source_issues.push(pattern_issue(SourceIssue::PATTERN_UNUSED, "exclude", exclude, number));

@@ -7,15 +7,17 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
 
 /// The error for an invalid address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a valid address{why}: use HOST:PORT, such as 10.0.0.1:7401 or [::1]:7401")]
+#[error(
+    "{text:?} is not a valid address{reason}: use HOST:PORT, such as 10.0.0.1:7401 or [::1]:7401"
+)]
 pub struct AddressError {
     text: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
 /// Splits a `HOST:PORT` listen address. Port 0 is allowed and selects a free port.
 pub fn split_address(text: &str) -> Result<(&str, u16), AddressError> {
-    let refused = |why| AddressError { text: text.to_owned(), why };
+    let refused = |reason| AddressError { text: text.to_owned(), reason };
     if text.contains("://") {
         return Err(refused(", because it includes a URL scheme"));
     }
@@ -40,7 +42,7 @@ pub fn check_address(text: &str) -> Result<(), AddressError> {
     match split_address(text)? {
         (_, 0) => Err(AddressError {
             text: text.to_owned(),
-            why: ", because clients cannot connect to port 0",
+            reason: ", because clients cannot connect to port 0",
         }),
         _ => Ok(()),
     }
@@ -53,8 +55,8 @@ pub fn check_advertised(text: &str) -> Result<(), AddressError> {
     let (host, _) = split_address(text)?;
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => {
-            let why = ", because clients cannot connect to a wildcard address";
-            Err(AddressError { text: text.to_owned(), why })
+            let reason = ", because clients cannot connect to a wildcard address";
+            Err(AddressError { text: text.to_owned(), reason })
         }
         _ => Ok(()),
     }
@@ -76,7 +78,7 @@ mod tests {
         ] {
             assert_eq!(check_advertised(good), Ok(()), "{good}");
         }
-        for (bad, why) in [
+        for (bad, reason) in [
             ("https://one.example:7401", "URL scheme"),
             ("grpc://10.0.0.1:7401/", "URL scheme"),
             ("::1", "missing"),
@@ -96,7 +98,7 @@ mod tests {
             ("", "missing"),
         ] {
             let message = check_advertised(bad).unwrap_err().to_string();
-            assert!(message.contains(why) && message.contains("HOST:PORT"), "{bad}: {message}");
+            assert!(message.contains(reason) && message.contains("HOST:PORT"), "{bad}: {message}");
         }
         for listen in ["0.0.0.0:7401", "[::]:0", "127.0.0.1:0"] {
             assert!(split_address(listen).is_ok(), "{listen}");

@@ -24,7 +24,7 @@ pub mod verdict;
 
 /// Maximum total size of the bundles that are inlined in a backup's commit and stored in the Raft
 /// log. It keeps the whole commit under 16 KiB (decision 0018). Larger backups are uploaded.
-pub const CARRIED_BYTES_MAX: u64 = 11 << 10;
+pub const INLINE_BYTES_MAX: u64 = 11 << 10;
 
 pub use address::{AddressError, check_address, check_advertised, split_address};
 pub use admin_admission::AdminAdmission;

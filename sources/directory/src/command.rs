@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 
 use process::{CommandProcess, ProcessCleanup};
 
-const INCOMPLETE: ReadError = ReadError::Because(SourceIssue::INCOMPLETE);
+const INCOMPLETE: ReadError = ReadError::Issue(SourceIssue::INCOMPLETE);
 /// Number of lines of standard error to report when the command fails.
 const STDERR_LINES: usize = 5;
 

@@ -120,7 +120,7 @@ impl EntryReader for FileReader {
             version: is_settled.then(|| stat.version()),
             link_target: Vec::new(),
             hard_link: stat.hard_link(),
-            trouble: xattrs.is_err().then_some(ATTRIBUTES_UNREADABLE),
+            issue: xattrs.is_err().then_some(ATTRIBUTES_UNREADABLE),
             xattrs: xattrs.unwrap_or_default(),
             field_managers: Vec::new(),
             has_changed: !stands,

@@ -8,29 +8,29 @@ use super::finding_kinds as finding;
 /// A FIFO, socket or device, which is not backed up.
 pub(super) const SPECIAL: SourceIssue = SourceIssue::new(&IssueDetails {
     finding: &finding::SPECIAL_FILE,
-    words: ["FIFO, socket or device was skipped", "FIFOs, sockets or devices were skipped"],
-    unproved: None,
-    is_there: false,
+    messages: ["FIFO, socket or device was skipped", "FIFOs, sockets or devices were skipped"],
+    incomplete_reason: None,
+    still_exists: false,
 });
 /// Extended attributes could not be read.
 pub(super) const ATTRIBUTES_UNREADABLE: SourceIssue = SourceIssue::new(&IssueDetails {
     finding: &finding::ATTRIBUTES_UNREADABLE,
-    words: [
+    messages: [
         "item was backed up without its extended attributes",
         "items were backed up without their extended attributes",
     ],
-    unproved: Some("with unreadable attributes"),
-    is_there: false,
+    incomplete_reason: Some("with unreadable attributes"),
+    still_exists: false,
 });
 /// A symbolic link whose target is outside all sources.
 pub(super) const LINK_OUTSIDE: SourceIssue = SourceIssue::new(&IssueDetails {
     finding: &finding::LINKS_OUTSIDE,
-    words: [
+    messages: [
         "symlink points outside the source: backups contain the link but not its target",
         "symlinks point outside the source: backups contain the links but not their targets",
     ],
-    unproved: None,
-    is_there: false,
+    incomplete_reason: None,
+    still_exists: false,
 });
 
 pub(super) const ALL: [SourceIssue; 3] = [SPECIAL, ATTRIBUTES_UNREADABLE, LINK_OUTSIDE];

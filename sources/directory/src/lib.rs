@@ -492,7 +492,7 @@ impl DirectorySource {
                 attributes: stat.attributes(),
                 version: is_settled.then(|| stat.version()),
                 link_target,
-                trouble: xattrs.is_err().then_some(ATTRIBUTES_UNREADABLE),
+                issue: xattrs.is_err().then_some(ATTRIBUTES_UNREADABLE),
                 xattrs: xattrs.unwrap_or_default(),
                 field_managers: Vec::new(),
                 ..EntryMetadata::of(None)
@@ -514,8 +514,8 @@ impl DirectorySource {
 
 fn open_error(name: &str, path: &Path, error: std::io::Error) -> SourceError {
     let path = point::escape::path(path);
-    let words = format!("cannot open the source {name} at {path}: {error}");
-    SourceError::new(name, io_code(&error), words)
+    let message = format!("cannot open the source {name} at {path}: {error}");
+    SourceError::new(name, io_code(&error), message)
 }
 
 fn entry(path: Vec<u8>, kind: ItemKind, raw: &rustix::fs::Stat, place: StorageClass) -> Entry {

@@ -121,7 +121,7 @@ mod tests {
                 .list(&mut drop)
                 .unwrap()
                 .source_issues;
-            assert!(found.iter().all(|(trouble, _)| *trouble == LINK_OUTSIDE));
+            assert!(found.iter().all(|(issue, _)| *issue == LINK_OUTSIDE));
             found.into_iter().map(|(_, path)| String::from_utf8(path).unwrap()).collect()
         };
         assert_eq!(find(&["live"]), ["archived", "directory", "elsewhere"]);

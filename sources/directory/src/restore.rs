@@ -338,11 +338,11 @@ impl TargetRestore for DirectoryRestore<'_> {
     }
 
     fn dangling(&self) -> Vec<DanglingLink> {
-        let is_there =
+        let exists =
             |path: &Vec<u8>| self.to.join(OsStr::from_bytes(path)).symlink_metadata().is_ok();
         let left = links::dangling_links(self.point.manifest(), &self.plan).into_iter();
         let left = left.filter_map(|mut link| {
-            link.needs.retain(|path| !is_there(path));
+            link.needs.retain(|path| !exists(path));
             let shown = |path: &Vec<u8>| escape::path(OsStr::from_bytes(path));
             let needs: Vec<String> = link.needs.iter().map(shown).collect();
             (!needs.is_empty()).then(|| DanglingLink { link: shown(&link.path), needs })

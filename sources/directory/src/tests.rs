@@ -249,5 +249,5 @@ fn every_pattern_without_a_match_is_reported() {
         (SourceIssue::PATTERN_UNUSED, "exclude: *.tmp"),
         (SourceIssue::PATTERN_UNUSED, "exclude: temp"),
     ];
-    assert_eq!(found(&config), expected.map(|(trouble, text)| (trouble, text.to_owned())));
+    assert_eq!(found(&config), expected.map(|(issue, text)| (issue, text.to_owned())));
 }

@@ -26,9 +26,9 @@ use super::{
 /// Number of chunks fetched per batch: at most 16 MiB.
 const CHUNKS_PER_BATCH: usize = 16;
 
-/// Returns [`TargetFit::Home`] if the item is a source root whose origin satisfies `is_home`.
-pub fn fit(item: &Item, is_home: fn(&SnapshotOrigin) -> bool) -> TargetFit {
-    if SnapshotOrigin::of(item).is_some_and(|origin| is_home(&origin)) {
+/// Returns [`TargetFit::Home`] if the item is a source root whose origin satisfies `is_own_kind`.
+pub fn fit(item: &Item, is_own_kind: fn(&SnapshotOrigin) -> bool) -> TargetFit {
+    if SnapshotOrigin::of(item).is_some_and(|origin| is_own_kind(&origin)) {
         TargetFit::Home
     } else {
         TargetFit::Never
@@ -44,34 +44,34 @@ pub struct BackedUpSource<'p> {
 }
 
 impl<'p> BackedUpSource<'p> {
-    /// Finds the single source that matches the request and `is_home`.
+    /// Finds the single source that matches the request and `is_own_kind`.
     pub fn of(
         point: &'p OpenedPoint,
         request: RestoreOptions,
-        is_home: fn(&SnapshotOrigin) -> bool,
+        is_own_kind: fn(&SnapshotOrigin) -> bool,
     ) -> Result<Self, RestoreError> {
         let items = point.manifest().items.iter().filter(|item| request.choice.matches_name(item));
         let roots =
-            items.filter_map(|item| Some((item, SnapshotOrigin::of(item).filter(is_home)?)));
+            items.filter_map(|item| Some((item, SnapshotOrigin::of(item).filter(is_own_kind)?)));
         match <[_; 1]>::try_from(roots.collect::<Vec<_>>()) {
             Ok([(root, origin)]) => Ok(Self { point, origin, request, root }),
             Err(roots) if roots.is_empty() => Err(RestoreError::NothingMatches),
             Err(roots) => {
                 let names: Vec<&str> = roots.iter().map(|(root, _)| &*root.key.source).collect();
-                let words =
+                let message =
                     format!("the backup has several matching sources: {}", names.join(", "));
-                Err(refusal(Code::InvalidArgument, words, "choose one with --source"))
+                Err(refusal(Code::InvalidArgument, message, "choose one with --source"))
             }
         }
     }
 
-    /// Returns the source that a drill validates, if it has an origin that satisfies `is_home`.
+    /// Returns the source that a drill validates, if it has an origin that satisfies `is_own_kind`.
     pub fn for_drill(
         input: &ValidationInput<'p>,
-        is_home: fn(&SnapshotOrigin) -> bool,
+        is_own_kind: fn(&SnapshotOrigin) -> bool,
     ) -> Option<Self> {
         input.items().into_iter().find_map(|(_, root)| {
-            let origin = SnapshotOrigin::of(root).filter(is_home)?;
+            let origin = SnapshotOrigin::of(root).filter(is_own_kind)?;
             Some(Self { point: input.point, origin, request: RestoreOptions::default(), root })
         })
     }
@@ -180,12 +180,12 @@ pub async fn write_safety_file(
     let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
     let made = point.env().blocking("write a safety file", move || {
         let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetySeal(e.into()))?;
-        let output = file.seal(Arc::new(taken), entries)?;
+        let output = file.encrypt(Arc::new(taken), entries)?;
         if output.lost.contains(&true) {
-            let words = "cannot create the safety file; nothing was changed";
+            let message = "cannot create the safety file; nothing was changed";
             return Err(refusal(
                 Code::LocalIo,
-                words,
+                message,
                 "check the disk that holds TMPDIR for errors",
             )
             .unchanged());

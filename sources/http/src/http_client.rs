@@ -84,12 +84,12 @@ pub enum ServerError {
     #[error("cannot connect to {address}: {why}")]
     Certificate { address: String, why: String },
     /// The server returned an error or an unexpected response.
-    #[error("{address} returned HTTP {}: {words}", status.as_u16())]
+    #[error("{address} returned HTTP {}: {message}", status.as_u16())]
     Refused {
         address: String,
         status: StatusCode,
         /// The server's error message.
-        words: String,
+        message: String,
     },
     #[error("cannot write the snapshot to a temporary file: {0}")]
     Spool(#[source] std::io::Error),
@@ -144,10 +144,10 @@ impl ServerResponse {
         self.status == StatusCode::NOT_FOUND
     }
 
-    fn refusal(&self, words: &str) -> ServerError {
-        let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
-        let words = plain(&words.chars().take(MESSAGE_CHARS_MAX).collect::<String>());
-        ServerError::Refused { address: self.address.clone(), status: self.status, words }
+    fn refusal(&self, message: &str) -> ServerError {
+        let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
+        let message = plain(&message.chars().take(MESSAGE_CHARS_MAX).collect::<String>());
+        ServerError::Refused { address: self.address.clone(), status: self.status, message }
     }
 
     /// Converts a non-success status into an error.

@@ -91,8 +91,8 @@ impl ServerPlanEntry {
 }
 
 /// Builds an error that aborts the restore.
-pub fn refusal(code: Code, words: impl ToString, remedy: &'static str) -> RestoreError {
-    RestoreError::Target { code, remedy: Some(remedy), source: words.to_string().into() }
+pub fn refusal(code: Code, message: impl ToString, remedy: &'static str) -> RestoreError {
+    RestoreError::Target { code, remedy: Some(remedy), source: message.to_string().into() }
 }
 
 impl From<ServerError> for RestoreError {

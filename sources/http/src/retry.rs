@@ -22,7 +22,7 @@ pub enum SnapshotAttemptError {
     NotReady(String),
     /// The server returned an unusable snapshot.
     #[error("the snapshot was discarded: {0}")]
-    Spoilt(String),
+    Discarded(String),
     /// A permanent failure that requires manual intervention.
     #[error("{1}")]
     Never(SourceIssue, String),
@@ -37,7 +37,7 @@ impl From<ArchiveError> for SnapshotAttemptError {
     fn from(flaw: ArchiveError) -> Self {
         match flaw {
             ArchiveError::Unreadable(error) => Self::Server(ServerError::Spool(error)),
-            flaw => Self::Spoilt(flaw.to_string()),
+            flaw => Self::Discarded(flaw.to_string()),
         }
     }
 }
@@ -46,14 +46,14 @@ impl SnapshotAttemptError {
     /// Classifies an error that occurred while downloading a snapshot.
     pub fn of_download(error: ServerError) -> Self {
         match error.code() {
-            Code::Unavailable => Self::Spoilt(error.to_string()),
+            Code::Unavailable => Self::Discarded(error.to_string()),
             _ => Self::Server(error),
         }
     }
 
     pub fn code(&self) -> Code {
         match self {
-            Self::NotReady(_) | Self::Spoilt(_) => Code::Unavailable,
+            Self::NotReady(_) | Self::Discarded(_) => Code::Unavailable,
             Self::Never(..) => Code::InvalidConfig,
             Self::Other(code, _) => *code,
             Self::Server(error) => error.code(),
@@ -64,8 +64,8 @@ impl SnapshotAttemptError {
     pub fn of_source(&self, name: &str) -> SourceError {
         SourceError::from_server(name, self.code(), self).with_cause(match self {
             Self::NotReady(_) => Some(SourceIssue::NOT_READY),
-            Self::Spoilt(_) => Some(SourceIssue::SNAPSHOT_DISCARDED),
-            Self::Never(trouble, _) => Some(*trouble),
+            Self::Discarded(_) => Some(SourceIssue::SNAPSHOT_DISCARDED),
+            Self::Never(issue, _) => Some(*issue),
             Self::Other(..) => None,
             Self::Server(error) => error.is_forbidden().then_some(SourceIssue::TOKEN_REFUSED),
         })
@@ -125,7 +125,7 @@ impl SnapshotRetryPolicy {
                 Err(miss) => miss,
             };
             match &miss {
-                SnapshotAttemptError::Spoilt(_) if attempts < ATTEMPTS_MAX => {
+                SnapshotAttemptError::Discarded(_) if attempts < ATTEMPTS_MAX => {
                     tracing::warn!(source, why = %miss, "retrying the snapshot");
                     tokio::time::sleep(RETRY_DELAY * attempts).await;
                     (since, attempts) = (Instant::now(), attempts + 1);

@@ -112,7 +112,7 @@ impl ApiFailure {
 
     /// Returns whether a conversion webhook failed to convert objects to the requested version.
     pub(crate) fn is_conversion(&self) -> bool {
-        matches!(self, Self::Invalid(words) if words.contains("conversion webhook"))
+        matches!(self, Self::Invalid(message) if message.contains("conversion webhook"))
     }
 
     /// Returns whether a retry may succeed.
@@ -128,8 +128,8 @@ const TIMEOUT_MESSAGE: &str = "timed out after 60 s";
 const APPLY_ERROR_MESSAGES: [&str; 2] =
     ["duplicate entries for key", "field not declared in schema"];
 
-fn is_apply_error(words: &str) -> bool {
-    APPLY_ERROR_MESSAGES.iter().any(|of_apply| words.contains(of_apply))
+fn is_apply_error(message: &str) -> bool {
+    APPLY_ERROR_MESSAGES.iter().any(|of_apply| message.contains(of_apply))
 }
 
 /// The verb and resource of a request, for permission errors.
@@ -437,8 +437,8 @@ fn failure(error: ::kube::Error, asked: &RequestDescription) -> AttemptFailure {
             }
         }
         error @ ::kube::Error::Auth(_) => {
-            let words = error_messages::describe_client_error(&error);
-            AttemptFailure { failure: ApiFailure::Unauthenticated(words), after: None }
+            let message = error_messages::describe_client_error(&error);
+            AttemptFailure { failure: ApiFailure::Unauthenticated(message), after: None }
         }
         other => AttemptFailure {
             failure: ApiFailure::OutOfReach(error_messages::describe_client_error(&other)),
@@ -455,7 +455,7 @@ pub(crate) fn refusal(status: &Status, asked: &RequestDescription) -> ApiFailure
         // Admission webhooks also deny with 403, using their own messages. RBAC denials have the
         // form `User "x" cannot list resource "secrets"`.
         403 if message.contains("\" cannot ")
-            && [" resource \"", " path \""].iter().any(|words| message.contains(words)) =>
+            && [" resource \"", " path \""].iter().any(|phrase| message.contains(phrase)) =>
         {
             // Applying an object that does not exist also needs the `create` verb.
             let verb = if message.contains("\" cannot create ") { "create" } else { asked.verb };
@@ -466,7 +466,7 @@ pub(crate) fn refusal(status: &Status, asked: &RequestDescription) -> ApiFailure
         410 => ApiFailure::Gone,
         400 | 403 | 405 | 406 | 413 | 415 | 422 => ApiFailure::Invalid(message),
         // An unreachable webhook or etcd's request size limit is not transient.
-        500 if ["webhook", "too large"].iter().any(|words| message.contains(words))
+        500 if ["webhook", "too large"].iter().any(|phrase| message.contains(phrase))
             || is_apply_error(&message) =>
         {
             ApiFailure::Invalid(message)
@@ -485,10 +485,10 @@ pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
         return message;
     }
     while let Some(cause) = source {
-        let words = cause.to_string();
-        if !text.contains(&words) {
+        let detail = cause.to_string();
+        if !text.contains(&detail) {
             text.push_str(": ");
-            text.push_str(&words);
+            text.push_str(&detail);
         }
         source = cause.source();
     }

@@ -8,27 +8,27 @@ use super::name::KindName;
 use super::{normalize, volume_snapshot};
 
 /// Returns whether two normalized objects are equal, ignoring cluster-assigned fields.
-pub(crate) fn is_same(kind: &KindName, there: &[u8], wanted: &[u8]) -> bool {
-    if there == wanted {
+pub(crate) fn is_same(kind: &KindName, live: &[u8], wanted: &[u8]) -> bool {
+    if live == wanted {
         return true;
     }
     let read = |bytes| serde_json::from_slice::<Value>(bytes);
-    let (Ok(mut there), Ok(mut wanted)) = (read(there), read(wanted)) else { return false };
-    fill(kind, &there, &mut wanted);
-    remove_absent_owners(&there, &mut wanted);
+    let (Ok(mut live), Ok(mut wanted)) = (read(live), read(wanted)) else { return false };
+    fill(kind, &live, &mut wanted);
+    remove_absent_owners(&live, &mut wanted);
     // Older servers write `null` for some fields that newer ones omit. For custom kinds, `null` and
     // absent may differ.
     if !kind.is_extension() {
-        drop_nulls(&mut there);
+        drop_nulls(&mut live);
         drop_nulls(&mut wanted);
     }
-    there == wanted
+    live == wanted
 }
 
 /// Removes the owner references that the live object lacks. The owner may no longer exist, and if
 /// it does, a restore adds the reference again.
-fn remove_absent_owners(there: &Value, wanted: &mut Value) {
-    let named = there["metadata"]["ownerReferences"].as_array();
+fn remove_absent_owners(live: &Value, wanted: &mut Value) {
+    let named = live["metadata"]["ownerReferences"].as_array();
     let Some(metadata) = wanted.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     let Some(Value::Array(owners)) = metadata.get_mut("ownerReferences") else { return };
     owners.retain(|owner| named.is_some_and(|named| named.contains(owner)));
@@ -62,8 +62,8 @@ fn is_aggregated_role(kind: &KindName, role: &Value) -> bool {
 
 /// Returns the fields that the API servers manage in the Service and ServiceCIDR named
 /// `kubernetes`.
-fn api_server_fields(kind: &KindName, there: &Value) -> &'static [&'static str] {
-    let metadata = &there["metadata"];
+fn api_server_fields(kind: &KindName, live: &Value) -> &'static [&'static str] {
+    let metadata = &live["metadata"];
     match kind.kind.as_str() {
         _ if metadata["name"] != "kubernetes" => &[],
         "ServiceCIDR" => &["cidrs"],
@@ -75,75 +75,75 @@ fn api_server_fields(kind: &KindName, there: &Value) -> &'static [&'static str] 
 }
 
 /// Copies the cluster-assigned fields of the live object into `wanted`.
-pub(crate) fn fill(kind: &KindName, there: &Value, wanted: &mut Value) {
-    if let (Some(status), Some(wanted)) = (there.get("status"), wanted.as_object_mut()) {
+pub(crate) fn fill(kind: &KindName, live: &Value, wanted: &mut Value) {
+    if let (Some(status), Some(wanted)) = (live.get("status"), wanted.as_object_mut()) {
         wanted.entry("status").or_insert_with(|| status.clone());
     }
-    keep_finalizers(there, wanted);
-    if is_aggregated_role(kind, there) && is_aggregated_role(kind, wanted) {
-        let (Some(there), Some(wanted)) = (there.as_object(), wanted.as_object_mut()) else {
+    keep_finalizers(live, wanted);
+    if is_aggregated_role(kind, live) && is_aggregated_role(kind, wanted) {
+        let (Some(live), Some(wanted)) = (live.as_object(), wanted.as_object_mut()) else {
             return;
         };
         wanted.remove("rules");
-        return fill_in("rules", there, wanted);
+        return fill_in("rules", live, wanted);
     }
     if !has_assigned_fields(kind) {
         return;
     }
-    let of_servers = api_server_fields(kind, there);
-    let (Some(there), Some(wanted)) = (there["spec"].as_object(), wanted.get_mut("spec")) else {
+    let of_servers = api_server_fields(kind, live);
+    let (Some(live), Some(wanted)) = (live["spec"].as_object(), wanted.get_mut("spec")) else {
         return;
     };
     let Some(wanted) = wanted.as_object_mut() else { return };
     for field in of_servers {
         wanted.remove(*field);
-        fill_in(field, there, wanted);
+        fill_in(field, live, wanted);
     }
     if kind.is("", "PersistentVolumeClaim") {
-        return fill_in("volumeName", there, wanted);
+        return fill_in("volumeName", live, wanted);
     }
     if kind.is("", "Pod") {
-        let class = there.get("priorityClassName");
+        let class = live.get("priorityClassName");
         if class.is_some() && class == wanted.get("priorityClassName") {
             for field in PRIORITY_CLASS_FIELDS {
                 wanted.remove(field);
-                fill_in(field, there, wanted);
+                fill_in(field, live, wanted);
             }
         }
         return;
     }
     let is_headless = |spec: &Map<String, Value>| spec.get("clusterIP") == Some(&"None".into());
-    if !is_headless(there) && !is_headless(wanted) && there.contains_key("clusterIP") {
+    if !is_headless(live) && !is_headless(wanted) && live.contains_key("clusterIP") {
         for field in ADDRESSES {
             wanted.remove(field);
-            fill_in(field, there, wanted);
+            fill_in(field, live, wanted);
         }
     }
-    fill_in("healthCheckNodePort", there, wanted);
+    fill_in("healthCheckNodePort", live, wanted);
     let ports = |spec: Option<&Value>| spec.and_then(Value::as_array).cloned().unwrap_or_default();
-    let there = ports(there.get("ports"));
+    let live = ports(live.get("ports"));
     let wanted = wanted.get_mut("ports").and_then(Value::as_array_mut);
-    for (port, there) in wanted.into_iter().flatten().zip(&there) {
-        if let (Some(port), Some(there)) = (port.as_object_mut(), there.as_object()) {
-            fill_in("nodePort", there, port);
+    for (port, live) in wanted.into_iter().flatten().zip(&live) {
+        if let (Some(port), Some(live)) = (port.as_object_mut(), live.as_object()) {
+            fill_in("nodePort", live, port);
         }
     }
 }
 
 /// Keeps the live object's finalizers. A controller that added one since the backup has cleanup to
 /// do, and one that removed its finalizer may never handle it again.
-fn keep_finalizers(there: &Value, wanted: &mut Value) {
+fn keep_finalizers(live: &Value, wanted: &mut Value) {
     let Some(metadata) = wanted.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     metadata.remove("finalizers");
-    if let Some(finalizers) = there["metadata"].get("finalizers") {
+    if let Some(finalizers) = live["metadata"].get("finalizers") {
         metadata.insert("finalizers".to_owned(), finalizers.clone());
     }
 }
 
 const ADDRESSES: [&str; 2] = ["clusterIP", "clusterIPs"];
 
-fn fill_in(field: &str, there: &Map<String, Value>, wanted: &mut Map<String, Value>) {
-    if let (Some(value), false) = (there.get(field), wanted.contains_key(field)) {
+fn fill_in(field: &str, live: &Map<String, Value>, wanted: &mut Map<String, Value>) {
+    if let (Some(value), false) = (live.get(field), wanted.contains_key(field)) {
         wanted.insert(field.to_owned(), value.clone());
     }
 }
@@ -206,31 +206,31 @@ pub(crate) fn clear_priority(kind: &KindName, object: &mut Value) -> bool {
 
 /// Returns whether a PersistentVolume is still reserved for a deleted PVC. No PVC, even one with
 /// the same name, can bind it until the UID is removed from `claimRef`.
-pub(crate) fn is_released(kind: &KindName, there: &Value) -> bool {
+pub(crate) fn is_released(kind: &KindName, live: &Value) -> bool {
     // `Failed` means that the driver could not reclaim the volume.
     let is_for_nobody =
-        ["Released", "Failed"].iter().any(|phase| there["status"]["phase"] == *phase);
+        ["Released", "Failed"].iter().any(|phase| live["status"]["phase"] == *phase);
     kind.is("", "PersistentVolume") && is_for_nobody
 }
 
 /// Builds the body for replacing an object, keeping everything that the server and controllers
 /// added to the live one. A replace removes omitted fields, such as the UID that binds a volume to
 /// its PVC.
-pub(crate) fn replacement(kind: &KindName, there: &Value, wanted: &Value) -> Value {
+pub(crate) fn replacement(kind: &KindName, live: &Value, wanted: &Value) -> Value {
     let mut whole = wanted.clone();
-    let mut normal = there.clone();
+    let mut normal = live.clone();
     // If the backup has a status, it is an ordinary field and is replaced entirely.
     normalize::normalize(kind, &mut normal, wanted.get("status").is_some());
-    let claim = &there["spec"]["claimRef"];
+    let claim = &live["spec"]["claimRef"];
     if kind.is("", "PersistentVolume")
         && claim["uid"].is_string()
-        && (is_released(kind, there) || !is_same_claim(claim, wanted))
+        && (is_released(kind, live) || !is_same_claim(claim, wanted))
     {
         // Do not keep the UID: one PVC's UID with another's name would make the volume `Released`.
         normal["spec"]["claimRef"] = claim.clone();
     }
-    add_missing(there, &normal, &mut whole);
-    fill(kind, there, &mut whole);
+    add_missing(live, &normal, &mut whole);
+    fill(kind, live, &mut whole);
     // The server maintains `managedFields` itself.
     if let Some(metadata) = whole.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
@@ -239,9 +239,9 @@ pub(crate) fn replacement(kind: &KindName, there: &Value, wanted: &Value) -> Val
 }
 
 /// Adds the fields of the live object that normalization removes.
-fn add_missing(there: &Value, normal: &Value, whole: &mut Value) {
-    let (Some(there), Some(whole)) = (there.as_object(), whole.as_object_mut()) else { return };
-    for (field, value) in there {
+fn add_missing(live: &Value, normal: &Value, whole: &mut Value) {
+    let (Some(live), Some(whole)) = (live.as_object(), whole.as_object_mut()) else { return };
+    for (field, value) in live {
         match (normal.get(field), whole.get_mut(field)) {
             (Some(normal), Some(whole)) => add_missing(value, normal, whole),
             // The backup lacks this map, but the server-added entries in it must be kept.
@@ -261,8 +261,8 @@ fn add_missing(there: &Value, normal: &Value, whole: &mut Value) {
 
 /// Returns the PVC that would lose its volume, if the live volume is bound to a different PVC than
 /// in the backup.
-pub(crate) fn displaced_claim(kind: &KindName, there: &Value, wanted: &Value) -> Option<String> {
-    let claim = &there["spec"]["claimRef"];
+pub(crate) fn displaced_claim(kind: &KindName, live: &Value, wanted: &Value) -> Option<String> {
+    let claim = &live["spec"]["claimRef"];
     if !kind.is("", "PersistentVolume") || claim.is_null() || is_same_claim(claim, wanted) {
         return None;
     }
@@ -289,7 +289,7 @@ mod tests {
     fn kubernetes_what_the_cluster_assigns_is_ignored_in_comparison() {
         let service = |spec: Value| json!({"spec": spec});
         let ports = |node: Value| json!([{"port": 80, "nodePort": node}]);
-        for (kind, there, wanted, expected) in [
+        for (kind, live, wanted, expected) in [
             ("Service", json!({"clusterIP": "10.0.0.1"}), json!({"clusterIP": "10.9.0.1"}), true),
             ("Service", json!({"clusterIP": "10.0.0.1"}), json!({}), true),
             ("Service", json!({"clusterIP": "None"}), json!({"clusterIP": "10.9.0.1"}), false),
@@ -331,9 +331,9 @@ mod tests {
                 true,
             ),
         ] {
-            let (there, wanted) = (service(there).to_string(), service(wanted).to_string());
-            let found = is_same(&core(kind), there.as_bytes(), wanted.as_bytes());
-            assert_eq!(found, expected, "{kind} {there} {wanted}");
+            let (live, wanted) = (service(live).to_string(), service(wanted).to_string());
+            let found = is_same(&core(kind), live.as_bytes(), wanted.as_bytes());
+            assert_eq!(found, expected, "{kind} {live} {wanted}");
         }
     }
 
@@ -343,15 +343,15 @@ mod tests {
             json!({"aggregationRule": aggregation, "rules": [{"verbs": [verb]}]}).to_string()
         };
         let kind = KindName::new("rbac.authorization.k8s.io", "ClusterRole");
-        for (there, wanted, expected) in [
+        for (live, wanted, expected) in [
             (json!({"a": 1}), json!({"a": 1}), true),
             (json!({"a": 1}), json!({"a": 2}), false),
             (Value::Null, Value::Null, false),
             (json!({"a": 1}), Value::Null, false),
         ] {
-            let (there, wanted) = (role(there, "get"), role(wanted, "list"));
-            let found = is_same(&kind, there.as_bytes(), wanted.as_bytes());
-            assert_eq!(found, expected, "{there} {wanted}");
+            let (live, wanted) = (role(live, "get"), role(wanted, "list"));
+            let found = is_same(&kind, live.as_bytes(), wanted.as_bytes());
+            assert_eq!(found, expected, "{live} {wanted}");
         }
     }
 
@@ -361,13 +361,13 @@ mod tests {
             [] => json!({"metadata": {"name": "n"}, "data": value}),
             _ => json!({"metadata": {"name": "n", "finalizers": finalizers}, "data": value}),
         };
-        for (there, wanted) in [(&["a", "b"][..], &["a"][..]), (&["a"], &[]), (&[], &["a"])] {
-            let there = object(there, 1).to_string();
+        for (live, wanted) in [(&["a", "b"][..], &["a"][..]), (&["a"], &[]), (&[], &["a"])] {
+            let live = object(live, 1).to_string();
             let is_same = |value| {
                 let wanted = object(wanted, value).to_string();
-                is_same(&core("ConfigMap"), there.as_bytes(), wanted.as_bytes())
+                is_same(&core("ConfigMap"), live.as_bytes(), wanted.as_bytes())
             };
-            assert_eq!((is_same(1), is_same(2)), (true, false), "{there}");
+            assert_eq!((is_same(1), is_same(2)), (true, false), "{live}");
         }
         let made = replacement(&core("ConfigMap"), &object(&["a", "b"], 1), &object(&["c"], 2));
         assert_eq!(made, object(&["a", "b"], 2));
@@ -376,17 +376,17 @@ mod tests {
     #[test]
     fn kubernetes_a_plain_status_is_replaced_if_backed_up() {
         let kind = KindName::new("port.example", "Crane");
-        let there = json!({"spec": {"lift": 40}, "status": {"phase": "Failed", "message": "m"}});
+        let live = json!({"spec": {"lift": 40}, "status": {"phase": "Failed", "message": "m"}});
         let wanted = json!({"spec": {"lift": 40}, "status": {"phase": "Succeeded"}});
         let is_same = |wanted: &Value| {
-            super::is_same(&kind, there.to_string().as_bytes(), wanted.to_string().as_bytes())
+            super::is_same(&kind, live.to_string().as_bytes(), wanted.to_string().as_bytes())
         };
         assert!(!is_same(&wanted));
-        assert_eq!(replacement(&kind, &there, &wanted), wanted);
+        assert_eq!(replacement(&kind, &live, &wanted), wanted);
         // If the backup has no status, the live status is kept.
         let silent = json!({"spec": {"lift": 40}});
         assert!(is_same(&silent));
-        assert_eq!(replacement(&kind, &there, &silent), there);
+        assert_eq!(replacement(&kind, &live, &silent), live);
     }
 
     #[test]
@@ -403,15 +403,15 @@ mod tests {
             let (_, range) = object("ServiceCIDR", Value::Null, label, json!({"cidrs": [cidr]}));
             (KindName::new("networking.k8s.io", "ServiceCIDR"), range)
         };
-        for ((kind, there), (_, wanted), expected) in [
+        for ((kind, live), (_, wanted), expected) in [
             (service("default", "1", 6443), service("default", "1", 8443), true),
             (service("default", "1", 6443), service("default", "2", 6443), false),
             (service("shop", "1", 6443), service("shop", "1", 8443), false),
             (range("1", "10.0.0.0/16"), range("1", "10.9.0.0/16"), true),
             (range("1", "10.0.0.0/16"), range("2", "10.0.0.0/16"), false),
         ] {
-            let found = is_same(&kind, there.as_bytes(), wanted.as_bytes());
-            assert_eq!(found, expected, "{there} {wanted}");
+            let found = is_same(&kind, live.as_bytes(), wanted.as_bytes());
+            assert_eq!(found, expected, "{live} {wanted}");
         }
     }
 
@@ -442,14 +442,14 @@ mod tests {
 
     #[test]
     fn kubernetes_replacing_keeps_server_and_controller_fields() {
-        let there = json!({"metadata": {"name": "disk", "uid": "u", "labels": {"new": "1"}, "managedFields": [],
+        let live = json!({"metadata": {"name": "disk", "uid": "u", "labels": {"new": "1"}, "managedFields": [],
                 "annotations": {"pv.kubernetes.io/bound-by-controller": "yes", "new": "1"}},
             "spec": {"claimRef": {"namespace": "shop", "name": "data", "uid": "c"}, "more": 1},
             "status": {"phase": "Bound"}});
         let wanted = json!({"metadata": {"name": "disk", "annotations": {"mine": "1"}},
             "spec": {"claimRef": {"namespace": "shop", "name": "data"}}});
         assert_eq!(
-            replacement(&core("PersistentVolume"), &there, &wanted),
+            replacement(&core("PersistentVolume"), &live, &wanted),
             json!({"metadata": {"name": "disk", "uid": "u", "annotations":
                     {"pv.kubernetes.io/bound-by-controller": "yes", "mine": "1"}},
                 "spec": {"claimRef": {"namespace": "shop", "name": "data", "uid": "c"}},
@@ -457,14 +457,14 @@ mod tests {
         );
         let mut other = wanted.clone();
         other["spec"]["claimRef"]["name"] = json!("other");
-        let replaced = replacement(&core("PersistentVolume"), &there, &other);
+        let replaced = replacement(&core("PersistentVolume"), &live, &other);
         assert_eq!(replaced["spec"]["claimRef"], other["spec"]["claimRef"]);
-        let mut released = there.clone();
+        let mut released = live.clone();
         released["status"]["phase"] = json!("Released");
         let replaced = replacement(&core("PersistentVolume"), &released, &wanted);
         assert_eq!(replaced["spec"]["claimRef"], wanted["spec"]["claimRef"]);
         let bare = json!({"metadata": {"name": "disk"}, "spec": wanted["spec"]});
-        let replaced = replacement(&core("PersistentVolume"), &there, &bare);
+        let replaced = replacement(&core("PersistentVolume"), &live, &bare);
         let noted = json!({"pv.kubernetes.io/bound-by-controller": "yes"});
         assert_eq!(replaced["metadata"], json!({"name": "disk", "uid": "u", "annotations": noted}));
         let pod = json!({"spec": {"nodeName": "n", "x": 1}});
@@ -476,14 +476,14 @@ mod tests {
     fn kubernetes_a_bound_volume_is_not_taken_from_its_claim() {
         let volume = |claim: Value| json!({"spec": {"claimRef": claim}});
         let of = |name: &str| json!({"namespace": "shop", "name": name});
-        for (there, wanted, expected) in [
+        for (live, wanted, expected) in [
             (of("data"), of("data"), None),
             (Value::Null, of("data"), None),
             (of("data"), of("other"), Some("shop/data")),
             (of("data"), Value::Null, Some("shop/data")),
         ] {
             let found =
-                displaced_claim(&core("PersistentVolume"), &volume(there), &volume(wanted.clone()));
+                displaced_claim(&core("PersistentVolume"), &volume(live), &volume(wanted.clone()));
             assert_eq!(found.as_deref(), expected, "{wanted}");
         }
         assert_eq!(displaced_claim(&core("Pod"), &volume(of("a")), &volume(of("b"))), None);

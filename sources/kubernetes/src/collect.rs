@@ -107,8 +107,8 @@ impl ClusterCollector<'_> {
                 Err(ApiFailure::NotFound) => vanished.push(kind),
                 Err(failure) if self.api.is_down(&failure).await => return Err(failure),
                 Err(failure) => {
-                    let trouble = issues::of_failure(&failure);
-                    self.record_issue(found, trouble, &kind.name.to_string(), &failure.to_string());
+                    let issue = issues::of_failure(&failure);
+                    self.record_issue(found, issue, &kind.name.to_string(), &failure.to_string());
                 }
             }
         }
@@ -116,14 +116,14 @@ impl ClusterCollector<'_> {
         if !vanished.is_empty() {
             let kinds = ServedKinds::discover(self.api).await?;
             for kind in &vanished {
-                let is_there =
+                let exists =
                     kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
-                let (trouble, why) = match kinds.still_serves(kind) {
+                let (issue, reason) = match kinds.still_serves(kind) {
                     true => (SourceIssue::UNREADABLE, NOT_FOUND),
-                    false if is_there => (SourceIssue::UNREADABLE, ANOTHER_VERSION),
+                    false if exists => (SourceIssue::UNREADABLE, ANOTHER_VERSION),
                     false => (KIND_VANISHED, KIND_DELETED),
                 };
-                self.record_issue(found, trouble, &kind.name.to_string(), why);
+                self.record_issue(found, issue, &kind.name.to_string(), reason);
             }
         }
         Ok(())

@@ -53,7 +53,7 @@ const BUILTIN_FINALIZERS: [&str; 4] = [
 
 /// Returns why an object must never be deleted, or `None` if it may be. Objects that contain other
 /// objects or data may not.
-pub(crate) fn deletion_obstacle(kind: &KindName, there: &Value) -> Option<String> {
+pub(crate) fn deletion_obstacle(kind: &KindName, live: &Value) -> Option<String> {
     if kind.is("", "PersistentVolume") || kind.is("", "PersistentVolumeClaim") {
         return Some("deleting it could delete the volume's data".to_owned());
     }
@@ -62,7 +62,7 @@ pub(crate) fn deletion_obstacle(kind: &KindName, there: &Value) -> Option<String
     }
     // A third-party finalizer may delete external resources, such as a database, or may never
     // complete.
-    let finalizers = there["metadata"]["finalizers"].as_array().into_iter().flatten();
+    let finalizers = live["metadata"]["finalizers"].as_array().into_iter().flatten();
     let finalizer =
         finalizers.filter_map(Value::as_str).find(|name| !BUILTIN_FINALIZERS.contains(name))?;
     Some(format!("deleting it would trigger the finalizer {finalizer}"))

@@ -140,9 +140,12 @@ mod tests {
                 "TLS",
             ),
         ] {
-            let words =
+            let message =
                 describe_client_error(&client(&user).await.err().expect("authentication fails"));
-            assert!(words.contains(expected) && !words.contains("hunter2"), "{user}: {words}");
+            assert!(
+                message.contains(expected) && !message.contains("hunter2"),
+                "{user}: {message}"
+            );
         }
         // A token with a trailing newline is valid.
         let file = "{token: \"abc\\n\"}";
@@ -159,7 +162,7 @@ mod tests {
     #[test]
     fn kubernetes_errors_do_not_quote_kubeconfig_lines() {
         let error = Kubeconfig::from_yaml("users:\n- name: u\n  user: {token: [hunter2]}\n");
-        let words = describe_kubeconfig_error(&error.unwrap_err());
-        assert!(words.contains("line 3") && !words.contains("hunter2"), "{words}");
+        let message = describe_kubeconfig_error(&error.unwrap_err());
+        assert!(message.contains("line 3") && !message.contains("hunter2"), "{message}");
     }
 }

@@ -24,7 +24,7 @@ pub(crate) enum WatchUpdate {
     /// The watch is alive.
     Something,
     /// An object was added or modified.
-    There(Value),
+    Present(Value),
     /// An object was deleted or no longer matches the selector. Contains its last state.
     Gone(Value),
 }
@@ -62,7 +62,7 @@ pub(crate) async fn watch(
         // The end of the stream also shows that the server is alive.
         each(WatchUpdate::Something);
         let next = next.map_err(|error| failure_of(error, &asked))?;
-        let (object, is_there) = match next {
+        let (object, exists) = match next {
             None => return Ok(()),
             Some(WatchEvent::Bookmark(bookmark)) => {
                 *version = bookmark.metadata.resource_version;
@@ -75,6 +75,6 @@ pub(crate) async fn watch(
         if let Some(newer) = object["metadata"]["resourceVersion"].as_str() {
             newer.clone_into(version);
         }
-        each(if is_there { WatchUpdate::There(object) } else { WatchUpdate::Gone(object) });
+        each(if exists { WatchUpdate::Present(object) } else { WatchUpdate::Gone(object) });
     }
 }

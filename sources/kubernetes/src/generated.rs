@@ -232,8 +232,8 @@ pub(super) fn needs_managed_fields(page: &str) -> bool {
 /// Returns whether the cluster, rather than a user, manages these Endpoints or this EndpointSlice.
 pub(super) fn is_cluster_managed_endpoints(name: &ObjectName, object: &Value) -> bool {
     let metadata = &object["metadata"];
-    let is_kept = |label: &str, keepers: &[&str]| {
-        metadata["labels"][label].as_str().is_some_and(|keeper| keepers.contains(&keeper))
+    let is_kept = |label: &str, managers: &[&str]| {
+        metadata["labels"][label].as_str().is_some_and(|manager| managers.contains(&manager))
     };
     let is_kept = match EndpointKind::of(&name.kind) {
         None => return false,
@@ -267,7 +267,8 @@ impl EndpointKind {
 /// Returns a label selector that excludes controller-managed endpoints, which exist for every
 /// Service and change with every Pod.
 pub(super) fn unmanaged_selector(kind: &KindName) -> Option<String> {
-    let without = |label: &str, keepers: &[&str]| format!("{label} notin ({})", keepers.join(","));
+    let without =
+        |label: &str, managers: &[&str]| format!("{label} notin ({})", managers.join(","));
     Some(match EndpointKind::of(kind)? {
         EndpointKind::Endpoints => without(ENDPOINTS_MANAGED_BY, &ENDPOINTS_MANAGERS),
         EndpointKind::Slice => without(SLICE_MANAGED_BY, &SLICE_MANAGERS),
@@ -401,9 +402,9 @@ mod tests {
 
     #[test]
     fn kubernetes_endpoints_from_users_and_cluster_are_distinguished() {
-        let slice = |keeper: &str| json!({"metadata": {"labels": {SLICE_MANAGED_BY: keeper}}});
+        let slice = |manager: &str| json!({"metadata": {"labels": {SLICE_MANAGED_BY: manager}}});
         let endpoints =
-            |keeper: &str| json!({"metadata": {"labels": {ENDPOINTS_MANAGED_BY: keeper}}});
+            |manager: &str| json!({"metadata": {"labels": {ENDPOINTS_MANAGED_BY: manager}}});
         let lock = json!({"metadata": {"annotations": {"control-plane.alpha.kubernetes.io/leader": "{}"}}});
         let plain = json!({"metadata": {}});
         for (path, object, expected) in [

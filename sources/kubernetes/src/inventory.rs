@@ -62,11 +62,11 @@ impl ClusterInventory {
     }
 
     /// Records why objects of a kind (`group/Kind`) or a group (`group/*`) could not be listed.
-    pub(super) fn record_unlisted_kind(&mut self, issue: SourceIssue, kind: &str, why: &str) {
+    pub(super) fn record_unlisted_kind(&mut self, issue: SourceIssue, kind: &str, reason: &str) {
         if issue != KIND_VANISHED {
             self.listing.unknown.add(kind.trim_end_matches("/*").as_bytes().to_vec());
         }
-        self.listing.source_issues.push((issue, format!("{kind} ({why})").into_bytes()));
+        self.listing.source_issues.push((issue, format!("{kind} ({reason})").into_bytes()));
     }
 }
 

@@ -9,48 +9,48 @@ use super::finding_kinds as finding;
 /// The agent's ServiceAccount lacks an RBAC permission.
 pub(super) const FORBIDDEN: SourceIssue = SourceIssue::new(&IssueDetails {
     finding: &finding::FORBIDDEN,
-    words: [
+    messages: [
         "kind cannot be listed or watched with the agent's RBAC permissions; if it cannot be \
          listed, the newest backup keeps its objects from the previous backup",
         "kinds cannot be listed or watched with the agent's RBAC permissions; for those that \
          cannot be listed, the newest backup keeps the objects from the previous backup",
     ],
-    unproved: Some("kinds forbidden"),
-    is_there: true,
+    incomplete_reason: Some("kinds forbidden"),
+    still_exists: true,
 });
 /// A kind and all of its objects were deleted during the backup.
 pub(super) const KIND_VANISHED: SourceIssue = SourceIssue::new(&IssueDetails {
     finding: &finding::KIND_VANISHED,
-    words: [
+    messages: [
         "kind or object was deleted with its CRD during the backup, and is not in the newest backup",
         "kinds or objects were deleted with their CRDs during the backup, and are not in the \
          newest backup",
     ],
-    unproved: Some("vanished with their kind"),
-    is_there: false,
+    incomplete_reason: Some("vanished with their kind"),
+    still_exists: false,
 });
 
 /// An aggregated API server or a conversion webhook is down.
 pub(super) const API_UNAVAILABLE: SourceIssue = SourceIssue::new(&IssueDetails {
     finding: &finding::API_UNAVAILABLE,
-    words: [
+    messages: [
         "API group or kind cannot be listed because its server does not answer; the newest backup keeps its \
          objects from the previous backup",
         "API groups or kinds cannot be listed because their server does not answer; the newest backup keeps their \
          objects from the previous backup",
     ],
-    unproved: Some("unreadable (API does not answer)"),
-    is_there: true,
+    incomplete_reason: Some("unreadable (API does not answer)"),
+    still_exists: true,
 });
 /// A word in `exclude` that could also name a namespace or an object excludes a kind that was backed up before.
 pub(super) const KIND_EXCLUDED: SourceIssue = SourceIssue::new(&IssueDetails {
     finding: &finding::KIND_EXCLUDED,
-    words: [
+    messages: [
         "kind is no longer backed up because a word in `exclude` is one of its kubectl names",
         "kinds are no longer backed up because words in `exclude` are their kubectl names",
     ],
-    unproved: None,
-    is_there: false,
+    incomplete_reason: None,
+    still_exists: false,
 });
 
 pub(super) const ALL: [SourceIssue; 4] = [FORBIDDEN, KIND_VANISHED, API_UNAVAILABLE, KIND_EXCLUDED];

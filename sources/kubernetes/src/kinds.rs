@@ -314,24 +314,25 @@ mod tests {
 
     #[test]
     fn kubernetes_kinds_detect_versions_without_status_subresource() {
-        let version = |name: &str, has_door: bool| {
-            let doors = if has_door { json!([{"subresource": "status"}]) } else { json!([]) };
+        let version = |name: &str, has_subresource: bool| {
+            let subresources =
+                if has_subresource { json!([{"subresource": "status"}]) } else { json!([]) };
             json!({"version": name, "resources": [{"resource": "boats", "responseKind": {"kind": "Boat"},
-                "scope": "Namespaced", "verbs": ["get", "list"], "subresources": doors}]})
+                "scope": "Namespaced", "verbs": ["get", "list"], "subresources": subresources}]})
         };
-        for (doors, expected) in [
+        for (subresources, expected) in [
             ([true, true], [false, false]),
             ([false, false], [true, true]),
             ([true, false], [true, true]),
             ([false, true], [true, true]),
         ] {
-            let versions = json!([version("v2", doors[0]), version("v1", doors[1])]);
+            let versions = json!([version("v2", subresources[0]), version("v1", subresources[1])]);
             let groups = json!([{"metadata": {"name": "example.com"}, "versions": versions}]);
             let kinds = ServedKinds::of(serde_json::from_value(groups).unwrap());
             let name = KindName::new("example.com", "Boat");
             let actual: Vec<bool> =
                 kinds.versions(&name).map(ServedKind::may_have_status_as_content).collect();
-            assert_eq!(actual, expected, "{doors:?}");
+            assert_eq!(actual, expected, "{subresources:?}");
             assert_eq!(kinds.get(&name), kinds.versions(&name).next());
         }
     }

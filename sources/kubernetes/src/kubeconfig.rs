@@ -101,9 +101,9 @@ fn files(given: &Path, home: Option<&Path>) -> Vec<PathBuf> {
     }
     let parts = std::env::split_paths(given).filter(|path| !path.as_os_str().is_empty());
     let all: Vec<PathBuf> = parts.map(|path| expand_home(path, home)).collect();
-    let there: Vec<PathBuf> = all.iter().filter(|path| path.exists()).cloned().collect();
+    let existing: Vec<PathBuf> = all.iter().filter(|path| path.exists()).cloned().collect();
     // If none exists, return all of them so that the error names them.
-    if there.is_empty() { all } else { there }
+    if existing.is_empty() { all } else { existing }
 }
 
 /// Expands `~/`, which a shell does not do in configuration files or after `=`.

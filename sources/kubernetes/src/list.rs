@@ -440,8 +440,8 @@ fn head(text: &str) -> Option<PageMetadata> {
 /// Returns the object limit for the next page, given the size of the previous one.
 fn next_limit(limit: u32, bytes: usize) -> u32 {
     if bytes > PAGE_BYTES {
-        let share = u32::try_from(bytes / PAGE_BYTES).unwrap_or(u32::MAX).saturating_add(1);
-        (limit / share).max(PAGE_MIN)
+        let factor = u32::try_from(bytes / PAGE_BYTES).unwrap_or(u32::MAX).saturating_add(1);
+        (limit / factor).max(PAGE_MIN)
     } else if bytes < PAGE_BYTES / 2 {
         limit.saturating_mul(2).min(PAGE_MAX)
     } else {

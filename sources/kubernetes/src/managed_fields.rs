@@ -109,11 +109,11 @@ pub(crate) fn is_owned_by_restore(object: &Value) -> bool {
 }
 
 fn placeholder_like(entry: &Value) -> Value {
-    let mut nobody = placeholder_entry(&entry["apiVersion"]);
+    let mut placeholder = placeholder_entry(&entry["apiVersion"]);
     if let Some(time) = entry.get("time") {
-        nobody["time"] = time.clone();
+        placeholder["time"] = time.clone();
     }
-    nobody
+    placeholder
 }
 
 /// Returns whether an object has no field managers. The API server silently drops all of them if it

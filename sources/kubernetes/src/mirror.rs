@@ -45,7 +45,7 @@ enum KindWatchState {
     /// The kind can be listed but not watched, for the given reason, so it is polled.
     Unwatched(String),
     /// The kind cannot be read.
-    Troubled(SourceIssue, String),
+    Unreadable(SourceIssue, String),
 }
 
 /// The cached objects of one cluster.
@@ -65,7 +65,7 @@ struct MirrorState {
     policy: Arc<KubeSelectionPolicy>,
     /// The indexes of the `exclude` patterns that have matched an object.
     used_excludes: BTreeSet<usize>,
-    standing: BTreeMap<KindName, KindWatchState>,
+    status: BTreeMap<KindName, KindWatchState>,
     objects: BTreeMap<KindName, BTreeMap<Vec<u8>, (ObjectFingerprint, StorageClass)>>,
     /// Paths of the Endpoints that the cluster generates for Services. They are excluded from
     /// listings.
@@ -171,21 +171,21 @@ impl ClusterMirror {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
             state.kinds = kinds;
-            let before = state.standing.len();
-            state.standing.retain(|kind, standing| {
+            let before = state.status.len();
+            state.status.retain(|kind, status| {
                 let has_issue =
-                    matches!(standing, KindWatchState::Troubled(..) | KindWatchState::Unwatched(_));
+                    matches!(status, KindWatchState::Unreadable(..) | KindWatchState::Unwatched(_));
                 followed.contains(kind) || !has_issue
             });
             // Clearing a kind's issue also counts as a change, so that it is reported.
-            if state.standing.len() < before {
+            if state.status.len() < before {
                 state.change(now);
             }
-            state.standing.retain(|kind, _| followed.contains(kind));
+            state.status.retain(|kind, _| followed.contains(kind));
             state.silent.retain(|of, _| of.as_ref().is_none_or(|kind| followed.contains(kind)));
             state.check_recovered(now);
             for kind in followed {
-                state.standing.entry(kind.clone()).or_insert(KindWatchState::Filling);
+                state.status.entry(kind.clone()).or_insert(KindWatchState::Filling);
             }
             let gone: Vec<KindName> =
                 state.objects.keys().filter(|kind| !followed.contains(kind)).cloned().collect();
@@ -204,28 +204,27 @@ impl ClusterMirror {
     pub(crate) fn expect_kinds(&self, kinds: Vec<KindName>) {
         self.with(|state| {
             for kind in kinds {
-                state.standing.entry(kind).or_insert(KindWatchState::Filling);
+                state.status.entry(kind).or_insert(KindWatchState::Filling);
             }
         });
     }
 
     /// Completes the listing of a kind, and removes the objects that are not in `there`.
-    pub(crate) fn finish_listing(&self, kind: &ServedKind, there: &HashSet<Vec<u8>>) {
+    pub(crate) fn finish_listing(&self, kind: &ServedKind, existing: &HashSet<Vec<u8>>) {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
             let objects = state.objects.remove(&kind.name).unwrap_or_default();
             let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
-                objects.into_iter().partition(|(path, _)| there.contains(path));
+                objects.into_iter().partition(|(path, _)| existing.contains(path));
             state.objects.insert(kind.name.clone(), kept);
             gone.keys().for_each(|path| state.forget(path));
-            let standing =
-                state.standing.entry(kind.name.clone()).or_insert(KindWatchState::Filling);
-            let was_troubled = matches!(standing, KindWatchState::Troubled(..));
-            if !matches!(standing, KindWatchState::Unwatched(_)) {
-                *standing = KindWatchState::Following;
+            let status = state.status.entry(kind.name.clone()).or_insert(KindWatchState::Filling);
+            let was_unreadable = matches!(status, KindWatchState::Unreadable(..));
+            if !matches!(status, KindWatchState::Unwatched(_)) {
+                *status = KindWatchState::Following;
             }
             // A kind becoming readable again also counts as a change, so that it is reported.
-            if !gone.is_empty() || was_troubled {
+            if !gone.is_empty() || was_unreadable {
                 state.change(now);
             }
         });
@@ -235,36 +234,36 @@ impl ClusterMirror {
     /// Marks a watched kind as being listed again, because its cached objects may be outdated.
     pub(crate) fn mark_relisting(&self, kind: &KindName) {
         self.with(|state| {
-            if let Some(standing @ KindWatchState::Following) = state.standing.get_mut(kind) {
-                *standing = KindWatchState::Filling;
+            if let Some(status @ KindWatchState::Following) = state.status.get_mut(kind) {
+                *status = KindWatchState::Filling;
             }
         });
     }
 
     /// Records that a listed kind cannot be watched. Its cached objects remain valid, and an issue
     /// is reported.
-    pub(crate) fn mark_unwatched(&self, kind: &KindName, words: String) {
-        self.set_watch_state(kind, KindWatchState::Unwatched(words));
+    pub(crate) fn mark_unwatched(&self, kind: &KindName, message: String) {
+        self.set_watch_state(kind, KindWatchState::Unwatched(message));
     }
 
     /// Records that a kind's watch is working.
     pub(crate) fn mark_watched(&self, kind: &KindName) {
-        let is_new = self
-            .with(|state| matches!(state.standing.get(kind), Some(KindWatchState::Unwatched(_))));
+        let is_new =
+            self.with(|state| matches!(state.status.get(kind), Some(KindWatchState::Unwatched(_))));
         if is_new {
             self.set_watch_state(kind, KindWatchState::Following);
         }
     }
 
-    fn set_watch_state(&self, kind: &KindName, standing: KindWatchState) {
+    fn set_watch_state(&self, kind: &KindName, status: KindWatchState) {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
-            if matches!(standing, KindWatchState::Troubled(..)) {
+            if matches!(status, KindWatchState::Unreadable(..)) {
                 for path in state.objects.remove(kind).unwrap_or_default().keys() {
                     state.forget(path);
                 }
             }
-            if state.standing.insert(kind.clone(), standing.clone()) != Some(standing) {
+            if state.status.insert(kind.clone(), status.clone()) != Some(status) {
                 state.change(now);
             }
         });
@@ -309,8 +308,8 @@ impl ClusterMirror {
     }
 
     /// Records that a kind cannot be read.
-    pub(crate) fn mark_unreadable(&self, kind: &KindName, issue: SourceIssue, words: String) {
-        self.set_watch_state(kind, KindWatchState::Troubled(issue, words));
+    pub(crate) fn mark_unreadable(&self, kind: &KindName, issue: SourceIssue, message: String) {
+        self.set_watch_state(kind, KindWatchState::Unreadable(issue, message));
     }
 
     /// Returns the milliseconds until pending changes should be backed up. Returns `None` if
@@ -344,15 +343,15 @@ impl ClusterMirror {
                 found.add(path.clone(), *fingerprint, *place);
             }
             found.entries.sort_unstable_by(|a, b| a.path.cmp(&b.path));
-            for (kind, standing) in &state.standing {
-                match standing {
+            for (kind, status) in &state.status {
+                match status {
                     KindWatchState::Filling | KindWatchState::Following => {}
-                    KindWatchState::Unwatched(words) => {
-                        let words = format!("{kind} ({words})").into_bytes();
-                        found.listing.source_issues.push((FORBIDDEN, words));
+                    KindWatchState::Unwatched(message) => {
+                        let message = format!("{kind} ({message})").into_bytes();
+                        found.listing.source_issues.push((FORBIDDEN, message));
                     }
-                    KindWatchState::Troubled(trouble, words) => {
-                        found.record_unlisted_kind(*trouble, &kind.to_string(), words);
+                    KindWatchState::Unreadable(issue, message) => {
+                        found.record_unlisted_kind(*issue, &kind.to_string(), message);
                         let served =
                             state.kinds.of_group(&kind.group).filter(|_| kind.kind == ANY_KIND);
                         for kind in served {
@@ -382,13 +381,13 @@ impl ClusterMirror {
             }
             let globs = controller.objects.globs();
             let concerns = |kind: &KindName| globs.iter().any(|glob| may_match(glob, kind));
-            let mut standing = state.standing.iter();
-            let unread = standing
-                .any(|(kind, standing)| *standing != KindWatchState::Following && concerns(kind));
+            let mut status = state.status.iter();
+            let unread =
+                status.any(|(kind, status)| *status != KindWatchState::Following && concerns(kind));
             // Objects of kinds that the policy excludes may still exist.
             let is_left_out = |kind: &ServedKind| {
                 concerns(&kind.name)
-                    && !state.standing.contains_key(&kind.name)
+                    && !state.status.contains_key(&kind.name)
                     && KubeSelectionPolicy::default().lists_served(kind)
             };
             let unread = unread || state.kinds.listable().any(is_left_out);
@@ -405,8 +404,8 @@ impl ClusterMirror {
     pub(crate) fn has(&self, name: &ObjectName) -> Option<bool> {
         self.with(|state| {
             let objects = state.objects.get(&name.kind);
-            let is_there = objects.is_some_and(|objects| objects.contains_key(&name.path()));
-            (is_there || state.is_synced()).then_some(is_there)
+            let exists = objects.is_some_and(|objects| objects.contains_key(&name.path()));
+            (exists || state.is_synced()).then_some(exists)
         })
     }
 
@@ -479,8 +478,8 @@ impl MirrorState {
     fn is_synced(&self) -> bool {
         self.cluster.is_some()
             && !self.is_stale()
-            && !self.standing.is_empty()
-            && self.standing.values().all(|standing| *standing != KindWatchState::Filling)
+            && !self.status.is_empty()
+            && self.status.values().all(|status| *status != KindWatchState::Filling)
     }
 
     fn change(&mut self, now: u64) {
@@ -558,9 +557,9 @@ mod tests {
     }
 
     fn fill(mirror: &ClusterMirror, seen: Vec<MirroredObject>) {
-        let there = seen.iter().map(|seen| seen.name.path()).collect();
+        let existing = seen.iter().map(|seen| seen.name.path()).collect();
         seen.into_iter().for_each(|seen| mirror.put(seen));
-        mirror.finish_listing(&kind(), &there);
+        mirror.finish_listing(&kind(), &existing);
     }
 
     fn paths(mirror: &ClusterMirror) -> Vec<String> {

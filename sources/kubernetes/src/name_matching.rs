@@ -33,18 +33,17 @@ pub(super) fn has_name(
     let is_kind = |text: &str| kinds.matches_kind(&name.kind, text);
     let is_of_group = |group: &str, kind: &str| is_kind(&format!("{group}/{kind}"));
     let is_name = |text: &str| matches_component(text, &name.name);
-    let is_there =
-        |text: &str| namespace.is_some_and(|namespace| matches_component(text, namespace));
+    let exists = |text: &str| namespace.is_some_and(|namespace| matches_component(text, namespace));
     let parts: Vec<&str> = text.split('/').collect();
     let name_matches = match parts[..] {
         [one] => is_kind(one) || is_name(one),
         [first, one] => {
-            is_name(one) && (is_kind(first) || is_there(first)) || is_of_group(first, one)
+            is_name(one) && (is_kind(first) || exists(first)) || is_of_group(first, one)
         }
         [first, second, one] => {
-            is_name(one) && (is_of_group(first, second) || is_kind(first) && is_there(second))
+            is_name(one) && (is_of_group(first, second) || is_kind(first) && exists(second))
         }
-        [group, kind, place, one] => is_name(one) && is_of_group(group, kind) && is_there(place),
+        [group, kind, place, one] => is_name(one) && is_of_group(group, kind) && exists(place),
         _ => false,
     };
     name_matches || pattern.matches(&name.path())

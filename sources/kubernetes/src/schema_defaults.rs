@@ -58,7 +58,7 @@ fn fill_one(schema: &Value, value: &mut Value) {
 }
 
 /// Returns whether `there` has the same metadata as `wanted` and contains all of its other fields.
-pub(crate) fn is_superset(there: &Value, wanted: &Value) -> bool {
+pub(crate) fn is_superset(live: &Value, wanted: &Value) -> bool {
     // Owner references are compared separately.
     let metadata = |object: &Value| {
         let mut metadata = object["metadata"].clone();
@@ -67,21 +67,21 @@ pub(crate) fn is_superset(there: &Value, wanted: &Value) -> bool {
     };
     let mut fields =
         wanted.as_object().into_iter().flatten().filter(|(name, _)| *name != "metadata");
-    metadata(there) == metadata(wanted)
-        && fields.all(|(name, wanted)| contains_fields(&there[name], wanted))
+    metadata(live) == metadata(wanted)
+        && fields.all(|(name, wanted)| contains_fields(&live[name], wanted))
 }
 
 /// Returns whether `there` has every field of `wanted`, with the same value.
-pub(crate) fn contains_fields(there: &Value, wanted: &Value) -> bool {
-    match (there, wanted) {
-        (Value::Object(there), Value::Object(wanted)) => wanted.iter().all(|(name, wanted)| {
-            there.get(name).map_or(wanted.is_null(), |there| contains_fields(there, wanted))
+pub(crate) fn contains_fields(live: &Value, wanted: &Value) -> bool {
+    match (live, wanted) {
+        (Value::Object(live), Value::Object(wanted)) => wanted.iter().all(|(name, wanted)| {
+            live.get(name).map_or(wanted.is_null(), |live| contains_fields(live, wanted))
         }),
-        (Value::Array(there), Value::Array(wanted)) => {
-            there.len() == wanted.len()
-                && there.iter().zip(wanted).all(|(there, wanted)| contains_fields(there, wanted))
+        (Value::Array(live), Value::Array(wanted)) => {
+            live.len() == wanted.len()
+                && live.iter().zip(wanted).all(|(live, wanted)| contains_fields(live, wanted))
         }
-        _ => there == wanted,
+        _ => live == wanted,
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
             fill(&schema, &mut object);
             assert_eq!(object, json!({ "spec": expected }), "{given_spec}");
         }
-        let there = json!({"metadata": {"name": "a"}, "spec": {"a": 1, "b": [{"c": 2, "d": 3}]}});
+        let live = json!({"metadata": {"name": "a"}, "spec": {"a": 1, "b": [{"c": 2, "d": 3}]}});
         for (wanted, expected) in [
             (json!({"metadata": {"name": "a"}, "spec": {"b": [{"c": 2}]}}), true),
             (json!({"metadata": {"name": "a", "ownerReferences": []}, "spec": {"e": null}}), true),
@@ -137,7 +137,7 @@ mod tests {
             (json!({"metadata": {"name": "a"}, "spec": {"e": 1}}), false),
             (json!({"metadata": {"name": "a", "labels": {}}, "spec": {}}), false),
         ] {
-            assert_eq!(is_superset(&there, &wanted), expected, "{wanted}");
+            assert_eq!(is_superset(&live, &wanted), expected, "{wanted}");
         }
         // Defaults are not applied inside a missing parent.
         let mut bare = json!({"metadata": {}});

@@ -153,7 +153,7 @@ impl KubernetesSource {
     async fn refetch(&self, path: &[u8]) -> Result<ObjectContent, ReadError> {
         let name = ObjectName::parse(path).ok_or(ReadError::Vanished)?;
         if self.with_cache(|held| held.gone.get(&name.kind).is_some_and(|(_, whole)| *whole)) {
-            return Err(ReadError::Because(KIND_VANISHED));
+            return Err(ReadError::Issue(KIND_VANISHED));
         }
         let mut again = self.again.lock().await;
         if again.kind.as_ref() != Some(&name.kind) {
@@ -293,9 +293,8 @@ impl KubernetesSource {
         }
         let served = ServedKinds::discover(&self.api).await;
         let served = served.map(|kinds| {
-            let is_there =
-                kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
-            (is_there, kinds.still_serves(kind))
+            let exists = kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
+            (exists, kinds.still_serves(kind))
         });
         if matches!(served, Ok((true, false))) {
             // The kind is now served in another version, which the next backup will use.
@@ -307,7 +306,7 @@ impl KubernetesSource {
                 "the kind and its objects were deleted between listing and reading"
             );
             self.with_cache(|held| held.gone.insert(kind.name.clone(), (count, true)));
-            return ReadError::Because(KIND_VANISHED);
+            return ReadError::Issue(KIND_VANISHED);
         }
         ReadError::Vanished
     }

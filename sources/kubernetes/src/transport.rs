@@ -222,8 +222,8 @@ fn refusal(answer: &[u8], code: u16) -> (Status, Option<u32>) {
     }
     let status = serde_json::from_slice(answer).unwrap_or_else(|_| {
         // A proxy in front of the server may respond in its own format.
-        let words = String::from_utf8_lossy(answer);
-        Status::failure(words.trim(), "not in the server's form").with_code(code)
+        let text = String::from_utf8_lossy(answer);
+        Status::failure(text.trim(), "not in the server's form").with_code(code)
     });
     (status, None)
 }
@@ -289,8 +289,8 @@ mod tests {
                 if let Some(value) = header {
                     answer = answer.header("retry-after", value);
                 }
-                let words = b"Too many requests, please try again later.\n".to_vec();
-                std::future::ready(answer.body(Body::from(words)))
+                let message = b"Too many requests, please try again later.\n".to_vec();
+                std::future::ready(answer.body(Body::from(message)))
             });
             let client = Client::new(answer, "default");
             let request = http::Request::new(Vec::new());

@@ -21,23 +21,23 @@ pub(crate) fn has_preserved_settings(kind: &KindName) -> bool {
 /// applied and a note reports the change.
 pub(crate) fn preserve_live_settings(
     kind: &KindName,
-    there: &Value,
+    live: &Value,
     wanted: &mut Value,
     is_named: bool,
 ) -> Vec<String> {
     let mut notes = Vec::new();
     let capacity = "/spec/capacity/storage";
     let requested = "/spec/resources/requests/storage";
-    if kind.is("", "PersistentVolume") && there["spec"]["claimRef"].is_object() {
+    if kind.is("", "PersistentVolume") && live["spec"]["claimRef"].is_object() {
         // The capacity of a bound volume reflects the actual disk size.
-        notes.extend(preserve_size(capacity, there, wanted, |there, wanted| there != wanted));
+        notes.extend(preserve_size(capacity, live, wanted, |live, wanted| live != wanted));
     }
-    if kind.is("", "PersistentVolumeClaim") && there["spec"]["volumeName"].is_string() {
-        notes.extend(preserve_size(requested, there, wanted, |there, wanted| {
-            bytes(there).zip(bytes(wanted)).is_some_and(|(there, wanted)| there > wanted)
+    if kind.is("", "PersistentVolumeClaim") && live["spec"]["volumeName"].is_string() {
+        notes.extend(preserve_size(requested, live, wanted, |live, wanted| {
+            bytes(live).zip(bytes(wanted)).is_some_and(|(live, wanted)| live > wanted)
         }));
     }
-    let mut kept = there.clone();
+    let mut kept = live.clone();
     let mut keeping = wanted.clone();
     // Detect the case where the live object retains its data and the replacement would not.
     if !assigned_fields::retain_data(kind, &mut kept)
@@ -49,8 +49,8 @@ pub(crate) fn preserve_live_settings(
             );
         } else {
             *wanted = keeping;
-            let why = "the policy in the backup would delete the data with the volume";
-            notes.push(format!("keeps the reclaim policy Retain: {why}"));
+            let reason = "the policy in the backup would delete the data with the volume";
+            notes.push(format!("keeps the reclaim policy Retain: {reason}"));
         }
     }
     notes
@@ -60,18 +60,18 @@ pub(crate) fn preserve_live_settings(
 /// it.
 fn preserve_size(
     field: &str,
-    there: &Value,
+    live: &Value,
     wanted: &mut Value,
     stays: impl Fn(&str, &str) -> bool,
 ) -> Option<String> {
-    let there = there.pointer(field)?.as_str()?;
+    let live = live.pointer(field)?.as_str()?;
     let wanted = wanted.pointer_mut(field)?;
-    if !stays(there, wanted.as_str()?) {
+    if !stays(live, wanted.as_str()?) {
         return None;
     }
-    let was = std::mem::replace(wanted, there.into());
+    let was = std::mem::replace(wanted, live.into());
     let was = was.as_str().unwrap_or_default();
-    Some(format!("keeps its current size of {there}; the backup has {was}"))
+    Some(format!("keeps its current size of {live}; the backup has {was}"))
 }
 
 /// Parses a Kubernetes quantity into a number of bytes.
@@ -124,7 +124,7 @@ mod tests {
         let claim = |size: &str| json!({"spec": {"volumeName": "disk", "resources": {"requests": {"storage": size}}}});
         let content = |policy: &str| json!({"spec": {"deletionPolicy": policy}});
         let storage = "snapshot.storage.k8s.io";
-        for (group, kind, there, wanted, expected, notes) in [
+        for (group, kind, live, wanted, expected, notes) in [
             (
                 "",
                 "PersistentVolume",
@@ -163,11 +163,11 @@ mod tests {
         ] {
             let (kind, mut kept) = (KindName::new(group, kind), wanted.clone());
             assert_eq!(
-                preserve_live_settings(&kind, &there, &mut kept, false).len(),
+                preserve_live_settings(&kind, &live, &mut kept, false).len(),
                 notes,
-                "{there} {wanted}"
+                "{live} {wanted}"
             );
-            assert_eq!(kept, expected, "{there} {wanted}");
+            assert_eq!(kept, expected, "{live} {wanted}");
         }
         // An explicitly selected object gets the policy from the backup, with a note.
         let kind = KindName::new(storage, "VolumeSnapshotContent");

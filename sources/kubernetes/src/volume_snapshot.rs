@@ -65,7 +65,7 @@ pub(crate) enum SnapshotProvisioning {
     /// Dynamically provisioned from a PVC.
     Taken,
     /// Pre-provisioned from an existing storage snapshot.
-    Brought,
+    Preprovisioned,
 }
 
 impl SnapshotProvisioning {
@@ -74,7 +74,7 @@ impl SnapshotProvisioning {
         let is_taken = ["persistentVolumeClaimName", "volumeHandle"];
         match is_taken.iter().any(|field| source[*field].is_string()) {
             true => Self::Taken,
-            false => Self::Brought,
+            false => Self::Preprovisioned,
         }
     }
 }
@@ -85,7 +85,7 @@ pub(crate) enum SnapshotRestoreAction {
     /// Restore it unchanged.
     AsItWas,
     /// Restore it as a pre-provisioned snapshot.
-    Brought,
+    Preprovisioned,
     /// Skip it for the given reason.
     Left(&'static str),
 }
@@ -115,7 +115,9 @@ pub(crate) fn restore_actions(
         (_, Some((_, Some(SnapshotProvisioning::Taken)))) => {
             (SnapshotRestoreAction::Left(BOUND), SnapshotRestoreAction::AsItWas)
         }
-        (_, Some((true, _))) => (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+        (_, Some((true, _))) => {
+            (SnapshotRestoreAction::Preprovisioned, SnapshotRestoreAction::Preprovisioned)
+        }
         (_, Some((false, _)) | None) => {
             (SnapshotRestoreAction::Left(UNKNOWN), SnapshotRestoreAction::Left(UNKNOWN))
         }
@@ -160,27 +162,27 @@ mod tests {
 
     #[test]
     fn kubernetes_snapshots_are_restored_as_preprovisioned() {
-        use SnapshotProvisioning::{Brought, Taken};
-        let left = |why| SnapshotRestoreAction::Left(why);
+        use SnapshotProvisioning::{Preprovisioned, Taken};
+        let left = |reason| SnapshotRestoreAction::Left(reason);
         for (snapshot, content, expected) in [
             // Both objects are missing: a different cluster, or a deleted namespace.
             (
                 None,
                 Some((true, None)),
-                (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+                (SnapshotRestoreAction::Preprovisioned, SnapshotRestoreAction::Preprovisioned),
             ),
             (None, Some((false, None)), (left(UNKNOWN), left(UNKNOWN))),
             (None, None, (left(UNKNOWN), left(UNKNOWN))),
             // State left by an earlier restore.
             (
-                Some(Brought),
-                Some((true, Some(Brought))),
-                (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+                Some(Preprovisioned),
+                Some((true, Some(Preprovisioned))),
+                (SnapshotRestoreAction::Preprovisioned, SnapshotRestoreAction::Preprovisioned),
             ),
             (
                 None,
-                Some((true, Some(Brought))),
-                (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+                Some((true, Some(Preprovisioned))),
+                (SnapshotRestoreAction::Preprovisioned, SnapshotRestoreAction::Preprovisioned),
             ),
             // Unchanged objects, or a content retained by its deletion policy.
             (
@@ -224,7 +226,7 @@ mod tests {
         );
         assert_eq!(
             (SnapshotProvisioning::of(&object), take_snapshot_handle(&kind, &mut object)),
-            (SnapshotProvisioning::Brought, Some(handle))
+            (SnapshotProvisioning::Preprovisioned, Some(handle))
         );
         assert_eq!(status_to_back_up(&KindName::new(GROUP, "VolumeSnapshot"), &live), None);
     }

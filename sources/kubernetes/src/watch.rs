@@ -464,7 +464,7 @@ impl ClusterWatcher {
 
     async fn list(&self, api: &KubeApi, kind: &ServedKind) -> Result<String, ApiFailure> {
         // Keep only the names, because the objects of a kind may not fit in memory.
-        let mut there = HashSet::new();
+        let mut existing = HashSet::new();
         let defines = CrdTracker::is_crd_kind(&kind.name);
         let mut definitions = CrdTracker::default();
         let which = self.mirror.policy().list_selector(&kind.name);
@@ -475,14 +475,14 @@ impl ClusterWatcher {
                 .await?;
         let version = Lister::of_contents(api, kind, which)
             .all(|listed| match listed {
-                ListEvent::Begin => (there, definitions) = Default::default(),
+                ListEvent::Begin => (existing, definitions) = Default::default(),
                 ListEvent::Object(object) => {
                     if defines {
                         definitions.put(&object);
                     }
                     let (kind, object) = fuller.most_complete(kind, *object);
                     let Some(seen) = self.to_mirror_object(&kind, object) else { return };
-                    there.insert(seen.name.path());
+                    existing.insert(seen.name.path());
                     self.mirror.put(seen);
                 }
             })
@@ -493,7 +493,7 @@ impl ClusterWatcher {
             drop(known);
             self.expect_declared_kinds();
         }
-        self.mirror.finish_listing(kind, &there);
+        self.mirror.finish_listing(kind, &existing);
         Ok(version)
     }
 
@@ -548,7 +548,7 @@ impl ClusterWatcher {
                     self.mirror.mark_watched(&kind.name);
                     return liveness.record_response();
                 }
-                WatchUpdate::There(object) => {
+                WatchUpdate::Present(object) => {
                     if CrdTracker::is_crd_kind(&kind.name) {
                         self.definitions().put(&object);
                         self.expect_declared_kinds();

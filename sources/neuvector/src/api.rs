@@ -34,7 +34,8 @@ pub(super) fn is_untrusted(error: &ServerError) -> bool {
 pub(super) fn is_replica_failure(error: &SnapshotAttemptError) -> bool {
     matches!(
         error,
-        SnapshotAttemptError::Spoilt(_) | SnapshotAttemptError::Server(ServerError::Silent { .. })
+        SnapshotAttemptError::Discarded(_)
+            | SnapshotAttemptError::Server(ServerError::Silent { .. })
     )
 }
 
@@ -197,10 +198,10 @@ impl Controller {
         }
         let answer = answer.ok()?;
         let export = blocking(move || Export::read(&answer.body)).await;
-        let export = export.map_err(|flaw| SnapshotAttemptError::Spoilt(flaw.to_string()))?;
+        let export = export.map_err(|flaw| SnapshotAttemptError::Discarded(flaw.to_string()))?;
         match export.header.has_all() || is_policy_only && export.header.has("policy") {
             true => Ok(export),
-            false => Err(SnapshotAttemptError::Spoilt(
+            false => Err(SnapshotAttemptError::Discarded(
                 "NeuVector returned an export that does not have the requested sections".to_owned(),
             )),
         }

@@ -101,8 +101,8 @@ pub(super) fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings
         ),
         (keys.slow_seconds == Some(0), "slow_seconds", "must be at least 1"),
     ];
-    for (_, key, words) in problems.into_iter().filter(|(is, ..)| *is) {
-        table.problem(key, words);
+    for (_, key, message) in problems.into_iter().filter(|(is, ..)| *is) {
+        table.problem(key, message);
     }
     let [kubeconfig, api_key_file, admin_key_file] =
         [keys.kubeconfig, keys.api_key_file, keys.admin_key_file]

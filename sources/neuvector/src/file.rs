@@ -110,7 +110,7 @@ impl SavedExport {
             let export = Export::read(&read(EXPORT_LIMIT, path)?).map_err(flawed(path))?;
             return Ok(Self { export, secret: None });
         }
-        let other = |words: &str| flawed(path)(NeuVectorFileError::Other(words.to_owned()));
+        let other = |message: &str| flawed(path)(NeuVectorFileError::Other(message.to_owned()));
         if path.join(HEADER).is_file() {
             let backup = NeuVectorBackup::of_files(&read_all(EXPORT_LIMIT, path, |_| true)?);
             let NeuVectorBackup { export, secret, .. } = backup.ok_or_else(|| {

@@ -97,11 +97,12 @@ async fn wait_for_import(
             Err(error) => return Ok(ImportOutcome::Failed(error.to_string())),
         };
         if task["status"] == "done" {
-            let shut = task["fail_to_decrypt_key_fields"].as_object().map_or(0, |keys| keys.len());
-            return Ok(match shut {
+            let undecrypted =
+                task["fail_to_decrypt_key_fields"].as_object().map_or(0, |keys| keys.len());
+            return Ok(match undecrypted {
                 0 => ImportOutcome::Done,
                 _ => ImportOutcome::Failed(format!(
-                    "the store Secret could not decrypt the fields of {shut} keys"
+                    "the store Secret could not decrypt the fields of {undecrypted} keys"
                 )),
             });
         }

@@ -186,8 +186,8 @@ impl ExportSource {
     }
 
     /// Records an issue. `why` is local detail for the administrator of this machine.
-    pub(super) fn add_issue(&mut self, issue: SourceIssue, why: String) {
-        self.source_issues.push((issue, why.into_bytes()));
+    pub(super) fn add_issue(&mut self, issue: SourceIssue, reason: String) {
+        self.source_issues.push((issue, reason.into_bytes()));
     }
 
     /// Carries over the previous backup's items at and below `path`, unless this export has them.

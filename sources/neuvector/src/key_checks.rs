@@ -38,8 +38,9 @@ pub(super) fn check_store_secret(
     verdict: &ExportValidation,
     is_needed: bool,
 ) -> StoreSecretCheck {
-    let has =
-        |wanted: FieldDecryptError| verdict.undecryptable_fields().any(|(_, shut)| shut == wanted);
+    let has = |wanted: FieldDecryptError| {
+        verdict.undecryptable_fields().any(|(_, failure)| failure == wanted)
+    };
     let mut all = vec![
         (verdict.is_damaged(), issues::DAMAGED),
         (has(FieldDecryptError::OtherBuild), issues::OTHER_BUILD),
@@ -79,10 +80,10 @@ pub(super) fn check_store_secret(
 /// Returns the issue with the best available admin key and its cause, if any. `now` is in seconds
 /// since the Unix epoch.
 pub(super) fn check_admin_key(
-    standing: Option<ApiKeyStatus>,
+    key_status: Option<ApiKeyStatus>,
     now: u64,
 ) -> Option<(SourceIssue, &'static str)> {
-    Some(match standing {
+    Some(match key_status {
         Some(ApiKeyStatus::Admin(end)) if end.saturating_sub(now) > MIN_KEY_LIFETIME_SECONDS => {
             return None;
         }

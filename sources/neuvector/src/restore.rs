@@ -123,23 +123,23 @@ impl RestoreTarget for NeuVectorTarget {
                      restore does not change custom resources",
                 ),
             ];
-            if let Some((_, words)) = useless.into_iter().find(|(is, _)| *is) {
+            if let Some((_, message)) = useless.into_iter().find(|(is, _)| *is) {
                 return Err(refusal(
                     Code::InvalidArgument,
-                    words,
+                    message,
                     "pass --include for a partial restore, or omit it for a full restore",
                 )
                 .with_flags());
             }
-            let past = NeuVectorRestoreInput::read(point, request).await?;
+            let input = NeuVectorRestoreInput::read(point, request).await?;
             if !is_whole {
-                past.require_a_key()?;
+                input.require_a_key()?;
             }
-            let reach = NeuVectorConnection::new(self, &past).await?;
-            let lock = RestoreLock::observe(&reach, point.env()).await?;
+            let connection = NeuVectorConnection::new(self, &input).await?;
+            let lock = RestoreLock::observe(&connection, point.env()).await?;
             let inner = match is_whole {
-                true => Box::new(full::plan(past, reach).await?) as Box<dyn TargetRestore>,
-                false => Box::new(partial::plan(past, reach).await?),
+                true => Box::new(full::plan(input, connection).await?) as Box<dyn TargetRestore>,
+                false => Box::new(partial::plan(input, connection).await?),
             };
             Ok(Box::new(ExclusiveRestore { inner, lock }) as Box<dyn TargetRestore>)
         })

@@ -68,7 +68,7 @@ pub(super) async fn take_backup(
         secret_check
             .source_issues
             .into_iter()
-            .map(|trouble| (trouble, affected_fields(trouble, &verdict))),
+            .map(|issue| (issue, affected_fields(issue, &verdict))),
     );
     found.extend(export_issues(&export_gaps));
     found.extend(resource_issues(&backup.export, &cluster, opening));
@@ -86,10 +86,10 @@ pub(super) async fn take_backup(
         route: cluster.route.clone(),
         cluster: cluster.api.cluster_uid().await.map_err(kube_error)?,
         marks: backup.secret.as_ref().map_or(last_marks, NeuVectorInstallation::marks_of),
-        is_proved: found.iter().all(|(trouble, _)| trouble.details().unproved.is_none()),
+        is_proved: found.iter().all(|(issue, _)| issue.details().incomplete_reason.is_none()),
     };
     let mut taken = ExportSource::new(name, &installation, backup);
-    found.into_iter().for_each(|(trouble, why)| taken.add_issue(trouble, why));
+    found.into_iter().for_each(|(issue, reason)| taken.add_issue(issue, reason));
     left_out.into_iter().for_each(|path| taken.carry_over(path));
     Ok(taken)
 }
@@ -114,7 +114,7 @@ async fn attempt(
     };
     match is_steady || is_last {
         true => Ok((export, export_gaps, after)),
-        false => Err(SnapshotAttemptError::Spoilt(
+        false => Err(SnapshotAttemptError::Discarded(
             "NeuVector's encryption key Secret changed during the export".to_owned(),
         )),
     }
@@ -134,12 +134,12 @@ async fn export_from_any(
             Ok(Some(controller)) => controller,
             // Do not wait for the pods: an outage must be reported within seconds.
             Ok(None) => {
-                let words = cluster.no_ready_pod_message();
-                return Err(SnapshotAttemptError::Other(Code::Unavailable, words));
+                let message = cluster.no_ready_pod_message();
+                return Err(SnapshotAttemptError::Other(Code::Unavailable, message));
             }
             Err(error) if is_untrusted(&error) => {
-                let words = format!("{error}. To fix this, {UNTRUSTED_REMEDY}");
-                return Err(SnapshotAttemptError::Other(Code::Unavailable, words));
+                let message = format!("{error}. To fix this, {UNTRUSTED_REMEDY}");
+                return Err(SnapshotAttemptError::Other(Code::Unavailable, message));
             }
             Err(error) => return Err(error.into()),
         };
@@ -213,19 +213,19 @@ fn verify_backup(
         return (NeuVectorBackup { admin_key: named, ..backup }, verdict, Vec::new());
     }
     let best = named.as_ref().or(backup.api_key.as_ref());
-    let standing = best.map(|key| key.status_in(&backup.export, now));
-    let is_admin = matches!(standing, Some(ApiKeyStatus::Admin(_)));
+    let key_status = best.map(|key| key.status_in(&backup.export, now));
+    let is_admin = matches!(key_status, Some(ApiKeyStatus::Admin(_)));
     backup.admin_key = best.filter(|_| is_admin).cloned();
-    let trouble =
-        key_checks::check_admin_key(standing.filter(|_| is_admin || named.is_some()), now);
-    (backup, verdict, trouble.map(|(trouble, why)| (trouble, why.to_owned())).into_iter().collect())
+    let issue =
+        key_checks::check_admin_key(key_status.filter(|_| is_admin || named.is_some()), now);
+    (backup, verdict, issue.map(|(issue, reason)| (issue, reason.to_owned())).into_iter().collect())
 }
 
 /// Lists the fields that an issue affects.
 fn affected_fields(issue: SourceIssue, verdict: &ExportValidation) -> String {
     let is_of_fields = [issues::DAMAGED, issues::SECRET_WRONG].contains(&issue);
     let fields = verdict.undecryptable_fields().filter(|_| is_of_fields);
-    let fields = fields.map(|(field, why)| format!("{} {}: {why}", field.key, field.pointer));
+    let fields = fields.map(|(field, reason)| format!("{} {}: {reason}", field.key, field.pointer));
     fields.collect::<Vec<_>>().join("; ")
 }
 
@@ -235,7 +235,7 @@ fn export_issues(ExportGaps { lacking, lost, took }: &ExportGaps) -> NeuVectorIs
         (issues::LOST, lost.join(", ")),
         (issues::SLOW, took.map(|took| format!("{} s", took.as_secs())).unwrap_or_default()),
     ];
-    all.into_iter().filter(|(_, why)| !why.is_empty()).collect()
+    all.into_iter().filter(|(_, reason)| !reason.is_empty()).collect()
 }
 
 /// Checks that the custom resources are backed up. They are Kubernetes objects, so a Kubernetes
@@ -257,5 +257,5 @@ fn resource_issues(
         (!configs_of(opening.sources).any(takes_them), issues::RESOURCES_NOT_KEPT),
         (is_by_hand && !export.has_resources(), issues::NO_RESOURCES),
     ];
-    all.into_iter().filter(|(is, _)| *is).map(|(_, trouble)| (trouble, String::new())).collect()
+    all.into_iter().filter(|(is, _)| *is).map(|(_, issue)| (issue, String::new())).collect()
 }

@@ -99,9 +99,9 @@ impl<'a> DiffTask<'a> {
     /// Returns the items to fetch, each with its side.
     fn needs(&self) -> impl Iterator<Item = (usize, &'a Item)> + use<'a> {
         let sides = self.pair.sides().into_iter().enumerate();
-        let there: Vec<_> = sides.filter_map(|(side, item)| Some((side, item?))).collect();
-        let skipped = if self.is_compared { 0 } else { there.len() - 1 };
-        there.into_iter().skip(skipped)
+        let existing: Vec<_> = sides.filter_map(|(side, item)| Some((side, item?))).collect();
+        let skipped = if self.is_compared { 0 } else { existing.len() - 1 };
+        existing.into_iter().skip(skipped)
     }
 }
 
@@ -211,12 +211,12 @@ fn plan<'a>(
             beside.extend(item.map(|item| (side, name, item)));
         }
         let large = beside.iter().find(|(.., item)| is_compared && item.size > CONTEXT_BYTES_MAX);
-        let reads_home =
+        let group_needs_content =
             detail.assigns_groups && diff_renderer.home_reads && pair.item.size <= TEXT_BYTES_MAX;
         if let Some((_, name, item)) = large {
             rendered.note =
                 Some(format!("{name} is too large to compare ({})", ByteCount::new(item.size)));
-        } else if is_compared || reads_home {
+        } else if is_compared || group_needs_content {
             let task = DiffTask { place, pair, is_key, is_compared };
             let bytes = task.needs().map(|(_, item)| item.size).sum();
             let has_room = |job: &&mut DiffJob<'a>| {
@@ -259,7 +259,7 @@ fn render_from_manifest(
     let (Some(old), new) = (&pair.before, &pair.item) else {
         return (RenderedChange::default(), false);
     };
-    let is_sealed = pair.change == ItemChangeKind::Sealed;
+    let is_reencrypted = pair.change == ItemChangeKind::Sealed;
     let (largest, sizes) = (old.size.max(new.size), sizes([old.size, new.size]));
     match new.kind {
         _ if pair.change == ItemChangeKind::Attributes => (bare(ContentComparison::Same), false),
@@ -271,11 +271,11 @@ fn render_from_manifest(
         _ if is_of_server && is_snapshot(new) => {
             note_only(ContentComparison::Restless, "snapshot file, which differs in every backup")
         }
-        _ if is_sealed && largest > COMPARED_BYTES_MAX => note_only(
+        _ if is_reencrypted && largest > COMPARED_BYTES_MAX => note_only(
             ContentComparison::Unknown,
             &format!("not compared: large, and encrypted with different keys; {sizes}"),
         ),
-        _ if is_sealed => (bare(ContentComparison::Unknown), true),
+        _ if is_reencrypted => (bare(ContentComparison::Unknown), true),
         _ if is_key && !has_renderer => note_only(ContentComparison::Differs, HIDDEN),
         _ if largest > TEXT_BYTES_MAX => (too_large(old.size, new.size), false),
         _ => (RenderedChange::default(), true),
@@ -306,7 +306,7 @@ async fn fetch(jobs: &[DiffJob<'_>]) -> Result<Vec<FetchedContent>, PointError> 
         let places: Vec<usize> = places.collect();
         let items: Vec<_> = places.iter().map(|at| (wanted[*at].0.info, wanted[*at].1)).collect();
         for (at, content) in places.into_iter().zip(reader.contents(&items).await?) {
-            fetched[at] = Some(content.map_err(|why| (wanted[at].0.info.sequence, why)));
+            fetched[at] = Some(content.map_err(|reason| (wanted[at].0.info.sequence, reason)));
         }
     }
     Ok(fetched.into_iter().flatten().collect())
@@ -338,11 +338,11 @@ async fn run(
             let own: Result<Vec<ItemPlaintext>, _> = own.into_iter().collect();
             let own = match lacking.clone().map_or(own, Err) {
                 Ok(own) => own,
-                Err((sequence, why)) => {
+                Err((sequence, reason)) => {
                     if task.is_compared {
                         rendered.note =
-                            Some(format!("cannot read it from backup {sequence}: {why}"));
-                        rendered.unread = Some((sequence, why));
+                            Some(format!("cannot read it from backup {sequence}: {reason}"));
+                        rendered.unread = Some((sequence, reason));
                     }
                     continue;
                 }

@@ -113,14 +113,14 @@ fn history_gives_time_range_when_backups_are_pruned() {
 
 #[test]
 fn history_never_suggests_backup_with_failed_source() {
-    let (failed, unproved) =
+    let (failed, incomplete) =
         (ProofState::Failed("away".into()), ProofState::Unproved("slow".into()));
     let states = [
         (1, ProofState::Proved),
         (1, ProofState::Proved),
-        (1, unproved.clone()),
+        (1, incomplete.clone()),
         (1, failed.clone()),
-        (2, unproved),
+        (2, incomplete),
         (2, failed.clone()),
         (3, failed),
     ];

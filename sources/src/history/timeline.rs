@@ -137,10 +137,11 @@ impl Timeline {
             let pairs = step.pairs.iter().enumerate();
             pairs.map(move |(at, pair)| (pair.change, step.newer, &pair.item, Some((number, at))))
         });
-        let there = self.oldest.iter().filter(|item| (self.wanted)(item));
-        let there = there.map(|item| (ItemChangeKind::Added, self.points.len() - 1, item, None));
+        let existing = self.oldest.iter().filter(|item| (self.wanted)(item));
+        let existing =
+            existing.map(|item| (ItemChangeKind::Added, self.points.len() - 1, item, None));
         let mut all: BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>> = BTreeMap::new();
-        for (change, first, item, pair) in of_steps.chain(there) {
+        for (change, first, item, pair) in of_steps.chain(existing) {
             let stretches = all.entry(&item.key).or_default();
             let last = stretches.last().map_or(0, |newer| newer.first + 1);
             stretches.push(ItemVersionRun { change, first, last, item, pair });
@@ -153,10 +154,10 @@ impl Timeline {
         let mut places: HashMap<&str, [Vec<usize>; 2]> = HashMap::new();
         for (place, point) in self.points.iter().enumerate() {
             for proof in &point.proofs {
-                let [proved, unproved] = places.entry(&proof.source).or_default();
+                let [proved, incomplete] = places.entry(&proof.source).or_default();
                 match proof.state {
                     ProofState::Proved => proved.push(place),
-                    ProofState::Unproved(_) => unproved.push(place),
+                    ProofState::Unproved(_) => incomplete.push(place),
                     ProofState::Failed(_) => {}
                 }
             }
@@ -195,8 +196,8 @@ impl<'t> RestoreCandidateIndex<'t> {
         let place = best.unwrap_or(version_run.last);
         match self.points[place].proof(source) {
             Some(ProofState::Proved) | None => RestoreCandidate::Proved(place),
-            Some(ProofState::Unproved(why)) => RestoreCandidate::Unproved(place, why),
-            Some(ProofState::Failed(why)) => RestoreCandidate::Failed(why),
+            Some(ProofState::Unproved(reason)) => RestoreCandidate::Unproved(place, reason),
+            Some(ProofState::Failed(reason)) => RestoreCandidate::Failed(reason),
         }
     }
 }

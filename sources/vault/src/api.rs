@@ -88,7 +88,7 @@ struct VaultLeaderStatus {
 #[derive(Clone)]
 pub(super) struct VaultNode {
     pub(super) server: ServerClient,
-    pub(super) standing: VaultSealStatus,
+    pub(super) seal_status: VaultSealStatus,
 }
 
 /// The active (leader) node.
@@ -102,14 +102,14 @@ pub(super) struct ActiveVaultNode {
 
 impl VaultNode {
     pub(super) async fn refresh(&mut self) -> Result<&VaultSealStatus, ServerError> {
-        self.standing = self.server.probe("sys/seal-status").await?.json()?;
-        Ok(&self.standing)
+        self.seal_status = self.server.probe("sys/seal-status").await?.json()?;
+        Ok(&self.seal_status)
     }
 
     /// Fails if the node is uninitialized or sealed.
     pub(super) fn require_unsealed(self) -> Result<Self, SnapshotAttemptError> {
         let address = self.server.address();
-        match self.standing {
+        match self.seal_status {
             VaultSealStatus { initialized: false, .. } => {
                 Err(SnapshotAttemptError::NotReady(format!("{address} is not initialized")))
             }
@@ -145,8 +145,8 @@ impl VaultEndpoints {
     ) -> Result<VaultNode, ServerError> {
         let ask = async |endpoint: &ServerEndpoint| {
             let server = ServerClient::new(endpoint, Product::Vault).await?;
-            let standing = server.probe("sys/seal-status").await?.json()?;
-            Ok::<_, ServerError>(VaultNode { server, standing })
+            let seal_status = server.probe("sys/seal-status").await?.json()?;
+            Ok::<_, ServerError>(VaultNode { server, seal_status })
         };
         let first =
             self.endpoints.first().and_then(|first| Some(first.url().ok()?.domain()?.to_owned()));
@@ -244,12 +244,12 @@ impl VaultEndpoints {
         &self,
         endpoint: &ServerEndpoint,
     ) -> Result<ActiveVaultNode, SnapshotAttemptError> {
-        let VaultNode { server, standing } = self.connect(endpoint).await?.require_unsealed()?;
-        if !["raft", ""].contains(&&*standing.storage_type) {
-            let storage = point::escape::plain(&standing.storage_type);
-            let words =
+        let VaultNode { server, seal_status } = self.connect(endpoint).await?.require_unsealed()?;
+        if !["raft", ""].contains(&&*seal_status.storage_type) {
+            let storage = point::escape::plain(&seal_status.storage_type);
+            let message =
                 format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
-            return Err(SnapshotAttemptError::Never(super::issues::BACKEND, words));
+            return Err(SnapshotAttemptError::Never(super::issues::BACKEND, message));
         }
         let (mut answer, mut timeouts) =
             (leader_status_of(&server).await, TimeoutBudget::default());
@@ -262,7 +262,7 @@ impl VaultEndpoints {
             timeouts.record(began);
         }
         let leader_status = answer?;
-        let (server, cluster_id) = (server.for_active_node(), standing.cluster_id);
+        let (server, cluster_id) = (server.for_active_node(), seal_status.cluster_id);
         Ok(ActiveVaultNode { server, cluster_id, leader_status })
     }
 

@@ -96,9 +96,9 @@ fn describe(object: &Value) -> AppBinding {
     }
 }
 
-fn source(words: &str) -> Option<&'static str> {
-    let words = words.to_ascii_lowercase();
-    ["vault", "consul"].into_iter().find(|known| words.contains(known))
+fn source(text: &str) -> Option<&'static str> {
+    let text = text.to_ascii_lowercase();
+    ["vault", "consul"].into_iter().find(|known| text.contains(known))
 }
 
 #[cfg(test)]

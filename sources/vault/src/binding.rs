@@ -141,16 +141,16 @@ impl VaultAppBinding {
             ));
         }
         let backend = point::escape::plain(&self.backend);
-        let words =
+        let message =
             format!("Vault's storage backend is {backend}, which does not support snapshots");
-        (!["raft", "consul", ""].contains(&&*self.backend)).then_some((issues::BACKEND, words))
+        (!["raft", "consul", ""].contains(&&*self.backend)).then_some((issues::BACKEND, message))
     }
 }
 
 /// Returns the reason why the Vault of a raw AppBinding object cannot be backed up, if any.
 pub(crate) fn obstacle(object: &Value) -> Option<String> {
     let name = BindingName { namespace: String::new(), name: String::new() };
-    VaultAppBinding::of(&name, object).obstacle().map(|(_, words)| words)
+    VaultAppBinding::of(&name, object).obstacle().map(|(_, message)| message)
 }
 
 fn unsealer(mode: &Value) -> Unsealer {

@@ -91,9 +91,9 @@ impl VaultKubernetesAccess {
     /// Returns the token for taking snapshots.
     pub(super) async fn token(&self) -> Result<Token, ApiFailure> {
         let Some((secret, key)) = &self.binding.token else {
-            let words =
+            let message =
                 "does not reference a token: set parameters.backupTokenSecretRef or spec.secret";
-            return Err(ApiFailure::Invalid(format!("AppBinding {} {words}", self.name)));
+            return Err(ApiFailure::Invalid(format!("AppBinding {} {message}", self.name)));
         };
         self.token_in(secret, key).await
     }

@@ -47,9 +47,9 @@ fn render_diffs(all: &[DifferingItem], beside: &[DiffContext; 2]) -> Vec<Rendere
                 ),
             }
         }
-        (Err(why), _) | (_, Err(why)) => RenderedChange::with_note(
+        (Err(reason), _) | (_, Err(reason)) => RenderedChange::with_note(
             ContentComparison::Differs,
-            format!("cannot compare fields: {why}"),
+            format!("cannot compare fields: {reason}"),
         ),
     };
     paths.iter().map(|path| one(path)).collect()

@@ -71,14 +71,14 @@ impl VaultLogin {
                 json!({ "role_id": role_id, "secret_id": secret_id.as_deref() })
             }
         };
-        let refused = |why: &dyn std::fmt::Display| {
-            let words = format!(
-                "cannot log in at {path}: {why}. Check `auth` in agent.toml and the role in Vault"
+        let refused = |reason: &dyn std::fmt::Display| {
+            let message = format!(
+                "cannot log in at {path}: {reason}. Check `auth` in agent.toml and the role in Vault"
             );
-            SnapshotAttemptError::Never(SourceIssue::TOKEN_REFUSED, words)
+            SnapshotAttemptError::Never(SourceIssue::TOKEN_REFUSED, message)
         };
-        if let Some(why) = backoff.as_ref().and_then(LoginBackoff::obstacle) {
-            return Err(refused(&why));
+        if let Some(reason) = backoff.as_ref().and_then(LoginBackoff::obstacle) {
+            return Err(refused(&reason));
         }
         let request = active.server.request(http::Method::POST, &path, None);
         let response = request.json(&body).repeatable().send().await?;
@@ -86,9 +86,9 @@ impl VaultLogin {
         let response: Value = match (response.json(), status, &backoff) {
             // Only invalid credentials count toward a lockout.
             (Err(error), 400, Some(backoff)) => {
-                let why = error.to_string();
-                backoff.record_failure(&why);
-                return Err(refused(&backoff.obstacle().unwrap_or(why)));
+                let reason = error.to_string();
+                backoff.record_failure(&reason);
+                return Err(refused(&backoff.obstacle().unwrap_or(reason)));
             }
             (Err(error), 403, Some(_)) => {
                 return Err(refused(&format!(

@@ -78,22 +78,22 @@ impl RestoreTarget for VaultTarget {
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let share = BackedUpSource::of(point, request, is_vault_origin)?;
-            let kept = share.file(secrets::FILE).await?;
-            let is_whole = share.is_whole() && kept.is_none();
+            let source = BackedUpSource::of(point, request, is_vault_origin)?;
+            let kept = source.file(secrets::FILE).await?;
+            let is_whole = source.is_whole() && kept.is_none();
             let unfit = match is_whole {
                 true => self.version.map(|_| "--secret-version applies to individual secrets, but none are selected"),
                 false => self.keys_to.as_ref().map(|_| "--keys-to does not apply, because restoring individual secrets does not change \
                  the unseal keys"),
             };
-            if let Some(words) = unfit {
+            if let Some(message) = unfit {
                 let remedy =
                     "use --secret-version only with --include, and --keys-to only without it";
-                return Err(refusal(Code::InvalidArgument, words, remedy).with_flags());
+                return Err(refusal(Code::InvalidArgument, message, remedy).with_flags());
             }
             Ok(match is_whole {
-                true => Box::new(state::plan(self, share).await?) as Box<dyn TargetRestore>,
-                false => Box::new(secrets::plan(self, share, kept).await?),
+                true => Box::new(state::plan(self, source).await?) as Box<dyn TargetRestore>,
+                false => Box::new(secrets::plan(self, source, kept).await?),
             })
         })
     }

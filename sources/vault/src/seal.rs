@@ -76,8 +76,8 @@ impl SealAccess {
         match self {
             Self::Config { file, .. } => settings_hash.add("seal_config", file),
             Self::Key(file) => settings_hash.add("seal_key", file),
-            Self::Command(words) => {
-                words.iter().for_each(|word| settings_hash.add("seal_command", word));
+            Self::Command(args) => {
+                args.iter().for_each(|arg| settings_hash.add("seal_command", arg));
             }
         }
     }
@@ -89,7 +89,7 @@ impl SealAccess {
                 LoadedSealKey::Transit(Box::new(TransitSeal::read(file, *uses_client_variables)?))
             }
             Self::Key(file) => LoadedSealKey::Static(read_static_key(file)?),
-            Self::Command(words) => LoadedSealKey::Command(words.clone()),
+            Self::Command(args) => LoadedSealKey::Command(args.clone()),
         }))
     }
 }
@@ -119,8 +119,8 @@ impl SealKey for LoadedSealKey {
                 wait_for(transit.decrypt(value.kms_ciphertext())).map(Some)
             }
             (Self::Static(key), "static") => Ok(value.decrypt_with(key)),
-            (Self::Command(words), kind) if kind != "static" => {
-                let output = wait_for(run_command(words, seal, value))?;
+            (Self::Command(args), kind) if kind != "static" => {
+                let output = wait_for(run_command(args, seal, value))?;
                 Ok(if value.is_envelope() { value.decrypt_with(&output) } else { Some(output) })
             }
             _ => Err(SealError::new(
@@ -152,7 +152,7 @@ fn wait_for(
 
 /// Decrypts with the user's command. Errors omit its arguments and output, which may be secret.
 async fn run_command(
-    words: &[String],
+    args: &[String],
     seal: &VaultSealConfig,
     value: &SealWrappedValue,
 ) -> Result<Plaintext, SealError> {
@@ -160,7 +160,7 @@ async fn run_command(
         let message = format!("the seal command failed: {cause}");
         SealError::new(Code::KeyMissing, message, COMMAND_REMEDY)
     };
-    let (program, arguments) = words.split_first().ok_or_else(|| failed(&"it is empty"))?;
+    let (program, arguments) = args.split_first().ok_or_else(|| failed(&"it is empty"))?;
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
         .env("STRONGROOM_SEAL_TYPE", &seal.kind)

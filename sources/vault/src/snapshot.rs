@@ -41,7 +41,7 @@ pub(super) async fn take_verified(
             true => "did not confirm its leadership with a write after the snapshot",
             false => "lost leadership during the snapshot",
         };
-        return Err(SnapshotAttemptError::Spoilt(format!("{} {problem}", server.address())));
+        return Err(SnapshotAttemptError::Discarded(format!("{} {problem}", server.address())));
     }
     let mut sought = canary.map(|canary| canary.name);
     let (snapshot, lacking) = blocking(move || {
@@ -54,7 +54,7 @@ pub(super) async fn take_verified(
     let snapshot = snapshot?;
     snapshot.require_exact(Product::Vault)?;
     match lacking {
-        Some(_) => Err(SnapshotAttemptError::Spoilt(
+        Some(_) => Err(SnapshotAttemptError::Discarded(
             "a write that Vault acknowledged earlier is missing from the snapshot".to_owned(),
         )),
         None => Ok(snapshot),

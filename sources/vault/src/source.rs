@@ -78,7 +78,7 @@ pub(super) async fn take_backup(
         (_, miss) => miss.of_source(name),
     })?;
     let mut taken = vault.items(attempt);
-    unready.into_iter().for_each(|why| taken.add_issue(SourceIssue::NOT_READY, why));
+    unready.into_iter().for_each(|reason| taken.add_issue(SourceIssue::NOT_READY, reason));
     Ok(taken)
 }
 
@@ -102,8 +102,8 @@ impl<'a> VaultBackupRun<'a> {
                 let found = cluster.insert(
                     VaultKubernetesAccess::read(api, connection, binding).await.map_err(failed)?,
                 );
-                if let Some((trouble, words)) = found.binding.obstacle() {
-                    return Err(missed(SnapshotAttemptError::Never(trouble, words)));
+                if let Some((issue, message)) = found.binding.obstacle() {
+                    return Err(missed(SnapshotAttemptError::Never(issue, message)));
                 }
                 server = match found.server().await {
                     // The VaultServer provides only status here, and Vault can be queried directly.
@@ -121,10 +121,10 @@ impl<'a> VaultBackupRun<'a> {
                 let consul = server.as_ref().and_then(|server| server.consul.as_ref());
                 match (found.binding.backend.as_str(), consul, own_token) {
                     ("consul" | "", Some(_), _) if login.is_some() => {
-                        let words = "`auth` does not apply, because Vault's storage is Consul: \
+                        let message = "`auth` does not apply, because Vault's storage is Consul: \
                                      remove it from agent.toml";
                         let code = proto_types::Code::InvalidConfig;
-                        return Err(missed(SnapshotAttemptError::Other(code, words.to_owned())));
+                        return Err(missed(SnapshotAttemptError::Other(code, message.to_owned())));
                     }
                     ("consul" | "", Some(consul), token) => {
                         consul_storage(found, consul, token).await.map_err(failed)?
@@ -135,11 +135,11 @@ impl<'a> VaultBackupRun<'a> {
                         None => VaultStorageBackend::Raft(found.token().await.map_err(failed)?),
                     },
                     _ => {
-                        let words =
+                        let message =
                             "Vault's storage backend is consul, but no VaultServer specifies \
                              the Consul address"
                                 .to_owned();
-                        return Err(missed(SnapshotAttemptError::Never(issues::BACKEND, words)));
+                        return Err(missed(SnapshotAttemptError::Never(issues::BACKEND, message)));
                     }
                 }
             }
@@ -166,7 +166,7 @@ impl<'a> VaultBackupRun<'a> {
             server
                 .as_ref()
                 .and_then(VaultServer::unready)
-                .map_or(Ok(()), |why| Err(SnapshotAttemptError::NotReady(why)))
+                .map_or(Ok(()), |reason| Err(SnapshotAttemptError::NotReady(reason)))
         });
         let unready = ready.await.err().map(|miss| miss.to_string());
         (
@@ -212,17 +212,17 @@ impl<'a> VaultBackupRun<'a> {
                 let outline = snapshot.vault(Some(folder)).map_err(lacks)?;
                 // Consul can be backed up while Vault is down.
                 let node = self.nodes.any_unsealed().await;
-                let cluster_id = node.map(|node| node.standing.cluster_id).unwrap_or_default();
+                let cluster_id = node.map(|node| node.seal_status.cluster_id).unwrap_or_default();
                 (outline, VaultAccessReport { cluster_id, ..VaultAccessReport::default() })
             }
         };
         match self.verify_keys(&outline).await {
             // A rekey may have happened between the snapshot and its checksums, or may not have
             // reached the key store yet.
-            UnsealKeyCheck::Not(trouble, why)
-                if !is_last && [issues::KEYS_WRONG, issues::DAMAGED].contains(&trouble) =>
+            UnsealKeyCheck::Not(issue, reason)
+                if !is_last && [issues::KEYS_WRONG, issues::DAMAGED].contains(&issue) =>
             {
-                Err(SnapshotAttemptError::Spoilt(why))
+                Err(SnapshotAttemptError::Discarded(reason))
             }
             proof => {
                 let recovery = self.recovery_keys(&outline).await;
@@ -274,17 +274,18 @@ impl<'a> VaultBackupRun<'a> {
         let (keys, prefix) = match (&self.config.seal, self.keys().await) {
             (seal, found) if outline.seal.is_shamir() => {
                 if seal.is_some() {
-                    let why = "ignoring the seal setting, because Vault does not use auto-unseal";
-                    tracing::warn!(source = self.name, "{why}");
+                    let reason =
+                        "ignoring the seal setting, because Vault does not use auto-unseal";
+                    tracing::warn!(source = self.name, "{reason}");
                 }
                 match found {
                     Ok(found) => found,
-                    Err(why) => return UnsealKeyCheck::Not(issues::KEYS_UNAVAILABLE, why),
+                    Err(reason) => return UnsealKeyCheck::Not(issues::KEYS_UNAVAILABLE, reason),
                 }
             }
             (None, _) => {
-                let why = format!("Vault is sealed by {}", outline.seal);
-                return UnsealKeyCheck::Not(issues::SEAL_UNREADABLE, why);
+                let reason = format!("Vault is sealed by {}", outline.seal);
+                return UnsealKeyCheck::Not(issues::SEAL_UNREADABLE, reason);
             }
             // With auto-unseal, only namespaces with their own seal need unseal keys.
             (Some(seal), found) => match (seal.load(), found.unwrap_or_default()) {
@@ -387,16 +388,16 @@ impl<'a> VaultBackupRun<'a> {
                 }
                 true
             }
-            UnsealKeyCheck::Not(trouble, why) => {
-                taken.add_issue(trouble, why);
+            UnsealKeyCheck::Not(source_issue, reason) => {
+                taken.add_issue(source_issue, reason);
                 // With auto-unseal, no key in the unsealer's Secret is needed for decryption.
                 !outline.seal.is_shamir()
                     || self.last_has_keys(&outline).then(|| taken.keep_last_keys()).is_some()
             }
         };
         if !outline.seal.is_shamir() {
-            let file = recovery.unwrap_or_else(|why| {
-                taken.add_issue(issues::KEYS_UNAVAILABLE, why);
+            let file = recovery.unwrap_or_else(|reason| {
+                taken.add_issue(issues::KEYS_UNAVAILABLE, reason);
                 None
             });
             match file {
@@ -419,8 +420,8 @@ impl<'a> VaultBackupRun<'a> {
         if self.server.as_ref().is_some_and(|server| server.wipes_out)
             && matches!(unsealer, Some(Unsealer::Secret(_)))
         {
-            let trouble = if has_keys { issues::WIPE_OUT } else { issues::KEYS_AT_RISK };
-            taken.add_issue(trouble, "terminationPolicy is WipeOut");
+            let source_issue = if has_keys { issues::WIPE_OUT } else { issues::KEYS_AT_RISK };
+            taken.add_issue(source_issue, "terminationPolicy is WipeOut");
         }
         taken
     }

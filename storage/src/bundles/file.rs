@@ -64,7 +64,7 @@ pub struct FileBundleStore {
     /// Directory entries that have not been synced yet.
     pending: PendingJournal,
     /// Holds the data directory's lock for as long as files may be written.
-    _home: DataDir,
+    _data_dir: DataDir,
 }
 
 /// The subdirectories of one directory: all `ab`, or all `cd` within one `ab`.
@@ -108,9 +108,9 @@ impl FileBundleStore {
     ///
     /// All visible files are made durable first. A crashed process may have renamed a file without
     /// syncing its directory, and from now on any file under its final name is treated as stored.
-    pub fn open(home: &DataDir, options: BundleOptions) -> Result<Self, BundleError> {
-        let disk = Arc::clone(home.disk());
-        let root = home.bundles_dir();
+    pub fn open(data_dir: &DataDir, options: BundleOptions) -> Result<Self, BundleError> {
+        let disk = Arc::clone(data_dir.disk());
+        let root = data_dir.bundles_dir();
         for dir in [&root, &root.join(PARTIAL), &root.join(QUARANTINE)] {
             disk.create_dir_all(dir).map_err(io_error("create", dir))?;
         }
@@ -130,22 +130,22 @@ impl FileBundleStore {
             uploads: Mutex::default(),
             dirs: Mutex::default(),
             suspects: Mutex::default(),
-            _home: home.clone(),
+            _data_dir: data_dir.clone(),
         })
     }
 
     /// Opens the bundle store of a read-only data directory, such as on a [`disk::ReadOnlyDisk`].
     /// Every visible bundle is treated as stored, and nothing is created or removed.
-    pub fn open_read_only(home: &DataDir) -> Self {
+    pub fn open_read_only(data_dir: &DataDir) -> Self {
         Self {
-            disk: Arc::clone(home.disk()),
-            pending: PendingJournal::none(&home.bundles_dir()),
-            root: home.bundles_dir(),
+            disk: Arc::clone(data_dir.disk()),
+            pending: PendingJournal::none(&data_dir.bundles_dir()),
+            root: data_dir.bundles_dir(),
             options: BundleOptions::default(),
             uploads: Mutex::default(),
             dirs: Mutex::default(),
             suspects: Mutex::default(),
-            _home: home.clone(),
+            _data_dir: data_dir.clone(),
         }
     }
 

@@ -64,10 +64,10 @@ impl ReservedDisk {
     /// placeholders lost in a crash are recreated.
     pub fn replenish(&self, spare_bytes: u64) -> io::Result<()> {
         let DiskReserve { disk, dir, piece_bytes, .. } = &*self.inner;
-        let there = disk.list(dir)?;
+        let existing = disk.list(dir)?;
         for number in 0..PLACEHOLDER_COUNT {
             let path = self.inner.placeholder_path(number);
-            let found = there.iter().find(|entry| path.ends_with(&entry.name));
+            let found = existing.iter().find(|entry| path.ends_with(&entry.name));
             if found.is_some_and(|entry| entry.bytes == *piece_bytes) {
                 continue;
             }
@@ -109,9 +109,9 @@ impl DiskReserve {
     }
 
     /// Runs an operation, releasing placeholders and retrying while the disk is full.
-    fn with_reserve<T>(&self, mut act: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    fn with_reserve<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
-            match act() {
+            match operation() {
                 Err(error) if is_no_space(&error) => {
                     if !self.release_one() {
                         self.is_out_of_room.store(true, Ordering::Relaxed);

@@ -34,7 +34,7 @@ pub struct SledLedger {
     bundles: sled::Tree,
     claims: sled::Tree,
     repairs: sled::Tree,
-    _home: DataDir,
+    _data_dir: DataDir,
 }
 
 /// The outcome of opening a ledger. Call [`Ledger::rebuild_from`] afterwards in every case.
@@ -57,29 +57,29 @@ impl SledLedger {
     ///
     /// # Errors
     /// Fails if a new ledger cannot be created either.
-    pub fn open(home: &DataDir) -> Result<(Self, LedgerOpenOutcome), LedgerError> {
-        let path = home.ledger_dir();
+    pub fn open(data_dir: &DataDir) -> Result<(Self, LedgerOpenOutcome), LedgerError> {
+        let path = data_dir.ledger_dir();
         let io = |action| {
             let path = path.clone();
             move |source| LedgerError::Io { action, path, source }
         };
-        let is_there = path.try_exists().map_err(io("check for"))?;
-        match Self::try_open(home, &path) {
+        let exists = path.try_exists().map_err(io("check for"))?;
+        match Self::try_open(data_dir, &path) {
             Ok(ledger) => {
                 let opened =
-                    if is_there { LedgerOpenOutcome::Found } else { LedgerOpenOutcome::Created };
+                    if exists { LedgerOpenOutcome::Found } else { LedgerOpenOutcome::Created };
                 Ok((ledger, opened))
             }
-            Err(error) if is_there => {
+            Err(error) if exists => {
                 std::fs::remove_dir_all(&path).map_err(io("remove"))?;
-                let ledger = Self::try_open(home, &path)?;
+                let ledger = Self::try_open(data_dir, &path)?;
                 Ok((ledger, LedgerOpenOutcome::Replaced { reason: message_with_cause(&error) }))
             }
             Err(error) => Err(error),
         }
     }
 
-    fn try_open(home: &DataDir, path: &Path) -> Result<Self, LedgerError> {
+    fn try_open(data_dir: &DataDir, path: &Path) -> Result<Self, LedgerError> {
         let sled = |source| LedgerError::Sled { action: "open", path: path.to_owned(), source };
         let open = || -> Result<_, sled::Error> {
             let db = sled::Config::new()
@@ -106,8 +106,15 @@ impl SledLedger {
             path: path.to_owned(),
             source,
         })?;
-        let ledger =
-            Self { path: path.to_owned(), file, db, bundles, claims, repairs, _home: home.clone() };
+        let ledger = Self {
+            path: path.to_owned(),
+            file,
+            db,
+            bundles,
+            claims,
+            repairs,
+            _data_dir: data_dir.clone(),
+        };
         // Read every row, because a single unreadable one makes the whole ledger suspect.
         ledger.bundles()?;
         ledger.all_claims()?;

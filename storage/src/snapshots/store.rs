@@ -24,7 +24,7 @@ pub struct SnapshotStore {
 
 #[derive(Debug)]
 struct Inner {
-    home: DataDir,
+    data_dir: DataDir,
     dir: PathBuf,
     state: Mutex<State>,
 }
@@ -59,23 +59,23 @@ impl SnapshotStore {
     /// or if a damaged one covers more than the log, because the node would lose entries that it
     /// acknowledged. Also fails if a file belongs to another fleet or has a newer version.
     pub fn open(
-        home: &DataDir,
+        data_dir: &DataDir,
         log: LogBounds,
     ) -> Result<(Self, Vec<DamagedSnapshot>), SnapshotError> {
-        let dir = home.snapshots_dir();
-        let exists = home.disk().exists(&dir).map_err(SnapshotError::io("check for", &dir))?;
+        let dir = data_dir.snapshots_dir();
+        let exists = data_dir.disk().exists(&dir).map_err(SnapshotError::io("check for", &dir))?;
         if !exists {
             // This directory is created with the data directory, so its absence means that state
             // was deleted.
             return Err(SnapshotError::Unrecoverable { path: dir, source: None });
         }
-        let names = published(&**home.disk(), &dir)?;
+        let names = published(&**data_dir.disk(), &dir)?;
         let mut next_number = names.last().map_or(1, |name| name.number + 1);
         let mut bad: Vec<(SnapshotFileName, SnapshotError)> = Vec::new();
         let mut newest = None;
         for name in names.into_iter().rev() {
-            let fleet = home.identity().fleet;
-            match StoredSnapshot::verify(home.disk(), &name.path, fleet, true) {
+            let fleet = data_dir.identity().fleet;
+            match StoredSnapshot::verify(data_dir.disk(), &name.path, fleet, true) {
                 Ok(snapshot) => {
                     newest = Some(snapshot);
                     break;
@@ -97,23 +97,23 @@ impl SnapshotStore {
             };
             return Err(SnapshotError::Unrecoverable { path, source });
         }
-        let before = list_quarantined(&**home.disk(), &dir)?;
+        let before = list_quarantined(&**data_dir.disk(), &dir)?;
         // Quarantine only after the checks above. Otherwise the next startup would not see the
         // damaged file.
-        let damaged = quarantine(bad, &**home.disk())?;
-        remove_with_suffix(&**home.disk(), &dir, TEMPORARY_SUFFIX)?;
+        let damaged = quarantine(bad, &**data_dir.disk())?;
+        remove_with_suffix(&**data_dir.disk(), &dir, TEMPORARY_SUFFIX)?;
         // An earlier process may have died after renaming the file, before syncing the directory or
         // after that sync failed, and the log will be purged based on this file. After a failed
         // sync, the kernel shows the name but never writes it, so rename the file again. The
         // content was synced before the first rename and needs no second sync.
         if let Some(newest) = &newest {
-            rename_to(newest, &**home.disk(), path_of(&dir, next_number, newest))?;
+            rename_to(newest, &**data_dir.disk(), path_of(&dir, next_number, newest))?;
             next_number += 1;
         }
-        home.disk().sync_dir(&dir).map_err(SnapshotError::io("sync", &dir))?;
+        data_dir.disk().sync_dir(&dir).map_err(SnapshotError::io("sync", &dir))?;
         let aside = before.into_iter().chain(damaged.iter().cloned()).collect();
         let state = State { newest, damaged: aside, next_number, next_temporary: 0 };
-        let inner = Inner { home: home.clone(), dir, state: Mutex::new(state) };
+        let inner = Inner { data_dir: data_dir.clone(), dir, state: Mutex::new(state) };
         Ok((Self { inner: Arc::new(inner) }, damaged))
     }
 
@@ -123,11 +123,16 @@ impl SnapshotStore {
     ///
     /// Fails if a file belongs to another fleet or has a newer version.
     pub fn inspect(
-        home: &DataDir,
+        data_dir: &DataDir,
     ) -> Result<(Option<StoredSnapshot>, Vec<SnapshotError>), SnapshotError> {
         let mut damaged = Vec::new();
-        for name in published(&**home.disk(), &home.snapshots_dir())?.into_iter().rev() {
-            match StoredSnapshot::verify(home.disk(), &name.path, home.identity().fleet, true) {
+        for name in published(&**data_dir.disk(), &data_dir.snapshots_dir())?.into_iter().rev() {
+            match StoredSnapshot::verify(
+                data_dir.disk(),
+                &name.path,
+                data_dir.identity().fleet,
+                true,
+            ) {
                 Ok(snapshot) => return Ok((Some(snapshot), damaged)),
                 Err(error @ (SnapshotError::Damaged { .. } | SnapshotError::Meta { .. })) => {
                     damaged.push(error);
@@ -153,7 +158,7 @@ impl SnapshotStore {
     /// may reappear after a power loss and be reported again.
     pub fn discard(&self, damaged: &DamagedSnapshot) -> Result<(), SnapshotError> {
         let mut state = self.lock();
-        crate::disk::remove_if_exists(&**self.inner.home.disk(), &damaged.path)
+        crate::disk::remove_if_exists(&**self.inner.data_dir.disk(), &damaged.path)
             .map_err(SnapshotError::io("remove", &damaged.path))?;
         state.damaged.retain(|other| other.path != damaged.path);
         Ok(())
@@ -167,8 +172,8 @@ impl SnapshotStore {
             state.next_temporary
         };
         let path = self.inner.dir.join(format!("writing-{number}{TEMPORARY_SUFFIX}"));
-        let fleet = self.inner.home.identity().fleet;
-        SnapshotWriter::create(Arc::clone(self.inner.home.disk()), fleet, path, meta)
+        let fleet = self.inner.data_dir.identity().fleet;
+        SnapshotWriter::create(Arc::clone(self.inner.data_dir.disk()), fleet, path, meta)
     }
 
     /// Durably makes a finished snapshot the node's newest. Only then may the log be purged up to
@@ -181,7 +186,7 @@ impl SnapshotStore {
     /// On an I/O error, the previous snapshot remains the newest, and the log must not be purged
     /// beyond it.
     pub fn publish(&self, snapshot: &StoredSnapshot) -> Result<(), SnapshotError> {
-        let disk = self.inner.home.disk();
+        let disk = self.inner.data_dir.disk();
         if !snapshot.is_in(disk, &self.inner.dir) {
             return self.publish(&self.copy(snapshot)?);
         }
@@ -217,7 +222,7 @@ impl SnapshotStore {
     }
 
     fn prune(&self) -> Result<(), SnapshotError> {
-        let disk = &**self.inner.home.disk();
+        let disk = &**self.inner.data_dir.disk();
         let dir = &self.inner.dir;
         for name in published(disk, dir)?.iter().rev().skip(SNAPSHOTS_KEPT) {
             disk.remove(&name.path).map_err(SnapshotError::io("remove", &name.path))?;

@@ -19,13 +19,13 @@ fn identity() -> DataDirIdentity {
     DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) }
 }
 
-fn sim_home(disk: &SimDisk) -> DataDir {
+fn sim_data_dir(disk: &SimDisk) -> DataDir {
     let path = Path::new("/home");
     DataDir::open_or_create(Arc::new(disk.clone()), path, identity()).unwrap()
 }
 
 fn on_sim(disk: &SimDisk) -> FileBundleStore {
-    FileBundleStore::open(&sim_home(disk), NO_RESERVE).unwrap()
+    FileBundleStore::open(&sim_data_dir(disk), NO_RESERVE).unwrap()
 }
 
 /// Returns the path of a bundle on the simulated disk.
@@ -55,8 +55,8 @@ fn bundles_on_the_real_disk_conform() {
     bundle_conformance::run(|| {
         number.set(number.get() + 1);
         let path = directory.path().join(format!("home-{}", number.get()));
-        let home = DataDir::create(Arc::new(RealDisk), &path, identity()).unwrap();
-        FileBundleStore::open(&home, NO_RESERVE).unwrap()
+        let data_dir = DataDir::create(Arc::new(RealDisk), &path, identity()).unwrap();
+        FileBundleStore::open(&data_dir, NO_RESERVE).unwrap()
     });
 }
 
@@ -179,8 +179,8 @@ fn bundles_oversized_partial_upload_restarts() {
 #[test]
 fn bundles_are_rejected_until_space_exceeds_the_reserve() {
     let disk = SimDisk::new();
-    let home = sim_home(&disk);
-    let store = FileBundleStore::open(&home, BundleOptions { reserve_bytes: 10_000 }).unwrap();
+    let data_dir = sim_data_dir(&disk);
+    let store = FileBundleStore::open(&data_dir, BundleOptions { reserve_bytes: 10_000 }).unwrap();
     let used: u64 = disk.files().iter().map(|f| disk.content(f).unwrap().len() as u64).sum();
     disk.set_capacity(Some(used + 10_000 + 999));
     let (id, content) = content(5, 1_000);
@@ -357,7 +357,7 @@ fn invariant_r2_restart_recreates_entries_dropped_by_sync() {
     // The process is killed, the next one fails its initial sync, and only the third one starts.
     disk.crash(CrashLoss::Nothing);
     disk.fail_path(DiskOperation::SyncAll, "/home/bundles", io::ErrorKind::Other, 1);
-    FileBundleStore::open(&sim_home(&disk), NO_RESERVE).unwrap_err();
+    FileBundleStore::open(&sim_data_dir(&disk), NO_RESERVE).unwrap_err();
     let store = on_sim(&disk);
     // Another upload's sync fails on the parent of the directory just created for the second
     // bundle.
@@ -422,8 +422,8 @@ fn bundles_injected_faults_behave_as_documented() {
 fn bundles_concurrent_uploads_of_same_bundle_succeed() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("home");
-    let home = DataDir::create(Arc::new(RealDisk), &path, identity()).unwrap();
-    let store = FileBundleStore::open(&home, NO_RESERVE).unwrap();
+    let data_dir = DataDir::create(Arc::new(RealDisk), &path, identity()).unwrap();
+    let store = FileBundleStore::open(&data_dir, NO_RESERVE).unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     std::thread::scope(|scope| {
         for thread in 0..4_u8 {

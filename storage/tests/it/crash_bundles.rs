@@ -10,7 +10,7 @@ use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
 };
-use crate::fixtures::home;
+use crate::fixtures::data_dir;
 
 pub(crate) struct BundleScenario;
 
@@ -25,7 +25,7 @@ fn content(seed: u8) -> Vec<u8> {
 }
 
 fn open(disk: &SimDisk) -> Result<FileBundleStore, String> {
-    let dir = home(disk).map_err(|e| e.to_string())?;
+    let dir = data_dir(disk).map_err(|e| e.to_string())?;
     disk.label("open");
     let options = BundleOptions { reserve_bytes: 0 };
     FileBundleStore::open(&dir, options).map_err(|e| e.to_string())

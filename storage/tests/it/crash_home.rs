@@ -8,36 +8,36 @@ use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
 };
 use crate::fixtures::{
-    DATA_DIR, LogStep, as_dyn_disk, home, home_path, identity, open_log, reopen,
+    DATA_DIR, LogStep, as_dyn_disk, data_dir, data_dir_path, identity, open_log, reopen,
 };
 
 /// One process creates the directory. The next opens it and immediately acknowledges a vote.
-pub(crate) struct HomeScenario;
+pub(crate) struct DataDirScenario;
 
 #[derive(Default)]
-pub(crate) struct AcknowledgedHome {
+pub(crate) struct AcknowledgedDataDir {
     is_made: bool,
     has_voted: bool,
 }
 
-impl Scenario for HomeScenario {
-    type Acknowledged = AcknowledgedHome;
+impl Scenario for DataDirScenario {
+    type Acknowledged = AcknowledgedDataDir;
 
-    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedHome) -> Result<(), String> {
-        let made = DataDir::create(as_dyn_disk(disk), home_path(), identity());
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedDataDir) -> Result<(), String> {
+        let made = DataDir::create(as_dyn_disk(disk), data_dir_path(), identity());
         acknowledged.is_made = made.is_ok();
         drop(made.map_err(|e| e.to_string())?);
         disk.crash(CrashLoss::Nothing);
-        let dir = home(disk).map_err(|e| e.to_string())?;
+        let dir = data_dir(disk).map_err(|e| e.to_string())?;
         let mut log = open_log(&dir).map_err(|e| e.to_string())?;
         LogStep::Vote(1).perform(&mut log, &Default::default())?;
         acknowledged.has_voted = true;
         Ok(())
     }
 
-    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedHome) -> Result<(), String> {
-        let is_there = DataDir::is_initialized(disk, home_path()).map_err(|e| e.to_string())?;
-        if acknowledged.is_made && !is_there {
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedDataDir) -> Result<(), String> {
+        let exists = DataDir::is_initialized(disk, data_dir_path()).map_err(|e| e.to_string())?;
+        if acknowledged.is_made && !exists {
             return Err(format!("{DATA_DIR} is gone"));
         }
         let found = reopen(disk)?;
@@ -51,7 +51,7 @@ impl Scenario for HomeScenario {
 /// Classifies the syncs made while creating a data directory. In order, they are: `/`, the `HOME`
 /// file, `/home`, `/home` with its subdirectories, three for the log, the `HOME` file, and `/home`.
 /// Each open then syncs `/home` once.
-pub(crate) fn home_sync_requirement(number: usize) -> SyncRequirement {
+pub(crate) fn data_dir_sync_requirement(number: usize) -> SyncRequirement {
     match number {
         0 | 1 | 7 | 8 => SyncRequirement::Always,
         2 | 3 => SyncRequirement::Excused(
@@ -66,17 +66,17 @@ pub(crate) fn home_sync_requirement(number: usize) -> SyncRequirement {
 }
 
 #[test]
-fn home_survives_a_power_cut_at_every_operation() {
-    crash_at_every_operation(&HomeScenario);
+fn data_dir_survives_a_power_cut_at_every_operation() {
+    crash_at_every_operation(&DataDirScenario);
 }
 
 #[test]
-fn home_every_sync_is_required() {
-    assert_every_sync_is_required(&HomeScenario, |sync, number| {
+fn data_dir_every_sync_is_required() {
+    assert_every_sync_is_required(&DataDirScenario, |sync, number| {
         if sync.path.starts_with("/home/log") {
             return SyncRequirement::Excused("the log has a suite of its own");
         }
-        home_sync_requirement(number)
+        data_dir_sync_requirement(number)
     });
 }
 
@@ -89,15 +89,19 @@ impl Scenario for RaiseLevelScenario {
     type Acknowledged = bool;
 
     fn run(&self, disk: &SimDisk, raised: &mut bool) -> Result<(), String> {
-        let dir = home(disk).map_err(|e| e.to_string())?;
+        let dir = data_dir(disk).map_err(|e| e.to_string())?;
         dir.raise_level(Level::new(2)).map_err(|e| e.to_string())?;
         *raised = true;
         Ok(())
     }
 
     fn check(&self, disk: &SimDisk, raised: &bool) -> Result<(), String> {
-        let older =
-            DataDir::open_or_create_at(as_dyn_disk(disk), home_path(), identity(), Level::new(1));
+        let older = DataDir::open_or_create_at(
+            as_dyn_disk(disk),
+            data_dir_path(),
+            identity(),
+            Level::new(1),
+        );
         let level = check_level(older.map(|dir| dir.level()), disk)?;
         if *raised && level != Level::new(2) {
             return Err(format!("the level fell back to {level}"));
@@ -111,7 +115,7 @@ fn check_level(
     older: Result<Level, storage::data_dir::DataDirError>,
     disk: &SimDisk,
 ) -> Result<Level, String> {
-    let level = home(disk).map_err(|e| e.to_string())?.level();
+    let level = data_dir(disk).map_err(|e| e.to_string())?.level();
     match older {
         Ok(_) if level == Level::new(1) => Ok(level),
         Err(error) if level == Level::new(2) && error.code() == Code::UnsupportedVersion => {
@@ -122,25 +126,25 @@ fn check_level(
 }
 
 #[test]
-fn home_raised_level_survives_any_power_cut() {
+fn data_dir_raised_level_survives_any_power_cut() {
     crash_at_every_operation(&RaiseLevelScenario);
 }
 
 #[test]
-fn home_kill_before_last_sync_keeps_later_votes() {
+fn data_dir_kill_before_last_sync_keeps_later_votes() {
     // Count the operations needed to create the directory, then kill the process before the last
     // one: the directory sync that makes `ready` durable. The next process still sees `ready`.
     let measured = SimDisk::new();
-    drop(home(&measured).unwrap());
+    drop(data_dir(&measured).unwrap());
     let last = measured.operations();
 
     let disk = SimDisk::new();
     disk.fail_from(last);
-    DataDir::create(as_dyn_disk(&disk), home_path(), identity()).unwrap_err();
+    DataDir::create(as_dyn_disk(&disk), data_dir_path(), identity()).unwrap_err();
     disk.crash(CrashLoss::Nothing);
-    assert!(DataDir::is_initialized(&disk, home_path()).unwrap(), "`ready` is visible");
+    assert!(DataDir::is_initialized(&disk, data_dir_path()).unwrap(), "`ready` is visible");
 
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     LogStep::Vote(5).perform(&mut log, &Default::default()).unwrap();
     drop((log, dir));

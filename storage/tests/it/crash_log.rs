@@ -11,9 +11,9 @@ use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
 };
-use crate::crash_home::home_sync_requirement;
+use crate::crash_home::data_dir_sync_requirement;
 use crate::fixtures::{
-    LogModel, LogStep, SyncFailure, content_of, home, home_path, open_log, reopen, segments,
+    LogModel, LogStep, SyncFailure, content_of, data_dir, data_dir_path, open_log, reopen, segments,
 };
 
 /// Votes, appends, truncations and purges across several segments, with restarts. Processes are
@@ -166,7 +166,8 @@ impl Scenario for LogScenario {
                 refuses_or_keeps(&flipped, acknowledged, "with its last byte flipped")?;
             }
         }
-        if acknowledged.is_made && !DataDir::is_initialized(disk, home_path()).unwrap_or(false) {
+        if acknowledged.is_made && !DataDir::is_initialized(disk, data_dir_path()).unwrap_or(false)
+        {
             return Err("the data directory is gone".to_owned());
         }
         let found = reopen(disk)?;
@@ -174,7 +175,7 @@ impl Scenario for LogScenario {
             return Err(format!("expected {:?}, found {found:?}", acknowledged.content));
         }
         // The log remains usable: a new append survives the next power cut.
-        let dir = home(disk).map_err(|e| e.to_string())?;
+        let dir = data_dir(disk).map_err(|e| e.to_string())?;
         let mut log = open_log(&dir).map_err(|e| e.to_string())?;
         let step = LogStep::Append(9, 1, 40);
         step.perform(&mut log, &found)?;
@@ -193,7 +194,7 @@ impl Scenario for LogScenario {
 
 fn open(disk: &SimDisk, is_made: &mut bool) -> Result<(DataDir, RaftLogStore), String> {
     disk.label("home");
-    let dir = home(disk).map_err(|e| e.to_string())?;
+    let dir = data_dir(disk).map_err(|e| e.to_string())?;
     *is_made = true;
     disk.label("open");
     let log = open_log(&dir).map_err(|e| e.to_string())?;
@@ -289,7 +290,7 @@ fn invariant_r2_every_log_sync_is_required() {
         let name = sync.path.file_name().unwrap_or_default().to_string_lossy();
         match (sync.during, &*name) {
             ("home", _) if sync.path.starts_with("/home/log") => SyncRequirement::Always,
-            ("home", _) => home_sync_requirement(number),
+            ("home", _) => data_dir_sync_requirement(number),
             // Only after a kill does an open find data that is visible but not yet durable.
             ("open", "MARKER") => SyncRequirement::Once("the marker at open"),
             ("open", _) => SyncRequirement::Once("the last segment at open"),

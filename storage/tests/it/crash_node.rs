@@ -17,7 +17,7 @@ use storage_testing::disk::SimDisk;
 
 use crate::crash::{Scenario, crash_at_every_operation};
 use crate::crash_snapshots::build;
-use crate::fixtures::{LogModel, append, content_of, home, open_log, wait};
+use crate::fixtures::{LogModel, append, content_of, data_dir, open_log, wait};
 
 pub(crate) struct NodeScenario;
 
@@ -30,7 +30,7 @@ fn error_text(error: &dyn std::error::Error) -> String {
 }
 
 fn open(disk: &SimDisk) -> Result<(DataDir, RaftLogStore, SnapshotStore), String> {
-    let dir = home(disk).map_err(|e| error_text(&e))?;
+    let dir = data_dir(disk).map_err(|e| error_text(&e))?;
     let log = open_log(&dir).map_err(|e| error_text(&e))?;
     let (snapshots, damaged) =
         SnapshotStore::open(&dir, log.bounds()).map_err(|e| error_text(&e))?;

@@ -8,7 +8,7 @@ use storage_testing::steps;
 
 use crate::crash::{LOSSES, Scenario, cut};
 use crate::crash_bundles::BundleScenario;
-use crate::crash_home::{HomeScenario, RaiseLevelScenario};
+use crate::crash_home::{DataDirScenario, RaiseLevelScenario};
 use crate::crash_log::log_scenario;
 use crate::crash_node::NodeScenario;
 use crate::crash_repair::RepairScenario;
@@ -26,7 +26,7 @@ fn steps_of<S: Scenario>(scenario: &S) -> BTreeSet<String> {
 #[test]
 fn invariant_r2_every_durable_step_has_a_crash_test() {
     let stories = [
-        ("home", steps_of(&HomeScenario)),
+        ("home", steps_of(&DataDirScenario)),
         ("level", steps_of(&RaiseLevelScenario)),
         ("log", steps_of(&log_scenario())),
         ("snapshots", steps_of(&snapshot_scenario())),
@@ -55,7 +55,7 @@ fn invariant_r2_every_durable_step_has_a_crash_test() {
 /// The log ends with one long record, of which any subset of sectors may have been written.
 #[test]
 fn invariant_r2_torn_last_record_is_truncated() {
-    use crate::fixtures::{LogModel, LogStep, home, open_log, reopen, segments};
+    use crate::fixtures::{LogModel, LogStep, data_dir, open_log, reopen, segments};
     const SECTOR: usize = 512;
 
     /// Returns whether `sector` was written, for a tear at sector `at`.
@@ -63,7 +63,7 @@ fn invariant_r2_torn_last_record_is_truncated() {
 
     for last in [LogStep::Append(2, 1, 5_000), LogStep::Append(2, 9, 700), LogStep::Whole(2, 40)] {
         let disk = SimDisk::new();
-        let dir = home(&disk).unwrap();
+        let dir = data_dir(&disk).unwrap();
         let mut log = open_log(&dir).unwrap();
         let mut before = LogModel::default();
         for step in [LogStep::Vote(1), LogStep::Append(1, 2, 300), LogStep::Append(1, 1, 300)] {

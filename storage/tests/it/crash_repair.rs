@@ -17,7 +17,7 @@ use storage_testing::disk::SimDisk;
 
 use crate::crash::{Scenario, crash_at_every_operation};
 use crate::crash_snapshots::{build, content as snapshot_content};
-use crate::fixtures::home;
+use crate::fixtures::data_dir;
 
 pub(crate) struct RepairScenario;
 
@@ -62,7 +62,7 @@ impl Scenario for RepairScenario {
     type Acknowledged = AcknowledgedRepairs;
 
     fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedRepairs) -> Result<(), String> {
-        let dir = home(disk).map_err(|e| error_text(&e))?;
+        let dir = data_dir(disk).map_err(|e| error_text(&e))?;
         let store = bundles(&dir)?;
 
         // An upload with the wrong length leaves a partial file that is longer than the bundle.
@@ -78,10 +78,10 @@ impl Scenario for RepairScenario {
         upload(&store, &first)?;
         acknowledged.held.push(first);
         // A bundle carried inline in the log is durable only after the sync.
-        let carried = vec![3_u8; 200];
-        store.put(&BundleId::of(&carried), &carried).map_err(|e| error_text(&e))?;
+        let inline = vec![3_u8; 200];
+        store.put(&BundleId::of(&inline), &inline).map_err(|e| error_text(&e))?;
         store.sync().map_err(|e| error_text(&e))?;
-        acknowledged.held.push(carried);
+        acknowledged.held.push(inline);
         // A dead process left a temporary file, which the next startup removes.
         let left = Path::new("/home/bundles/partial/left.put");
         disk.create(left).and_then(|file| file.write_at(0, b"half")).map_err(|e| error_text(&e))?;
@@ -125,7 +125,7 @@ impl Scenario for RepairScenario {
     }
 
     fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedRepairs) -> Result<(), String> {
-        let dir = home(disk).map_err(|e| error_text(&e))?;
+        let dir = data_dir(disk).map_err(|e| error_text(&e))?;
         let store = bundles(&dir)?;
         for content in &acknowledged.held {
             let found = store.read(&BundleId::of(content)).map_err(|e| error_text(&e))?;

@@ -11,7 +11,7 @@ use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
 };
-use crate::fixtures::home;
+use crate::fixtures::data_dir;
 
 /// Publishes several snapshots, and kills the process during one of them.
 pub(crate) struct SnapshotScenario(KillPoint);
@@ -63,7 +63,7 @@ impl Scenario for SnapshotScenario {
     type Acknowledged = AcknowledgedSnapshots;
 
     fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedSnapshots) -> Result<(), String> {
-        let mut dir = home(disk).map_err(|e| e.to_string())?;
+        let mut dir = data_dir(disk).map_err(|e| e.to_string())?;
         disk.label("open");
         let mut store = SnapshotStore::open(&dir, purged(None)).map_err(|e| e.to_string())?.0;
         disk.label("work");
@@ -96,14 +96,14 @@ impl Scenario for SnapshotScenario {
                 disk.crash(CrashLoss::Nothing);
                 if self.0 == KillPoint::AfterFailedSync {
                     disk.fail_path(DiskOperation::SyncDir, "/home/snapshots", ErrorKind::Other, 1);
-                    let dir = home(disk).map_err(|e| e.to_string())?;
+                    let dir = data_dir(disk).map_err(|e| e.to_string())?;
                     if SnapshotStore::open(&dir, purged(acknowledged.newest)).is_ok() {
                         return Err("opened although a sync failed".to_owned());
                     }
                     drop(dir);
                     disk.crash(CrashLoss::Nothing);
                 }
-                dir = home(disk).map_err(|e| e.to_string())?;
+                dir = data_dir(disk).map_err(|e| e.to_string())?;
                 disk.label("open");
                 store = SnapshotStore::open(&dir, purged(acknowledged.newest))
                     .map_err(|e| e.to_string())?
@@ -120,7 +120,7 @@ impl Scenario for SnapshotScenario {
     }
 
     fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedSnapshots) -> Result<(), String> {
-        let dir = home(disk).map_err(|e| e.to_string())?;
+        let dir = data_dir(disk).map_err(|e| e.to_string())?;
         let (store, damaged) =
             SnapshotStore::open(&dir, purged(acknowledged.newest)).map_err(|e| e.to_string())?;
         if !damaged.is_empty() {

@@ -11,15 +11,15 @@ use storage::raft_log::RaftLogStore;
 use storage_testing::disk::SimDisk;
 
 use crate::fixtures::{
-    DATA_DIR, LogModel, LogStep, as_dyn_disk, content_of, home, home_path, identity, open_log,
-    reopen, segments,
+    DATA_DIR, LogModel, LogStep, as_dyn_disk, content_of, data_dir, data_dir_path, identity,
+    open_log, reopen, segments,
 };
 
 /// Performs the steps and stops like a killed process. Nothing is closed, and the marker lags
 /// unless a step updates it.
 fn disk_after_steps(steps: &[LogStep]) -> (SimDisk, LogModel) {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     let mut content = LogModel::default();
     for step in steps {
@@ -46,7 +46,7 @@ fn used_bytes(disk: &SimDisk, path: &Path) -> usize {
 }
 
 fn log_error(disk: &SimDisk) -> LogError {
-    let dir = home(disk).unwrap();
+    let dir = data_dir(disk).unwrap();
     match open_log(&dir) {
         Err(error) => error,
         Ok(log) => panic!("it opened: {:?}", content_of(&log)),
@@ -132,7 +132,7 @@ fn log_torn_tail_is_truncated_and_appends_continue() {
             let found = reopen(&torn).unwrap();
             assert_eq!(found, before, "{how} at {at}");
             // Truncated data must not reappear after the next write.
-            let dir = home(&torn).unwrap();
+            let dir = data_dir(&torn).unwrap();
             let mut log = open_log(&dir).unwrap();
             let step = LogStep::Append(6, 1, 4);
             step.perform(&mut log, &found).unwrap();
@@ -184,7 +184,7 @@ fn log_missing_segment_marker_or_directory_is_rejected() {
     }
     let without_marker = disk.fork();
     without_marker.remove(Path::new("/home/log/MARKER")).unwrap();
-    let error = home(&without_marker).unwrap_err();
+    let error = data_dir(&without_marker).unwrap_err();
     assert!(matches!(error, DataDirError::Log(LogError::Missing { .. })), "{error}");
     assert_eq!(error.code(), Code::Damaged);
 
@@ -218,7 +218,7 @@ fn log_with_wrong_identity_or_version_is_rejected() {
     let (disk, _) = disk_after_steps(SETTLED);
     let other = DataDirIdentity { fleet: FleetId::from_bytes([8; 16]), node: NodeId::new(1) };
     let foreign = SimDisk::new();
-    drop(DataDir::create(as_dyn_disk(&foreign), home_path(), other).unwrap());
+    drop(DataDir::create(as_dyn_disk(&foreign), data_dir_path(), other).unwrap());
     let path = segments(&disk).remove(0);
     let swapped = disk.fork();
     swapped.overwrite(&path, &foreign.content(&path).unwrap()).unwrap();
@@ -237,20 +237,23 @@ fn log_with_wrong_identity_or_version_is_rejected() {
 }
 
 #[test]
-fn home_damaged_at_any_byte_is_refused() {
+fn home_file_damaged_at_any_byte_is_refused() {
     let (disk, _) = disk_after_steps(&[]);
     let file = PathBuf::from("/home/HOME");
     let whole = disk.content(&file).unwrap();
     for offset in 0..whole.len() {
         let damaged = disk.fork();
         damaged.flip_bit(&file, offset as u64, 0).unwrap();
-        let error = home(&damaged).unwrap_err();
+        let error = data_dir(&damaged).unwrap_err();
         let is_clear =
             matches!(error, DataDirError::Damaged { .. } | DataDirError::UnsupportedVersion { .. });
         assert!(is_clear, "byte {offset}: {error}");
         let cut = disk.fork();
         cut.overwrite(&file, &whole[..offset]).unwrap();
-        assert!(matches!(home(&cut).unwrap_err(), DataDirError::Damaged { .. }), "cut at {offset}");
+        assert!(
+            matches!(data_dir(&cut).unwrap_err(), DataDirError::Damaged { .. }),
+            "cut at {offset}"
+        );
     }
 }
 
@@ -260,12 +263,12 @@ fn invariant_r2_stale_home_file_preserves_log() {
     let unfinished = SimDisk::new();
     // Create a directory for the same node, and kill the process partway through.
     unfinished.kill_at(storage_testing::disk::DiskOperation::Create, "/home/log");
-    DataDir::create(as_dyn_disk(&unfinished), home_path(), identity()).unwrap_err();
+    DataDir::create(as_dyn_disk(&unfinished), data_dir_path(), identity()).unwrap_err();
     let older = unfinished.content(Path::new("/home/HOME")).unwrap();
     assert!(String::from_utf8_lossy(&older).contains("state initialising"));
     let rolled_back = disk.fork();
     rolled_back.overwrite(Path::new("/home/HOME"), &older).unwrap();
-    let error = home(&rolled_back).unwrap_err();
+    let error = data_dir(&rolled_back).unwrap_err();
     assert!(matches!(error, DataDirError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("initialized"), "{error}");
     // The log was not reinitialized.
@@ -275,9 +278,9 @@ fn invariant_r2_stale_home_file_preserves_log() {
 }
 
 #[test]
-fn home_open_errors_are_specific() {
+fn data_dir_open_errors_are_specific() {
     let (disk, _) = disk_after_steps(&[]);
-    let open = |identity| DataDir::open(as_dyn_disk(&disk), home_path(), identity);
+    let open = |identity| DataDir::open(as_dyn_disk(&disk), data_dir_path(), identity);
     let (fleet, node) = (identity().fleet, identity().node);
 
     let kept = open(identity()).unwrap();
@@ -293,15 +296,16 @@ fn home_open_errors_are_specific() {
     assert!(matches!(error, DataDirError::WrongIdentity { found, .. } if found == identity()));
     assert!(error.to_string().contains(&identity().to_string()), "{error}");
 
-    let again = DataDir::create(as_dyn_disk(&disk), home_path(), identity()).unwrap_err();
+    let again = DataDir::create(as_dyn_disk(&disk), data_dir_path(), identity()).unwrap_err();
     assert_eq!(again.code(), Code::AlreadyExists);
 
     let orphaned = disk.fork();
     orphaned.remove(Path::new("/home/HOME")).unwrap();
-    let error = home(&orphaned).unwrap_err();
+    let error = data_dir(&orphaned).unwrap_err();
     assert!(matches!(error, DataDirError::Orphaned { part: "log", .. }), "{error}");
 
-    let nothing = DataDir::open(as_dyn_disk(&SimDisk::new()), home_path(), identity()).unwrap_err();
+    let nothing =
+        DataDir::open(as_dyn_disk(&SimDisk::new()), data_dir_path(), identity()).unwrap_err();
     assert!(matches!(nothing, DataDirError::NotInitialised { .. }), "{nothing}");
 
     let newer = disk.fork();
@@ -309,7 +313,7 @@ fn home_open_errors_are_specific() {
     newer
         .overwrite(Path::new("/home/HOME"), text.replace("version 1", "version 99").as_bytes())
         .unwrap();
-    let error = home(&newer).unwrap_err();
+    let error = data_dir(&newer).unwrap_err();
     assert!(matches!(error, DataDirError::UnsupportedVersion { found: 99, .. }), "{error}");
     assert!(error.to_string().contains(DATA_DIR), "{error}");
 
@@ -317,16 +321,16 @@ fn home_open_errors_are_specific() {
     let body = odd.len() - "crc32c 00000000\n".len();
     let odd = format!("{}crc32c {:08x}\n", &odd[..body], crc32c::crc32c(&odd.as_bytes()[..body]));
     newer.overwrite(Path::new("/home/HOME"), odd.as_bytes()).unwrap();
-    let error = home(&newer).unwrap_err();
+    let error = data_dir(&newer).unwrap_err();
     assert!(matches!(error, DataDirError::UnknownUpgrade { .. }), "{error}");
     assert!(error.to_string().contains("from 2 to 1"), "{error}");
 }
 
 #[test]
-fn home_stays_locked_while_log_is_open() {
+fn data_dir_stays_locked_while_log_is_open() {
     let (disk, _) = disk_after_steps(&[]);
-    let log: RaftLogStore = open_log(&home(&disk).unwrap()).unwrap();
-    assert!(matches!(home(&disk).unwrap_err(), DataDirError::InUse { .. }));
+    let log: RaftLogStore = open_log(&data_dir(&disk).unwrap()).unwrap();
+    assert!(matches!(data_dir(&disk).unwrap_err(), DataDirError::InUse { .. }));
     drop(log);
-    home(&disk).unwrap();
+    data_dir(&disk).unwrap();
 }

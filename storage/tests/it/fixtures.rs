@@ -31,17 +31,17 @@ pub(crate) fn identity() -> DataDirIdentity {
     DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) }
 }
 
-pub(crate) fn home_path() -> &'static Path {
+pub(crate) fn data_dir_path() -> &'static Path {
     Path::new(DATA_DIR)
 }
 
-pub(crate) fn home(disk: &SimDisk) -> Result<DataDir, DataDirError> {
-    DataDir::open_or_create(Arc::new(disk.clone()), home_path(), identity())
+pub(crate) fn data_dir(disk: &SimDisk) -> Result<DataDir, DataDirError> {
+    DataDir::open_or_create(Arc::new(disk.clone()), data_dir_path(), identity())
 }
 
 /// Opens the log with the inline driver, so that disk operations are deterministic.
-pub(crate) fn open_log(home: &DataDir) -> Result<RaftLogStore, LogError> {
-    RaftLogStore::open(home, SMALL_LOG_OPTIONS, Driver::Inline)
+pub(crate) fn open_log(data_dir: &DataDir) -> Result<RaftLogStore, LogError> {
+    RaftLogStore::open(data_dir, SMALL_LOG_OPTIONS, Driver::Inline)
 }
 
 /// Runs a future to completion.
@@ -75,8 +75,8 @@ pub(crate) fn content_of(log: &RaftLogStore) -> std::io::Result<LogModel> {
 
 /// Opens a data directory and reads its entire log.
 pub(crate) fn reopen(disk: &SimDisk) -> Result<LogModel, String> {
-    let home = home(disk).map_err(|e| format!("home: {e}"))?;
-    let log = open_log(&home).map_err(|e| format!("log: {e}"))?;
+    let data_dir = data_dir(disk).map_err(|e| format!("home: {e}"))?;
+    let log = open_log(&data_dir).map_err(|e| format!("log: {e}"))?;
     content_of(&log).map_err(|e| format!("read: {e}"))
 }
 

@@ -11,12 +11,12 @@ use storage::raft_types::log_id;
 use storage_testing::disk::SimDisk;
 
 use crate::crash::{Scenario, crash_at_every_operation};
-use crate::fixtures::{LogModel, LogStep, home, open_log, wait};
+use crate::fixtures::{LogModel, LogStep, data_dir, open_log, wait};
 
 #[test]
 fn invariant_r5_committed_entries_are_never_truncated() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     LogStep::Append(1, 5, 10).perform(&mut log, &LogModel::default()).unwrap();
     let last = log.bounds().last.unwrap();
@@ -37,7 +37,7 @@ fn invariant_r5_committed_entries_are_never_truncated() {
 #[test]
 fn damaged_history_summary_is_ignored() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     write_summary(&dir, b"summary").unwrap();
     disk.flip_bit(Path::new("/home/HISTORY"), 3, 1).unwrap();
     assert_eq!(read_summary(&dir).unwrap(), None);
@@ -57,7 +57,7 @@ impl Scenario for HistoryScenario {
     type Acknowledged = AcknowledgedHistory;
 
     fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedHistory) -> Result<(), String> {
-        let dir = home(disk).map_err(|e| e.to_string())?;
+        let dir = data_dir(disk).map_err(|e| e.to_string())?;
         for version in [1, 2] {
             write_summary(&dir, &[version; 200]).map_err(|e| e.to_string())?;
             acknowledged.summary_version = Some(version);
@@ -72,7 +72,7 @@ impl Scenario for HistoryScenario {
     }
 
     fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedHistory) -> Result<(), String> {
-        let dir = home(disk).map_err(|e| e.to_string())?;
+        let dir = data_dir(disk).map_err(|e| e.to_string())?;
         let version = read_summary(&dir).map_err(|e| e.to_string())?.map(|bytes| bytes[0]);
         let is_diverged = read_divergence(&dir).map_err(|e| e.to_string())?.is_some();
         let is_kept = version >= acknowledged.summary_version

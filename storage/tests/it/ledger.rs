@@ -15,7 +15,7 @@ use storage_testing::ledger_conformance;
 
 use crate::fixtures::identity;
 
-fn real_home(directory: &tempfile::TempDir, name: &str) -> DataDir {
+fn real_data_dir(directory: &tempfile::TempDir, name: &str) -> DataDir {
     let path = directory.path().join(name);
     DataDir::open_or_create(Arc::new(RealDisk), &path, identity()).unwrap()
 }
@@ -31,8 +31,8 @@ fn ledger_on_sled_conforms() {
     let number = Cell::new(0);
     ledger_conformance::run(|| {
         number.set(number.get() + 1);
-        let home = real_home(&directory, &format!("home-{}", number.get()));
-        let (ledger, opened) = SledLedger::open(&home).unwrap();
+        let data_dir = real_data_dir(&directory, &format!("home-{}", number.get()));
+        let (ledger, opened) = SledLedger::open(&data_dir).unwrap();
         assert_eq!(opened, LedgerOpenOutcome::Created);
         ledger
     });
@@ -47,8 +47,8 @@ fn sample_bundles() -> Vec<StoredBundle> {
 #[test]
 fn ledger_on_sled_keeps_scrub_times_after_reopen() {
     let directory = tempfile::tempdir().unwrap();
-    let home = real_home(&directory, "home");
-    let (ledger, _) = SledLedger::open(&home).unwrap();
+    let data_dir = real_data_dir(&directory, "home");
+    let (ledger, _) = SledLedger::open(&data_dir).unwrap();
     ledger.rebuild_from(&sample_bundles()).unwrap();
     let first = sample_bundles()[0].id;
     ledger.mark_scrubbed(&first, LogTime::from_millis(77)).unwrap();
@@ -56,10 +56,10 @@ fn ledger_on_sled_keeps_scrub_times_after_reopen() {
     drop(ledger);
     // sled's last background thread releases the lock shortly after the drop.
     let begun = std::time::Instant::now();
-    while std::fs::File::open(home.ledger_dir().join("db")).unwrap().try_lock().is_err() {
+    while std::fs::File::open(data_dir.ledger_dir().join("db")).unwrap().try_lock().is_err() {
         assert!(begun.elapsed().as_secs() < 60, "the ledger is still locked");
     }
-    let (ledger, opened) = SledLedger::open(&home).unwrap();
+    let (ledger, opened) = SledLedger::open(&data_dir).unwrap();
     assert_eq!(opened, LedgerOpenOutcome::Found);
     let report = ledger.rebuild_from(&sample_bundles()).unwrap();
     assert_eq!(report, RebuildReport { kept: 200, added: 0, removed: 0 });
@@ -86,21 +86,21 @@ fn ledger_is_rebuilt_after_losing_unflushed_writes() {
 #[test]
 fn ledger_is_rebuilt_when_damaged_or_missing() {
     let directory = tempfile::tempdir().unwrap();
-    let home = real_home(&directory, "home");
-    let database = home.ledger_dir().join("db");
+    let data_dir = real_data_dir(&directory, "home");
+    let database = data_dir.ledger_dir().join("db");
     for case in ["deleted", "cut", "zeroed", "noise", "bad config"] {
-        let (ledger, _) = SledLedger::open(&home).unwrap();
+        let (ledger, _) = SledLedger::open(&data_dir).unwrap();
         ledger.rebuild_from(&sample_bundles()).unwrap();
         drop(ledger);
         let whole = fs::read(&database).unwrap();
         match case {
-            "deleted" => fs::remove_dir_all(home.ledger_dir()).unwrap(),
+            "deleted" => fs::remove_dir_all(data_dir.ledger_dir()).unwrap(),
             "cut" => fs::write(&database, &whole[..whole.len() / 3]).unwrap(),
             "zeroed" => fs::write(&database, vec![0; whole.len()]).unwrap(),
             "noise" => fs::write(&database, vec![0xa5; whole.len()]).unwrap(),
-            _ => fs::write(home.ledger_dir().join("conf"), b"nonsense").unwrap(),
+            _ => fs::write(data_dir.ledger_dir().join("conf"), b"nonsense").unwrap(),
         }
-        let (ledger, _) = SledLedger::open(&home).unwrap_or_else(|e| panic!("{case}: {e:?}"));
+        let (ledger, _) = SledLedger::open(&data_dir).unwrap_or_else(|e| panic!("{case}: {e:?}"));
         ledger.rebuild_from(&sample_bundles()).unwrap_or_else(|e| panic!("{case}: {e:?}"));
         let mut expected: Vec<_> = sample_bundles().iter().map(|b| (b.id, b.bytes)).collect();
         expected.sort();

@@ -19,7 +19,7 @@ use storage::spawn::{Driver, Spawn, Task, ThreadSpawn};
 use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 
 use crate::fixtures::{
-    LogModel, LogStep, SMALL_LOG_OPTIONS, append, content_of, home, identity, open_log, reopen,
+    LogModel, LogStep, SMALL_LOG_OPTIONS, append, content_of, data_dir, identity, open_log, reopen,
     segments, wait,
 };
 
@@ -30,8 +30,8 @@ fn entry(index: u64, bytes: usize) -> Entry {
 
 fn real_log(directory: &tempfile::TempDir, options: LogOptions) -> RaftLogStore {
     let path = directory.path().join("home");
-    let home = DataDir::open_or_create(Arc::new(RealDisk), &path, identity()).unwrap();
-    RaftLogStore::open(&home, options, Driver::threads()).unwrap()
+    let data_dir = DataDir::open_or_create(Arc::new(RealDisk), &path, identity()).unwrap();
+    RaftLogStore::open(&data_dir, options, Driver::threads()).unwrap()
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn log_callbacks_come_only_after_the_sync() {
     // Each entry gets its own disk, so that no later sync can make it durable.
     let log_before = |index: u64| {
         let disk = SimDisk::new();
-        let dir = home(&disk).unwrap();
+        let dir = data_dir(&disk).unwrap();
         let mut log = open_log(&dir).unwrap();
         for earlier in 0..index {
             wait(log.blocking_append([entry(earlier, 50)])).unwrap();
@@ -86,7 +86,7 @@ fn log_many_appends_share_one_sync() {
     let (open, gate) = std::sync::mpsc::sync_channel(1);
     let late = Arc::new(GatedSpawn(open, std::sync::Mutex::new(Some(gate))));
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let options = LogOptions { segment_bytes: 1 << 20, ..SMALL_LOG_OPTIONS };
     let mut log = RaftLogStore::open(&dir, options, Driver::Thread(late.clone())).unwrap();
     let before = disk.syncs().len();
@@ -167,7 +167,7 @@ fn log_replicates_no_entries_after_purged_gap() {
 #[test]
 fn log_purge_deletes_segments_and_keeps_vote() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     let mut content = LogModel::default();
     let mut steps = vec![LogStep::Vote(7)];
@@ -189,7 +189,7 @@ fn log_purge_deletes_segments_and_keeps_vote() {
 #[test]
 fn log_continues_after_purge_beyond_its_end() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     wait(async {
         log.blocking_append([entry(0, 10), entry(1, 10)]).await.unwrap();
@@ -206,7 +206,7 @@ fn log_continues_after_purge_beyond_its_end() {
 #[test]
 fn log_saves_commit_index_without_extra_sync() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     wait(async {
         log.blocking_append([entry(0, 10), entry(1, 10)]).await.unwrap();
@@ -217,7 +217,7 @@ fn log_saves_commit_index_without_extra_sync() {
     });
     drop((log, dir));
     disk.crash(CrashLoss::Unsynced);
-    let mut log = open_log(&home(&disk).unwrap()).unwrap();
+    let mut log = open_log(&data_dir(&disk).unwrap()).unwrap();
     assert_eq!(wait(log.read_committed()).unwrap(), Some(log_id(1, 1, 1)));
 }
 
@@ -225,14 +225,14 @@ fn log_saves_commit_index_without_extra_sync() {
 #[test]
 fn log_clamps_commit_index_to_last_entry() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     wait(async {
         log.save_committed(Some(log_id(1, 1, 7))).await.unwrap();
         log.blocking_append([entry(0, 10), entry(1, 10)]).await.unwrap();
     });
     drop((log, dir));
-    let mut log = open_log(&home(&disk).unwrap()).unwrap();
+    let mut log = open_log(&data_dir(&disk).unwrap()).unwrap();
     assert_eq!(wait(log.read_committed()).unwrap(), Some(log_id(1, 1, 1)));
 }
 
@@ -240,7 +240,7 @@ fn log_clamps_commit_index_to_last_entry() {
 fn log_is_permanently_poisoned_by_failed_sync() {
     for driver in [Driver::Inline, Driver::threads()] {
         let disk = SimDisk::new();
-        let dir = home(&disk).unwrap();
+        let dir = data_dir(&disk).unwrap();
         let mut log = RaftLogStore::open(&dir, SMALL_LOG_OPTIONS, driver).unwrap();
         wait(async {
             log.blocking_append([entry(0, 10)]).await.unwrap();
@@ -260,7 +260,7 @@ fn log_is_permanently_poisoned_by_failed_sync() {
 #[test]
 fn log_without_space_reports_no_space_and_is_poisoned() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
     wait(log.blocking_append([entry(0, 10)])).unwrap();
     disk.set_capacity(Some(0));
@@ -292,7 +292,7 @@ fn log_without_space_reports_no_space_and_is_poisoned() {
 #[test]
 fn log_skips_preallocation_on_nearly_full_disk() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let options = LogOptions { segment_bytes: 100_000, ..SMALL_LOG_OPTIONS };
     let mut log = RaftLogStore::open(&dir, options, Driver::Inline).unwrap();
     let used: usize = disk.files().iter().map(|f| disk.content(f).unwrap().len()).sum();
@@ -356,7 +356,7 @@ fn log_releases_lock_on_close_or_drop() {
 #[test]
 fn log_rotation_and_purge_erase_entries_from_disk() {
     let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
+    let dir = data_dir(&disk).unwrap();
     let options = LogOptions { segment_bytes: 1 << 16, ..SMALL_LOG_OPTIONS };
     let mut log = RaftLogStore::open(&dir, options, Driver::Inline).unwrap();
     let vote = Vote::new(3, 1);

@@ -115,9 +115,9 @@ impl StoreBuilder<TypeConfig, RaftLogStore, MinimalStateMachine, Option<tempfile
         let path = directory.as_ref().map_or("/home".into(), |d| d.path().join("home"));
         let identity =
             DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) };
-        let home = DataDir::create(disk, &path, identity).unwrap();
-        let log = RaftLogStore::open(&home, self.options, self.driver.clone()).unwrap();
-        let (snapshots, damaged) = SnapshotStore::open(&home, log.bounds()).unwrap();
+        let data_dir = DataDir::create(disk, &path, identity).unwrap();
+        let log = RaftLogStore::open(&data_dir, self.options, self.driver.clone()).unwrap();
+        let (snapshots, damaged) = SnapshotStore::open(&data_dir, log.bounds()).unwrap();
         assert!(damaged.is_empty());
         let machine =
             MinimalStateMachine { last: None, membership: StoredMembership::default(), snapshots };

@@ -12,7 +12,7 @@ use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use storage_testing::disk::SimDisk;
 
 use crate::crash_snapshots::{build, content, meta, purged};
-use crate::fixtures::home;
+use crate::fixtures::data_dir;
 
 fn bounds(purged: u64, last: u64) -> LogBounds {
     LogBounds { purged: Some(log_id(1, 1, purged)), last: Some(log_id(1, 1, last)) }
@@ -21,7 +21,7 @@ fn bounds(purged: u64, last: u64) -> LogBounds {
 /// Returns a disk with snapshots at these indexes, the newest last.
 fn with_snapshots(indexes: &[u64]) -> SimDisk {
     let disk = SimDisk::new();
-    let store = SnapshotStore::open(&home(&disk).unwrap(), purged(None)).unwrap().0;
+    let store = SnapshotStore::open(&data_dir(&disk).unwrap(), purged(None)).unwrap().0;
     for index in indexes {
         store.publish(&build(&store, *index).unwrap()).unwrap();
     }
@@ -38,7 +38,7 @@ fn files(disk: &SimDisk) -> Vec<PathBuf> {
 type OpenedSnapshotStore = (SnapshotStore, Vec<storage::snapshots::DamagedSnapshot>);
 
 fn open(disk: &SimDisk, log: LogBounds) -> Result<OpenedSnapshotStore, SnapshotError> {
-    SnapshotStore::open(&home(disk).unwrap(), log)
+    SnapshotStore::open(&data_dir(disk).unwrap(), log)
 }
 
 #[test]

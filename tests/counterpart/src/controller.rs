@@ -95,7 +95,7 @@ impl Controller {
     pub fn set_keys(&self, keys: Keys) {
         let mut store = self.store();
         if crypto::usable(&keys) {
-            store.sealer.keys = keys.clone();
+            store.cipher.keys = keys.clone();
         }
         store.secret = keys;
     }
@@ -116,8 +116,8 @@ impl Controller {
     }
 
     /// Encrypts `text` as a field value with the current key.
-    pub fn seal(&self, text: &str) -> String {
-        self.store().sealer.seal(text)
+    pub fn encrypt(&self, text: &str) -> String {
+        self.store().cipher.encrypt(text)
     }
 
     /// Stores an API key that is valid for a year, and returns it as `name:secret`.

@@ -31,7 +31,7 @@ pub(crate) struct FieldCipher {
 }
 
 impl FieldCipher {
-    pub(crate) fn seal(&self, text: &str) -> String {
+    pub(crate) fn encrypt(&self, text: &str) -> String {
         if self.legacy {
             let (iv, mut bytes) = (random::<16>(), text.as_bytes().to_vec());
             cfb_mode::Encryptor::<Aes128>::new(&[0; 16].into(), &iv.into()).encrypt(&mut bytes);
@@ -40,8 +40,13 @@ impl FieldCipher {
         let (number, key) = self.keys.last_key_value().expect("a current key");
         let (salt, nonce) = (new_salt(), random::<12>());
         let payload = Payload { msg: text.as_bytes(), aad: &[&salt[..], &nonce].concat() };
-        let sealed = cipher(key, &salt).encrypt(&nonce.into(), payload).expect("a short text");
-        format!("a-{number}-{}-{}-{}", hex::encode(&salt), hex::encode(nonce), hex::encode(sealed))
+        let encrypted = cipher(key, &salt).encrypt(&nonce.into(), payload).expect("a short text");
+        format!(
+            "a-{number}-{}-{}-{}",
+            hex::encode(&salt),
+            hex::encode(nonce),
+            hex::encode(encrypted)
+        )
     }
 
     pub(crate) fn open(&self, field: &str) -> Option<String> {
@@ -52,11 +57,11 @@ impl FieldCipher {
                 cfb_mode::Decryptor::<Aes128>::new(&[0; 16].into(), &(*iv).into()).decrypt(bytes);
                 bytes.to_vec()
             }
-            ["a", number, salt, nonce, sealed] if !self.legacy => {
+            ["a", number, salt, nonce, encrypted] if !self.legacy => {
                 let key = self.keys.get(&number.parse().ok()?)?;
-                let (salt, sealed) = (hex::decode(salt).ok()?, hex::decode(sealed).ok()?);
+                let (salt, encrypted) = (hex::decode(salt).ok()?, hex::decode(encrypted).ok()?);
                 let nonce: [u8; 12] = hex::decode(nonce).ok()?.try_into().ok()?;
-                let payload = Payload { msg: &sealed, aad: &[&salt[..], &nonce].concat() };
+                let payload = Payload { msg: &encrypted, aad: &[&salt[..], &nonce].concat() };
                 cipher(key, &salt).decrypt(&nonce.into(), payload).ok()?
             }
             _ => return None,
@@ -73,7 +78,7 @@ impl FieldCipher {
             &mut serde_json::from_str(line).unwrap_or_default(),
             &mut |name, field| match self.open(field) {
                 Some(text) if all || !(self.legacy || field.contains('-')) => {
-                    renewed = renewed.replace(field.as_str(), &self.seal(&text));
+                    renewed = renewed.replace(field.as_str(), &self.encrypt(&text));
                 }
                 None if !failed.iter().any(|known| known == name) => failed.push(name.to_owned()),
                 _ => {}
@@ -92,7 +97,7 @@ impl FieldCipher {
     }
 
     pub(crate) fn encrypt_fields(&self, mut object: Value) -> Value {
-        for_each_encrypted_field(&mut object, &mut |_, field| *field = self.seal(field));
+        for_each_encrypted_field(&mut object, &mut |_, field| *field = self.encrypt(field));
         object
     }
 }
@@ -118,7 +123,7 @@ fn for_each_encrypted_field(value: &mut Value, visit: &mut dyn FnMut(&str, &mut 
                 match field {
                     Value::String(text) if text.is_empty() => {}
                     Value::String(text)
-                        if ENCRYPTED_FIELDS.split(' ').any(|sealed| sealed == name) =>
+                        if ENCRYPTED_FIELDS.split(' ').any(|encrypted| encrypted == name) =>
                     {
                         visit(name, text);
                     }

@@ -104,7 +104,7 @@ pub(crate) fn populate(store: &mut ControllerState) {
     assert!(add_objects(store).is_ok(), "the example is valid");
 }
 
-fn add_objects(ControllerState { kv, sealer, .. }: &mut ControllerState) -> Result<(), Reply> {
+fn add_objects(ControllerState { kv, cipher, .. }: &mut ControllerState) -> Result<(), Reply> {
     for (name, comment, key, value) in [
         ("quay-web", "the booking pages", "service", "web.quay"),
         ("quay-db", "berths and bookings", "service", "db.quay"),
@@ -142,9 +142,9 @@ fn add_objects(ControllerState { kv, sealer, .. }: &mut ControllerState) -> Resu
     let server = json!({"name": "ldap1", "ldap": {"enable": true, "hostname": "ldap.quay.example",
         "base_dn": "dc=quay,dc=example", "bind_dn": "cn=lookup,dc=quay,dc=example",
         "bind_password": EXAMPLE_BIND_PASSWORD, "username_attr": "uid"}});
-    writes::server(kv, sealer, &[], &server)?;
+    writes::server(kv, cipher, &[], &server)?;
     let registry = json!({"name": "quay-hub", "registry_type": "Docker Registry",
         "registry": "https://hub.quay.example/", "filters": ["quay/*:*"], "username": "crane",
         "password": EXAMPLE_REGISTRY_PASSWORD});
-    writes::registry(kv, sealer, &[], &registry)
+    writes::registry(kv, cipher, &[], &registry)
 }

@@ -89,7 +89,7 @@ pub(crate) fn export(store: &mut ControllerState, request: &Request) -> HandlerR
         sections.retain(|section| *section != "config" && asked.contains(section));
     }
     let (missed, hold) = store.missed_locks.next().unwrap_or_default();
-    let (legacy, now) = (store.sealer.legacy, Timestamp::now());
+    let (legacy, now) = (store.cipher.legacy, Timestamp::now());
     let mut file = format!(
         "{{\"version\":{},\"kv_version\":\"{KV_VERSION}\",\"created_at\":\"{now:.0}\",\
          \"sections\":{},\"exported_from_role\":\"{}\"{}}}\n",
@@ -121,7 +121,7 @@ pub(crate) fn export(store: &mut ControllerState, request: &Request) -> HandlerR
 
 pub(crate) fn write_volume(store: &ControllerState, dir: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    for (_, name) in endpoints(store.sealer.legacy) {
+    for (_, name) in endpoints(store.cipher.legacy) {
         let (path, lines) = (dir.join(format!("{name}.backup")), lines(&store.kv, name));
         if !lines.is_empty() || path.exists() {
             std::fs::write(path, lines)?;
@@ -134,7 +134,7 @@ pub(crate) fn write_volume(store: &ControllerState, dir: &Path) -> std::io::Resu
 
 /// Loads the files of a volume, as a controller does at startup.
 pub(crate) fn read_volume(store: &mut ControllerState, dir: &Path) {
-    for (_, name) in endpoints(store.sealer.legacy) {
+    for (_, name) in endpoints(store.cipher.legacy) {
         let file = std::fs::read_to_string(dir.join(format!("{name}.backup"))).unwrap_or_default();
         for (key, line) in pairs(&file) {
             store.restore(&key, &line, name == "system");

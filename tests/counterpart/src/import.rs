@@ -205,7 +205,7 @@ fn apply(
     purge(&mut store.kv, items(&header["sections"]));
     let promoted = store.kv.fed_role().is_empty() && header["exported_from_role"] == "master";
     let known: Vec<_> =
-        export_format::endpoints(store.sealer.legacy).map(|(_, name)| name).collect();
+        export_format::endpoints(store.cipher.legacy).map(|(_, name)| name).collect();
     for (key, line) in pairs.iter().take(task.mishaps.fails_after.unwrap_or(usize::MAX)) {
         let endpoint = export_format::endpoint(key);
         match key.trim_start_matches(ROOT) {

@@ -149,7 +149,7 @@ fn write(
     method: &str,
     path: &[&str],
 ) -> Result<Value, Reply> {
-    let (kv, sealer, config) = (&mut store.kv, &store.sealer, &body["config"]);
+    let (kv, cipher, config) = (&mut store.kv, &store.cipher, &body["config"]);
     match (method, path) {
         ("POST", ["v1", "api_key"]) => {
             let name = text(&body["apikey"]["apikey_name"]);
@@ -168,11 +168,11 @@ fn write(
             writes::group(kv, &path[2..], config)
         }
         ("POST", ["v1", "server"]) | ("PATCH", ["v1", "server", _]) => {
-            writes::server(kv, sealer, &path[2..], config)
+            writes::server(kv, cipher, &path[2..], config)
         }
         ("POST", ["v1" | "v2", "scan", "registry"])
         | ("PATCH", ["v1" | "v2", "scan", "registry", _]) => {
-            writes::registry(kv, sealer, &path[3..], config)
+            writes::registry(kv, cipher, &path[3..], config)
         }
         ("PATCH", ["v1", "process_profile", name]) => {
             writes::processes(kv, name, &body["process_profile_config"])

@@ -25,7 +25,7 @@ pub(crate) struct ControllerState {
     pub(crate) version: String,
     pub(crate) started: Timestamp,
     pub(crate) kv: Kv,
-    pub(crate) sealer: FieldCipher,
+    pub(crate) cipher: FieldCipher,
     /// The current Secret, even if it is unusable for encryption.
     pub(crate) secret: Keys,
     /// The key that encrypted the webhook certificates at the first start.
@@ -59,7 +59,7 @@ impl ControllerState {
             version: start.version,
             started: Timestamp::now(),
             kv: Kv::default(),
-            sealer: FieldCipher { keys: start.keys.clone(), legacy },
+            cipher: FieldCipher { keys: start.keys.clone(), legacy },
             certificate_key: start.keys.clone().pop_last().filter(|_| !legacy),
             secret: start.keys,
             sessions: BTreeMap::new(),
@@ -94,13 +94,15 @@ impl ControllerState {
     }
 
     /// Stores one pair from a backup, and returns the names of the fields that cannot be decrypted.
-    pub(crate) fn restore(&mut self, key: &str, line: &str, reseal: bool) -> Vec<String> {
+    pub(crate) fn restore(&mut self, key: &str, line: &str, reencrypt: bool) -> Vec<String> {
         if line.is_empty() {
             return Vec::new();
         }
         let endpoint = export_format::endpoint(key);
         let (line, failed) = match endpoint {
-            "federation" | "server" | "system" | "registry" => self.sealer.reencrypt(line, reseal),
+            "federation" | "server" | "system" | "registry" => {
+                self.cipher.reencrypt(line, reencrypt)
+            }
             _ => (line.to_owned(), Vec::new()),
         };
         self.kv.0.insert(key.to_owned(), line);

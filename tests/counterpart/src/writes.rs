@@ -131,7 +131,7 @@ fn pattern(glob: &str) -> String {
 
 pub(crate) fn server(
     kv: &mut Kv,
-    sealer: &FieldCipher,
+    cipher: &FieldCipher,
     path: &[&str],
     given: &Value,
 ) -> Result<(), Reply> {
@@ -139,20 +139,20 @@ pub(crate) fn server(
     let shape = json!({"type": "OpenLDAP", "hostname": "", "port": 389, "ssl": false,
         "base_dn": "", "group_dn": "", "bind_dn": "", "bind_password": "", "default_role": "",
         "group_member_attr": "", "username_attr": "", "groups": null, "group_mapped_roles": []});
-    let ldap = fill(shape, &sealer.decrypt_fields(old["ldap"].clone()), &[]);
+    let ldap = fill(shape, &cipher.decrypt_fields(old["ldap"].clone()), &[]);
     let ldap = fill(ldap, &given["ldap"], &[["directory", "type"]]);
     require(ldap["hostname"] != "", "only LDAP servers with a host name can be written")?;
     let enable = given["ldap"]["enable"].as_bool().unwrap_or(old["enable"] == true);
     kv.set(
         &key,
-        &json!({"name": given["name"], "enable": enable, "ldap": sealer.encrypt_fields(ldap)}),
+        &json!({"name": given["name"], "enable": enable, "ldap": cipher.encrypt_fields(ldap)}),
     );
     Ok(())
 }
 
 pub(crate) fn registry(
     kv: &mut Kv,
-    sealer: &FieldCipher,
+    cipher: &FieldCipher,
     path: &[&str],
     given: &Value,
 ) -> Result<(), Reply> {
@@ -166,7 +166,7 @@ pub(crate) fn registry(
         "repo_limit": 200, "tag_limit": 20, "rescan_image": false, "scan_layers": false,
         "schedule": "manual", "poll_period": 0,
     });
-    let mut registry = fill(shape, &sealer.decrypt_fields(old), &[]);
+    let mut registry = fill(shape, &cipher.decrypt_fields(old), &[]);
     // Version 2 of the API has the same fields, split into three groups.
     for part in [given, &given["auth"], &given["scan"], &given["integrations"]] {
         registry = fill(registry, part, REGISTRY);
@@ -179,6 +179,6 @@ pub(crate) fn registry(
         json!({"organization": owner, "repository": pattern(name), "tag": pattern(tag)})
     };
     registry["parsed_filters"] = items(&registry["filters"]).iter().map(parse).collect();
-    kv.set(&key, &sealer.encrypt_fields(registry));
+    kv.set(&key, &cipher.encrypt_fields(registry));
     Ok(())
 }

@@ -353,8 +353,8 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     viewer.json(&["audit", "export", "--out", &later]).await;
     let seen = alone.json(&["audit", "verify", &later, "--continues", &export]).await;
     assert_eq!(seen["continues"], exported["head"], "{seen}");
-    let acts = alone.json(&["audit", "list", "--file", &later, "--act", "export-audit"]).await;
-    assert_eq!(acts.as_array().map(Vec::len), Some(2), "{acts}");
+    let events = alone.json(&["audit", "list", "--file", &later, "--act", "export-audit"]).await;
+    assert_eq!(events.as_array().map(Vec::len), Some(2), "{events}");
     viewer.json(&["audit", "verify", "--continues", &later]).await;
     let refused = alone.run(&["audit", "verify", &export, "--continues", &later]).await;
     refused.assert_refused("of before", Code::Rollback, &["--continues"]);

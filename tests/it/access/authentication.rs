@@ -111,7 +111,7 @@ async fn assert_other_cluster_denied(
     }
     // The error does not reveal that another cluster's upload exists.
     let lease = harbour.open_upload(&address).await.expect("a lease");
-    let files = other.seal(&[TestFileContent::file("a", b"not mine")]);
+    let files = other.encrypt(&[TestFileContent::file("a", b"not mine")]);
     let refused = other.upload(&address, &lease, &files.config).await;
     assert_refused("another's lease", refused, Code::LeaseGone, &[]);
     let request = v1::RenewUploadRequest {
@@ -126,14 +126,14 @@ async fn assert_other_cluster_denied(
         write_id: Some(other.party.write_id()),
         cluster_name: harbour.name.clone(),
         key_bundle_id: point.key_bundle_id.clone(),
-        wraps: other.seal(&[TestFileContent::file("a", b"not mine")]).wraps.file.into(),
+        wraps: other.encrypt(&[TestFileContent::file("a", b"not mine")]).wraps.file.into(),
     };
     let mut keys = v1::keys_client::KeysClient::new(other.party.channel(&address));
     let refused = keys.replace_wraps(request).await.answer();
     assert_refused("another's wraps", refused, Code::PermissionDenied, &["role admin"]);
     // An agent can place a hold only on its own backups, and only for a limited time.
     let now = tests::env().clock.now().as_millis();
-    for (who, days, words) in
+    for (who, days, expected) in
         [(harbour, 7, None), (harbour, 9, None), (other, 7, Some("own cluster"))]
     {
         let request = v1::HoldPointRequest {
@@ -144,8 +144,8 @@ async fn assert_other_cluster_denied(
         };
         let mut acts = v1::acts_client::ActsClient::new(who.party.channel(&address));
         let held = acts.hold_point(request).await.answer();
-        match words {
-            Some(words) => assert_refused("a hold", held, Code::PermissionDenied, &[words]),
+        match expected {
+            Some(expected) => assert_refused("a hold", held, Code::PermissionDenied, &[expected]),
             None => assert_eq!(held.expect("its own point").sequence, point.sequence),
         }
     }

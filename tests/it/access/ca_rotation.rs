@@ -167,7 +167,7 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
         fleet.hosts[host].start();
     }
     fleet.wait_until_serving().await;
-    let acts = fleet.json(0, &["audit", "list", "--act", "rotate-authority"]).await;
-    assert_eq!(acts.as_array().map(Vec::len), Some(2));
+    let events = fleet.json(0, &["audit", "list", "--act", "rotate-authority"]).await;
+    assert_eq!(events.as_array().map(Vec::len), Some(2));
     drop(harbour.process.take());
 }

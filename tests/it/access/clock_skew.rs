@@ -21,8 +21,8 @@ fn names_clock(message: &str, hours: i64) -> bool {
 
 #[tokio::test]
 async fn clock_skew_is_named_by_cli_and_agent() {
-    if let Err(why) = faketime() {
-        return skip("clock_skew_is_named_by_cli_and_agent", &why);
+    if let Err(reason) = faketime() {
+        return skip("clock_skew_is_named_by_cli_and_agent", &reason);
     }
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");

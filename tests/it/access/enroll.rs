@@ -419,9 +419,9 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let refused = agent.backup().await;
     assert_ne!(refused.exit, 0, "{refused:?}");
     let listed = fleet.json(0, &["audit", "list"]).await;
-    let acts = listed.as_array().expect("a list");
+    let events = listed.as_array().expect("a list");
     assert_eq!(
-        acts.iter().filter(|e| e["act"] == "revoke" && e["outcome"] == "accepted").count(),
+        events.iter().filter(|e| e["act"] == "revoke" && e["outcome"] == "accepted").count(),
         2
     );
     // A new token re-enrolls the running agent with its existing ID and backups.
@@ -739,14 +739,14 @@ async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
     let _ = fleet.json(0, &["pending", "delay", "4d", "--floor"]).await;
     let listed = fleet.json(0, &["pending", "list"]).await;
     assert_eq!((&listed["delay_ms"], &listed["floor"]), (&345_600_000.into(), &true.into()));
-    let acts = fleet.json(0, &["audit", "list"]).await;
-    let acts: std::collections::BTreeSet<String> = acts
+    let events = fleet.json(0, &["audit", "list"]).await;
+    let events: std::collections::BTreeSet<String> = events
         .as_array()
         .expect("a list")
         .iter()
         .filter_map(|entry| entry["act"].as_str().map(str::to_owned))
         .collect();
     for act in ["request-act", "approve-act", "cancel-act", "set-act-delay"] {
-        assert!(acts.contains(act), "{act} in {acts:?}");
+        assert!(events.contains(act), "{act} in {events:?}");
     }
 }

@@ -63,13 +63,13 @@ async fn agent_matches_file_names_containing_glob_characters() {
     let tables = source("conf", &files, more);
     let agent = Agent::enroll_with(&fleet, fleet.cluster(), &files, &tables).await;
     agent.backup().await;
-    for (name, is_there) in names.into_iter().zip([true, true, true, false]) {
+    for (name, exists) in names.into_iter().zip([true, true, true, false]) {
         let to = fleet.scratch("restored").join(name);
         std::fs::create_dir(&to).expect("made");
         let done = agent.restore(&["--include", name], &to).await;
-        assert_eq!(done.exit == 0, is_there, "{name}: {done:?}");
-        assert_eq!(to.join(name).is_file(), is_there, "{name}");
-        assert_eq!(std::fs::read_dir(&to).expect("listed").count(), usize::from(is_there));
+        assert_eq!(done.exit == 0, exists, "{name}: {done:?}");
+        assert_eq!(to.join(name).is_file(), exists, "{name}");
+        assert_eq!(std::fs::read_dir(&to).expect("listed").count(), usize::from(exists));
     }
     let to = fleet.scratch("one-of-two");
     let done = agent.restore(&["--include", names[0], "--include", "typo"], &to).await;

@@ -86,7 +86,7 @@ impl EntryReader for FakeReading {
 
     fn finish(&mut self) -> Result<EntryMetadata, ReadError> {
         if self.1 {
-            Err(ReadError::Because(SourceIssue::INCOMPLETE))
+            Err(ReadError::Issue(SourceIssue::INCOMPLETE))
         } else {
             Ok(EntryMetadata::of(None))
         }

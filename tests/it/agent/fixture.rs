@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use agent::backup::{BackupError, BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::AgentHome;
+use agent::home::StateDir;
 use bytes::Bytes;
 use point::patterns::Patterns;
 use point::pin_store::KnownHeads;
@@ -261,10 +261,10 @@ impl AgentFixture {
 
     pub(crate) fn start_agent_with(&mut self, config: Config) {
         self.engine = None;
-        let home = AgentHome::open(&self.path("state"), &*self.env.random).unwrap();
+        let state_dir = StateDir::open(&self.path("state"), &*self.env.random).unwrap();
         let recovery = point::files::load_recovery_public(&self.path("recovery.pub")).unwrap();
         let client = self.client(&self.agent, self.proxy.address());
-        let engine = Engine::new(config, self.env.clone(), home, client, recovery);
+        let engine = Engine::new(config, self.env.clone(), state_dir, client, recovery);
         self.engine = Some(engine.unwrap());
     }
 

@@ -350,10 +350,17 @@ fn replace_keys(
     };
     let none = proto_types::BundleId::ZERO;
     let secrets = bundle::KeyBundleSecrets::new();
-    let (keys, content_key, key_bytes) =
-        bundle::seal_key_bundle(Vec::new(), &keyring, &secrets, &identity, none, &recovery, random)
-            .unwrap();
-    let (_, wraps_bytes) = bundle::seal_wraps(
+    let (keys, content_key, key_bytes) = bundle::encrypt_key_bundle(
+        Vec::new(),
+        &keyring,
+        &secrets,
+        &identity,
+        none,
+        &recovery,
+        random,
+    )
+    .unwrap();
+    let (_, wraps_bytes) = bundle::encrypt_wraps(
         Vec::new(),
         &keyring,
         &content_key,

@@ -245,7 +245,7 @@ async fn local_backup_now_reports_why_it_waits() {
     reasons.dedup();
     assert_eq!(point.unwrap().sequence, 1);
     assert_eq!(
-        reasons.iter().map(|why| why.contains("injected by the test")).max(),
+        reasons.iter().map(|reason| reason.contains("injected by the test")).max(),
         Some(true),
         "{reasons:?}"
     );

@@ -417,7 +417,7 @@ fn forge(story: &AgentFixture, cluster: ClusterId) {
     };
     let none = proto_types::BundleId::ZERO;
     let (_, bytes) =
-        bundle::seal_manifest(Vec::new(), &keyring, &identity, none, &manifest, random).unwrap();
+        bundle::encrypt_manifest(Vec::new(), &keyring, &identity, none, &manifest, random).unwrap();
     let forged = story.serve_forged("manifest", bytes);
     story.rewrite_backup(1, move |point| {
         point.manifest_id = forged.bundle_id.clone();
@@ -489,7 +489,7 @@ async fn inspect_verifies_shows_and_compares() {
     let mut heads = KnownHeads::in_memory();
     let nobody = || Arc::new(NoProgress);
     let mut report =
-        point::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await.unwrap();
+        point::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await.unwrap();
     assert!(!report.origin_proven);
     assert_eq!(report.bundles.len(), store.point().bundles.len());
     let new = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
@@ -512,7 +512,7 @@ async fn inspect_verifies_shows_and_compares() {
     bytes[middle] ^= 4;
     story.proxy.serve_bundle(id.clone(), bytes);
     let store = story.store(PointSelector::Newest).await;
-    let error = point::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await;
+    let error = point::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await;
     let error = error.unwrap_err();
     assert!(matches!(error.code(), Code::Damaged | Code::BadSignature), "{error} {id:?}");
 }

@@ -62,8 +62,8 @@ async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     fs::rename(&source, story.path("lost")).unwrap();
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::LocalIo);
-    let words = error.to_string();
-    assert!(words.contains("source directory") && words.contains("source vault"), "{words}");
+    let message = error.to_string();
+    assert!(message.contains("source directory") && message.contains("source vault"), "{message}");
     assert_eq!(story.findings().await.len(), 2);
     fs::rename(story.path("lost"), &source).unwrap();
 

@@ -142,7 +142,7 @@ async fn restores_as_somebody_else() {
 fn state_directory_opens_under_another_uid() {
     use proto_types::env::SystemRandom;
     if let Some(state) = std::env::var_os(WORK_DIR_ENV) {
-        agent::home::AgentHome::open(Path::new(&state), &SystemRandom).unwrap();
+        agent::home::StateDir::open(Path::new(&state), &SystemRandom).unwrap();
         return;
     }
     if !rustix::process::geteuid().is_root() {
@@ -150,9 +150,9 @@ fn state_directory_opens_under_another_uid() {
     }
     let state = tempfile::tempdir().unwrap();
     agent::init(state.path(), &SystemRandom).unwrap();
-    let home = agent::home::AgentHome::open(state.path(), &SystemRandom).unwrap();
-    std::fs::write(home.bundles().join("cached"), "").unwrap();
-    drop(home);
+    let state_dir = agent::home::StateDir::open(state.path(), &SystemRandom).unwrap();
+    std::fs::write(state_dir.bundles().join("cached"), "").unwrap();
+    drop(state_dir);
     // Apply `fsGroup` as the kubelet does.
     let mut paths = vec![state.path().to_owned()];
     while let Some(path) = paths.pop() {

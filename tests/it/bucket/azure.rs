@@ -43,7 +43,9 @@ async fn create_container(endpoint: &str) -> Option<()> {
 async fn azure_container_stores_and_restores_backups() {
     let program = match peers::azurite() {
         Ok(program) => program,
-        Err(why) => return tests::skip::skip("azure_container_stores_and_restores_backups", &why),
+        Err(reason) => {
+            return tests::skip::skip("azure_container_stores_and_restores_backups", &reason);
+        }
     };
     let mut fleet = Fleet::prepare(TestFleetSettings::single());
     let (port, key) = (Port::reserve(), BASE64_STANDARD.encode(KEY));

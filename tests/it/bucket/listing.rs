@@ -65,7 +65,7 @@ fn bucket_of_minio_errors_name_the_wrong_setting() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = match S3::minio(directory.path()) {
         Ok(s3) => s3,
-        Err(why) => return skip("bucket_of_minio_errors_name_the_wrong_setting", &why),
+        Err(reason) => return skip("bucket_of_minio_errors_name_the_wrong_setting", &reason),
     };
     let runtime = Runtime::new().expect("a runtime");
     let check = |settings: &BucketSettings| {

@@ -62,16 +62,16 @@ async fn bucket_seen_by_one_coordinator_is_rejected() {
     let [(_s3, right), (alone, wrong)] = directories.each_ref().map(|d| store(d.path()));
     let fleet = fleet_with([&right, &right, &wrong]).await;
     let admin = fleet.operator(Role::Admin);
-    let set_home = async |node| {
+    let set_location = async |node| {
         let home = v1::BundleHome::Bucket.into();
         let request = v1::SetBundleHomeRequest { write_id: Some(admin.write_id()), home };
         admin.fleet(&fleet.address(node)).set_bundle_home(request).await.answer()
     };
-    let refused = set_home(3).await.expect_err("the others have another one");
+    let refused = set_location(3).await.expect_err("the others have another one");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     assert!(refused.to_string().contains("coordinator 1 and coordinator 2"), "{refused}");
     assert!(!alone.objects("bundles").iter().any(|name| name.ends_with("strongroom.json")));
-    set_home(1).await.expect("most have it");
+    set_location(1).await.expect("most have it");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -161,13 +161,13 @@ async fn access_records_follow_rotations_and_resist_forgery() {
 
 #[tokio::test]
 async fn deleting_a_cluster_erases_its_keys_in_the_bucket() {
-    if let Err(why) = tests::skip::faketime() {
-        return tests::skip::skip("deleting_a_cluster_erases_its_keys_in_the_bucket", &why);
+    if let Err(reason) = tests::skip::faketime() {
+        return tests::skip::skip("deleting_a_cluster_erases_its_keys_in_the_bucket", &reason);
     }
     let mut it = GrantedFleet::start().await;
     it.harbour.kill();
-    let act = it.admin.json("cluster delete harbour").await["act"].clone();
-    it.fleet.admin_cli().json(&["pending", "approve", &act.to_string()]).await;
+    let change_id = it.admin.json("cluster delete harbour").await["act"].clone();
+    it.fleet.admin_cli().json(&["pending", "approve", &change_id.to_string()]).await;
     // A stopped fleet accepts a clock jump of at most one day.
     for hours in [23, 46, 69, 73] {
         assert!(it.has_keys_for(&it.alice), "before {hours} hours");

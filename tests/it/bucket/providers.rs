@@ -149,7 +149,7 @@ async fn bucket_of_minio_object_lock_retains_deleted_objects() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = match S3::minio(directory.path()) {
         Ok(s3) => s3,
-        Err(why) => return skip("bucket_of_minio_object_lock_retains_deleted_objects", &why),
+        Err(reason) => return skip("bucket_of_minio_object_lock_retains_deleted_objects", &reason),
     };
     assert_documented_permissions_suffice(&s3).await;
     let runtime = tokio::runtime::Handle::current();

@@ -53,8 +53,8 @@ pub(crate) async fn wait_for_bundle_status(
     .await
 }
 
-pub(crate) fn is_settled(status: &Value, home: &str) -> bool {
-    status["home"] == home && status["settled"] == true && status["objects_to_delete"] == 0
+pub(crate) fn is_settled(status: &Value, location: &str) -> bool {
+    status["home"] == location && status["settled"] == true && status["objects_to_delete"] == 0
 }
 
 /// Returns whether a status or a backup is based on a bucket listing that began at or after `time`.
@@ -225,16 +225,16 @@ async fn invariant_b2_only_abandoned_objects_are_deleted() {
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(2);
     // Upload the same content under two leases, and commit only the second.
-    let files = harbour.seal(&[TestFileContent::file("a", &noise(90_000, 1))]);
+    let files = harbour.encrypt(&[TestFileContent::file("a", &noise(90_000, 1))]);
     let first = harbour.open_upload(&address).await.expect("an upload opens");
-    for sealed in files.all() {
-        harbour.upload(&address, &first, sealed).await.expect("uploaded");
+    for encrypted in files.all() {
+        harbour.upload(&address, &first, encrypted).await.expect("uploaded");
     }
     let given_up = objects(&s3);
     assert_eq!(given_up.len(), files.all().len());
     let second = harbour.open_upload(&address).await.expect("an upload opens");
-    for sealed in files.all() {
-        harbour.upload(&address, &second, sealed).await.expect("uploaded");
+    for encrypted in files.all() {
+        harbour.upload(&address, &second, encrypted).await.expect("uploaded");
     }
     let end = v1::EndUploadRequest {
         write_id: Some(harbour.party.write_id()),
@@ -276,11 +276,11 @@ async fn bucket_outage_fails_uploads_and_recovers_automatically() {
     let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
 
     s3.set_availability(S3Availability::Down);
-    let files = harbour.seal(&[TestFileContent::file("a", b"while it is away")]);
+    let files = harbour.encrypt(&[TestFileContent::file("a", b"while it is away")]);
     let lease = harbour.open_upload(&fleet.address(1)).await.expect("an upload opens");
-    let [sealed, ..] = files.all();
+    let [encrypted, ..] = files.all();
     let address = fleet.address(1);
-    let trying = harbour.upload(&address, &lease, sealed);
+    let trying = harbour.upload(&address, &lease, encrypted);
     // The coordinator retries internally for a while.
     let refused = tokio::time::timeout(Duration::from_secs(1), trying).await;
     assert!(!matches!(refused, Ok(Ok(_))), "nothing was acknowledged");
@@ -322,10 +322,11 @@ async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     let id = bundles_of(&point)[0];
     let refused = read_bundle(&viewer, &fleet.address(3), id).await.expect_err("it is not there");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-    let files = harbour.seal(&[TestFileContent::file("a", b"into the void")]);
+    let files = harbour.encrypt(&[TestFileContent::file("a", b"into the void")]);
     let lease = harbour.open_upload(&fleet.address(1)).await.expect("an upload opens");
-    let [sealed, ..] = files.all();
-    let refused = harbour.upload(&fleet.address(1), &lease, sealed).await.expect_err("to nowhere");
+    let [encrypted, ..] = files.all();
+    let refused =
+        harbour.upload(&fleet.address(1), &lease, encrypted).await.expect_err("to nowhere");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     until_with_timeout(Duration::from_secs(90), "a finding says so", async || {
         let findings = fleet.status(1).await.findings;

@@ -45,8 +45,8 @@ async fn completed(shell: &str, home: &Path, lines: &[String]) -> Vec<String> {
 
 #[tokio::test]
 async fn shells_complete_commands_flags_paths_clusters_and_backups() {
-    if let Err(why) = shells() {
-        return skip("shells_complete_commands_flags_paths_clusters_and_backups", &why);
+    if let Err(reason) = shells() {
+        return skip("shells_complete_commands_flags_paths_clusters_and_backups", &reason);
     }
     let fleet = SharedFleet::fleet().await;
     let name = format!("quay-{}-east", fleet.cluster());

@@ -172,14 +172,14 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     // Run this first, because a policy takes effect immediately only while there is no cluster.
     let apply = async |width| terminal::output(&cli, &["policy", "apply", "default"], width).await;
     let mut results = vec![("policy apply", terminal::same_rows(apply).await)];
-    let (_agent, act) = populate(&fleet).await;
+    let (_agent, change_id) = populate(&fleet).await;
     let port = Port::reserve();
     let _api_server = serve_app_binding(&port, &fleet.directory().join("kubeconfig")).await;
 
     let delete_and_cancel = async |width| {
         let shown = terminal::output(&cli, &["cluster", "delete", "harbour"], width).await;
-        let act = shown.split_whitespace().find(|word| word.parse::<u64>().is_ok());
-        cli.json(&["pending", "cancel", act.expect(&shown)]).await;
+        let change_id = shown.split_whitespace().find(|word| word.parse::<u64>().is_ok());
+        cli.json(&["pending", "cancel", change_id.expect(&shown)]).await;
         shown
     };
     results.push(("cluster delete", terminal::same_rows(delete_and_cancel).await));
@@ -190,8 +190,9 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     let _ = cli.run(&["task", "show", &task, "--wait"]).await;
     for &line in COMMANDS {
         let expand = |word: &str| {
-            let word =
-                word.replace("ACT", &act).replace("VAULT", "vault/format/tests/fixtures/vault");
+            let word = word
+                .replace("ACT", &change_id)
+                .replace("VAULT", "vault/format/tests/fixtures/vault");
             let word = word.replace("TASK", &task);
             let fixtures = workspace().join("sources");
             word.replace("DIR", text(fleet.directory())).replace("FIXTURES", text(&fixtures))
@@ -205,7 +206,7 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     let (mut problems, mut printed) = (TableTestFailures::default(), String::new());
     for (line, result) in results {
         let result = result.map(|piped| printed.push_str(&piped));
-        problems.record(result.map_err(|why| format!("{line} at {why}")));
+        problems.record(result.map_err(|reason| format!("{line} at {reason}")));
     }
     problems.assert_none();
     let lines: Vec<BTreeSet<&str>> =

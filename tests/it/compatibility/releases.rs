@@ -44,8 +44,8 @@ async fn compatibility_a_released_fleet_upgrades_under_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
     let test = "compatibility_a_released_fleet_keeps_backups_until_policy_applies";
-    if let Err(why) = faketime() {
-        return skip(test, &why);
+    if let Err(reason) = faketime() {
+        return skip(test, &reason);
     }
     for release in released::for_mixed_fleets(test) {
         first_policy_after(&release.program).await;
@@ -155,8 +155,8 @@ async fn compatibility_released_data_stays_intact_and_usable() {
     if all.is_empty() {
         return;
     }
-    if let Err(why) = tests::skip::programs(&["python3"]) {
-        return tests::skip::skip("compatibility_released_data_stays_intact_and_usable", &why);
+    if let Err(reason) = tests::skip::programs(&["python3"]) {
+        return tests::skip::skip("compatibility_released_data_stays_intact_and_usable", &reason);
     }
     // The released configs use a fixed path and ports, which another test on this machine may be
     // using.

@@ -54,9 +54,9 @@ async fn container_init_from_environment_is_idempotent() {
 async fn container_configures_coordinator_from_environment_only() {
     let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
     assert!(fleet.hosts[0].stop().await.success());
-    let home = fleet.hosts[0].directory().to_owned();
-    std::fs::remove_file(home.join("coordinator.toml")).expect("removed");
-    let file = |name: &str| home.join(name).display().to_string();
+    let host_dir = fleet.hosts[0].directory().to_owned();
+    std::fs::remove_file(host_dir.join("coordinator.toml")).expect("removed");
+    let file = |name: &str| host_dir.join(name).display().to_string();
     let id = fleet.admin().load().expect("the operator's files").identity().fleet;
     let (recovery, address) = (fleet.recovery.public(), fleet.hosts[0].address().to_owned());
     let metrics = Port::reserve();

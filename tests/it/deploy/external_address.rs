@@ -110,18 +110,18 @@ async fn agents_and_users_get_only_external_addresses() {
     assert_eq!(addresses_in(&agent_cache), [""; 0]);
 
     let added = fleet.json(0, &["user", "add", "alice", "--role", "viewer"]).await;
-    let (token, home) =
+    let (token, user_dir) =
         (added["token"].as_str().expect("a token"), fleet.directory().join("alice"));
     let _ = Cli::without_operator()
-        .run(&["user", "enroll", token, "--dir", text(&home)])
+        .run(&["user", "enroll", token, "--dir", text(&user_dir)])
         .await
         .success();
-    assert_eq!(addresses_in(&home.join("operator.toml")), external);
-    let alice = Cli::with_operator_dir(&home);
+    assert_eq!(addresses_in(&user_dir.join("operator.toml")), external);
+    let alice = Cli::with_operator_dir(&user_dir);
     let status = alice.json(&["status"]).await;
     assert_eq!(node_fields(&status, "address"), internal);
     assert_eq!(node_fields(&status, "external_address"), external);
-    assert_eq!(addresses_in(&home.join("coordinators.met")), [""; 0]);
+    assert_eq!(addresses_in(&user_dir.join("coordinators.met")), [""; 0]);
 
     // Clients follow a changed address. The agent does so without another backup.
     let moved = PassthroughProxy::start(&internal[2]).await;
@@ -129,7 +129,7 @@ async fn agents_and_users_get_only_external_addresses() {
     start(&mut fleet, 2, &moved);
     until_true("the user and the agent know the new address", async || {
         alice.run(&["status"]).await;
-        let caches = [&home.join("coordinators.met"), &agent_cache];
+        let caches = [&user_dir.join("coordinators.met"), &agent_cache];
         caches.iter().all(|cache| addresses_in(cache) == [moved.address()])
     })
     .await;

@@ -64,13 +64,13 @@ async fn fleet_init_starts_fleet_and_encrypts_root_key() {
     // state.
     let admin = fleet.admin().load().expect("the operator's files");
     let root = certificates_of(fleet.hosts[0].text("tls/ca.pem").as_bytes()).expect("a root");
-    let sealed = std::fs::read(host.join("tls/authority.sealed")).expect("the sealed key");
+    let encrypted = std::fs::read(host.join("tls/authority.sealed")).expect("the sealed key");
     let id = admin.identity().fleet;
-    let key = open_authority(&sealed, id, &root[0], &fleet.recovery).expect("opens");
+    let key = open_authority(&encrypted, id, &root[0], &fleet.recovery).expect("opens");
     PrivateKey::from_der(&key).expect("a private key");
     let log = host.join("data");
     until_true("the sealed key is in the log", async || {
-        files_below(&log).iter().any(|path| file_contains(path, &sealed))
+        files_below(&log).iter().any(|path| file_contains(path, &encrypted))
     })
     .await;
     // The copy in the state is enough to recover the CA, so the file is no longer needed.

@@ -41,7 +41,7 @@ impl Helm {
     fn all(test: &str) -> Vec<Self> {
         let find = |version| {
             let program = tests::peers::server("helm", version);
-            program.inspect_err(|why| tests::skip::skip(test, why)).ok().map(Self)
+            program.inspect_err(|reason| tests::skip::skip(test, reason)).ok().map(Self)
         };
         ["3", "4"].into_iter().filter_map(find).collect()
     }

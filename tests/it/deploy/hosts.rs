@@ -139,8 +139,8 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
         skip(WHAT, "network namespaces are not permitted to this user");
         return;
     };
-    if let Err(why) = net.try_partition(&[]) {
-        skip(WHAT, &why);
+    if let Err(reason) = net.try_partition(&[]) {
+        skip(WHAT, &reason);
         return;
     }
     let mut fleet =

@@ -27,21 +27,21 @@ fn assert_installed(root: &Path, program: &str, files: &[&str]) {
 }
 
 fn assert_man_pages_render(directory: &Path) {
-    for (page, words) in [
+    for (page, expected) in [
         ("strongroom", ["strongroom-restore(1)", "  7  wrong or missing key"]),
         ("strongroom-backup-hold", ["--until <DURATION|TIME> <CLUSTER@NUMBER>", "COMMON OPTIONS"]),
     ] {
         let read = format!("zcat {page}.1.gz | groff -man -ww -Tascii -P-cbou -rLL=200n");
         let (text, warnings) = run(Command::new("sh").args(["-c", &read]).current_dir(directory));
         assert_eq!(warnings, "", "{page}");
-        assert!(words.iter().all(|words| text.contains(words)), "{text}");
+        assert!(expected.iter().all(|expected| text.contains(expected)), "{text}");
     }
 }
 
 #[test]
 fn package_and_tarball_contain_binary_units_and_user() {
-    if let Err(why) = programs(&["jq"]) {
-        return skip("package_*", &why);
+    if let Err(reason) = programs(&["jq"]) {
+        return skip("package_*", &reason);
     }
     let directory = tempfile::tempdir().expect("a directory");
     let [made, from_tarball, from_package] =
@@ -79,7 +79,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
     assert_installed(&from_tarball, "strongroom", &files);
     match shells() {
         Ok(()) => assert_man_pages_render(&from_tarball.join("share/man/man1")),
-        Err(why) => skip("package_*: man pages", &why),
+        Err(reason) => skip("package_*: man pages", &reason),
     }
 
     let Some(package) = names.next() else {
@@ -124,8 +124,8 @@ fn read_json(path: &Path) -> Value {
 
 #[test]
 fn image_is_reproducible_licensed_and_has_no_shell() {
-    if let Err(why) = programs(&["dpkg-query", "jq"]) {
-        return skip("image_*", &why);
+    if let Err(reason) = programs(&["dpkg-query", "jq"]) {
+        return skip("image_*", &reason);
     }
     let directory = tempfile::tempdir().expect("a directory");
     let [first, second, layout, root] =

@@ -16,8 +16,8 @@ fn unit(name: &str) -> PathBuf {
 
 #[test]
 fn units_are_accepted_by_systemd_and_hardened() {
-    if let Err(why) = systemd_analyze() {
-        skip("units_are_accepted_by_systemd_and_hardened", &why);
+    if let Err(reason) = systemd_analyze() {
+        skip("units_are_accepted_by_systemd_and_hardened", &reason);
         return;
     }
     let directory = tempfile::tempdir().expect("a directory");

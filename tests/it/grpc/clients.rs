@@ -30,8 +30,8 @@ fn lines(path: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn grpc_clients_watch_through_restart_and_renewal() {
-    if let Err(why) = clients_available() {
-        return tests::skip::skip("grpc_clients_watch_through_restart_and_renewal", &why);
+    if let Err(reason) = clients_available() {
+        return tests::skip::skip("grpc_clients_watch_through_restart_and_renewal", &reason);
     }
     let [python, go] = ["python", "go"].map(|language| client(language).expect("a client"));
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
@@ -114,8 +114,8 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
 
 #[tokio::test]
 async fn grpc_python_backup_waits_and_names_failed_clusters() {
-    if let Err(why) = clients_available() {
-        return tests::skip::skip("grpc_python_backup_waits_and_names_failed_clusters", &why);
+    if let Err(reason) = clients_available() {
+        return tests::skip::skip("grpc_python_backup_waits_and_names_failed_clusters", &reason);
     }
     let python = client("python").expect("a client");
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;

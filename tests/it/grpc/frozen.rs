@@ -14,8 +14,8 @@ const FAILOVER_DEADLINE: Duration = Duration::from_secs(25);
 
 #[tokio::test]
 async fn grpc_clients_leave_a_frozen_coordinator() {
-    if let Err(why) = clients_available() {
-        return tests::skip::skip("grpc_clients_leave_a_frozen_coordinator", &why);
+    if let Err(reason) = clients_available() {
+        return tests::skip::skip("grpc_clients_leave_a_frozen_coordinator", &reason);
     }
     let [python, go] = ["python", "go"].map(|language| client(language).expect("a client"));
     let mut fleet = Fleet::start().await;

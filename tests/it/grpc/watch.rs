@@ -82,8 +82,8 @@ async fn grpc_watch_resumes_from_list_on_any_coordinator() {
     cli.json(&["backup", "hold", "harbour@2", "--until", "2d"]).await;
     cli.json(&["cluster", "label", "harbour", "env=test"]).await;
     cli.json(&["cluster", "revoke", "harbour"]).await;
-    let act = cli.json(&["cluster", "delete", "quay"]).await["act"].to_string();
-    cli.json(&["pending", "cancel", &act]).await;
+    let change_id = cli.json(&["cluster", "delete", "quay"]).await["act"].to_string();
+    cli.json(&["pending", "cancel", &change_id]).await;
     let end = fleet.status(1).await.read.expect("a place").log_index;
 
     let all = [

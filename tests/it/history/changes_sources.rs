@@ -189,12 +189,12 @@ async fn neuvector_changes_show_only_policy_values() {
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
     let first = back_up_complete(&agent).await;
-    let sealed = neuvector.controller().await.seal("hunter-2");
+    let encrypted = neuvector.controller().await.encrypt("hunter-2");
     change(&neuvector, "policy/default/rule/3", |rule| rule["comment"] = "for the till".into())
         .await;
     change(&neuvector, "user/admin", |user| user["login_count"] = 77.into()).await;
     change(&neuvector, "registry/quay-hub", |registry| {
-        (registry["password"], registry["username"]) = (sealed.into(), "hunter".into());
+        (registry["password"], registry["username"]) = (encrypted.into(), "hunter".into());
     })
     .await;
     let second = back_up_complete(&agent).await;
@@ -215,7 +215,8 @@ async fn neuvector_changes_show_only_policy_values() {
     assert!(!combined_output(&agent, [first, second]).await.contains("hunter"));
 
     // A backup in which the source failed is never suggested for a restore.
-    let twice = neuvector.controller().await.seal(&neuvector.controller().await.seal("hunter-3"));
+    let twice =
+        neuvector.controller().await.encrypt(&neuvector.controller().await.encrypt("hunter-3"));
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
     let _ = agent.backup().await;
     let rule = states(&agent, "object/config/policy/default/rule/3").await;

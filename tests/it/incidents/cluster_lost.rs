@@ -36,7 +36,8 @@ struct Site {
 impl Site {
     /// Installs the agent, grants the admin access, and waits until the cluster is protected.
     async fn install(test: &'static str) -> Option<Self> {
-        let helm = tests::peers::server("helm", "4").map_err(|why| tests::skip::skip(test, &why));
+        let helm =
+            tests::peers::server("helm", "4").map_err(|reason| tests::skip::skip(test, &reason));
         let helm = helm.ok()?;
         let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
         let server = KubeServer::start(test, &fleet.directory().join("old")).await?;

@@ -37,7 +37,7 @@ pub(crate) struct Installation {
 impl Installation {
     /// Prepares empty machines. Returns `None` if the test is skipped.
     pub(crate) fn prepare(test: &str) -> Option<Self> {
-        skip::faketime().map_err(|why| skip::skip(test, &why)).ok()?;
+        skip::faketime().map_err(|reason| skip::skip(test, &reason)).ok()?;
         let directory = TestDirectory::new("sri-");
         let mut page =
             SimulatedMachines::for_page("start-machines.md", &directory.path().join("machines"));
@@ -53,7 +53,7 @@ impl Installation {
 
     /// Prepares machines, and a Kubernetes cluster with controllers that `kubectl` is set up for.
     pub(crate) async fn prepare_with_kubernetes(test: &str) -> Option<Self> {
-        let kubectl = peers::program("kubectl").map_err(|why| skip::skip(test, &why)).ok()?;
+        let kubectl = peers::program("kubectl").map_err(|reason| skip::skip(test, &reason)).ok()?;
         let mut this = Self::prepare(test)?;
         let mut server = KubeServer::start(test, &this.directory.path().join("server")).await?;
         server.start_controllers();

@@ -97,8 +97,8 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     let second = fleet.pki.issue("operator-second", second);
     let other = fleet.scratch("second");
     let second = Cli::for_fleet(&other, &fleet.addresses(), &second);
-    let act = asked["act"].as_u64().expect("a number").to_string();
-    second.json(&["pending", "approve", &act]).await;
+    let change_id = asked["act"].as_u64().expect("a number").to_string();
+    second.json(&["pending", "approve", &change_id]).await;
 
     // Advance past the three-day delay in steps, because a stopped fleet accepts a jump of at most
     // one day.
@@ -137,8 +137,8 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     for node in NODES {
         for (cluster, kind, needle) in &needles {
             let places = files_containing(&directory(&fleet, node), needle);
-            let is_there = !places.is_empty();
-            assert_eq!(is_there, cluster == "quay", "{kind} of {cluster} on {node}: {places:?}");
+            let exists = !places.is_empty();
+            assert_eq!(exists, cluster == "quay", "{kind} of {cluster} on {node}: {places:?}");
         }
     }
     let shown = second.json(&["cluster", "erased", "harbour"]).await;
@@ -157,18 +157,18 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
 /// Checks with real process clocks that a deletion waits the full 72 hours.
 #[tokio::test]
 async fn erasure_waits_three_days_on_real_clocks() {
-    if let Err(why) = tests::skip::faketime() {
-        return tests::skip::skip("erasure_waits_three_days_on_real_clocks", &why);
+    if let Err(reason) = tests::skip::faketime() {
+        return tests::skip::skip("erasure_waits_three_days_on_real_clocks", &reason);
     }
     let mut fleet = Fleet::start_single().await;
     let _harbour = RawCluster::register(&fleet, "harbour").await;
     let first = fleet.admin_cli();
     let asked = first.json(&["cluster", "delete", "harbour"]).await;
-    let act = asked["act"].as_u64().expect("a number").to_string();
+    let change_id = asked["act"].as_u64().expect("a number").to_string();
     let second = Who::Operator { name: "second".to_owned(), role: Role::Admin };
     let second = fleet.pki.issue("operator-second", second);
     let second = Cli::for_fleet(&fleet.scratch("second"), &fleet.addresses(), &second);
-    second.json(&["pending", "approve", &act]).await;
+    second.json(&["pending", "approve", &change_id]).await;
     let begun = tests::env().clock.now().as_millis();
     let admin = fleet.operator(Role::Admin);
     let clusters = async || {
@@ -201,5 +201,5 @@ async fn erasure_waits_three_days_on_real_clocks() {
         }
     }
     let table = async |width| tests::terminal::output(&second, &["cluster", "erased"], width).await;
-    tests::terminal::same_rows(table).await.unwrap_or_else(|why| panic!("{why}"));
+    tests::terminal::same_rows(table).await.unwrap_or_else(|reason| panic!("{reason}"));
 }

@@ -48,15 +48,21 @@ fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
         created: tests::env().clock.now(),
     };
     let contents = [TestFileContent::file("conf", b"what the coordinator wants\n")];
-    PointFiles::seal(&keyring, identity, ParentBundles::NONE, &contents, &fleet.recovery_public())
+    PointFiles::encrypt(
+        &keyring,
+        identity,
+        ParentBundles::NONE,
+        &contents,
+        &fleet.recovery_public(),
+    )
 }
 
 /// Returns the catalog entry for a forged backup.
 fn forged_catalog_entry(second: &v1::Point, files: &PointFiles) -> v1::Point {
-    let bundles = files.all().map(|sealed| v1::BundleInfo {
-        bundle_id: sealed.id_bytes(),
-        kind: sealed.kind().to_owned(),
-        bytes: sealed.file.len() as u64,
+    let bundles = files.all().map(|encrypted| v1::BundleInfo {
+        bundle_id: encrypted.id_bytes(),
+        kind: encrypted.kind().to_owned(),
+        bytes: encrypted.file.len() as u64,
         holders: vec![1, 2, 3],
         ..Default::default()
     });

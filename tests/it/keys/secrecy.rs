@@ -151,9 +151,9 @@ async fn invariant_k1_coordinators_hold_no_secrets() {
     let _ = fleet.json(0, &["backup", "hold", "harbour@1", "--until", "1h"]).await;
     let written = fleet.directory().join("written");
     std::fs::create_dir_all(&written).expect("a directory");
-    let (snapshot, acts) = (written.join("all.srs"), written.join("acts.jsonl"));
+    let (snapshot, events) = (written.join("all.srs"), written.join("acts.jsonl"));
     let _ = fleet.json(0, &["snapshot", "save", "--include-bundles", text(&snapshot)]).await;
-    let _ = fleet.json(0, &["audit", "export", text(&acts)]).await;
+    let _ = fleet.json(0, &["audit", "export", text(&events)]).await;
     let _ = fleet.json(0, &["audit", "verify"]).await;
 
     let mut places = files_below(&written);

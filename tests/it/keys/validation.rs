@@ -21,8 +21,8 @@ const SAMPLE_CONTENTS: fn() -> [TestFileContent; 1] =
 
 async fn upload_all(cluster: &RawCluster, address: &str, files: &[&TestBundle]) -> RawUploadLease {
     let lease = cluster.open_upload(address).await.expect("a lease");
-    for sealed in files {
-        cluster.upload(address, &lease, sealed).await.expect("taken");
+    for encrypted in files {
+        cluster.upload(address, &lease, encrypted).await.expect("taken");
     }
     lease
 }
@@ -47,7 +47,7 @@ fn without(files: &PointFiles, changed: &v1::ChangedPoint, kinds: &[&str]) -> v1
     let gone: Vec<_> = files
         .all()
         .into_iter()
-        .filter(|sealed| kinds.contains(&sealed.kind()))
+        .filter(|encrypted| kinds.contains(&encrypted.kind()))
         .map(TestBundle::id_bytes)
         .collect();
     let mut changed = changed.clone();
@@ -60,7 +60,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(2);
-    let files = cluster.seal(&SAMPLE_CONTENTS());
+    let files = cluster.encrypt(&SAMPLE_CONTENTS());
     let lease = upload_all(&cluster, &address, &files.all()).await;
     let whole = cluster.changed(&files);
 
@@ -83,9 +83,9 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let random = &SystemRandom;
     let other_keys =
         Keyring::create(0, &cluster.kek, &cluster.signing, tests::env().clock.now(), random);
-    let foreign = cluster.seal_under(&other_keys, &SAMPLE_CONTENTS());
-    for sealed in [&foreign.config, &foreign.manifest] {
-        cluster.upload(&address, &lease, sealed).await.expect("taken");
+    let foreign = cluster.encrypt_under(&other_keys, &SAMPLE_CONTENTS());
+    for encrypted in [&foreign.config, &foreign.manifest] {
+        cluster.upload(&address, &lease, encrypted).await.expect("taken");
     }
     let mixed = PointFiles {
         config: foreign.config.clone(),
@@ -98,9 +98,9 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     // K3: everything is valid, but signed with an unknown key.
     let stranger = SigningKey::generate(random);
     let strangers = Keyring::create(0, &cluster.kek, &stranger, tests::env().clock.now(), random);
-    let forged = cluster.seal_under(&strangers, &SAMPLE_CONTENTS());
-    for sealed in forged.all() {
-        cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
+    let forged = cluster.encrypt_under(&strangers, &SAMPLE_CONTENTS());
+    for encrypted in forged.all() {
+        cluster.upload(&address, &lease, encrypted).await.expect("sealed bytes like any other");
     }
     let refused = commit(&cluster, &address, &lease, cluster.changed(&forged)).await;
     assert_refused("signed by a stranger", refused, Code::BadSignature, &["registered"]);
@@ -114,30 +114,30 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let mut elsewhere = cluster.identity();
     elsewhere.cluster = proto_types::ClusterId::from_bytes([9; 16]);
     let recovery = fleet.recovery_public();
-    let moved = PointFiles::seal(
+    let moved = PointFiles::encrypt(
         &cluster.keyring,
         elsewhere,
         cluster.parent(),
         &SAMPLE_CONTENTS(),
         &recovery,
     );
-    for sealed in moved.all() {
-        cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
+    for encrypted in moved.all() {
+        cluster.upload(&address, &lease, encrypted).await.expect("sealed bytes like any other");
     }
     let refused = commit(&cluster, &address, &lease, cluster.changed(&moved)).await;
     assert_refused("of another cluster", refused, Code::WrongCluster, &[]);
 
     // K3: encrypted for a recovery key other than the fleet's.
     let recovery = bundle::RecoverySecret::generate(random).public();
-    let lost = PointFiles::seal(
+    let lost = PointFiles::encrypt(
         &cluster.keyring,
         cluster.identity(),
         cluster.parent(),
         &SAMPLE_CONTENTS(),
         &recovery,
     );
-    for sealed in lost.all() {
-        cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
+    for encrypted in lost.all() {
+        cluster.upload(&address, &lease, encrypted).await.expect("sealed bytes like any other");
     }
     let refused = commit(&cluster, &address, &lease, cluster.changed(&lost)).await;
     assert_refused("sealed to another recovery key", refused, Code::WrongKey, &["recovery key"]);
@@ -163,7 +163,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     // K3: a manifest whose parent is not the current head is rejected.
     let mut stale = cluster.parent();
     stale.manifest = files.manifest.id();
-    let fork = PointFiles::seal(
+    let fork = PointFiles::encrypt(
         &cluster.keyring,
         cluster.identity(),
         stale,
@@ -184,7 +184,7 @@ async fn invariant_e1_overtaken_commit_gets_stale_epoch() {
     let address = fleet.address(2);
     let mut overtaken = 0;
     for round in 0..40_u8 {
-        let files = cluster.seal(&SAMPLE_CONTENTS());
+        let files = cluster.encrypt(&SAMPLE_CONTENTS());
         let lease = upload_all(&cluster, &address, &files.all()).await;
         let late = commit(&cluster, &address, &lease, cluster.changed(&files));
         let newer = v1::OpenAgentSessionRequest {
@@ -370,7 +370,7 @@ async fn invariant_k1_logs_and_metrics_hold_no_plaintext() {
 async fn invariant_k3_bundles_are_served_unmodified() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let files = cluster.seal(&SAMPLE_CONTENTS());
+    let files = cluster.encrypt(&SAMPLE_CONTENTS());
     let address = fleet.address(1);
     let lease = upload_all(&cluster, &address, &files.all()).await;
     let request = cluster.commit_request(&lease, cluster.changed(&files));
@@ -378,11 +378,11 @@ async fn invariant_k3_bundles_are_served_unmodified() {
     let viewer = fleet.operator(Role::Viewer);
     let expect =
         bundle::BundleExpectation::of(fleet.id, cluster.id).signed_by(cluster.signing.public());
-    for sealed in files.all() {
-        let read = read_bundle(&viewer, &fleet.address(3), sealed.id()).await.expect("read");
-        assert_eq!(read, sealed.file);
+    for encrypted in files.all() {
+        let read = read_bundle(&viewer, &fleet.address(3), encrypted.id()).await.expect("read");
+        assert_eq!(read, encrypted.file);
         let verified = bundle::verify_bytes(&read, &expect).expect("signed by the cluster");
-        assert_eq!(verified.id, sealed.id());
+        assert_eq!(verified.id, encrypted.id());
     }
     assert_eq!(bundles_of(&point).len(), 4);
     // Both the cluster key and the recovery key decrypt the key bundle.

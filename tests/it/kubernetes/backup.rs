@@ -369,9 +369,9 @@ async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
     // A full restore of the incomplete backup is reported as partial, but a selection that is
     // complete succeeds.
     let whole = restore(&agent, &server, &["--on-conflict", "skip"]).await;
-    let (code, words) = whole.error();
-    assert_eq!((whole.exit, code.as_str()), (6, "PARTIAL"), "{words}");
-    assert!(words.contains("source kubernetes") && words.contains("incomplete"), "{words}");
+    let (code, message) = whole.error();
+    assert_eq!((whole.exit, code.as_str()), (6, "PARTIAL"), "{message}");
+    assert!(message.contains("source kubernetes") && message.contains("incomplete"), "{message}");
     let part = ["--kind", "Secret", "-n", "strongroom", "--on-conflict", "skip"];
     let _ = restore(&agent, &server, &part).await.success();
 

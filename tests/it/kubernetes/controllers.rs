@@ -331,11 +331,11 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
         "code": 403});
     proxy.add(&["POST", "/configmaps?"], 1, KubeProxyFault::Refuse(403, refused));
     set_ready(&server, 3).await;
-    let words = until_with_timeout(DEADLINE, "that it failed is told", async || {
+    let text = until_with_timeout(DEADLINE, "that it failed is told", async || {
         finding_message(&agent, "controller-restore-failed").await
     })
     .await;
-    assert!(words.contains("PARTIAL") && !words.contains("rule-1"), "{words}");
+    assert!(text.contains("PARTIAL") && !text.contains("rule-1"), "{text}");
     // Everything except the rejected object has been restored.
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
     let message = until_with_timeout(DEADLINE, "the rest is back", async || {
@@ -343,8 +343,8 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
     })
     .await;
     // The finding names the backups that were taken after the loss.
-    let number_after = |words: &str| -> u64 {
-        let (_, rest) = message.split_once(words).expect(&message);
+    let number_after = |text: &str| -> u64 {
+        let (_, rest) = message.split_once(text).expect(&message);
         rest.split(|c: char| !c.is_ascii_digit()).find_map(|it| it.parse().ok()).expect(&message)
     };
     assert_eq!(number_after(". Skipped backup"), number_after("from backup") + 1, "{message}");
@@ -392,8 +392,8 @@ async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
 /// Any agent raises a finding when its last backup is older than the configured limit.
 #[tokio::test]
 async fn kubernetes_points_too_old_finding_raises_and_clears() {
-    if let Err(why) = tests::skip::faketime() {
-        return tests::skip::skip("kubernetes_points_too_old_finding_raises_and_clears", &why);
+    if let Err(reason) = tests::skip::faketime() {
+        return tests::skip::skip("kubernetes_points_too_old_finding_raises_and_clears", &reason);
     }
     let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");

@@ -74,8 +74,8 @@ async fn kubernetes_new_schema_defaults_are_not_conflicts() {
         let path = format!("port.example/Ship/shop/{name}");
         assert_eq!(outcome(&report, &path), expected, "{path}: {}", note(&report, &path));
     }
-    let words = note(&report, "port.example/Ship/shop/changed");
-    assert!(words.ends_with(": spec.rig"), "{words}");
+    let message = note(&report, "port.example/Ship/shop/changed");
+    assert!(message.ends_with(": spec.rig"), "{message}");
     let part = ["-n", "shop", "--on-conflict", "overwrite"];
     let report = restore(&agent, &server, &part).await.success().json();
     assert_eq!(outcome(&report, "port.example/Ship/shop/changed"), "overwritten");

@@ -81,7 +81,7 @@ async fn kubernetes_terminating_objects_are_skipped_unless_included() {
     let report = done.json();
     assert_eq!(outcome(&report, "core/Secret/shop/kept"), "created");
     assert_eq!(report["terminating"].as_array().map(Vec::len), Some(5), "{report}");
-    for (path, why) in [
+    for (path, reason) in [
         ("core/ConfigMap/shop/held", "it was being deleted"),
         ("core/Secret/shop/held", "it was being deleted"),
         ("core/Secret/shop/owned", "its owner"),
@@ -89,8 +89,8 @@ async fn kubernetes_terminating_objects_are_skipped_unless_included() {
         ("core/ConfigMap/gone/within", "its namespace"),
     ] {
         assert_eq!(outcome(&report, path), "skipped", "{path}");
-        let words = note(&report, path);
-        assert!(words.contains(why) && words.contains("--include"), "{path}: {words}");
+        let text = note(&report, path);
+        assert!(text.contains(reason) && text.contains("--include"), "{path}: {text}");
     }
     assert!(!server.has(&held[0]).await && !server.has(gone).await);
     // A selection with only terminating objects is an error.
@@ -112,8 +112,8 @@ async fn kubernetes_terminating_objects_are_skipped_unless_included() {
     // Explicitly included objects are restored.
     let chosen = ["--include", "core/*/shop/held", "--include", "core/ConfigMap/gone/within"];
     let report = restore(&agent, &server, &chosen).await.success().json();
-    let words = note(&report, "core/ConfigMap/shop/held");
-    assert!(words.contains("being deleted"), "{words}");
+    let text = note(&report, "core/ConfigMap/shop/held");
+    assert!(text.contains("being deleted"), "{text}");
     for path in &held {
         let metadata = server.get(path).await["metadata"].clone();
         let expected = (&json!(["port.example/hold"]), &Value::Null);

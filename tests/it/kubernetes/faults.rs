@@ -332,9 +332,8 @@ async fn kubernetes_watches_resume_or_relist_when_expired() {
     server.delete(&format!("{maps}/first")).await;
     server.create(&maps, &kept("second")).await;
     until("the new list is in a point", async || {
-        let is_there = latest_backup_contains(&agent, "core/ConfigMap/shop/second").await;
-        (is_there && !latest_backup_contains(&agent, "core/ConfigMap/shop/first").await)
-            .then_some(())
+        let exists = latest_backup_contains(&agent, "core/ConfigMap/shop/second").await;
+        (exists && !latest_backup_contains(&agent, "core/ConfigMap/shop/first").await).then_some(())
     })
     .await;
     assert!(proxy.seen(&["GET", "/configmaps?", "limit=100"]).len() > lists + 1);
@@ -443,7 +442,7 @@ async fn kubernetes_rejected_objects_do_not_stop_restore() {
     until("the webhook is asked", async || {
         let (tried, object) = (format!("{maps}?dryRun=All"), config_map("denied", "1"));
         let refused = server.request("POST", &tried, Some(&object)).await.err();
-        refused.filter(|(_, words)| words.contains("not for this cluster"))
+        refused.filter(|(_, message)| message.contains("not for this cluster"))
     })
     .await;
     // A dry run happens on the server and calls the admission webhooks.
@@ -458,7 +457,7 @@ async fn kubernetes_rejected_objects_do_not_stop_restore() {
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let report = done.json();
     let objects = report["report"]["objects"].as_array().expect("a report");
-    for (path, outcome, words) in [
+    for (path, outcome, message) in [
         ("core/ConfigMap/shop/big", "failed", "1048576"),
         ("core/ConfigMap/shop/denied", "failed", "not for this cluster"),
         ("core/ConfigMap/shop/fine", "created", ""),
@@ -467,7 +466,7 @@ async fn kubernetes_rejected_objects_do_not_stop_restore() {
         let object = objects.iter().find(|object| object["path"] == path).expect(path);
         let note = object["note"].as_str().unwrap_or_default();
         assert_eq!(object["outcome"], outcome, "{path}: {note}");
-        assert!(note.contains(words), "{path}: {note}");
+        assert!(note.contains(message), "{path}: {note}");
     }
     assert_eq!(server.get(&format!("{SHOP}/secrets/noise")).await["data"], secret["data"]);
 
@@ -529,13 +528,13 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
     let done = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let report = done.json();
-    for (path, expected, words) in [
+    for (path, expected, text) in [
         ("core/ServiceAccount/shop/robot", "failed", "no permission to get serviceaccounts"),
         ("core/Secret/shop/db", "not-compared", "it was written, but cannot be read now"),
         ("core/ConfigMap/shop/app", "not-equal", "it differs in data.k"),
     ] {
         assert_eq!(outcome(&report, path), expected, "{path}: {}", note(&report, path));
-        assert!(note(&report, path).contains(words), "{path}: {}", note(&report, path));
+        assert!(note(&report, path).contains(text), "{path}: {}", note(&report, path));
     }
     assert_eq!(server.get(&format!("{SHOP}/secrets/db")).await["data"]["password"], "eA==");
 

@@ -198,8 +198,8 @@ async fn recreated_priority_classes_are_restored(server: &KubeServer, agent: &Ag
         .await;
     }
     let report = restore(agent, server, &["-n", "ranks"]).await.success().json();
-    let words = note(&report, "core/Pod/ranks/first");
-    assert!(words.contains("PriorityClass"), "{words}");
+    let message = note(&report, "core/Pod/ranks/first");
+    assert!(message.contains("PriorityClass"), "{message}");
     assert_eq!(server.get(&format!("{pods}/first")).await["spec"]["priority"], 200);
     let recreate = ["--kind", "PriorityClass", "--on-conflict", "recreate"];
     let report = restore(agent, server, &recreate).await.success().json();
@@ -375,8 +375,8 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
     let done = restore(agent, server, &part).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let path = "admissionregistration.k8s.io/ValidatingAdmissionPolicy/owner-label";
-    let words = note(&done.json(), path);
-    assert!(words.contains("postponed") && words.contains("core/ConfigMap/quay/"), "{words}");
+    let message = note(&done.json(), path);
+    assert!(message.contains("postponed") && message.contains("core/ConfigMap/quay/"), "{message}");
     assert!(done.stderr.contains(&format!(" --include {path}")), "{}", done.stderr);
     let done = restore(agent, server, &[]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
@@ -395,8 +395,8 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
     // Restore the most urgent objects first. Their namespace must not reject those restored later.
     let urgent = ["-n", "quay", "--kind", "ConfigMap"];
     let report = restore(agent, server, &urgent).await.success().json();
-    let words = note(&report, "core/Namespace/quay");
-    assert!(words.contains("postponed") && words.contains("core/Pod/quay/older"), "{words}");
+    let message = note(&report, "core/Namespace/quay");
+    assert!(message.contains("postponed") && message.contains("core/Pod/quay/older"), "{message}");
     let labels = server.get(&quay).await["metadata"]["labels"].clone();
     assert_eq!((&labels["strict"], &labels[enforce]), (&json!("yes"), &Value::Null));
     let done = restore(agent, server, &["-n", "quay", "--kind", "Namespace"]).await;
@@ -409,8 +409,8 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
     proxy.add(&["POST", "/namespaces/quay/pods"], 1, KubeProxyFault::Refuse(403, refused));
     let done = restore_by(agent, &proxy.kubeconfig(), &[]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
-    let words = note(&done.json(), "core/Namespace/quay");
-    assert!(words.contains("core/Pod/quay/older"), "{words}");
+    let message = note(&done.json(), "core/Namespace/quay");
+    assert!(message.contains("core/Pod/quay/older"), "{message}");
     assert!(server.has(&format!("{}/owner-label", policies[0])).await, "it is not for pods");
     let report = restore(agent, server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/Namespace/quay"), "created");
@@ -449,18 +449,18 @@ async fn namespace_mapping_rewrites_references(server: &KubeServer, agent: &Agen
     let expected =
         json!({"db": "postgres://db.second.svc:5432/first", "cache": "redis://cache.first:6379"});
     assert_eq!(copied["data"], expected);
-    let words = note(&report, "core/ConfigMap/second/app");
-    assert!(words.contains("namespace: data.cache"), "{words}");
-    let words = note(&report, "core/ServiceAccount/second/robot");
-    assert!(words.contains("rbac.authorization.k8s.io/ClusterRoleBinding/robots"), "{words}");
+    let message = note(&report, "core/ConfigMap/second/app");
+    assert!(message.contains("namespace: data.cache"), "{message}");
+    let message = note(&report, "core/ServiceAccount/second/robot");
+    assert!(message.contains("rbac.authorization.k8s.io/ClusterRoleBinding/robots"), "{message}");
     // In a full restore, only namespaced objects are mapped while the original namespace still
     // exists.
     let binding = "rbac.authorization.k8s.io/ClusterRoleBinding/robots";
     let all = ["--map-namespace", "first=second", "--on-conflict", "overwrite"];
     let report = restore(agent, server, &all).await.success().json();
     assert_eq!(outcome(&report, binding), "unchanged");
-    let words = note(&report, binding);
-    assert!(words.contains("namespace first, not to second"), "{words}");
+    let message = note(&report, binding);
+    assert!(message.contains("namespace first, not to second"), "{message}");
     // A typo in the mapping would otherwise overwrite the original namespace.
     let slip = ["-n", "first", "--map-namespace", "frist=second", "--on-conflict", "overwrite"];
     let refused = restore(agent, server, &slip).await;

@@ -58,8 +58,8 @@ async fn kubernetes_a_restore_keeps_its_own_permissions() {
         let arguments = ["--on-conflict", conflict];
         let report = restore_by(&agent, &kubeconfig, &arguments).await.success().json();
         assert_eq!(outcome(&report, role), "skipped", "{}", note(&report, role));
-        let words = note(&report, role);
-        assert!(words.contains("RBAC"), "{words}");
+        let message = note(&report, role);
+        assert!(message.contains("RBAC"), "{message}");
     }
     assert!(server.has(&format!("{maps}/lost")).await);
     // A user with independent permissions can restore the old role.

@@ -51,8 +51,8 @@ async fn kubernetes_dependents_survive_owner_recreation() {
     server.delete(&path("parent")).await;
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     assert_eq!(outcome(&report, "core/ConfigMap/shop/parent"), "created");
-    let words = note(&report, "core/Secret/shop/child");
-    assert!(words.contains("UID"), "{words}");
+    let message = note(&report, "core/Secret/shop/child");
+    assert!(message.contains("UID"), "{message}");
     let child = format!("{secrets}/child");
     let (parent, owner) =
         (uid(&server, &path("parent")).await, server.get(&child).await["metadata"].clone());
@@ -194,8 +194,8 @@ async fn kubernetes_workloads_and_services_restore_alongside_originals() {
     server.delete(&inner).await;
     let report =
         restore(&agent, &server, &["--kind", "Service", "-n", "shop"]).await.success().json();
-    let words = note(&report, "core/Service/shop/inner");
-    assert!(words.contains("cluster IP"), "{words}");
+    let message = note(&report, "core/Service/shop/inner");
+    assert!(message.contains("cluster IP"), "{message}");
 
     // The Service has since become a NodePort, and its original type does not allow the node port.
     let opened = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "inner"},

@@ -293,8 +293,8 @@ async fn kubernetes_a_restored_volume_binds_to_its_pvc() {
     }
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     assert_eq!(outcome(&report, "core/PersistentVolume/disk"), "created");
-    let words = note(&report, "core/PersistentVolumeClaim/shop/other");
-    assert!(words.contains("new volume"), "{words}");
+    let message = note(&report, "core/PersistentVolumeClaim/shop/other");
+    assert!(message.contains("new volume"), "{message}");
     assert_eq!(server.get(&other).await["spec"]["volumeName"], Value::Null);
     until("they are bound again", bound).await;
 }
@@ -745,7 +745,7 @@ async fn kubernetes_bad_input_fails_only_affected_objects() {
     let done = restore(&agent, &server, &[&only[..], &["overwrite"]].concat()).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let report = done.json();
-    for (path, expected, words) in [
+    for (path, expected, message) in [
         ("core/ConfigMap/shop/fine", "created", ""),
         ("core/ConfigMap/shop/parent", "created", ""),
         ("core/ConfigMap/shop/child", "created", ""),
@@ -755,7 +755,7 @@ async fn kubernetes_bad_input_fails_only_affected_objects() {
         ("core/ConfigMap/stuck/inside", "failed", "being terminated"),
     ] {
         assert_eq!(outcome(&report, path), expected, "{path}: {}", note(&report, path));
-        assert!(note(&report, path).contains(words), "{path}: {}", note(&report, path));
+        assert!(note(&report, path).contains(message), "{path}: {}", note(&report, path));
     }
     // The owner reference points to the restored owner's new UID.
     let (parent, child) =
@@ -776,8 +776,11 @@ async fn kubernetes_bad_input_fails_only_affected_objects() {
     let recreate = ["--include", "core/ConfigMap/shop/picky", "--on-conflict", "recreate"];
     let done = restore(&agent, &server, &recreate).await;
     assert_eq!(done.exit, 6, "{}", done.stderr);
-    let words = note(&done.json(), "core/ConfigMap/shop/picky");
-    assert!(words.contains("not for this cluster") && words.contains("not changed"), "{words}");
+    let message = note(&done.json(), "core/ConfigMap/shop/picky");
+    assert!(
+        message.contains("not for this cluster") && message.contains("not changed"),
+        "{message}"
+    );
     assert_eq!(uid().await, before);
     assert_eq!(server.get(&format!("{maps}/picky")).await["data"]["k"], "2");
 

@@ -21,7 +21,7 @@ impl KubeShell {
     /// Starts a cluster with the namespace `shop`. `flags` are passed to the API server.
     pub(crate) async fn start(test: &str, flags: &[&str]) -> Option<Self> {
         let helm = tests::peers::server("helm", "4")
-            .inspect_err(|why| tests::skip::skip(test, why))
+            .inspect_err(|reason| tests::skip::skip(test, reason))
             .ok()?;
         let tools = helm.ancestors().nth(3).unwrap().display();
         let prelude = format!(

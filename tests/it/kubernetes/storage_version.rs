@@ -77,9 +77,9 @@ async fn kubernetes_fields_of_an_earlier_stored_version_survive() {
     for (name, spec) in &expected {
         until("the follower has it", async || {
             let paths = crate::kubernetes::backup::items(&follower).await;
-            let is_there =
+            let exists =
                 paths.iter().any(|(path, _)| path.ends_with(&format!("Tank/default/{name}")));
-            (is_there && backed_up_spec(&follower, name).await == *spec).then_some(())
+            (exists && backed_up_spec(&follower, name).await == *spec).then_some(())
         })
         .await;
     }

@@ -26,8 +26,8 @@ async fn kubernetes_objects_restore_without_namespace_in_backup() {
     for path in ["core/Namespace/shop", "core/ConfigMap/shop/app"] {
         assert_eq!(outcome(&report, path), "created", "{}", note(&report, path));
     }
-    let words = note(&report, "core/Namespace/shop");
-    assert!(words.contains("labels"), "{words}");
+    let message = note(&report, "core/Namespace/shop");
+    assert!(message.contains("labels"), "{message}");
 }
 
 #[tokio::test]
@@ -48,8 +48,8 @@ async fn kubernetes_service_accounts_restored_without_bindings_get_warning() {
     server.delete("/api/v1/namespaces/default/serviceaccounts/ingress").await;
     server.delete(&format!("{rights}/ingress")).await;
     let report = restore(&agent, &server, &["-n", "default"]).await.success().json();
-    let words = note(&report, "core/ServiceAccount/default/ingress");
-    assert!(words.contains("ClusterRoleBinding/ingress"), "{words}");
+    let message = note(&report, "core/ServiceAccount/default/ingress");
+    assert!(message.contains("ClusterRoleBinding/ingress"), "{message}");
     assert_eq!(note(&report, "core/ServiceAccount/default/metrics"), "");
     let path = "rbac.authorization.k8s.io/ClusterRoleBinding/ingress";
     let report = restore(&agent, &server, &["--include", path]).await.success().json();

@@ -120,8 +120,8 @@ async fn kubernetes_the_volume_of_skipped_pvc_is_skipped() {
         let report = restore(&agent, &server, chosen).await.success().json();
         assert!(!server.has(&gone[2]).await, "{chosen:?}");
         if chosen.is_empty() {
-            let words = note(&report, "core/PersistentVolume/scratch");
-            assert!(words.contains("PVC"), "{words}");
+            let text = note(&report, "core/PersistentVolume/scratch");
+            assert!(text.contains("PVC"), "{text}");
         }
     }
     // An explicitly included volume is restored.

@@ -86,8 +86,8 @@ async fn kubernetes_snapshots_of_volumes_are_restored_as_preprovisioned() {
     assert_eq!(content["spec"]["volumeSnapshotRef"], json!({"namespace": "shop", "name": "lost"}));
     // This snapshot's content object still exists and is bound to the deleted snapshot.
     assert_eq!(outcome(&report, &of(&bound)), "skipped");
-    let words = note(&report, &of(&bound));
-    assert!(words.contains("deletionPolicy") && words.contains("Retain"), "{words}");
+    let message = note(&report, &of(&bound));
+    assert!(message.contains("deletionPolicy") && message.contains("Retain"), "{message}");
     assert!(!server.has(&bound).await);
 
     // Once the controller has bound the restored objects, they are unchanged, as is the snapshot

@@ -52,7 +52,7 @@ async fn eventually(mut ask: impl AsyncFnMut() -> Result<(), String>) {
     let began = Instant::now();
     tests::wait::until_with_timeout(WAIT_TIMEOUT * 2, "Prometheus agrees", async || {
         match ask().await {
-            Err(why) if began.elapsed() > WAIT_TIMEOUT => panic!("{why}"),
+            Err(reason) if began.elapsed() > WAIT_TIMEOUT => panic!("{reason}"),
             answer => answer.ok(),
         }
     })
@@ -143,8 +143,9 @@ impl PrometheusPair {
         for query in &self.queries {
             eventually(async || {
                 let answers = self.query_both(&query.expression).await?;
-                let why = query_problem(query, &answers);
-                why.map_or(Ok(()), |why| Err(format!("{why}: {query:?} gives {answers:?}")))
+                let reason = query_problem(query, &answers);
+                reason
+                    .map_or(Ok(()), |reason| Err(format!("{reason}: {query:?} gives {answers:?}")))
             })
             .await;
         }
@@ -211,8 +212,8 @@ async fn start_mill_agent(fleet: &Fleet, metrics: &Port) -> Agent {
 
 #[tokio::test]
 async fn alerts_and_panels_reflect_live_fleet() {
-    if let Err(why) = prometheus::available().and_then(|()| faketime().map(drop)) {
-        return skip("alerts_and_panels_reflect_live_fleet", &why);
+    if let Err(reason) = prometheus::available().and_then(|()| faketime().map(drop)) {
+        return skip("alerts_and_panels_reflect_live_fleet", &reason);
     }
     let settings =
         TestFleetSettings { disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };

@@ -153,8 +153,8 @@ fn dashboards_rules_have_runbook_test_and_absence_alert() {
 
 #[test]
 fn dashboards_promtool_accepts_config_and_rule_tests() {
-    if let Err(why) = prometheus::available() {
-        return skip("dashboards_promtool_accepts_config_and_rule_tests", &why);
+    if let Err(reason) = prometheus::available() {
+        return skip("dashboards_promtool_accepts_config_and_rule_tests", &reason);
     }
     for words in
         [["check", "config", "prometheus.yml"], ["test", "rules", "strongroom.rules.test.yml"]]
@@ -169,8 +169,8 @@ fn dashboards_promtool_accepts_config_and_rule_tests() {
 
 #[test]
 fn dashboards_show_the_verdict_and_the_oldest_source() {
-    if let Err(why) = prometheus::available() {
-        return skip("dashboards_show_the_verdict_and_the_oldest_source", &why);
+    if let Err(reason) = prometheus::available() {
+        return skip("dashboards_show_the_verdict_and_the_oldest_source", &reason);
     }
     // The queries run at hour 100. Each row has a verdict, an RPO, the last backup and the oldest source.
     let clusters = [("late", 0, 2, 100, 97), ("weekly", 1, 168, 28, 28), ("failing", 0, 0, 99, 99)];

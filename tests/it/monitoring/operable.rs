@@ -231,10 +231,11 @@ async fn operable_stopping_node_finishes_active_upload() {
     let follower = Fleet::others(fleet.leader().await)[0];
     let address = fleet.address(follower);
     let lease = harbour.open_upload(&address).await.expect("a lease");
-    let sealed =
-        harbour.seal(&[TestFileContent::file("a", &tests::crash_points::noise(3 << 20, 5))]).config;
-    let sending = harbour.begin(&address, RawCluster::begin_message(&lease, &sealed, 0));
-    let (first, rest) = sealed.file.split_at(1 << 20);
+    let encrypted = harbour
+        .encrypt(&[TestFileContent::file("a", &tests::crash_points::noise(3 << 20, 5))])
+        .config;
+    let sending = harbour.begin(&address, RawCluster::begin_message(&lease, &encrypted, 0));
+    let (first, rest) = encrypted.file.split_at(1 << 20);
     sending.send(first).await;
     let log = fleet.node(follower).log();
     log.wait_for("upload_progress", |_| true).await;

@@ -254,7 +254,7 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
         |number: u32, key: Vec<u8>| first.clone().into_iter().chain([(number, key)]).collect();
     let rotated = with(2, vec![2; 32]);
     neuvector.put_keys(&rotated).await;
-    let field = neuvector.controller().await.seal("under two");
+    let field = neuvector.controller().await.encrypt("under two");
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = field.clone().into())
         .await;
     expect_backup("proved", &["secret-rotated"]).await;
@@ -292,7 +292,7 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     let history = ["backup", "history", "store-secret.json", "--cluster", &agent.cluster];
     assert!(run_with_kek(&agent, &history).await.success().stdout.contains("strongroom restore"));
 
-    let twice = neuvector.controller().await.seal(&field);
+    let twice = neuvector.controller().await.encrypt(&field);
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
     let point =
         expect_backup("failed encrypted fields are damaged", &["secret-replaced", "damaged"]).await;
@@ -354,17 +354,17 @@ async fn neuvector_under_the_fixed_key_needs_newer_restore_target() {
     neuvector.kill().await;
     neuvector.await_start(3).await;
     restore_to_neuvector(&neuvector, &agent, old, &[]).await.success();
-    let sealed = state(&neuvector).await["server/ldap1"]["ldap"]["bind_password"].to_string();
-    assert!(sealed.starts_with("\"a-1-"), "{sealed}");
+    let encrypted = state(&neuvector).await["server/ldap1"]["ldap"]["bind_password"].to_string();
+    assert!(encrypted.starts_with("\"a-1-"), "{encrypted}");
     let new = back_up_complete(&agent).await;
     neuvector.configure_next_start(|next| next.version = "v5.5.0".to_owned());
     neuvector.kill().await;
     neuvector.await_start(4).await;
-    let words = ["5.5.0", "5.6.0", advisory[1]];
+    let expected = ["5.5.0", "5.6.0", advisory[1]];
     restore_to_neuvector(&neuvector, &agent, new, &[]).await.assert_refused(
         "into an older one",
         Code::UnsupportedVersion,
-        &words,
+        &expected,
     );
     assert!(neuvector.controller().await.imports().is_empty());
 }

@@ -15,7 +15,7 @@ use crate::vault::backup::text;
 
 fn real_exports_dir() -> Option<PathBuf> {
     tests::skip::data("neuvector")
-        .inspect_err(|why| tests::skip::skip("neuvector_files_*", why))
+        .inspect_err(|reason| tests::skip::skip("neuvector_files_*", reason))
         .ok()
 }
 
@@ -235,9 +235,8 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
             "{what}"
         );
         assert!(
-            actual["remarks"][0]
-                .as_str()
-                .map_or(remark.is_empty(), |words| !remark.is_empty() && words.contains(remark)),
+            actual["remarks"][0].as_str().map_or(remark.is_empty(), |expected| !remark.is_empty()
+                && expected.contains(remark)),
             "{what}: {actual}"
         );
         run(here.path(), "join file --to anew.gz").await.success();
@@ -260,7 +259,7 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
     let at = conf.find("\"a-1-").expect("a field") + 70;
     let flipped =
         format!("{}{}{}", &conf[..at], if &conf[at..=at] == "0" { 1 } else { 0 }, &conf[at + 1..]);
-    for (bytes, code, words) in [
+    for (bytes, code, expected) in [
         (&packed[..packed.len() - 9], Code::Damaged, "gzip"),
         (&part(&packed)[..900], Code::Damaged, "multipart"),
         (&conf.as_bytes()[..conf.len() - 9], Code::Damaged, "JSON"),
@@ -278,7 +277,10 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
         let done =
             run(fixture_dir_with(&[("file", bytes)]).path(), "verify file --keys keys").await;
         let (actual, message) = done.error();
-        assert!(actual == code.as_str() && message.contains(words), "{words}: {actual} {message}");
+        assert!(
+            actual == code.as_str() && message.contains(expected),
+            "{expected}: {actual} {message}"
+        );
     }
     run(fixture_dir_with(&[]).path(), "verify nv.gz --keys nv.gz").await.assert_refused(
         "no Secret",
@@ -302,13 +304,13 @@ async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
     let here = fixture_dir_with(&[("new", newer.as_bytes())]);
     let here = here.path();
     let listed = run_for_text(here, "list new --keys keys").await;
-    for (row, is_there) in [
+    for (row, exists) in [
         ("deny quay-partners -> quay-db", true),
         ("bind_password", true),
         ("a-1-", false),
         ("s-", false),
     ] {
-        assert_eq!(listed.contains(&format!(" {row}")), is_there, "{row}: {listed}");
+        assert_eq!(listed.contains(&format!(" {row}")), exists, "{row}: {listed}");
     }
     assert!(!listed.contains(counterpart::EXAMPLE_BIND_PASSWORD));
     std::fs::write(here.join("other"), r#"{"stringData": {"1": "another"}}"#)
@@ -372,7 +374,7 @@ async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
 #[tokio::test]
 async fn neuvector_files_diff_shows_modes_but_no_volatile_data() {
     let data = tests::skip::data("neuvector-faults");
-    let Ok(data) = data.inspect_err(|why| tests::skip::skip("neuvector_files_*", why)) else {
+    let Ok(data) = data.inspect_err(|reason| tests::skip::skip("neuvector_files_*", reason)) else {
         return;
     };
     let diff = "diff mode-point.conf.gz mode-after-restore.conf.gz --keys store-secret.json";

@@ -47,7 +47,7 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     for number in 1..=10_u64 {
         let (group, password) = (
             format!("crew-{number}"),
-            neuvector.controller().await.seal(&format!("bind-{number}")),
+            neuvector.controller().await.encrypt(&format!("bind-{number}")),
         );
         let mut new = state(&neuvector).await["group/quay-web"].clone();
         new["name"] = group.clone().into();

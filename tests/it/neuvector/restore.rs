@@ -78,7 +78,10 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
     let session = neuvector.controller().await.add_session();
     let plan = part(&["--include", "group/quay-db", "--dry-run"]).await.success().json();
     assert_eq!(plan["totals"]["create"], lost.len());
-    assert!(plan["warnings"][0].as_str().is_some_and(|words| words.contains("console")), "{plan}");
+    assert!(
+        plan["warnings"][0].as_str().is_some_and(|message| message.contains("console")),
+        "{plan}"
+    );
     assert!(neuvector.controller().await.has_session(&session));
 
     // Merging the rule order with an incomplete export would disable rules.

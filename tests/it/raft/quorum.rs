@@ -34,10 +34,10 @@ async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
             // Send each step to a different node than the previous one.
             let at = |step: u64| fleet.address(1 + (node + step) % 3);
             let content = [TestFileContent::file("a", format!("{round} {node}").as_bytes())];
-            let files = cluster.seal(&content);
+            let files = cluster.encrypt(&content);
             let lease = cluster.open_upload(&at(0)).await.expect("a lease through any node");
-            for (step, sealed) in (1..).zip(files.all()) {
-                let holders = cluster.upload(&at(step), &lease, sealed).await;
+            for (step, encrypted) in (1..).zip(files.all()) {
+                let holders = cluster.upload(&at(step), &lease, encrypted).await;
                 let holders = holders.expect("an upload through any node");
                 assert!(holders.len() >= 2, "R2: acknowledged by {holders:?} only");
             }

@@ -110,7 +110,7 @@ async fn restart_upload_completes_after_leader_is_killed() {
     let leader = fleet.leader().await;
     let leader_address = fleet.address(leader);
 
-    let files = cluster.seal(&[
+    let files = cluster.encrypt(&[
         TestFileContent::file("big", &noise(800_000, 7)),
         TestFileContent::file("a", b"2"),
     ]);
@@ -138,9 +138,9 @@ async fn restart_upload_completes_after_leader_is_killed() {
     })
     .await;
     assert!(!complete && offset < files.config.file.len() as u64, "{offset}");
-    for sealed in files.all() {
+    for encrypted in files.all() {
         until("the survivors take the bundle", async || {
-            cluster.upload(&address, &lease, sealed).await.ok()
+            cluster.upload(&address, &lease, encrypted).await.ok()
         })
         .await;
     }

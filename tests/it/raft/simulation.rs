@@ -40,8 +40,8 @@ fn log_of(run: Child) -> Vec<String> {
 
 #[test]
 fn simulation_the_same_seed_gives_the_same_log() {
-    if let Err(why) = faketime() {
-        return skip("simulation_the_same_seed_gives_the_same_log", &why);
+    if let Err(reason) = faketime() {
+        return skip("simulation_the_same_seed_gives_the_same_log", &reason);
     }
     let (first, second) = (trace(1), trace(1));
     let (first, second) = (log_of(first), log_of(second));

@@ -284,8 +284,8 @@ async fn snapshot_restore_recovers_missing_bundles_from_old_disks() {
     assert!(saved["bundles"].as_u64() > Some(0), "{saved}");
     let inspecting = Cli::without_operator().table_command(&["snapshot", "inspect", file]);
     let shown = Cli::finish(inspecting).await.success().stdout;
-    let words = format!("intact, but missing {gone} bundle");
-    assert!(shown.contains(&words), "{words} in {shown}");
+    let message = format!("intact, but missing {gone} bundle");
+    assert!(shown.contains(&message), "{message} in {shown}");
 
     // Restoring with a surviving bundle directory leaves nothing missing.
     before.lose_everything_again().await;

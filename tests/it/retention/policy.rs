@@ -107,12 +107,14 @@ pub(crate) async fn first_policy_after(old: &Path) {
 
     let applied = ann.json(&["policy", "apply", file]).await;
     assert_eq!((&applied["counts"], &applied["due"]), (&json!(false), &json!(null)));
-    let act = applied["act"].to_string();
-    assert_eq!(bo.json(&["pending", "show", &act]).await["points_going"], 3);
-    let own = ann.run(&["pending", "approve", &act]).await;
+    let change_id = applied["act"].to_string();
+    assert_eq!(bo.json(&["pending", "show", &change_id]).await["points_going"], 3);
+    let own = ann.run(&["pending", "approve", &change_id]).await;
     own.assert_refused("her own", Code::PermissionDenied, &[]);
     assert!(
-        text_output(&bo, &["pending", "approve", &act]).await.contains("3 backups would be pruned")
+        text_output(&bo, &["pending", "approve", &change_id])
+            .await
+            .contains("3 backups would be pruned")
     );
     // After downtime, log time advances by at most one day, so move the clock in steps.
     for day in 1..=4 {
@@ -188,8 +190,8 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     assert!(applied["counts"] == false && applied["due"].is_string(), "{applied}");
     assert_eq!(founded.json(0, &["pending", "list"]).await["acts"][0]["due"], applied["due"]);
 
-    if let Err(why) = faketime() {
-        return skip("retention_a_new_fleet_sole_admin_needs_no_approval", &why);
+    if let Err(reason) = faketime() {
+        return skip("retention_a_new_fleet_sole_admin_needs_no_approval", &reason);
     }
     let file_in_force = async |founded: &BootstrappedFleet| {
         founded.json(0, &["policy", "show"]).await["in_force"]["file"].take()

@@ -134,12 +134,13 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     until_left(&cli, "harbour", &[2, 3, 6, 7]).await;
     until_disks_hold_only_needed_bundles(&fleet).await;
     let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--points"]).await;
-    let why = |at: usize| shown["cluster"]["verdicts"][at]["reasons"][0].as_str().expect("words");
+    let reason =
+        |at: usize| shown["cluster"]["verdicts"][at]["reasons"][0].as_str().expect("words");
     assert_eq!(
-        [why(0), why(1), why(2)],
+        [reason(0), reason(1), reason(2)],
         ["newest backup", "one of the last 2", "being read: export"]
     );
-    assert!(why(3).starts_with("held until"), "{shown}");
+    assert!(reason(3).starts_with("held until"), "{shown}");
 
     // The leader is down while more backups are pruned. It catches up from a Raft snapshot that has
     // gaps in the sequence numbers.

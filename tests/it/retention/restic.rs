@@ -50,8 +50,8 @@ async fn restic(directory: &Path, arguments: &[&str]) -> String {
 
 #[tokio::test]
 async fn retention_keeps_the_same_backups_as_restic() {
-    if let Err(why) = tests::skip::restic() {
-        return tests::skip::skip("retention_keeps_the_same_backups_as_restic", &why);
+    if let Err(cause) = tests::skip::restic() {
+        return tests::skip::skip("retention_keeps_the_same_backups_as_restic", &cause);
     }
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();

@@ -122,10 +122,10 @@ fn delete(source: &Path, numbers: std::ops::Range<u32>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b6_last_good_backup_survives_every_agent_release() {
-    if let Err(why) = tests::skip::faketime() {
+    if let Err(reason) = tests::skip::faketime() {
         return tests::skip::skip(
             "invariant_b6_last_good_backup_survives_every_agent_release",
-            &why,
+            &reason,
         );
     }
     let fleet = start_fleet_keeping_last_two("").await;
@@ -228,8 +228,11 @@ async fn findings_holding_first_backup(cli: &Cli, cluster: &str) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
-    if let Err(why) = tests::skip::faketime() {
-        return tests::skip::skip("status_shows_empty_backups_stopped_agents_and_clock_skew", &why);
+    if let Err(reason) = tests::skip::faketime() {
+        return tests::skip::skip(
+            "status_shows_empty_backups_stopped_agents_and_clock_skew",
+            &reason,
+        );
     }
     let fleet = Fleet::start().await;
     let (cli, source) = (fleet.admin_cli(), fleet.scratch("source"));

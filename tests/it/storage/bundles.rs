@@ -32,12 +32,12 @@ fn files_of_bundle(fleet: &Fleet, node: u64, bundle: BundleId) -> Vec<PathBuf> {
 async fn invariant_b1_commit_requires_bundles_on_quorum() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let files = cluster.seal(&[TestFileContent::file("a", &noise(50_000, 1))]);
+    let files = cluster.encrypt(&[TestFileContent::file("a", &noise(50_000, 1))]);
     let leader = fleet.leader().await;
     let address = fleet.address(leader);
     let lease = cluster.open_upload(&address).await.expect("a lease");
-    for sealed in &files.all()[1..] {
-        cluster.upload(&address, &lease, sealed).await.expect("taken by all");
+    for encrypted in &files.all()[1..] {
+        cluster.upload(&address, &lease, encrypted).await.expect("taken by all");
     }
 
     // The config bundle reaches one node only.
@@ -84,10 +84,10 @@ async fn invariant_b2_only_abandoned_uploads_are_deleted() {
     let address = fleet.address(1);
     let point = kept.backup(&address, &[TestFileContent::file("a", b"kept")]).await;
 
-    let live_files = live.seal(&[TestFileContent::file("a", &noise(40_000, 2))]);
+    let live_files = live.encrypt(&[TestFileContent::file("a", &noise(40_000, 2))]);
     let live_lease = live.open_upload(&address).await.expect("a lease");
     live.upload(&address, &live_lease, &live_files.config).await.expect("taken");
-    let ended_files = ended.seal(&[TestFileContent::file("a", &noise(2_000_000, 3))]);
+    let ended_files = ended.encrypt(&[TestFileContent::file("a", &noise(2_000_000, 3))]);
     let ended_lease = ended.open_upload(&address).await.expect("a lease");
     ended.upload(&address, &ended_lease, &ended_files.key).await.expect("taken");
     // Add a bundle that is only half uploaded.
@@ -139,8 +139,8 @@ async fn invariant_b2_only_abandoned_uploads_are_deleted() {
     assert_refused("an ended lease", late, Code::LeaseGone, &[]);
     // The active upload can still be committed.
     let mut live = live;
-    for sealed in live_files.all() {
-        live.upload(&address, &live_lease, sealed).await.expect("taken");
+    for encrypted in live_files.all() {
+        live.upload(&address, &live_lease, encrypted).await.expect("taken");
     }
     let request = live.commit_request(&live_lease, live.changed(&live_files));
     live.commit(&address, request).await.expect("committed");

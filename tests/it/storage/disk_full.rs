@@ -46,7 +46,7 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     let ballast = tmpfs.path().join("ballast");
     let length = free(&tmpfs) - RESERVE / 2;
     std::fs::write(&ballast, vec![1; usize::try_from(length).expect("small")]).expect("written");
-    let files = cluster.seal(&[TestFileContent::file("a", &noise(100_000, 1))]);
+    let files = cluster.encrypt(&[TestFileContent::file("a", &noise(100_000, 1))]);
     let lease = cluster.open_upload(&fleet.address(3)).await.expect("a lease needs no room");
     let refused = cluster.upload(&fleet.address(3), &lease, &files.config).await;
     assert_refused(
@@ -58,8 +58,8 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     assert!(!fleet.node(3).bundle_path(files.config.id()).exists());
 
     // The backup succeeds through another node, because a quorum has space.
-    for sealed in files.all() {
-        let holders = cluster.upload_with_retries(&fleet.address(1), &lease, sealed).await;
+    for encrypted in files.all() {
+        let holders = cluster.upload_with_retries(&fleet.address(1), &lease, encrypted).await;
         assert_eq!(holders, [1, 2]);
     }
     let request = cluster.commit_request(&lease, cluster.changed(&files));
@@ -68,9 +68,10 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     // Small backups carry their bundles in the Raft log, where the full node could not reject them.
     // They must now be uploaded first.
     until("points that bring their bundles along are refused", async || {
-        let files = cluster.seal(&[TestFileContent::file("a", b"small")]);
+        let files = cluster.encrypt(&[TestFileContent::file("a", b"small")]);
         let mut changed = cluster.changed(&files);
-        changed.carried = files.all().iter().map(|sealed| sealed.file.clone().into()).collect();
+        changed.carried =
+            files.all().iter().map(|encrypted| encrypted.file.clone().into()).collect();
         let none = RawUploadLease { id: bytes::Bytes::new(), index: 0 };
         let request = cluster.commit_request(&none, changed);
         match cluster.commit(&fleet.address(1), request).await {

@@ -41,8 +41,8 @@ async fn corruption_of_bundles_is_repaired_from_peers() {
 
 #[tokio::test]
 async fn crash_points_of_a_coordinator_lose_nothing() {
-    if let Err(why) = skip::strace() {
-        return skip::skip("crash_points_of_a_coordinator_lose_nothing", &why);
+    if let Err(reason) = skip::strace() {
+        return skip::skip("crash_points_of_a_coordinator_lose_nothing", &reason);
     }
     let tally = crash_points::coordinator(&crash_points::COORDINATOR_CRASH_POINTS[..3]).await;
     assert_eq!(tally.runs(), 3);
@@ -50,8 +50,8 @@ async fn crash_points_of_a_coordinator_lose_nothing() {
 
 #[tokio::test]
 async fn crash_points_of_restore_and_backup_are_atomic() {
-    if let Err(why) = skip::strace() {
-        return skip::skip("crash_points_of_restore_and_backup_are_atomic", &why);
+    if let Err(reason) = skip::strace() {
+        return skip::skip("crash_points_of_restore_and_backup_are_atomic", &reason);
     }
     let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
@@ -68,8 +68,8 @@ async fn crash_points_of_restore_and_backup_are_atomic() {
 
 #[tokio::test]
 async fn crash_points_of_forced_recovery_are_atomic() {
-    if let Err(why) = skip::strace() {
-        return skip::skip("crash_points_of_forced_recovery_are_atomic", &why);
+    if let Err(reason) = skip::strace() {
+        return skip::skip("crash_points_of_forced_recovery_are_atomic", &reason);
     }
     let tally = crash_points::recover(4).await;
     assert!(tally.runs() > 1, "{tally:?}");

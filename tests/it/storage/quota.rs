@@ -20,7 +20,7 @@ async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(150_000, 1))]).await;
 
-    let files = harbour.seal(&[TestFileContent::file("b", &noise(100_000, 2))]);
+    let files = harbour.encrypt(&[TestFileContent::file("b", &noise(100_000, 2))]);
     let lease = harbour.open_upload(&fleet.address(2)).await.expect("a lease adds no bytes");
     let refused = harbour.upload(&fleet.address(2), &lease, &files.config).await;
     assert_refused(

@@ -55,49 +55,49 @@ async fn bad_input_uploads_are_rejected_without_side_effects() {
 /// Interrupts an upload twice and resumes it each time from the node's offset.
 async fn check_interrupted_upload(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(2);
-    let sealed = cluster.seal(&[TestFileContent::file("big", &noise(900_000, 11))]).config;
+    let encrypted = cluster.encrypt(&[TestFileContent::file("big", &noise(900_000, 11))]).config;
     let lease = cluster.open_upload(&address).await.expect("a lease");
-    let third = sealed.file.len() / 3;
+    let third = encrypted.file.len() / 3;
     for cut in [third, 2 * third] {
         let (offset, complete) =
-            cluster.offset(&address, &lease, sealed.id()).await.expect("an offset");
+            cluster.offset(&address, &lease, encrypted.id()).await.expect("an offset");
         assert!(!complete);
         let offset = usize::try_from(offset).expect("small");
-        let begin = RawCluster::begin_message(&lease, &sealed, offset as u64);
+        let begin = RawCluster::begin_message(&lease, &encrypted, offset as u64);
         let sending = cluster.begin(&address, begin);
-        sending.send(&sealed.file[offset..cut]).await;
+        sending.send(&encrypted.file[offset..cut]).await;
         // A stream that is closed cleanly but early gets an error with the offset to resume from.
         assert_refused(
             "a stream that ends early",
             sending.finish().await,
             Code::Unavailable,
-            &[&format!(" {cut} of {}", sealed.file.len())],
+            &[&format!(" {cut} of {}", encrypted.file.len())],
         );
-        assert!(!is_anywhere(fleet, sealed.id()));
+        assert!(!is_anywhere(fleet, encrypted.id()));
         assert_eq!(
-            cluster.offset(&address, &lease, sealed.id()).await.expect("an offset"),
+            cluster.offset(&address, &lease, encrypted.id()).await.expect("an offset"),
             (cut as u64, false)
         );
     }
     // Resuming past the stored offset is rejected.
-    let gap = RawCluster::begin_message(&lease, &sealed, 2 * third as u64 + 10);
+    let gap = RawCluster::begin_message(&lease, &encrypted, 2 * third as u64 + 10);
     let sending = cluster.begin(&address, gap);
-    sending.send(&sealed.file[2 * third + 10..]).await;
+    sending.send(&encrypted.file[2 * third + 10..]).await;
     let offset = format!("offset {}", 2 * third + 10);
     assert_refused("a gap", sending.finish().await, Code::Unavailable, &[&offset]);
     // Sending only the remaining bytes completes the upload.
     let sending =
-        cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 2 * third as u64));
-    sending.send(&sealed.file[2 * third..]).await;
+        cluster.begin(&address, RawCluster::begin_message(&lease, &encrypted, 2 * third as u64));
+    sending.send(&encrypted.file[2 * third..]).await;
     let holders = sending.finish().await.expect("complete").holders;
     assert!(holders.len() >= 2, "{holders:?}");
     let (offset, complete) =
-        cluster.offset(&address, &lease, sealed.id()).await.expect("an offset");
-    assert_eq!((offset, complete), (sealed.file.len() as u64, true));
+        cluster.offset(&address, &lease, encrypted.id()).await.expect("an offset");
+    assert_eq!((offset, complete), (encrypted.file.len() as u64, true));
     for node in NODES {
         until_true("every node has it whole", async || {
-            std::fs::read(fleet.node(node).bundle_path(sealed.id()))
-                .is_ok_and(|bytes| BundleId::of(&bytes) == sealed.id())
+            std::fs::read(fleet.node(node).bundle_path(encrypted.id()))
+                .is_ok_and(|bytes| BundleId::of(&bytes) == encrypted.id())
         })
         .await;
     }
@@ -107,10 +107,10 @@ async fn check_interrupted_upload(fleet: &Fleet, cluster: &RawCluster) {
 /// Uploads the same bundle repeatedly through two nodes. It is stored once and acknowledged each
 /// time.
 async fn check_repeated_upload(fleet: &Fleet, cluster: &RawCluster) {
-    let sealed = cluster.seal(&[TestFileContent::file("b", &noise(30_000, 12))]).config;
+    let encrypted = cluster.encrypt(&[TestFileContent::file("b", &noise(30_000, 12))]).config;
     let lease = cluster.open_upload(&fleet.address(1)).await.expect("a lease");
     for node in [1, 1, 2] {
-        let holders = cluster.upload_with_retries(&fleet.address(node), &lease, &sealed).await;
+        let holders = cluster.upload_with_retries(&fleet.address(node), &lease, &encrypted).await;
         assert!(holders.contains(&node) && holders.len() >= 2, "{holders:?}");
     }
     end_upload_lease(fleet, cluster, &lease).await;
@@ -119,33 +119,33 @@ async fn check_repeated_upload(fleet: &Fleet, cluster: &RawCluster) {
 /// Uploads content that does not match the announced digest or length.
 async fn check_digest_mismatch(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(1);
-    let sealed = cluster.seal(&[TestFileContent::file("c", &noise(30_000, 13))]).config;
+    let encrypted = cluster.encrypt(&[TestFileContent::file("c", &noise(30_000, 13))]).config;
     let lease = cluster.open_upload(&address).await.expect("a lease");
-    let mut other = sealed.file.clone();
+    let mut other = encrypted.file.clone();
     other[100] ^= 1;
-    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 0));
+    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &encrypted, 0));
     sending.send(&other).await;
     assert_refused(
         "another digest",
         sending.finish().await,
         Code::DigestMismatch,
-        &[&sealed.id().to_string()[..8], "checksum"],
+        &[&encrypted.id().to_string()[..8], "checksum"],
     );
-    assert!(!is_anywhere(fleet, sealed.id()));
+    assert!(!is_anywhere(fleet, encrypted.id()));
     assert_eq!(
-        cluster.offset(&address, &lease, sealed.id()).await.expect("an offset"),
+        cluster.offset(&address, &lease, encrypted.id()).await.expect("an offset"),
         (0, false),
         "bytes that were a lie are not built upon"
     );
-    let mut longer = sealed.file.clone();
+    let mut longer = encrypted.file.clone();
     longer.extend_from_slice(b"and more");
-    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 0));
+    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &encrypted, 0));
     sending.send(&longer).await;
-    let declared = format!(" {} bytes", sealed.file.len());
+    let declared = format!(" {} bytes", encrypted.file.len());
     assert_refused("longer", sending.finish().await, Code::DigestMismatch, &[&declared]);
-    assert!(!is_anywhere(fleet, sealed.id()));
+    assert!(!is_anywhere(fleet, encrypted.id()));
     // The correct content is accepted once the node has released the failed upload.
-    cluster.upload_with_retries(&address, &lease, &sealed).await;
+    cluster.upload_with_retries(&address, &lease, &encrypted).await;
     end_upload_lease(fleet, cluster, &lease).await;
 }
 
@@ -153,10 +153,10 @@ async fn check_digest_mismatch(fleet: &Fleet, cluster: &RawCluster) {
 /// has ended.
 async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(3);
-    let files = cluster.seal(&[TestFileContent::file("d", b"never sent")]);
+    let files = cluster.encrypt(&[TestFileContent::file("d", b"never sent")]);
     let lease = cluster.open_upload(&address).await.expect("a lease");
-    for sealed in [&files.key, &files.wraps, &files.manifest] {
-        cluster.upload(&address, &lease, sealed).await.expect("taken");
+    for encrypted in [&files.key, &files.wraps, &files.manifest] {
+        cluster.upload(&address, &lease, encrypted).await.expect("taken");
     }
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();
@@ -182,8 +182,9 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
 async fn too_large(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(1);
     let lease = cluster.open_upload(&address).await.expect("a lease");
-    let sealed: TestBundle = cluster.seal(&[TestFileContent::file("e", &noise(5_000, 14))]).config;
-    let mut begin = RawCluster::begin_message(&lease, &sealed, 0);
+    let encrypted: TestBundle =
+        cluster.encrypt(&[TestFileContent::file("e", &noise(5_000, 14))]).config;
+    let mut begin = RawCluster::begin_message(&lease, &encrypted, 0);
     begin.bytes = BUNDLE_BYTES_MAX + 1;
     let refused = cluster.begin(&address, begin).finish().await;
     assert_refused(
@@ -256,11 +257,11 @@ async fn end_upload_lease(fleet: &Fleet, cluster: &RawCluster, lease: &tests::ra
 async fn bad_input_repeated_write_is_applied_once() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let files = cluster.seal(&[TestFileContent::file("a", b"once")]);
+    let files = cluster.encrypt(&[TestFileContent::file("a", b"once")]);
     let address = fleet.address(1);
     let lease = cluster.open_upload(&address).await.expect("a lease");
-    for sealed in files.all() {
-        cluster.upload(&address, &lease, sealed).await.expect("taken");
+    for encrypted in files.all() {
+        cluster.upload(&address, &lease, encrypted).await.expect("taken");
     }
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let point = cluster.commit(&address, request.clone()).await.expect("committed");

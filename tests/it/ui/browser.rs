@@ -12,7 +12,7 @@ use tests::{Agent, Cli, Fleet, KubeServer, peers};
 use crate::keys::personal::User;
 
 async fn start_fleet(test: &str) -> Option<Fleet> {
-    peers::browser().inspect_err(|why| skip(test, why)).ok()?;
+    peers::browser().inspect_err(|reason| skip(test, reason)).ok()?;
     Some(Fleet::start().await)
 }
 

@@ -14,7 +14,8 @@ use tests::vault::synthetic;
 
 /// Returns the fixture directory and, if it is available, the directory of real data.
 pub(crate) fn data_sets(test: &str, product: &str) -> Vec<PathBuf> {
-    let real = tests::skip::data(product).inspect_err(|why| tests::skip::skip(test, why)).ok();
+    let real =
+        tests::skip::data(product).inspect_err(|reason| tests::skip::skip(test, reason)).ok();
     [workspace().join("sources/vault/format/tests/fixtures").join(product)]
         .into_iter()
         .chain(real)
@@ -113,7 +114,7 @@ async fn vault_snapshot_files_report_required_keys() {
             (&of_transit["proof"], &of_transit["seal"]["type"]),
             (&json!("unproved"), &json!("transit"))
         );
-        for (arguments, code, words) in [
+        for (arguments, code, expected) in [
             ("verify rekeyed.snap --keys shares-1.json", Code::WrongKey, "another generation"),
             ("ls one-term.snap", Code::KeyMissing, "3 of 5"),
             ("list transit-seal.snap --keys shares-1.json", Code::KeyMissing, "auto-unseal"),
@@ -144,7 +145,7 @@ async fn vault_snapshot_files_report_required_keys() {
             ),
         ] {
             let words_of: Vec<&str> = ["vault"].into_iter().chain(arguments.split(' ')).collect();
-            run(&set, &words_of).await.assert_refused(arguments, code, &[words]);
+            run(&set, &words_of).await.assert_refused(arguments, code, &[expected]);
         }
         if set.join("kubevault-objects.yaml").exists() {
             let cut = run(&set, &["vault", "verify", "cut-body-status-200.snap"]).await;

@@ -168,7 +168,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
 async fn vault_seal_documented_command_decrypts_awskms() {
     let test = "vault_seal_documented_command_decrypts_awskms";
     let moto = peers::server("moto_server", "5.2.7");
-    let Ok(moto) = moto.inspect_err(|why| tests::skip::skip(test, why)) else { return };
+    let Ok(moto) = moto.inspect_err(|reason| tests::skip::skip(test, reason)) else { return };
     let (port, logs) = (Port::reserve(), tempfile::tempdir().expect("a directory can be made"));
     let mut command = peers::tied_to_stdin(&moto);
     command.args(["--host", "127.0.0.1", "--port", &port.number().to_string()]);
@@ -278,7 +278,7 @@ async fn vault_seal_of_namespace_covers_its_children() {
 #[tokio::test]
 async fn vault_seal_real_openbao_snapshots_match_api() {
     let test = "vault_seal_real_openbao_snapshots_match_api";
-    let data = tests::skip::data("openbao").inspect_err(|why| tests::skip::skip(test, why));
+    let data = tests::skip::data("openbao").inspect_err(|reason| tests::skip::skip(test, reason));
     let Ok(data) = data else { return };
     let expected = std::fs::read(data.join("expected.json")).expect("a file");
     let expected: Value = serde_json::from_slice(&expected).expect("JSON");

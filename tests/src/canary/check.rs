@@ -46,18 +46,18 @@ pub fn check(file: &SnapshotCanaries, save: &SaveInterval, canaries: &[Canary]) 
         let Canary { cluster, sequence, .. } = canary;
         let highest = tried.entry(*cluster).or_default();
         *highest = (*highest).max(*sequence);
-        let is_there = file.heads.get(cluster).is_some_and(|head| head >= sequence);
+        let exists = file.heads.get(cluster).is_some_and(|head| head >= sequence);
         let mut report = |what: &str| {
             wrong.push(format!("point {sequence} of {cluster} {what}"));
         };
-        if canary.begun > save.ended && is_there {
+        if canary.begun > save.ended && exists {
             report("was begun after the save had ended, and is in the file");
         }
         let Some((at, index)) = canary.acknowledged else { continue };
-        if at < save.began && !is_there {
+        if at < save.began && !exists {
             report("was acknowledged before the save began, and is not in the file");
         }
-        match (index <= file.index, is_there) {
+        match (index <= file.index, exists) {
             (true, false) => report(&format!(
                 "stands at {index}, and is not in the file, which goes up to {}",
                 file.index

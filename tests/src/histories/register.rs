@@ -88,15 +88,15 @@ impl ClusterRegister {
             };
             let contents = [TestFileContent::file("a", &taken_ms.to_be_bytes())];
             let files =
-                PointFiles::seal(&self.raw.keyring, identity, parent, &contents, &self.recovery);
+                PointFiles::encrypt(&self.raw.keyring, identity, parent, &contents, &self.recovery);
             let all = files.all();
             v1::commit_point_request::Content::Changed(v1::ChangedPoint {
-                added: all.iter().map(|sealed| sealed.id_bytes()).collect(),
+                added: all.iter().map(|encrypted| encrypted.id_bytes()).collect(),
                 dropped: head.bundles.iter().map(|bundle| bundle.bundle_id.clone()).collect(),
                 manifest_id: files.manifest.id_bytes(),
                 key_bundle_id: files.key.id_bytes(),
                 wraps_id: files.wraps.id_bytes(),
-                carried: all.iter().map(|sealed| Bytes::from(sealed.file.clone())).collect(),
+                carried: all.iter().map(|encrypted| Bytes::from(encrypted.file.clone())).collect(),
             })
         } else {
             let statement = PointStatement {

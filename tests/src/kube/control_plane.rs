@@ -59,7 +59,7 @@ impl ControlPlane {
 
     /// Returns the command for a program that [`peers::prepare`] has found.
     pub(super) fn command(&self, name: &'static str) -> Command {
-        let mut command = peers::command(name).unwrap_or_else(|why| panic!("{why}"));
+        let mut command = peers::command(name).unwrap_or_else(|reason| panic!("{reason}"));
         if self.temporary.is_some() {
             // Collecting garbage only near a limit saves a third of the CPU time of a start.
             command.env("GOGC", "off").env("GOMEMLIMIT", "600MiB");

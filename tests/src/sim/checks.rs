@@ -316,8 +316,8 @@ pub fn invariant_k1_no_coordinator_has_plaintext(node: NodeId, disk: &SimDisk) -
     let mark = super::workload::PLAINTEXT_MARKER.as_bytes();
     disk.files().into_iter().find_map(|path| {
         let content = disk.content(&path).ok()?;
-        let is_there = memchr::memmem::find(&content, mark).is_some();
-        is_there.then(|| format!("invariant_k1: {} of node {node} is in clear", path.display()))
+        let exists = memchr::memmem::find(&content, mark).is_some();
+        exists.then(|| format!("invariant_k1: {} of node {node} is in clear", path.display()))
     })
 }
 

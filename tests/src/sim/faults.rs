@@ -227,7 +227,7 @@ impl SimFaultInjector {
                 }
                 world
                     .admin_queue
-                    .submit(SimAdminRequest::Home { in_bucket: world.random.u8(0..3) > 0 });
+                    .submit(SimAdminRequest::Location { in_bucket: world.random.u8(0..3) > 0 });
                 "move of the bundles' home"
             }
             42..=44 => {

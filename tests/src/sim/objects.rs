@@ -119,6 +119,6 @@ impl FaultyObjectStore {
 
 /// Returns whether bundles are migrating between the disks and the bucket.
 pub fn is_migrating(state: &State) -> bool {
-    let home = state.home();
-    home.changed.get() > 0 && !home.settled
+    let location = state.location();
+    location.changed.get() > 0 && !location.settled
 }

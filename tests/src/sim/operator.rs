@@ -57,7 +57,7 @@ pub enum SimAdminRequest {
     /// Rotate a cluster's keys.
     Keys { cluster: String, kek: bool },
     /// Move the bundles to the bucket or to the disks.
-    Home { in_bucket: bool },
+    Location { in_bucket: bool },
     /// Save a snapshot and check its contents.
     Snapshot,
     /// Confirm that the clocks are correct.
@@ -349,7 +349,7 @@ impl SimAdmin {
                 });
                 answer.await?;
             }
-            SimAdminRequest::Home { in_bucket } => {
+            SimAdminRequest::Location { in_bucket } => {
                 let home = if in_bucket { v1::BundleHome::Bucket } else { v1::BundleHome::Disks };
                 let request = v1::SetBundleHomeRequest { write_id, home: home.into() };
                 let answer = client.call("moving the bundles", |channel| {

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coordinator_core::{BundleHome, CatalogMerge, FindingScope, PointRow, State, codec};
+use coordinator_core::{BundleLocation, CatalogMerge, FindingScope, PointRow, State, codec};
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
@@ -186,11 +186,11 @@ pub fn restore_all(world: &mut SimWorld) {
 
 pub(super) fn move_to_bucket(world: &mut SimWorld) {
     wait_until(world, "the bundles were not moved to the bucket", |world| {
-        let home = world.checks.newest().map(|it| *it.state.home()).unwrap_or_default();
-        if home.to != BundleHome::Bucket && world.admin_queue.is_idle() {
-            world.admin_queue.submit(SimAdminRequest::Home { in_bucket: true });
+        let location = world.checks.newest().map(|it| *it.state.location()).unwrap_or_default();
+        if location.to != BundleLocation::Bucket && world.admin_queue.is_idle() {
+            world.admin_queue.submit(SimAdminRequest::Location { in_bucket: true });
         }
-        home.to == BundleHome::Bucket && home.settled
+        location.to == BundleLocation::Bucket && location.settled
     });
 }
 
@@ -230,7 +230,7 @@ fn recover(world: &mut SimWorld, objects: &FaultyObjectStore, backups: &[Backup]
         applied(world).is_some_and(|SimAppliedState { state, .. }| {
             // The lost history has deleted the bundles that it pruned, and their names stay recorded.
             let absent = state.absent_bundles();
-            state.home().settled
+            state.location().settled
                 && state.objects_to_delete().all(|(_, bundle)| absent.contains(&bundle))
                 && !state.is_catalog_ahead()
         })

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use agent::backup::{BackupOrigin, BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::AgentHome;
+use agent::home::StateDir;
 use point::files::load_recovery_public;
 use point::progress::NoProgress;
 use proto::env::Env;
@@ -252,12 +252,12 @@ async fn move_hold(
 fn engine(site: &SimAgentSite, env: &Env) -> Result<(Engine, Arc<FleetClient>), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let config = Config::load(&site.directory.join("agent.toml")).map_err(|e| text(&e))?;
-    let home = AgentHome::open(&config.state_dir, &*env.random).map_err(|e| text(&e))?;
+    let state_dir = StateDir::open(&config.state_dir, &*env.random).map_err(|e| text(&e))?;
     let recovery = load_recovery_public(&config.recovery_key).map_err(|e| text(&e))?;
     let tls = config.tls.load().map_err(|e| text(&e))?;
     let policy = RetryPolicy::default();
     let client = FleetClient::new(env.clone(), config.coordinators.clone(), &tls, policy);
     let client = client.map_err(|e| text(&e))?;
-    let engine = Engine::new(config, env.clone(), home, client.clone(), recovery);
+    let engine = Engine::new(config, env.clone(), state_dir, client.clone(), recovery);
     Ok((engine.map_err(|e| text(&e))?, client))
 }

@@ -299,19 +299,19 @@ impl SimWorld {
 
     fn member_ended(&mut self, id: HostId, error: Option<String>) {
         let Some(member) = self.members.get_mut(&id) else { return };
-        let why = error.unwrap_or_else(|| "nobody asked it to".to_owned());
-        self.trace.note(format!("node-{id} ended: {why}"));
+        let reason = error.unwrap_or_else(|| "nobody asked it to".to_owned());
+        self.trace.note(format!("node-{id} ended: {reason}"));
         self.checks.forget_node(NodeId::new(id.into()));
         // Only the process has exited, so the disk loses nothing.
         member.disk.crash(CrashLoss::Nothing);
-        if why.contains("history has diverged") {
+        if reason.contains("history has diverged") {
             self.diverged.insert(id);
             if !self.checks.is_forked() {
                 self.oracle
-                    .fail(format!("invariant_r5: node-{id} stopped without a rollback: {why}"));
+                    .fail(format!("invariant_r5: node-{id} stopped without a rollback: {reason}"));
             }
         }
-        member.is_retired = why.contains("was removed from the fleet");
+        member.is_retired = reason.contains("was removed from the fleet");
         member.starts_at = (!member.is_retired).then_some(self.now + 2000);
     }
 
@@ -328,8 +328,8 @@ impl SimWorld {
                         .fail(format!("invariant_e1: nobody took the place of {site}'s agent"));
                 }
             }
-            Some(SimAgentExit::Refused(why)) => {
-                self.oracle.fail(format!("an agent did not start: {why}"))
+            Some(SimAgentExit::Refused(reason)) => {
+                self.oracle.fail(format!("an agent did not start: {reason}"))
             }
             None if agent.starts_at.is_some_and(|at| at <= self.now) => {
                 agent.starts_at = None;

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use agent::backup::saved_access_log;
-use agent::home::AgentHome;
+use agent::home::StateDir;
 use bundle::{PersonalKeyFile, RecoveryPublicFile, RecoverySecret, RecoveryShare};
 use point::pin_store::KnownHeads;
 use proto_types::ClusterId;
@@ -51,9 +51,11 @@ pub fn sweep_directory(
         })
         .collect();
     let to = scratch.join("agent");
-    let keys = |home: &AgentHome| (home.kek().to_text().to_string(), home.signing_key().public());
+    let keys = |state_dir: &StateDir| {
+        (state_dir.kek().to_text().to_string(), state_dir.signing_key().public())
+    };
     write_files(&to, &files, &[]);
-    let whole = keys(&AgentHome::open(&to, &SystemRandom).expect("the directory is whole"));
+    let whole = keys(&StateDir::open(&to, &SystemRandom).expect("the directory is whole"));
     let heads = KnownHeads::load(&directory.join("head.json")).expect("the notebook is whole");
     let known = heads.cluster(cluster).cloned();
     assert!(known.is_some(), "the agent has noted its point");
@@ -93,10 +95,10 @@ pub fn sweep_directory(
                     }
                 };
             }
-            match AgentHome::open(&to, &SystemRandom) {
+            match StateDir::open(&to, &SystemRandom) {
                 Err(_) => CorruptionOutcome::Refused,
                 // A changed instance ID only causes a new epoch.
-                Ok(home) if keys(&home) == whole => CorruptionOutcome::Harmless,
+                Ok(state_dir) if keys(&state_dir) == whole => CorruptionOutcome::Harmless,
                 Ok(_) if to.join("notices").exists() || to.join("signing.next").exists() => {
                     CorruptionOutcome::Repaired
                 }

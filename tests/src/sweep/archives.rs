@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use coordinator::snapshot_file::inspect;
 use point::export::ExportPointStore;
-use point::inspect::verify_sealed;
+use point::inspect::verify_without_key;
 use point::pin_store::KnownHeads;
 use point::point_store::{PointStore, SharedStore};
 use point::progress::NoProgress;
@@ -43,7 +43,8 @@ pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> SweepRow 
                     Ok(store) => {
                         let store: SharedStore = Arc::new(store);
                         let heads = KnownHeads::in_memory();
-                        let verified = verify_sealed(&store, &heads, &env, Arc::new(NoProgress));
+                        let verified =
+                            verify_without_key(&store, &heads, &env, Arc::new(NoProgress));
                         match verified.await {
                             Ok(_) => CorruptionOutcome::Harmless,
                             Err(_) => CorruptionOutcome::Refused,

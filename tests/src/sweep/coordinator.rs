@@ -70,13 +70,13 @@ fn read(
 ) -> Result<(LoadedRaftState, usize), String> {
     let handed: Arc<dyn Disk> = Arc::new(disk.clone());
     // As at startup, a directory that is marked as unfinished is recreated.
-    let home = DataDir::open_or_create(handed, root, identity).map_err(|e| error_text(&e))?;
-    let log = RaftLogStore::open(&home, LogOptions::default(), Driver::Inline)
+    let data_dir = DataDir::open_or_create(handed, root, identity).map_err(|e| error_text(&e))?;
+    let log = RaftLogStore::open(&data_dir, LogOptions::default(), Driver::Inline)
         .map_err(|e| error_text(&e))?;
     let (snapshots, damaged) =
-        SnapshotStore::open(&home, log.bounds()).map_err(|e| error_text(&e))?;
+        SnapshotStore::open(&data_dir, log.bounds()).map_err(|e| error_text(&e))?;
     drop(log);
-    let contents = LogContents::read(&home).map_err(|e| error_text(&e))?;
+    let contents = LogContents::read(&data_dir).map_err(|e| error_text(&e))?;
     let entries = contents.entries.iter().map(|e| (e.log_id.index, format!("{e:?}"))).collect();
     let newest = snapshots.newest();
     let snapshot = newest
@@ -102,9 +102,9 @@ pub struct DataDirectory {
 impl DataDirectory {
     /// Loads the directory of a stopped coordinator. Panics if it is damaged.
     pub fn load(root: &Path) -> Self {
-        let home = DataDir::open_any(Arc::new(ReadOnlyDisk), root).expect("a data directory");
-        let identity = home.identity();
-        drop(home);
+        let data_dir = DataDir::open_any(Arc::new(ReadOnlyDisk), root).expect("a data directory");
+        let identity = data_dir.identity();
+        drop(data_dir);
         let mut files = files_below(root);
         // sled's files are swept separately, and the preallocated next segment contains only zeros.
         files.retain(|(path, _)| {
@@ -133,11 +133,11 @@ impl DataDirectory {
         let stored: Vec<_> = files.iter().filter(|(p, _)| steps::kind(p) == "snapshot").collect();
         if let [.., older, newest] = &stored[..] {
             let only = SimDisk::new();
-            let home = DataDir::open_or_create(Arc::new(only.clone()), root, identity);
-            let home = home.expect("a directory in memory");
+            let data_dir = DataDir::open_or_create(Arc::new(only.clone()), root, identity);
+            let data_dir = data_dir.expect("a directory in memory");
             let file = only.create(&older.0).expect("a file in memory");
             file.write_at(0, &older.1).expect("written");
-            let (found, _) = SnapshotStore::inspect(&home).expect("it is whole");
+            let (found, _) = SnapshotStore::inspect(&data_dir).expect("it is whole");
             let found = found.expect("a snapshot");
             snapshots.insert(found.last_index().unwrap_or(0), found.digest().to_string());
             assert_ne!(older.0, newest.0);
@@ -224,8 +224,8 @@ impl DataDirectory {
     pub fn sweep_bundles(&self, step: usize) -> SweepRow {
         let mut row = SweepRow::new("bundle");
         let disk = SimDisk::new();
-        let home = DataDir::open_or_create(Arc::new(disk.clone()), &self.root, self.identity);
-        let store = FileBundleStore::open_read_only(&home.expect("a directory in memory"));
+        let data_dir = DataDir::open_or_create(Arc::new(disk.clone()), &self.root, self.identity);
+        let store = FileBundleStore::open_read_only(&data_dir.expect("a directory in memory"));
         for subject in self.targets("bundle") {
             let name = subject.path.file_name().and_then(|name| name.to_str()).expect("a name");
             let id: BundleId = name.parse().expect("a bundle's name");
@@ -303,12 +303,12 @@ fn fields_of(kind: &str, bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
 pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> SweepRow {
     let mut row = SweepRow::new("ledger");
     let root = scratch.join("ledger-home");
-    let home = DataDir::open_any(Arc::new(ReadOnlyDisk), data).expect("a data directory");
-    let held = FileBundleStore::open_read_only(&home).list().expect("bundles");
-    let identity = home.identity();
-    drop(home);
-    let home = DataDir::open_or_create(Arc::new(storage::disk::RealDisk), &root, identity);
-    let home = home.expect("a data directory");
+    let data_dir = DataDir::open_any(Arc::new(ReadOnlyDisk), data).expect("a data directory");
+    let held = FileBundleStore::open_read_only(&data_dir).list().expect("bundles");
+    let identity = data_dir.identity();
+    drop(data_dir);
+    let data_dir = DataDir::open_or_create(Arc::new(storage::disk::RealDisk), &root, identity);
+    let data_dir = data_dir.expect("a data directory");
     let whole = files_below(&data.join("ledger"));
     for (path, bytes) in &whole {
         let inside = path.strip_prefix(data).expect("below it").to_owned();
@@ -317,7 +317,7 @@ pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> SweepRow {
         subject.fields.push(0..64);
         let step = step * bytes.len().min(super::WHOLE_BYTES_MAX).div_ceil(200).max(1);
         row.sweep(&subject, step, |changes| {
-            let _ = std::fs::remove_dir_all(home.ledger_dir());
+            let _ = std::fs::remove_dir_all(data_dir.ledger_dir());
             for (path, bytes) in &whole {
                 let inside = path.strip_prefix(data).expect("below it");
                 let change = changes.iter().find(|(path, _)| path == inside);
@@ -329,7 +329,7 @@ pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> SweepRow {
                 std::fs::create_dir_all(to.parent().expect("a directory")).expect("made");
                 std::fs::write(to, bytes).expect("written");
             }
-            let opened = SledLedger::open(&home);
+            let opened = SledLedger::open(&data_dir);
             let Ok((ledger, _)) = opened else { return CorruptionOutcome::Refused };
             let Ok(report) = ledger.rebuild_from(&held) else { return CorruptionOutcome::Refused };
             let rows = ledger

@@ -220,8 +220,8 @@ async fn contents(
         let restore_url = Some(restore_url(browser.item_restore_args(&id)?));
         return Ok(Contents { heading: name, item, pager, restore_url, ..contents });
     }
-    if let Some(words) = query.text("q") {
-        let found = browser.search(words, query.has("contents")).await?;
+    if let Some(search_text) = query.text("q") {
+        let found = browser.search(search_text, query.has("contents")).await?;
         if found.unsearched > 0 {
             let items = text::count(found.unsearched, "large or unreadable item");
             request.activity.warn(&format!("the search skipped the contents of {items}"));
@@ -231,7 +231,7 @@ async fn contents(
             name: format!("{}/{}", entry.folders.join("/"), entry.name),
             ..Child::Item(entry).link(page)
         });
-        let heading = format!("{} for “{words}”", text::count(found.entries.len(), "result"));
+        let heading = format!("{} for “{search_text}”", text::count(found.entries.len(), "result"));
         return Ok(Contents {
             heading,
             rows: rows.collect(),

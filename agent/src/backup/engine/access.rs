@@ -129,7 +129,7 @@ impl Engine {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let cluster = ClusterLeaf {
             id: session.cluster,
-            signing_key: self.home.signing_key().public(),
+            signing_key: self.state_dir.signing_key().public(),
             name: self.config.cluster.clone(),
         };
         let known = self.access.follower();
@@ -222,7 +222,7 @@ impl Engine {
         let published = Some((session.epoch.get(), statement, newest));
         if self.access.published != published {
             let owner = (session.fleet, session.cluster);
-            let signed = self.home.signing_key().sign_acknowledgement(owner, &statement);
+            let signed = self.state_dir.signing_key().sign_acknowledgement(owner, &statement);
             self.publish_read_keys(self.read_keys(), signed.into()).await?;
             self.access.published = published;
         }
@@ -242,7 +242,7 @@ impl Engine {
         let version = Some((session.epoch.get(), head, newest));
         // Encrypting for every reader is expensive, so a stored package is not sent again.
         let package = (self.access.replace_package(None) != version)
-            .then(|| KeyPackage::seal(keys, readers, owner, &*self.env.random))
+            .then(|| KeyPackage::encrypt(keys, readers, owner, &*self.env.random))
             .transpose()?;
         let package = package.filter(|it| !it.envelopes.is_empty()).map(package_to_wire);
         if package.is_none() && acknowledgement.is_empty() {

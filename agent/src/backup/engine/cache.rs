@@ -13,7 +13,7 @@ const SPOOL_TRIES: usize = 10;
 impl Engine {
     /// Starts caching the uploaded bundles in the background. [`Self::wait_for_caching`] waits for completion.
     pub(super) fn start_caching(&mut self, keep: CacheUpdate, spool: PathBuf) {
-        let (env, home) = (self.env.clone(), self.home.clone());
+        let (env, state_dir) = (self.env.clone(), self.state_dir.clone());
         let (ended, kept) = oneshot::channel();
         self.keeping = Some(kept);
         let keeping = async move {
@@ -24,7 +24,7 @@ impl Engine {
                 clear_spool(&spool);
                 // Hold the state directory's lock until now, because another agent's spools could
                 // have the same names.
-                drop(home);
+                drop(state_dir);
             };
             if let Err(error) = env.blocking("clear the spool", clearing).await {
                 tracing::warn!(%error, "cannot clear the spool");

@@ -27,7 +27,7 @@ use crate::backup::findings::SourceIssueCounts;
 use crate::backup::loss::{CommittedChange, ItemDiff};
 use crate::backup::previous::PreviousBackup;
 use crate::backup::version_cache::ItemNameHash;
-use crate::home::AgentHome;
+use crate::home::StateDir;
 use crate::upload::{AgentUploadLease, BandwidthLimiter, UploadFile, Uploader};
 
 /// Lease duration, which is how long the uploads of a crashed agent stay pinned. A running agent
@@ -48,16 +48,16 @@ impl BackupRun<'_> {
             0 => self.engine.config.upload.limit_bytes_per_second,
             limit => limit,
         };
-        let carry_max = self.engine.config.upload.carry_bytes_max;
-        let is_carried = |files: &[UploadFile]| {
-            limit == 0 && files.iter().map(|file| file.sealed.bytes).sum::<u64>() <= carry_max
+        let inline_max = self.engine.config.upload.carry_bytes_max;
+        let is_inline = |files: &[UploadFile]| {
+            limit == 0 && files.iter().map(|file| file.encrypted.bytes).sum::<u64>() <= inline_max
         };
         let config = Vec::from_iter(config);
-        if !is_carried(&config) {
+        if !is_inline(&config) {
             return self.upload_then_commit(config, making, previous, limit).await;
         }
         let made = making.await?;
-        if is_carried(&made.uploads) {
+        if is_inline(&made.uploads) {
             match self.commit_inline(&made, previous).await {
                 Err(BackupError::Api(error))
                     if matches!(error.code(), Code::UploadFirst | Code::LevelTooLow) =>
@@ -189,13 +189,13 @@ impl BackupRun<'_> {
                 .map(|path| std::fs::read(path).map(Bytes::from))
                 .collect::<Result<Vec<_>, _>>()
         });
-        let carried: Vec<Bytes> = read.await?.map_err(|error: std::io::Error| {
+        let inline: Vec<Bytes> = read.await?.map_err(|error: std::io::Error| {
             ApiError::new(Code::LocalIo, format!("cannot read the spool: {error}"))
         })?;
-        for (file, bytes) in made.uploads.iter().zip(&carried) {
-            self.engine.home.recent_bundles.insert(file.id(), bytes.clone());
+        for (file, bytes) in made.uploads.iter().zip(&inline) {
+            self.engine.state_dir.recent_bundles.insert(file.id(), bytes.clone());
         }
-        let changed = changed(made, self.parent_needs(previous), carried);
+        let changed = changed(made, self.parent_needs(previous), inline);
         self.commit_content(Bytes::new(), made, previous, changed).await
     }
 
@@ -393,9 +393,9 @@ impl BackupRun<'_> {
             is_absent: false,
         };
         let remember = self.version_cache_writer(since, previous.head.manifest, notes);
-        let home = self.engine.home.clone();
+        let state_dir = self.engine.state_dir.clone();
         let keep = move || {
-            if let Err(error) = cache_bundles(&home, &sent, &kept) {
+            if let Err(error) = cache_bundles(&state_dir, &sent, &kept) {
                 tracing::warn!(%error, "cannot cache the encrypted bundles; they will be downloaded when needed");
             }
             remember();
@@ -460,7 +460,7 @@ async fn upload(
     files: impl Iterator<Item = &UploadFile> + Clone,
     sent: &UploadProgress<'_>,
 ) -> Result<(), BackupError> {
-    let bytes = files.clone().map(|file| file.sealed.bytes).sum();
+    let bytes = files.clone().map(|file| file.encrypted.bytes).sum();
     sent.bytes_total.fetch_add(bytes, Ordering::Relaxed);
     let uploads = files.map(|file| async move {
         let at = AtomicU64::new(0);
@@ -474,14 +474,14 @@ async fn upload(
 /// Moves the `kept` bundles from the spool into the local cache, and deletes all other cached
 /// bundles.
 fn cache_bundles(
-    home: &AgentHome,
+    state_dir: &StateDir,
     sent: &[(PathBuf, BundleId)],
     kept: &[BundleId],
 ) -> Result<(), std::io::Error> {
     for (path, id) in sent.iter().filter(|(_, id)| kept.contains(id)) {
-        std::fs::rename(path, home.bundle(*id))?;
+        std::fs::rename(path, state_dir.bundle(*id))?;
     }
-    for found in std::fs::read_dir(home.bundles())? {
+    for found in std::fs::read_dir(state_dir.bundles())? {
         let found = found?;
         if !kept.iter().any(|id| found.file_name() == id.to_string().as_str()) {
             std::fs::remove_file(found.path())?;
@@ -499,7 +499,7 @@ fn changed(
 ) -> v1::ChangedPoint {
     let bytes = |id: &BundleId| Bytes::copy_from_slice(id.as_bytes());
     v1::ChangedPoint {
-        added: made.uploads.iter().map(|file| bytes(&file.sealed.id)).collect(),
+        added: made.uploads.iter().map(|file| bytes(&file.encrypted.id)).collect(),
         dropped: parent_needs
             .map(|needs| needs.difference(&made.needs).map(bytes).collect())
             .unwrap_or_default(),

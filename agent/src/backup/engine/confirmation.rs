@@ -44,8 +44,8 @@ pub(super) struct CommittedBackup {
 struct ConfirmationResponse {
     address: String,
     /// Whether the address is in the config.
-    is_given: bool,
-    has_it: bool,
+    is_configured: bool,
+    has_backup: bool,
 }
 
 /// The conclusion from all responses.
@@ -60,12 +60,14 @@ enum ConfirmationVerdict {
 }
 
 /// Evaluates the responses. The first one is the acknowledgement.
-fn evaluate_responses(words: &[ConfirmationResponse]) -> ConfirmationVerdict {
+fn evaluate_responses(responses: &[ConfirmationResponse]) -> ConfirmationVerdict {
     let count = |is_relevant: fn(&ConfirmationResponse) -> bool| {
-        words.iter().filter(|word| is_relevant(word)).count()
+        responses.iter().filter(|response| is_relevant(response)).count()
     };
-    let (have, given_have) = (count(|word| word.has_it), count(|w| w.is_given && w.has_it));
-    let (lack, given_lack) = (count(|word| !word.has_it), count(|w| w.is_given && !w.has_it));
+    let (have, given_have) =
+        (count(|response| response.has_backup), count(|w| w.is_configured && w.has_backup));
+    let (lack, given_lack) =
+        (count(|response| !response.has_backup), count(|w| w.is_configured && !w.has_backup));
     if given_have >= 2 {
         ConfirmationVerdict::Confirmed
     } else if given_lack > 0 || (lack > 0 && have < 2) {
@@ -84,7 +86,7 @@ struct ConfirmationState {
     /// The address that last confirmed a backup. It is queried first.
     witness: Option<String>,
     /// Time until which the short timeout applies, in elapsed milliseconds.
-    hurried_until: u64,
+    short_timeout_until: u64,
     /// Whether the last accepted backup was confirmed. `None` before the first.
     was_confirmed: Option<bool>,
     /// A dispute that has not been reported yet.
@@ -126,8 +128,8 @@ async fn query_coordinator(
     })?;
     let sequence = point.sequence.get();
     if row.head_sequence <= sequence {
-        let has_it = row.head_sequence == sequence && row.head_manifest == point.manifest;
-        return Ok((has_it, row.epoch));
+        let has_backup = row.head_sequence == sequence && row.head_manifest == point.manifest;
+        return Ok((has_backup, row.epoch));
     }
     // Either another agent has made newer backups, or this agent was shown stale state.
     let request = v1::GetPointRequest {
@@ -156,15 +158,19 @@ impl Engine {
         point: &CommittedBackup,
         by: &str,
     ) -> Result<(), BackupError> {
-        let words = self.collect_responses(point, by).await;
-        let verdict = evaluate_responses(&words);
-        let mut known = self.opinions.lock();
-        let others = || words.iter().skip(1);
-        if let Some(witness) = others().rfind(|word| word.has_it && word.is_given) {
-            (known.witness, known.hurried_until) = (Some(witness.address.clone()), 0);
+        let responses = self.collect_responses(point, by).await;
+        let verdict = evaluate_responses(&responses);
+        let mut known = self.confirmations.lock();
+        let others = || responses.iter().skip(1);
+        if let Some(witness) =
+            others().rfind(|response| response.has_backup && response.is_configured)
+        {
+            (known.witness, known.short_timeout_until) = (Some(witness.address.clone()), 0);
         }
         let sequence = point.sequence;
-        if let Some(against) = others().filter(|word| !word.has_it).max_by_key(|w| w.is_given) {
+        if let Some(against) =
+            others().filter(|response| !response.has_backup).max_by_key(|w| w.is_configured)
+        {
             let (by, against) = (by.to_owned(), against.address.clone());
             tracing::error!(event = "point_disputed", %sequence, by, against, ?verdict);
             let outcome = match verdict {
@@ -212,7 +218,7 @@ impl Engine {
 
     /// Returns whether the last backup could have been confirmed but was not.
     pub(super) fn is_unconfirmed(&self) -> bool {
-        self.opinions.lock().was_confirmed == Some(false) && self.can_confirm()
+        self.confirmations.lock().was_confirmed == Some(false) && self.can_confirm()
     }
 
     /// Returns the acknowledgement and the other coordinators' responses. Stops once the backup is
@@ -223,15 +229,15 @@ impl Engine {
         by: &str,
     ) -> Vec<ConfirmationResponse> {
         let (given, now) = (self.client.configured_addresses(), self.env.clock.elapsed_millis());
-        let word = |address: String, has_it| ConfirmationResponse {
-            is_given: given.contains(&address),
+        let response = |address: String, has_backup| ConfirmationResponse {
+            is_configured: given.contains(&address),
             address,
-            has_it,
+            has_backup,
         };
-        let mut words = vec![word(by.to_owned(), true)];
-        let (witness, is_hurried) = {
-            let known = self.opinions.lock();
-            (known.witness.clone(), now < known.hurried_until)
+        let mut responses = vec![response(by.to_owned(), true)];
+        let (witness, has_short_timeout) = {
+            let known = self.confirmations.lock();
+            (known.witness.clone(), now < known.short_timeout_until)
         };
         let mut unasked = VecDeque::new();
         for address in
@@ -241,14 +247,15 @@ impl Engine {
                 unasked.push_back(address);
             }
         }
-        let is_patient = !is_hurried && unasked.iter().any(|address| given.contains(address));
-        let mut over = std::pin::pin!(tokio::time::sleep(if is_patient {
+        let has_long_timeout =
+            !has_short_timeout && unasked.iter().any(|address| given.contains(address));
+        let mut over = std::pin::pin!(tokio::time::sleep(if has_long_timeout {
             CONFIRM_TIMEOUT
         } else {
             SHORT_CONFIRM_TIMEOUT
         }));
         let mut asked = FuturesUnordered::new();
-        while evaluate_responses(&words) != ConfirmationVerdict::Confirmed {
+        while evaluate_responses(&responses) != ConfirmationVerdict::Confirmed {
             asked.extend(unasked.pop_front().map(|address| async move {
                 (
                     query_coordinator(&self.client, &address, &self.config.cluster, point).await,
@@ -259,27 +266,27 @@ impl Engine {
                 biased;
                 answer = asked.next() => match answer {
                     None => break,
-                    Some((Ok((has_it, epoch)), address)) => {
-                        self.opinions.lock().lacks_session |= !has_it && epoch < self.status.epoch;
-                        words.push(word(address, has_it));
+                    Some((Ok((has_backup, epoch)), address)) => {
+                        self.confirmations.lock().lacks_session |= !has_backup && epoch < self.status.epoch;
+                        responses.push(response(address, has_backup));
                     }
                     Some((Err(error), address)) => tracing::debug!(address, %error, "cannot confirm the backup with this coordinator"),
                 },
                 () = &mut over => {
-                    if is_patient {
-                        self.opinions.lock().hurried_until = now + SHORT_TIMEOUT_PERIOD_MILLIS;
+                    if has_long_timeout {
+                        self.confirmations.lock().short_timeout_until = now + SHORT_TIMEOUT_PERIOD_MILLIS;
                     }
                     break;
                 }
                 () = tokio::time::sleep(HEDGE_DELAY), if !unasked.is_empty() => {}
             }
         }
-        words
+        responses
     }
 
     /// Drops the session after a denied backup if the session may also have been fabricated.
     pub(super) fn drop_unconfirmed_session(&mut self) {
-        if std::mem::take(&mut self.opinions.lock().lacks_session) {
+        if std::mem::take(&mut self.confirmations.lock().lacks_session) {
             self.session = None;
         }
     }
@@ -287,9 +294,9 @@ impl Engine {
     /// Reports coordinators that contradicted each other. A failure is retried after the next
     /// backup.
     pub(super) async fn report_dispute(&self) {
-        let Some(words) = self.opinions.lock().dispute.clone() else { return };
-        match self.findings().send(vec![raise(&POINT_DISPUTED, "", words)], Vec::new()).await {
-            Ok(()) => self.opinions.lock().dispute = None,
+        let Some(message) = self.confirmations.lock().dispute.clone() else { return };
+        match self.findings().send(vec![raise(&POINT_DISPUTED, "", message)], Vec::new()).await {
+            Ok(()) => self.confirmations.lock().dispute = None,
             Err(error) => tracing::warn!(%error, "cannot report a disputed backup"),
         }
     }
@@ -317,13 +324,13 @@ mod tests {
             ("Yn", Denied),
             ("Yny", Unconfirmed),
         ] {
-            let word = |letter: char| ConfirmationResponse {
+            let response = |letter: char| ConfirmationResponse {
                 address: String::new(),
-                is_given: letter.is_uppercase(),
-                has_it: letter.eq_ignore_ascii_case(&'y'),
+                is_configured: letter.is_uppercase(),
+                has_backup: letter.eq_ignore_ascii_case(&'y'),
             };
             assert_eq!(
-                evaluate_responses(&responses.chars().map(word).collect::<Vec<_>>()),
+                evaluate_responses(&responses.chars().map(response).collect::<Vec<_>>()),
                 expected,
                 "{responses}"
             );

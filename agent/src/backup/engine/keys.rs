@@ -76,7 +76,7 @@ impl Engine {
     /// Returns whether a key change is pending that should not wait for the next backup.
     pub(super) fn is_key_change_pending(&self) -> bool {
         // If the cluster key changed during the commit, the backup still needs the previous key.
-        let is_changed = self.home.store_secret().is_unchanged().is_ok_and(|same| !same);
+        let is_changed = self.state_dir.store_secret().is_unchanged().is_ok_and(|same| !same);
         is_changed
             || self.with_key_requests(|wanted| {
                 wanted.has_pending() || wanted.generation > self.known_generation
@@ -122,7 +122,7 @@ impl Engine {
     /// requested new one, which is durable before anything is encrypted with it.
     pub(super) fn prepare_keys(&self) -> Result<(), BackupError> {
         let random = &*self.env.random;
-        if let Some(change) = self.home.check_kek(random)? {
+        if let Some(change) = self.state_dir.check_kek(random)? {
             tracing::warn!(?change, "store_secret_changed");
         }
         let new_kek = self.with_key_requests(|wanted| {
@@ -130,7 +130,7 @@ impl Engine {
             wanted.kek()
         });
         if new_kek {
-            self.home.store_secret().prepare(random)?;
+            self.state_dir.store_secret().prepare(random)?;
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Engine {
     /// Runs after an acknowledged backup. Installs its KEK and reports the fulfilled requests.
     pub(super) async fn commit_key_changes(&mut self) -> Result<(), BackupError> {
         let Some(previous) = &self.previous else { return Ok(()) };
-        self.home.store_secret().promote_if_acknowledged(&previous.keyring)?;
+        self.state_dir.store_secret().promote_if_acknowledged(&previous.keyring)?;
         let done = self.with_key_requests(|wanted| {
             wanted.fulfilled = wanted.planned;
             (!wanted.is_reported()).then_some(wanted.fulfilled)
@@ -198,7 +198,7 @@ impl BackupRun<'_> {
     /// Enforces invariant B4: the KEK that wraps the keys must be the one currently stored, even if
     /// it was replaced during the backup.
     pub(super) fn require_same_kek(&self) -> Result<(), BackupError> {
-        if self.engine.home.store_secret().is_unchanged()? {
+        if self.engine.state_dir.store_secret().is_unchanged()? {
             Ok(())
         } else {
             Err(BackupError::KekChanged)
@@ -207,8 +207,8 @@ impl BackupRun<'_> {
 
     /// Returns whether a new key bundle is needed even if no item changed.
     pub(super) fn keys_due(&self, previous: &PreviousBackup) -> bool {
-        let sealing = self.engine.home.store_secret().sealing();
-        previous.keyring.generation_of(&sealing) != Some(previous.keyring.kek_generation())
+        let wrapping_kek = self.engine.state_dir.store_secret().wrapping_kek();
+        previous.keyring.generation_of(&wrapping_kek) != Some(previous.keyring.kek_generation())
             || previous.recovery != self.engine.recovery.fingerprint()
             || self.engine.with_key_requests(|wanted| wanted.dek())
             || self.engine.is_read_key_due(Some(&previous.keyring))
@@ -222,11 +222,12 @@ impl BackupRun<'_> {
     ) -> Result<(Arc<Keyring>, bool), BackupError> {
         let engine = self.engine;
         let random = &*engine.env.random;
-        let sealing = engine.home.store_secret().sealing();
+        let wrapping_kek = engine.state_dir.store_secret().wrapping_kek();
         let Some(previous) = previous else {
-            let signing = engine.home.signing_key();
+            let signing = engine.state_dir.signing_key();
             let lineage = self.session.lineage;
-            let mut keyring = Keyring::create(lineage, &sealing, &signing, self.started, random);
+            let mut keyring =
+                Keyring::create(lineage, &wrapping_kek, &signing, self.started, random);
             if engine.is_read_key_due(None) {
                 self.add_read_key(&mut keyring)?;
             }
@@ -243,7 +244,7 @@ impl BackupRun<'_> {
         // There is no other reference to the keyring between backups.
         let keyring = Arc::get_mut(&mut previous.keyring).ok_or(EncryptError::Lost)?;
         let before = keyring.kek_generation();
-        let generation = keyring.add_kek(&sealing);
+        let generation = keyring.add_kek(&wrapping_kek);
         // Anyone who has a replaced KEK or recovery key can decrypt the current read key.
         let is_exposed =
             ordered || generation != before || previous.recovery != engine.recovery.fingerprint();

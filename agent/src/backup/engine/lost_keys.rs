@@ -49,7 +49,7 @@ impl Engine {
         let session = self.session.as_mut().ok_or(EncryptError::Lost)?;
         session.undecryptable_parent = None;
         let (lineage, registered) = (session.lineage, session.signer);
-        let ours = self.home.signing_key().public();
+        let ours = self.state_dir.signing_key().public();
         let Some(point) = head else {
             if registered != ours {
                 self.begin_lineage().await?;
@@ -104,13 +104,13 @@ impl Engine {
         let bundle_loader = self.bundle_loader(session);
         let head = BackupHead::from_wire(point)?;
         let expect = BundleExpectation::of(session.fleet, session.cluster).signed_by(*registered);
-        let wraps = bundle_loader.load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let wraps = bundle_loader.load_encrypted(&head, head.wraps, BundleKind::Wraps).await?;
         let wraps = self
-            .home
+            .state_dir
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
             .map_err(opening("the wrapped keys of the previous backup"))?;
-        let keys = bundle_loader.load_sealed(&head, head.key_bundle, BundleKind::Key).await?;
+        let keys = bundle_loader.load_encrypted(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
                 .map_err(opening("the key bundle of the previous backup"))?;
@@ -122,8 +122,8 @@ impl Engine {
                 ours: found.public().fingerprint(),
             });
         }
-        self.home.add_notice(KeyNotice::SigningKeyFound)?;
-        self.home.install_recovered_signing_key(found)?;
+        self.state_dir.add_notice(KeyNotice::SigningKeyFound)?;
+        self.state_dir.install_recovered_signing_key(found)?;
         tracing::warn!("signing_key_found");
         Ok(())
     }
@@ -148,19 +148,21 @@ impl Engine {
             }
             request.page_token = page.next_page_token;
         };
-        let wraps =
-            self.bundle_loader(session).load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let wraps = self
+            .bundle_loader(session)
+            .load_encrypted(&head, head.wraps, BundleKind::Wraps)
+            .await?;
         let expect = BundleExpectation::of(session.fleet, session.cluster).with_id(head.wraps);
-        Ok(self.home.store_secret().open_wraps(&wraps, &expect).is_ok())
+        Ok(self.state_dir.store_secret().open_wraps(&wraps, &expect).is_ok())
     }
 
     /// Begins a new lineage after a loss of keys, and raises a finding for it.
     async fn begin_lineage(&mut self) -> Result<(), BackupError> {
         // Raising the finding again would undo an approval, which lowers its severity.
-        let is_raised = self.home.signing_key_is_new()
+        let is_raised = self.state_dir.signing_key_is_new()
             && self.session.as_ref().is_some_and(|it| it.level() >= LINEAGE_FINDING_LEVEL);
         if !is_raised {
-            self.home.add_notice(KeyNotice::LineageBegun)?;
+            self.state_dir.add_notice(KeyNotice::LineageBegun)?;
         }
         self.register_lineage().await
     }
@@ -168,7 +170,7 @@ impl Engine {
     /// Registers the cluster's next lineage with the coordinators.
     async fn register_lineage(&mut self) -> Result<(), BackupError> {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
-        let key = self.home.signing_key();
+        let key = self.state_dir.signing_key();
         let statement = LineageStatement {
             fleet: session.fleet,
             cluster: session.cluster,
@@ -189,8 +191,8 @@ impl Engine {
                 async move { KeysClient::new(channel).begin_lineage(request).await }
             })
             .await?;
-        if self.home.signing_key_is_new() {
-            self.home.promote_signing_key()?;
+        if self.state_dir.signing_key_is_new() {
+            self.state_dir.promote_signing_key()?;
         }
         tracing::warn!(
             lineage = response.lineage,
@@ -233,7 +235,7 @@ impl Engine {
         if !self.recovery.leads_to(fleet, &steps, &found) {
             return Err(other());
         }
-        self.home.save_recovery_successor(&self.configured_recovery, &found)?;
+        self.state_dir.save_recovery_successor(&self.configured_recovery, &found)?;
         tracing::warn!(
             before = %self.recovery.fingerprint(),
             now = %found.fingerprint(),

@@ -90,7 +90,8 @@ impl Engine {
                 let base = items_of(&config.name, previous);
                 let metadata = assemble::metadata_of(previous, &config.name).to_vec();
                 let (progress, started) = (Arc::downgrade(progress), env.clock.now());
-                let (spool, prefetched) = (self.home.spool("prefetch"), self.prefetched.clone());
+                let (spool, prefetched) =
+                    (self.state_dir.spool("prefetch"), self.prefetched.clone());
                 let open = move || {
                     let opening = SourceOpenContext {
                         state_dir: &state_dir,

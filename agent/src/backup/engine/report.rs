@@ -12,11 +12,11 @@ use crate::key_notices::KeyNotice;
 impl Engine {
     /// Raises and clears findings if they differ from the last report.
     pub(super) async fn report(&mut self, mut source_issues: SourceIssueCounts) {
-        for (trouble, count) in std::mem::take(&mut self.unreported) {
-            source_issues.entry(trouble).or_insert(count);
+        for (issue, count) in std::mem::take(&mut self.unreported) {
+            source_issues.entry(issue).or_insert(count);
         }
         let now = (source_issues, self.rolled_back);
-        let notices = self.home.notices();
+        let notices = self.state_dir.notices();
         if self.reported.as_ref() == Some(&now) && notices.is_empty() {
             // A user may have cleared one of these, although its cause persists.
             let raise = findings::critical_conditions(&now.0);
@@ -37,15 +37,15 @@ impl Engine {
             None => self.findings().list_open().await,
         };
         let result = match asked {
-            Ok(standing) => {
-                clear.extend(findings::orphaned_findings(standing.unwrap_or_default(), &sources));
+            Ok(open) => {
+                clear.extend(findings::orphaned_findings(open.unwrap_or_default(), &sources));
                 self.findings().send(raise, clear).await
             }
             Err(error) => Err(error),
         };
         match result {
             Ok(()) => {
-                self.home.clear_notices();
+                self.state_dir.clear_notices();
                 self.reported = Some((now.0, None));
                 // Report it only once. After it is cleared, only a new rollback raises it again.
                 self.rolled_back = None;
@@ -61,12 +61,12 @@ impl Engine {
     /// Raises the findings about lost or replaced keys without waiting for a backup, which may be a day away.
     pub(super) async fn report_key_notices(&self) {
         let raise: Vec<_> =
-            self.home.notices().iter().map(|notice| self.key_finding(*notice)).collect();
+            self.state_dir.notices().iter().map(|notice| self.key_finding(*notice)).collect();
         if raise.is_empty() {
             return;
         }
         match self.findings().send(raise, Vec::new()).await {
-            Ok(()) => self.home.clear_notices(),
+            Ok(()) => self.state_dir.clear_notices(),
             Err(error) => {
                 tracing::warn!(%error, "cannot report a key change; retrying with the next backup")
             }
@@ -95,7 +95,8 @@ impl Engine {
             config: &self.config,
             env: &self.env,
             findings,
-            loader: session.map(|it| it.loader(&self.home, &self.client, &self.config.cluster)),
+            loader: session
+                .map(|it| it.loader(&self.state_dir, &self.client, &self.config.cluster)),
             previous: self.previous.as_ref(),
         };
         check.run(newest, change).await;

@@ -15,15 +15,15 @@ use crate::backup::{BackupError, opening};
 impl Engine {
     /// Rewraps all key bundles that need it. Failures are retried after the next backup.
     pub(super) async fn rewrap_keys(&mut self) {
-        let owed = match self.list_pending_rewraps().await {
-            Ok(owed) => owed,
+        let pending = match self.list_pending_rewraps().await {
+            Ok(pending) => pending,
             Err(error) => {
                 tracing::warn!(%error, "cannot list the keys that need rewrapping");
                 return;
             }
         };
         let mut is_left = false;
-        for key_bundle in &owed {
+        for key_bundle in &pending {
             let Err(error) = self.rewrap_one(key_bundle).await else {
                 tracing::info!(sequence = key_bundle.sequence, "wraps_renewed");
                 continue;
@@ -41,7 +41,7 @@ impl Engine {
                 break;
             }
         }
-        if !owed.is_empty() {
+        if !pending.is_empty() {
             // The newest backup's wrapped keys may have been replaced.
             self.forget_previous();
         }
@@ -58,8 +58,8 @@ impl Engine {
         Ok(response.owed.into_iter().flat_map(|owed| owed.key_bundles).collect())
     }
 
-    async fn rewrap_one(&self, owed: &v1::OwedKeyBundle) -> Result<(), BackupError> {
-        let keys = self.open_stored_keys(owed.sequence).await?;
+    async fn rewrap_one(&self, pending: &v1::OwedKeyBundle) -> Result<(), BackupError> {
+        let keys = self.open_stored_keys(pending.sequence).await?;
         Ok(keys.replace_wraps((&self.client, ""), &self.recovery, None).await?)
     }
 
@@ -83,7 +83,7 @@ impl Engine {
         expect: &BundleExpectation,
     ) -> Result<bundle::OpenedWraps, BackupError> {
         let what = "the wrapped keys of an older backup";
-        let first = match self.home.store_secret().open_wraps(wraps, expect) {
+        let first = match self.state_dir.store_secret().open_wraps(wraps, expect) {
             Err(error @ OpenError::WrongKek(_)) => error,
             result => return result.map_err(opening(what)),
         };

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use bundle::BundleIdentity;
 use point::encrypt::known_blobs::KnownBlobs;
-use point::encrypt::{self, EncryptError, SealInput, SourceReadList};
+use point::encrypt::{self, EncryptError, EncryptInput, SourceReadList};
 use point::progress::{Phase, Progress, ProgressEvent};
 use point::source::{
     MemorySource, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
@@ -91,15 +91,15 @@ impl BackupRun<'_> {
             return Ok(());
         }
         findings::count(source_issues, source, found);
-        let home = &self.engine.home;
-        home.add_skipped(&findings::lines(source, found))?;
+        let state_dir = &self.engine.state_dir;
+        state_dir.add_skipped(&findings::lines(source, found))?;
         let (patterns, items): (Vec<_>, Vec<_>) =
-            found.iter().partition(|(trouble, _)| trouble.is_config_issue());
+            found.iter().partition(|(issue, _)| issue.is_config_issue());
         if !items.is_empty() {
             tracing::warn!(
                 source,
                 count = items.len(),
-                list = %home.skipped().display(),
+                list = %state_dir.skipped().display(),
                 "some items were not backed up correctly; see the list file"
             );
         }
@@ -120,7 +120,7 @@ impl BackupRun<'_> {
         for source in sources {
             let Some(reason) = source.read_failure() else { continue };
             let (name, kind) = (source.name(), SourceIssue::INCOMPLETE.details().finding.name);
-            self.engine.home.add_skipped(&format!("{name}\t{kind}\t{reason}\n"))?;
+            self.engine.state_dir.add_skipped(&format!("{name}\t{kind}\t{reason}\n"))?;
             failures.push(format!("{name}: {reason}"));
         }
         Ok(failures)
@@ -132,7 +132,7 @@ impl BackupRun<'_> {
         previous: Option<PreviousBackup>,
     ) -> Result<BackupRunOutcome, BackupError> {
         self.progress.on(ProgressEvent::begin(Phase::Scanning));
-        self.engine.home.clear_skipped()?;
+        self.engine.state_dir.clear_skipped()?;
         let (mut source_issues, mut surveys) = (SourceIssueCounts::new(), Vec::new());
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         let previous = previous.map(Arc::new);
@@ -191,7 +191,7 @@ impl BackupRun<'_> {
     fn carry_over_issues(&self, source_issues: &mut SourceIssueCounts, source: &str) {
         let reported = self.engine.reported.iter().flat_map(|(reported, _)| reported);
         let of_source = reported.filter(|((of, _), _)| of == source);
-        source_issues.extend(of_source.map(|(trouble, count)| (trouble.clone(), *count)));
+        source_issues.extend(of_source.map(|(issue, count)| (issue.clone(), *count)));
     }
 
     /// Lists every source and compares it with the previous backup. A failure of one source does
@@ -298,7 +298,7 @@ impl BackupRun<'_> {
         let bytes_total =
             to_read.iter().flat_map(|(_, entries)| entries).map(|entry| entry.size).sum();
         let kept = assemble::kept_secret_bytes(&surveys, previous.as_ref());
-        let input = SealInput {
+        let input = EncryptInput {
             format: self.session.format(),
             env: self.engine.env.clone(),
             keyring: keyring.clone(),
@@ -312,7 +312,7 @@ impl BackupRun<'_> {
         let mut output = self
             .engine
             .env
-            .blocking("read and encrypt", move || encrypt::seal(&input, to_read))
+            .blocking("read and encrypt", move || encrypt::encrypt(&input, to_read))
             .await??;
         let lost_one = |survey: &SourceSurvey| SourceError::stopped_responding(&survey.source);
         for ((survey, found), lost) in
@@ -356,8 +356,8 @@ impl BackupRun<'_> {
         };
         let secrets = std::mem::take(&mut output.secrets);
         // No item refers to data read from a source that later became unreachable.
-        let config = output.bundle.take().filter(|(sealed, _)| changes.needs(sealed.id));
-        let config = config.map(|(sealed, path)| UploadFile { path, sealed });
+        let config = output.bundle.take().filter(|(encrypted, _)| changes.needs(encrypted.id));
+        let config = config.map(|(encrypted, path)| UploadFile { path, encrypted });
         let metadata = files::metadata(&surveys);
         // Free these before the upload, which may be slow, because they are large with very many
         // items.

@@ -22,7 +22,7 @@ use super::lost_keys::listed_bundles;
 use crate::backup::findings::DetectedRollback;
 use crate::backup::previous::{BackupHead, BundleLoader, PreviousBackup};
 use crate::backup::{BackupError, opening};
-use crate::home::AgentHome;
+use crate::home::StateDir;
 
 /// Session parameters that the coordinators returned when they made this agent the active one.
 pub(super) struct AgentSession {
@@ -53,11 +53,11 @@ impl AgentSession {
     /// Returns a loader for the bundles of this session's cluster.
     pub(super) fn loader<'a>(
         &self,
-        home: &'a AgentHome,
+        state_dir: &'a StateDir,
         client: &'a Arc<FleetClient>,
         cluster_name: &'a str,
     ) -> BundleLoader<'a> {
-        BundleLoader { home, client, cluster_name, fleet: self.fleet, cluster: self.cluster }
+        BundleLoader { state_dir, client, cluster_name, fleet: self.fleet, cluster: self.cluster }
     }
 
     /// Returns the format for config bundles: the newest that the whole fleet can read.
@@ -90,7 +90,7 @@ impl Engine {
         self.report_key_notices().await;
         self.previous = opened?;
         if let Some(previous) = &self.previous {
-            self.home.store_secret().promote_if_acknowledged(&previous.keyring)?;
+            self.state_dir.store_secret().promote_if_acknowledged(&previous.keyring)?;
         }
         self.announce_point(head.as_ref().map_or(0, |head| head.committed_ms), false);
         self.detect_rollback();
@@ -136,7 +136,7 @@ impl Engine {
     async fn request_session(&self) -> Result<v1::OpenAgentSessionResponse, ApiError> {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.client.next_write_id()),
-            instance_id: Bytes::copy_from_slice(self.home.instance().as_bytes()),
+            instance_id: Bytes::copy_from_slice(self.state_dir.instance().as_bytes()),
             agent: Some(crate::heartbeat::version()),
         };
         let opening = self.client.call("opening the agent's session", |channel| {
@@ -157,15 +157,15 @@ impl Engine {
                 found: cluster.name.clone(),
             });
         }
-        let ours = self.home.signing_key().public();
+        let ours = self.state_dir.signing_key().public();
         let signer = SigningPublicKey::from_slice(&cluster.signing_key)
             .map_err(|_| BackupError::Answer("signing key"))?;
         if signer == ours {
-            if self.home.signing_key_is_new() {
+            if self.state_dir.signing_key_is_new() {
                 // The new key was registered before a crash.
-                self.home.promote_signing_key()?;
+                self.state_dir.promote_signing_key()?;
             }
-        } else if !self.home.signing_key_is_new() {
+        } else if !self.state_dir.signing_key_is_new() {
             let (registered, ours) = (signer.fingerprint(), ours.fingerprint());
             return Err(BackupError::OtherSigningKey { registered, ours });
         }
@@ -229,7 +229,7 @@ impl Engine {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let info = PointInfo::from_wire(session.fleet, point.clone())?;
         let mut previous = self.bundle_loader(session).open(BackupHead::from_wire(point)?).await?;
-        info.check_manifest(previous.current.sequence, &self.home.signing_key().public())
+        info.check_manifest(previous.current.sequence, &self.state_dir.signing_key().public())
             .map_err(opening("cannot verify the previous backup"))?;
         let (hints, current) = (self.hints.clone(), previous.current.clone());
         let key = previous.head.manifest;
@@ -259,7 +259,7 @@ impl Engine {
     }
 
     pub(super) fn bundle_loader<'a>(&'a self, session: &AgentSession) -> BundleLoader<'a> {
-        session.loader(&self.home, &self.client, &self.config.cluster)
+        session.loader(&self.state_dir, &self.client, &self.config.cluster)
     }
 
     /// Detects whether the coordinators have lost or are withholding backups that they acknowledged

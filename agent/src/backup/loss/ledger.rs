@@ -347,8 +347,8 @@ impl SourceLedger {
         }
         let name = |item: &Item| rotation::series(&item.key.path, varying);
         let mut all: HashMap<Vec<u8>, Series> = HashMap::new();
-        for casualty in loss_candidates.iter().filter(|it| it.damage == Damage::Deleted) {
-            all.entry(name(casualty.item)).or_default().deleted += 1;
+        for candidate in loss_candidates.iter().filter(|it| it.damage == Damage::Deleted) {
+            all.entry(name(candidate.item)).or_default().deleted += 1;
         }
         if all.is_empty() {
             return;

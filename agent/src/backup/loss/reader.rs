@@ -47,7 +47,7 @@ impl<'a> BackupReader<'a> {
 
     /// Reads a range of a bundle, or all of it if `length` is 0.
     async fn fetch(&self, id: BundleId, offset: u64, length: u64) -> Result<Vec<u8>, ApiError> {
-        if let Some(bytes) = self.bundle_loader.home.recent_bundles.read(id, offset, length) {
+        if let Some(bytes) = self.bundle_loader.state_dir.recent_bundles.read(id, offset, length) {
             return Ok(bytes);
         }
         let bundle_id = Bytes::copy_from_slice(id.as_bytes());
@@ -76,7 +76,8 @@ impl<'a> BackupReader<'a> {
         let open = || async move {
             let BackupHead { wraps, key_bundle, .. } = self.head;
             let (bytes, expect) = (self.fetch(wraps, 0, 0).await?, self.expect(wraps));
-            let mut opened = self.bundle_loader.home.store_secret().open_wraps(&bytes, &expect);
+            let mut opened =
+                self.bundle_loader.state_dir.store_secret().open_wraps(&bytes, &expect);
             for (_, kek) in self.newest.keks() {
                 if matches!(opened, Err(OpenError::WrongKek(_))) {
                     opened = bundle::open_wraps_with_kek(&bytes, kek, &expect);

@@ -9,9 +9,9 @@ use anyhow::{Context, Result, bail};
 use coordinator::policy_file::PolicyFile;
 use coordinator_core::{
     AcquireEpoch, Actor, AddedBundle, AgentInstanceId, AuditSender, ChangedContent, Command,
-    CommitContent, CommitPoint, DecideAct, DelayedAct, Fleet, InitFleet, LogContext, OpenUpload,
-    OperatorRole, Outcome, PerformAct, Proof, ProofState, RaiseLevel, RegisterCluster, Request,
-    RequestAct, RetentionPlan, SetPolicies, State, Voters, apply,
+    CommitContent, CommitPoint, DecideChange, Fleet, InitFleet, LogContext, OpenUpload,
+    OperatorRole, Outcome, PendingChange, PerformChange, Proof, ProofState, RaiseLevel,
+    RegisterCluster, Request, RequestChange, RetentionPlan, SetPolicies, State, Voters, apply,
 };
 use ed25519_dalek::{Signer, SigningKey};
 use proto_types::env::{Clock, SystemClock};
@@ -41,7 +41,7 @@ pub(super) struct GeneratedHistory {
     /// Index of the last log entry.
     pub(super) index: u64,
     /// The pending policy change, which takes effect as soon as it is approved.
-    pub(super) act: LogIndex,
+    pub(super) change_id: LogIndex,
     pub(super) files: Vec<(BundleId, Vec<u8>)>,
     /// The bundles that no backup needs once the policy is active.
     pub(super) going: BTreeSet<BundleId>,
@@ -64,10 +64,10 @@ pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
     maker.run(Command::RaiseLevel(RaiseLevel { to: Level::NEWEST }))?;
     let name = fleet.name.clone();
     maker.run(Command::InitFleet(InitFleet { fleet: fleet.id, name, recovery: fleet.recovery }))?;
-    let what = DelayedAct::ShortenDelay { delay_ms: 0 };
-    let asked = maker.run_by("ann", Command::RequestAct(RequestAct { what }))?;
-    let Outcome::ActRequested { act } = asked else { bail!("{asked:?}") };
-    maker.run_by("bo", Command::DecideAct(DecideAct { act, approve: true }))?;
+    let what = PendingChange::ShortenDelay { delay_ms: 0 };
+    let asked = maker.run_by("ann", Command::RequestChange(RequestChange { what }))?;
+    let Outcome::ChangeRequested { change_id } = asked else { bail!("{asked:?}") };
+    maker.run_by("bo", Command::DecideChange(DecideChange { change_id, approve: true }))?;
     let clusters = (1..=CLUSTERS).map(|n| ClusterId::from_bytes(n.to_be_bytes()));
     clusters.clone().try_for_each(|cluster| maker.register(cluster))?;
     for day in 0..POINTS {
@@ -76,11 +76,11 @@ pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
         clusters.clone().try_for_each(|cluster| maker.commit(cluster, day % CHANGE_EVERY == 0))?;
     }
     maker.now = SystemClock.now();
-    maker.run(Command::PerformAct(PerformAct { act }))?;
+    maker.run(Command::PerformChange(PerformChange { change_id }))?;
     let policies = Arc::new(PolicyFile::parse("fleet.yaml", POLICY)?.policies);
     let set =
         maker.run_by("ann", Command::SetPolicies(SetPolicies { policies: policies.clone() }))?;
-    let Outcome::RetentionSet { act: Some(act), .. } = set else { bail!("{set:?}") };
+    let Outcome::RetentionSet { change_id: Some(change_id), .. } = set else { bail!("{set:?}") };
     let HistoryGenerator { state, index, now, files, .. } = maker;
     let mut going: BTreeSet<BundleId> = files.iter().map(|(id, _)| *id).collect();
     for cluster in state.clusters() {
@@ -89,7 +89,7 @@ pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
         let staying = verdicts.all().filter(|(_, reasons)| !reasons.is_empty());
         staying.flat_map(|(point, _)| &point.needs).for_each(|id| _ = going.remove(id));
     }
-    Ok(GeneratedHistory { state, index, act, files, going })
+    Ok(GeneratedHistory { state, index, change_id, files, going })
 }
 
 fn nodes() -> impl Iterator<Item = NodeId> {

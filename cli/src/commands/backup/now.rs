@@ -101,8 +101,8 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     if incomplete.is_empty() {
         return Ok(());
     }
-    let words = format!("{} was committed, but is not complete: {incomplete}", view.point);
-    Err(Error::new(Code::Partial, words).with_remedy(
+    let message = format!("{} was committed, but is not complete: {incomplete}", view.point);
+    Err(Error::new(Code::Partial, message).with_remedy(
         "skipped.txt in the agent's directory lists the missing items and the reasons; everything else was backed up",
     ))
 }

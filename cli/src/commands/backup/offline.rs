@@ -49,8 +49,8 @@ pub(super) async fn export(
     let view = backup::export_offline(&context.session, directory, &request).await?;
     context.screen.show(&view, describe)?;
     if let Some(at) = at.filter(|_| view.exported.is_empty() && view.incomplete.is_empty()) {
-        let words = format!("no cluster has a backup at or before {}", at.description);
-        return Err(Error::new(Code::PointNotFound, words));
+        let message = format!("no cluster has a backup at or before {}", at.description);
+        return Err(Error::new(Code::PointNotFound, message));
     }
     if view.failed.is_empty() {
         return Ok(());

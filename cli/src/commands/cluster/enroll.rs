@@ -309,8 +309,8 @@ pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Conte
     let client = context.connect()?;
     let view = client.decide_enrollment(&arguments.cluster, approve).await?;
     context.screen.show(&view, |view| {
-        let word = if approve { "approved" } else { "rejected" };
-        format!("{word}     {} ({})\n", plain(&arguments.cluster), view.cluster_id)
+        let outcome = if approve { "approved" } else { "rejected" };
+        format!("{outcome}     {} ({})\n", plain(&arguments.cluster), view.cluster_id)
     })
 }
 

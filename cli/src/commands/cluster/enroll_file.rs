@@ -30,8 +30,8 @@ fn read(path: &Path) -> Result<Vec<ClusterListEntry>> {
 
 /// Parses the content of the file at `path`.
 pub(crate) fn parse(path: &Path, text: &str) -> Result<Vec<ClusterListEntry>> {
-    let wrong = |why: String| {
-        Error::new(Code::InvalidConfig, format!("{}: {why}", escape::path(path))).with_remedy(
+    let wrong = |reason: String| {
+        Error::new(Code::InvalidConfig, format!("{}: {reason}", escape::path(path))).with_remedy(
             "the file must contain a `clusters:` list; each entry has a `name:` and optional \
              `labels:` with string values",
         )

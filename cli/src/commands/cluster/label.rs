@@ -77,7 +77,8 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
             remove.push(key.to_owned());
             continue;
         }
-        let (key, value) = super::label(&text).map_err(|why| Error::usage(why + ", or KEY-"))?;
+        let (key, value) =
+            super::label(&text).map_err(|reason| Error::usage(reason + ", or KEY-"))?;
         if value.starts_with('=') {
             let message = format!("{text:?} would set {} to the value {value:?}", plain(&key));
             return Err(Error::usage(message).with_remedy("use KEY=VALUE with one `=`"));

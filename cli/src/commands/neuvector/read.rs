@@ -62,13 +62,13 @@ pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
     prepare(&mut opener, &export, &is_chosen);
     let view = |(key, place): (&str, Option<usize>)| {
         let fields = EncryptedField::within(key, &export.pairs[key]);
-        let shut = fields.iter().filter(|field| has_secret && opener.open(field).is_err());
+        let undecrypted = fields.iter().filter(|field| has_secret && opener.open(field).is_err());
         KeyView {
             key: format!("{}{key}", endpoint::PREFIX),
             place,
             about: summarize_key(&export, key, place),
             unopened_fields: has_secret
-                .then_some(shut.map(|field| field.pointer.clone()).collect()),
+                .then_some(undecrypted.map(|field| field.pointer.clone()).collect()),
             sealed_fields: fields.into_iter().map(|field| field.pointer).collect(),
         }
     };
@@ -78,9 +78,10 @@ pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
         let mut rows = TextTable::new(&["KEY", "POSITION", "SUMMARY", "ENCRYPTED"]);
         for KeyView { key, place, about, sealed_fields, unopened_fields } in &view.keys {
             let name = |field: &String| {
-                let is_shut = unopened_fields.as_ref().is_some_and(|all| all.contains(field));
+                let is_undecrypted =
+                    unopened_fields.as_ref().is_some_and(|all| all.contains(field));
                 let name = field.rsplit('/').next().unwrap_or_default();
-                if is_shut { format!("{name} (cannot decrypt)") } else { name.to_owned() }
+                if is_undecrypted { format!("{name} (cannot decrypt)") } else { name.to_owned() }
             };
             let names: Vec<String> = sealed_fields.iter().map(name).collect();
             let place = place.map(|place| place.to_string()).unwrap_or_default();
@@ -107,10 +108,10 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
     warn_if_incomplete(&export, &arguments.file, &context.screen);
     let is_chosen = key_filter(arguments.path.as_deref(), &[&export])?;
     prepare(&mut opener, &export, &is_chosen);
-    let (mut keys, mut shut) = (Vec::new(), Vec::new());
+    let (mut keys, mut undecrypted) = (Vec::new(), Vec::new());
     for (key, _) in ordered_keys(&export).into_iter().filter(|(key, _)| is_chosen(key)) {
         let (value, closed) = opener.decrypt_value(key, &export.pairs[key]);
-        shut.extend(closed);
+        undecrypted.extend(closed);
         keys.push(ValueView { key: format!("{}{key}", endpoint::PREFIX), value });
     }
     let meant = arguments.path.as_deref().map(endpoint::resolve_name).unwrap_or_default();
@@ -129,19 +130,19 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
         })?,
     }
     // Report a failure, because the printed ciphertext looks like a real value.
-    let Some((field, why)) = shut.first() else { return Ok(()) };
-    let code = match why {
+    let Some((field, reason)) = undecrypted.first() else { return Ok(()) };
+    let code = match reason {
         FieldDecryptError::KeyMissing(_) | FieldDecryptError::OtherBuild => Code::KeyMissing,
         FieldDecryptError::WrongKey(_) => Code::WrongKey,
         FieldDecryptError::Wrapped | FieldDecryptError::Malformed => Code::Damaged,
     };
-    let fields = proto_types::count(shut.len() as u64, "field");
-    let words = format!(
+    let fields = proto_types::count(undecrypted.len() as u64, "field");
+    let message = format!(
         "could not decrypt {fields}, so the output contains ciphertext; first failure: {} {}: \
-         {why}",
+         {reason}",
         field.key, field.pointer
     );
-    Err(Error::new(code, plain(&words))
+    Err(Error::new(code, plain(&message))
         .with_remedy("pass the store Secret of the same installation with --keys"))
 }
 

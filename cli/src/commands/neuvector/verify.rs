@@ -76,9 +76,9 @@ pub(super) fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     let (verdict, has_secret) = (ExportValidation::of(&export, &mut opener), !opener.is_empty());
     let mut endpoints = BTreeMap::new();
     export.pairs.keys().for_each(|key| *endpoints.entry(endpoint::split(key).0).or_default() += 1);
-    let shut = verdict
-        .undecryptable_fields()
-        .filter(|(_, shut)| has_secret || !matches!(shut, FieldDecryptError::KeyMissing(_)));
+    let undecrypted = verdict.undecryptable_fields().filter(|(_, undecrypted)| {
+        has_secret || !matches!(undecrypted, FieldDecryptError::KeyMissing(_))
+    });
     let by_key = verdict.by_key().into_iter();
     let view = NeuVectorVerifyView {
         file: escape::path(&arguments.file),
@@ -100,7 +100,7 @@ pub(super) fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
         fields_under_fixed_key: verdict.fixed_key_field_count(),
         advisory: (verdict.fixed_key_field_count() > 0 || !export.header.has_own_key())
             .then_some(ADVISORY),
-        unopened: shut
+        unopened: undecrypted
             .map(|(field, why)| FieldView {
                 key: format!("{}{}", endpoint::PREFIX, field.key),
                 field: field.pointer.clone(),

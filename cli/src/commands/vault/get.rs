@@ -144,7 +144,7 @@ fn select_version<'s>(
     if let Some(found) = version.and_then(|version| Some((version, version.data.as_deref()?))) {
         return Ok(found);
     }
-    let words = match (version, number) {
+    let message = match (version, number) {
         (Some(version), _) => {
             format!("version {} of {path} was destroyed before the snapshot", version.number)
         }
@@ -156,7 +156,7 @@ fn select_version<'s>(
     let remedy = format!(
         "versions in this snapshot: {has}. Choose one with --version, or use another snapshot"
     );
-    Err(Error::new(Code::NothingMatches, words).with_remedy(remedy))
+    Err(Error::new(Code::NothingMatches, message).with_remedy(remedy))
 }
 
 fn describe(

@@ -84,8 +84,10 @@ impl KeyArgs {
                 if !folders.is_empty() =>
             {
                 let (path, folders) = (escape::path(path), folders.join(", "));
-                let words = format!("{path} is a Consul snapshot with Vault data under {folders}");
-                Err(Error::usage(words).with_remedy("choose one of these paths with --consul-path"))
+                let message =
+                    format!("{path} is a Consul snapshot with Vault data under {folders}");
+                Err(Error::usage(message)
+                    .with_remedy("choose one of these paths with --consul-path"))
             }
             (.., outline) => outline.map_err(flaw_to_error(path)),
         }
@@ -123,8 +125,8 @@ fn prompt_for_keys(path: &Path, outline: &VaultOutline) -> Result<UnsealKeySet> 
         outline.short_generation()
     );
     if !std::io::stdin().is_terminal() {
-        let words = format!("{wants}, but there is no terminal to prompt for them");
-        return Err(Error::new(Code::KeyMissing, words).with_remedy(KEY_FORMATS_HINT));
+        let message = format!("{wants}, but there is no terminal to prompt for them");
+        return Err(Error::new(Code::KeyMissing, message).with_remedy(KEY_FORMATS_HINT));
     }
     let failed = |error: std::io::Error| {
         Error::new(Code::LocalIo, format!("cannot prompt for unseal keys: {error}"))

@@ -277,12 +277,12 @@ fn notes(
     let is_asked = |at: &usize| until.is_none_or(|until| points[*at].info.committed_ms <= until);
     let newest = (0..=oldest).find(is_asked).unwrap_or(oldest);
     notes.extend(points[newest].proofs.iter().filter_map(|proof| {
-        let (ProofState::Failed(why) | ProofState::Unproved(why)) = &proof.state else {
+        let (ProofState::Failed(reason) | ProofState::Unproved(reason)) = &proof.state else {
             return None;
         };
-        let why = stored_text::reason(why);
+        let reason = stored_text::reason(reason);
         Some(format!(
-            "changes in source {} may be missing because it is not complete in {}: {why}",
+            "changes in source {} may be missing because it is not complete in {}: {reason}",
             proof.source,
             name(newest)
         ))

@@ -134,7 +134,7 @@ impl FleetRecord {
             state.clusters().map(|row| (row.id, &row.name, &row.labels, row.signing_key))
         });
         let is_same = before.fleet == after.fleet
-            && before.home == after.home
+            && before.location == after.location
             && before.nodes == after.nodes
             && before.authority == after.authority
             && before.succession.former == after.succession.former
@@ -144,7 +144,7 @@ impl FleetRecord {
             && before.personal_keys == after.personal_keys
             && before.cluster_limits == after.cluster_limits
             && before.retention.in_force == after.retention.in_force
-            && before.act_delay == after.act_delay
+            && before.change_delay == after.change_delay
             && old_certificates.eq(new_certificates)
             && old_clusters.eq(new_clusters);
         !is_same
@@ -264,7 +264,7 @@ fn without_backups(state: &State) -> State {
         clusters: clusters.collect(),
         findings: findings.map(|(key, row)| (key.clone(), Arc::clone(row))).collect(),
         nodes: state.nodes.clone(),
-        home: state.home,
+        location: state.location,
         objects: released.map(|(key, row)| (*key, *row)).collect(),
         last_snapshot: state.last_snapshot.clone(),
         last_good_snapshot: state.last_good_snapshot.clone(),
@@ -272,7 +272,7 @@ fn without_backups(state: &State) -> State {
         succession: state.succession.clone(),
         keys: KeyManagementState { replaced: OrdMap::new(), ..state.keys.clone() },
         parties: state.parties.clone(),
-        act_delay: state.act_delay,
+        change_delay: state.change_delay,
         erasures: state.erasures.clone(),
         retention: state.retention.clone(),
         coverage: state.coverage.clone(),

@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::DecodeError;
 use super::convert::{FieldLocation, WireEntry, WireValue};
-use crate::command::RecordAct;
+use crate::command::RecordEvent;
 use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
 use crate::model::{
     Actor, AuditEntry, AuditHead, AuditLog, AuditRefusalKey, AuditSender, AuditSubject,
@@ -35,7 +35,7 @@ wire_messages! {
         uint64 count = 8;
     }
 
-    message WireRecordAct for RecordAct {
+    message WireRecordEvent for RecordEvent {
         string act = 1;
         message<WireSubject> subject = 2;
         string refusal = 3;

@@ -3,8 +3,8 @@
 
 use proto_types::{BundleId, LogIndex};
 
-use crate::command::{RecordObjects, RecordSnapshot, SetBundleHome};
-use crate::model::{BundleHomeState, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
+use crate::command::{RecordObjects, RecordSnapshot, SetBundleLocation};
+use crate::model::{BundleLocationState, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
 
 wire_messages! {
     message WireSnapshot for SnapshotRow {
@@ -25,7 +25,7 @@ wire_messages! {
         uint64 saved = 2;
     }
 
-    message WireHome for BundleHomeState {
+    message WireLocation for BundleLocationState {
         uint32 to = 1;
         uint64 began = 2;
         uint64 copies = 3;
@@ -52,7 +52,7 @@ wire_messages! {
 wire_wrappers!(RecordSnapshot.snapshot as WireSnapshot;);
 
 wire_structs! {
-    message WireSetBundleHome {
+    message WireSetLocation {
         // The destination, or 0 to complete a migration.
         uint32 to = 1;
         // Log index at which the migration to complete began, or 0 when starting one.
@@ -70,10 +70,10 @@ wire_structs! {
 }
 
 wire_value!(
-    SetBundleHome as WireSetBundleHome,
+    SetBundleLocation as WireSetLocation,
     |command| match command {
-        Self::Begin { to } => WireSetBundleHome { to: to.to_wire(), began: 0 },
-        Self::Settle { began } => WireSetBundleHome { to: 0, began: began.get() },
+        Self::Begin { to } => WireSetLocation { to: to.to_wire(), began: 0 },
+        Self::Settle { began } => WireSetLocation { to: 0, began: began.get() },
     },
     |at, wire| match (wire.to, wire.began) {
         (0, began) => Ok(Self::Settle { began: LogIndex::new(began) }),

@@ -70,7 +70,7 @@ wire_messages! {
         uint64 node = 1;
         bytes present = 2;
         bytes absent = 3;
-        uint64 home = 4;
+        uint64 location = 4;
     }
 
     message WireRaiseFinding for RaiseFinding {
@@ -86,7 +86,7 @@ wire_messages! {
         string address = 2;
     }
 
-    message WireBeginChange for BeginChange {
+    message WireBeginChange for BeginVoterChange {
         repeated<uint64> voters = 1;
         uint64 remove = 2;
     }
@@ -155,8 +155,8 @@ wire_messages! {
         uint64 ends = 7;
     }
 
-    message WireDecideAct for DecideAct {
-        uint64 act = 1;
+    message WireDecideChange for DecideChange {
+        uint64 change_id = 1;
         bool approve = 2;
     }
 
@@ -199,7 +199,7 @@ wire_wrappers! {
     FinishRestore.restore as Vec<u8>;
     AbandonRestore.restore as Vec<u8>;
     FreezeTime.jump as WireClockJump;
-    PerformAct.act as u64;
+    PerformChange.change_id as u64;
     RaiseLevel.to as u64;
 }
 

@@ -12,7 +12,7 @@ use proto_types::{
 use super::DecodeError;
 use crate::command::UploadEnd;
 use crate::model::{
-    AgentInstanceId, BundleHome, BundlePrefix, NodeState, OperatorRole, ReadPurpose, TaskKind,
+    AgentInstanceId, BundleLocation, BundlePrefix, NodeState, OperatorRole, ReadPurpose, TaskKind,
     TaskRunState,
 };
 
@@ -133,7 +133,7 @@ enums! {
     DrillDepth { Decrypt = 1 Validate = 2 Restore = 3 }
     Severity { Info = 1 Warning = 2 Critical = 3 }
     NodeState { Admitted = 1 Removed = 2 }
-    BundleHome { Disks = 1 Bucket = 2 }
+    BundleLocation { Disks = 1 Bucket = 2 }
     OperatorRole { Viewer = 1 Operator = 2 Admin = 3 }
 }
 

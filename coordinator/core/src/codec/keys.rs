@@ -116,7 +116,7 @@ wire_messages! {
     }
 
     message WireAcknowledgeErasure for AcknowledgeErasure {
-        uint64 act = 1;
+        uint64 change_id = 1;
         uint64 node = 2;
     }
 
@@ -169,7 +169,7 @@ wire_messages! {
     }
 
     message WireErasure for LogIndex => Erasure as "erasure row" {
-        #[key] uint64 act = 1;
+        #[key] uint64 change_id = 1;
         bytes cluster = 2;
         string name = 3;
         uint64 registered = 4;

@@ -6,11 +6,13 @@ use proto_types::{ClusterId, LogIndex, LogTime, Sequence};
 use super::DecodeError;
 use super::commands::WireHold;
 use super::convert::{FieldLocation, WireEntry, WireValue};
-use crate::command::{HoldPoint, RemovePoints, RequestAct, SetActDelay, SetLabels, SetPolicies};
+use crate::command::{
+    HoldPoint, RemovePoints, RequestChange, SetChangeDelay, SetLabels, SetPolicies,
+};
 use crate::model::{
-    ActDelay, ActivePolicies, DelayedAct, DelayedRow, Hold, PolicySelector, PolicySelectorTerm,
-    PolicyTimeZone, ProtectionSettings, RetentionPolicies, RetentionPolicyDefinition,
-    RetentionRule, RetentionRuleSet, RetentionState, SequenceRange,
+    ActivePolicies, ChangeDelay, Hold, PendingChange, PendingChangeRow, PolicySelector,
+    PolicySelectorTerm, PolicyTimeZone, ProtectionSettings, RetentionPolicies,
+    RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState, SequenceRange,
 };
 
 const DATA_NAME: &str = "policy";
@@ -47,19 +49,19 @@ wire_messages! {
         repeated<uint64> verified = 3;
     }
 
-    message WireSetDelay for SetActDelay {
+    message WireSetDelay for SetChangeDelay {
         uint64 delay_ms = 1;
         bool floor = 2;
     }
 
-    message WireDelay for ActDelay {
+    message WireDelay for ChangeDelay {
         uint64 delay_ms = 1;
         bool has_floor = 2;
     }
 
-    message WireActRow for LogIndex => DelayedRow as "pending change" {
-        #[key] uint64 act = 1;
-        message<WireAct> what = 2;
+    message WirePendingRow for LogIndex => PendingChangeRow as "pending change" {
+        #[key] uint64 change_id = 1;
+        message<WirePendingChange> what = 2;
         string requested_by = 3;
         uint64 requested = 4;
         optional<string> approved_by = 5;
@@ -69,7 +71,7 @@ wire_messages! {
 
 wire_wrappers! {
     SetPolicies.policies as WirePolicies;
-    RequestAct.what as WireAct;
+    RequestChange.what as WirePendingChange;
     PolicySelector.0 as Vec<WireTerm>;
 }
 
@@ -98,12 +100,12 @@ wire_structs! {
         uint64 demoted = 4;
         bool knows_founder = 5;
         // Sorted by change ID.
-        list<WireActRow> withdrawn = 6;
+        list<WirePendingRow> withdrawn = 6;
         // By policy name. Empty below level 8.
         map<string, uint64> drills_since = 7;
     }
 
-    message WireAct {
+    message WirePendingChange {
         uint32 kind = 1;
         bytes cluster = 2;
         uint64 delay_ms = 3;
@@ -119,7 +121,7 @@ wire_structs! {
 }
 
 wire_kinds! {
-    DelayedAct as WireAct in "pending change";
+    PendingChange as WirePendingChange in "pending change";
     1 => DeleteCluster { cluster: cluster },
     2 => ShortenDelay { delay_ms: delay_ms },
     3 => SetPolicies { policies: policies },
@@ -194,7 +196,11 @@ wire_value!(
             drills_since: drills_since.map(|(name, at)| (name.clone(), at.to_wire())).collect(),
             demoted: row.demoted.to_wire(),
             knows_founder: row.knows_founder,
-            withdrawn: row.withdrawn.iter().map(|(act, row)| row.to_entry(act)).collect(),
+            withdrawn: row
+                .withdrawn
+                .iter()
+                .map(|(change_id, row)| row.to_entry(change_id))
+                .collect(),
         }
     },
     |_, wire| {
@@ -204,7 +210,7 @@ wire_value!(
         let drills_since =
             drills_since.map(|(name, ms)| (name, LogTime::from_millis(ms))).collect();
         let (by, since) = (fields.by, at.decode(fields.since)?);
-        let withdrawn: Vec<(LogIndex, DelayedRow)> = at.decode(fields.withdrawn)?;
+        let withdrawn: Vec<(LogIndex, PendingChangeRow)> = at.decode(fields.withdrawn)?;
         let row = Self {
             in_force: policies.map(|policies| ActivePolicies { policies, by, since, drills_since }),
             demoted: at.decode(fields.demoted)?,

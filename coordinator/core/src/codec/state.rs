@@ -27,8 +27,8 @@ use super::convert::{FieldLocation, WireEntry, WireValue};
 use super::{DecodeError, STATE_MAGIC, STATE_VERSION, audit, decode_exact};
 use crate::levels::{MANAGEMENT_LEVEL, RETENTION_LEVEL};
 use crate::model::{
-    ActDelay, AuditLog, BackupCoverage, BundleHomeState, Cluster, ForcedRecoveryRow, Hold, NodeRow,
-    ObjectRow, PointRow, ReadLease, RetentionState, SnapshotRow, TaskRun, UploadLease,
+    AuditLog, BackupCoverage, BundleLocationState, ChangeDelay, Cluster, ForcedRecoveryRow, Hold,
+    NodeRow, ObjectRow, PointRow, ReadLease, RetentionState, SnapshotRow, TaskRun, UploadLease,
 };
 use crate::state::State;
 use required_bundles::{RequiredBundlesDecoder, RequiredBundlesEncoder};
@@ -87,7 +87,7 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
         writer.values(StateRow::RestorePiece, &restore.pieces)?;
     }
     writer.values(StateRow::Recovery, state.recoveries.values())?;
-    writer.values(StateRow::Home, unless_default(&state.home))?;
+    writer.values(StateRow::Location, unless_default(&state.location))?;
     writer.entries(StateRow::Object, &state.objects)?;
     writer.values(StateRow::Snapshot, &state.last_snapshot)?;
     writer.values(StateRow::Snapshot, &state.last_good_snapshot)?;
@@ -102,8 +102,8 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     writer.entries(StateRow::Party, &state.parties)?;
     writer.entries(StateRow::EnrolToken, &state.enrol_tokens)?;
     writer.entries(StateRow::Waiting, &state.waiting)?;
-    writer.values(StateRow::ActDelay, unless_default(&state.act_delay))?;
-    writer.entries(StateRow::DelayedAct, &state.acts)?;
+    writer.values(StateRow::ChangeDelay, unless_default(&state.change_delay))?;
+    writer.entries(StateRow::PendingChange, &state.pending_changes)?;
     writer.values(StateRow::FormerKey, &state.keys.former)?;
     writer.entries(StateRow::Attest, &state.keys.attests)?;
     writer.entries(StateRow::KeyOrders, &state.keys.orders)?;
@@ -344,13 +344,13 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
             }
             state.recoveries.insert(recovery.number, Arc::new(recovery));
         }
-        StateRow::Home(row) => {
-            if state.home != BundleHomeState::default() {
+        StateRow::Location(row) => {
+            if state.location != BundleLocationState::default() {
                 return Err(contradiction("duplicate bundle storage location"));
             }
-            state.home = ROW.decode(row)?;
+            state.location = ROW.decode(row)?;
             // The default value is never written.
-            ROW.field("home").require(state.home != BundleHomeState::default())?;
+            ROW.field("home").require(state.location != BundleLocationState::default())?;
         }
         StateRow::Object(row) => {
             let (key, object) = ObjectRow::from_entry(ROW, row)?;
@@ -393,13 +393,13 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         StateRow::Party(row) => insert_row(&mut state.parties, row)?,
         StateRow::EnrolToken(row) => insert_row(&mut state.enrol_tokens, row)?,
         StateRow::Waiting(row) => insert_row(&mut state.waiting, row)?,
-        StateRow::ActDelay(row) => {
-            if state.act_delay != ActDelay::default() {
+        StateRow::ChangeDelay(row) => {
+            if state.change_delay != ChangeDelay::default() {
                 return Err(contradiction("duplicate delay for pending changes"));
             }
-            state.act_delay = ROW.decode(row)?;
+            state.change_delay = ROW.decode(row)?;
         }
-        StateRow::DelayedAct(row) => insert_row(&mut state.acts, row)?,
+        StateRow::PendingChange(row) => insert_row(&mut state.pending_changes, row)?,
         StateRow::FormerKey(row) => {
             if state.keys.former.last().is_some_and(|before| !before.finished) {
                 return Err(contradiction("duplicate recovery key rotation"));

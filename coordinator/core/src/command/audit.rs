@@ -11,7 +11,7 @@ use crate::state::State;
 
 /// Describes how a command is recorded in the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Act {
+pub struct AuditRule {
     /// The stable action name.
     pub word: &'static str,
     /// The condition under which the command is recorded.
@@ -31,19 +31,19 @@ pub enum AuditCondition {
     Refused,
 }
 
-pub(crate) const fn always(word: &'static str) -> Option<Act> {
-    Some(Act { word, when: AuditCondition::Always })
+pub(crate) const fn always(word: &'static str) -> Option<AuditRule> {
+    Some(AuditRule { word, when: AuditCondition::Always })
 }
 
-pub(crate) const fn by_others(word: &'static str) -> Option<Act> {
-    Some(Act { word, when: AuditCondition::ByOthers })
+pub(crate) const fn by_others(word: &'static str) -> Option<AuditRule> {
+    Some(AuditRule { word, when: AuditCondition::ByOthers })
 }
 
-pub(crate) const fn if_refused(word: &'static str) -> Option<Act> {
-    Some(Act { word, when: AuditCondition::Refused })
+pub(crate) const fn if_refused(word: &'static str) -> Option<AuditRule> {
+    Some(AuditRule { word, when: AuditCondition::Refused })
 }
 
-pub(crate) const fn keys_act(command: &KeysCommand) -> Option<Act> {
+pub(crate) const fn keys_rule(command: &KeysCommand) -> Option<AuditRule> {
     match command {
         KeysCommand::RotateRecovery(_) => always("rotate-recovery-key"),
         KeysCommand::ReplaceWraps(_) => always("replace-wraps"),
@@ -95,10 +95,10 @@ pub(crate) fn keys_subject(state: &State, command: &KeysCommand) -> AuditSubject
             hex::encode(command.set)
         )),
         KeysCommand::AcknowledgeErasure(command) => {
-            let erasure = state.erasures.get(&command.act);
+            let erasure = state.erasures.get(&command.change_id);
             let subject = cluster_subject(erasure.map(|row| row.cluster));
             AuditSubject { node: Some(command.node), ..subject }
-                .with_text(&format!("act {}", command.act))
+                .with_text(&format!("act {}", command.change_id))
         }
         KeysCommand::SucceedAuthority(_) | KeysCommand::EndAuthority { .. } => {
             AuditSubject::text(&format!("authority {}", state.authority_number()))
@@ -111,9 +111,9 @@ pub(crate) fn keys_subject(state: &State, command: &KeysCommand) -> AuditSubject
 /// text.
 pub(crate) fn retention_set(outcome: &Outcome, parts: impl Iterator<Item = String>) -> String {
     let mut text = String::new();
-    if let Outcome::RetentionSet { act, withdrawn } = outcome {
-        text.extend(withdrawn.map(|act| format!("withdraws act {act}; ")));
-        text.extend(act.map(|act| format!("waits as act {act}; ")));
+    if let Outcome::RetentionSet { change_id, withdrawn } = outcome {
+        text.extend(withdrawn.map(|change_id| format!("withdraws act {change_id}; ")));
+        text.extend(change_id.map(|change_id| format!("waits as act {change_id}; ")));
     }
     text + &parts.collect::<Vec<_>>().join(" ")
 }
@@ -151,9 +151,9 @@ pub(crate) fn token_label(hash: &[u8; 32]) -> String {
     format!("token {}", hex::encode(&hash[..8]))
 }
 
-/// See [`crate::Command::RecordAct`].
+/// See [`crate::Command::RecordEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecordAct {
+pub struct RecordEvent {
     /// The stable action name, consisting of lowercase letters and hyphens.
     pub act: String,
     pub subject: AuditSubject,

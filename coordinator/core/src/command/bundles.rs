@@ -2,7 +2,7 @@
 
 use proto_types::{BundleId, LeaseId, LogIndex, NodeId};
 
-use crate::model::BundleHome;
+use crate::model::BundleLocation;
 
 /// See [`crate::Command::RecordHolders`]. `absent` is applied even if that leaves a bundle on less than a
 /// quorum.
@@ -14,19 +14,19 @@ pub struct RecordHolders {
     pub present: Vec<BundleId>,
     /// Bundles that are missing or damaged on the node.
     pub absent: Vec<BundleId>,
-    /// The value of [`crate::BundleHomeState::changed`] that the node had applied when it checked. A copy
+    /// The value of [`crate::BundleLocationState::changed`] that the node had applied when it checked. A copy
     /// reported before the latest change may have been deleted since.
-    pub home: LogIndex,
+    pub location: LogIndex,
 }
 
-/// See [`crate::Command::SetBundleHome`].
+/// See [`crate::Command::SetBundleLocation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SetBundleHome {
+pub enum SetBundleLocation {
     /// Starts a migration. New bundles go to the destination immediately, and existing bundles are
     /// copied there.
     Begin {
         /// The destination.
-        to: BundleHome,
+        to: BundleLocation,
     },
     /// Completes the migration once every bundle is at the destination. The leader retries it until
     /// it is accepted.

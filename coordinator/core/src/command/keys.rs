@@ -182,7 +182,7 @@ pub struct SucceedAuthority {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcknowledgeErasure {
     /// ID of the pending change that deleted the cluster.
-    pub act: LogIndex,
+    pub change_id: LogIndex,
     /// The coordinator that has erased its copies.
     pub node: NodeId,
 }

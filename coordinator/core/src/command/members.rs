@@ -13,16 +13,16 @@ pub struct AddNode {
     pub address: String,
 }
 
-/// See [`crate::Command::BeginChange`]. Idempotent.
+/// See [`crate::Command::BeginVoterChange`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BeginChange {
+pub struct BeginVoterChange {
     /// The voters after the change, with exactly one added or removed.
     pub voters: BTreeSet<NodeId>,
     /// The departing voter, if it should also be removed from the fleet.
     pub remove: Option<NodeId>,
 }
 
-/// Identifies the voter change for [`crate::Command::SealChange`] and [`crate::Command::EndChange`].
+/// Identifies the voter change for [`crate::Command::SealVoterChange`] and [`crate::Command::EndVoterChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterChangeRef {
     /// Log index at which the change started.

@@ -3,35 +3,35 @@
 
 use proto_types::LogIndex;
 
-use crate::model::DelayedAct;
+use crate::model::PendingChange;
 
-/// See [`crate::Command::RequestAct`]. If an identical change is already pending, its ID is
+/// See [`crate::Command::RequestChange`]. If an identical change is already pending, its ID is
 /// returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RequestAct {
+pub struct RequestChange {
     /// The requested operation.
-    pub what: DelayedAct,
+    pub what: PendingChange,
 }
 
-/// See [`crate::Command::DecideAct`]. Repeating an approval returns the same outcome.
+/// See [`crate::Command::DecideChange`]. Repeating an approval returns the same outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DecideAct {
+pub struct DecideChange {
     /// The change's ID, which is the log index of its request.
-    pub act: LogIndex,
+    pub change_id: LogIndex,
     /// `true` to approve the change, `false` to cancel it.
     pub approve: bool,
 }
 
-/// See [`crate::Command::PerformAct`].
+/// See [`crate::Command::PerformChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PerformAct {
+pub struct PerformChange {
     /// The change's ID, which is the log index of its request.
-    pub act: LogIndex,
+    pub change_id: LogIndex,
 }
 
-/// See [`crate::Command::SetActDelay`]. Shortening the delay requires a pending change instead.
+/// See [`crate::Command::SetChangeDelay`]. Shortening the delay requires a pending change instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SetActDelay {
+pub struct SetChangeDelay {
     /// Must be at least the current delay.
     pub delay_ms: u64,
     /// Sets a minimum delay of one day. This cannot be undone.

@@ -14,14 +14,16 @@
 use proto_types::{Level, LogIndex};
 
 use super::audit::{
-    Act, added_node_subject, always, by_others, cluster_subject, finding_subject, if_refused,
-    keys_act, keys_subject, principal_subject, restored_subject, retention_set, token_label,
+    AuditRule, added_node_subject, always, by_others, cluster_subject, finding_subject, if_refused,
+    keys_rule, keys_subject, principal_subject, restored_subject, retention_set, token_label,
 };
 use crate::levels::{
     ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, MANAGEMENT_LEVEL, PROTECTION_LEVEL,
     RECOVERY_LEVEL, RETENTION_LEVEL, TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
 };
-use crate::model::{AuditSubject, BundleHome, DelayedAct, EnrollGrant, Outcome, ReadPurpose};
+use crate::model::{
+    AuditSubject, BundleLocation, EnrollGrant, Outcome, PendingChange, ReadPurpose,
+};
 use crate::state::State;
 // The table refers to the payload type of every command.
 #[allow(clippy::wildcard_imports)]
@@ -62,7 +64,7 @@ macro_rules! commands {
             }
 
             /// Returns how the command is audited, or `None` if it carries its own action name.
-            pub fn audit_rule(&self) -> Option<Act> {
+            pub fn audit_rule(&self) -> Option<AuditRule> {
                 match self { $(Self::$variant($command) => { let _ = $command; $audit })* }
             }
 
@@ -259,7 +261,7 @@ commands! {
     }
 
     /// Starts a change to the set of voters.
-    BeginChange(BeginChange) {
+    BeginVoterChange(BeginVoterChange) {
         wire: message commands::WireBeginChange = 31,
         name: "begin_change",
         level: Level::new(1),
@@ -273,7 +275,7 @@ commands! {
 
     /// Allows the Raft membership change to proceed once every required bundle is on a quorum of
     /// the new voters. The leader retries it until it is accepted.
-    SealChange(VoterChangeRef) {
+    SealVoterChange(VoterChangeRef) {
         wire: message commands::WireVoterChangeRef = 32,
         name: "seal_change",
         level: Level::new(1),
@@ -283,13 +285,13 @@ commands! {
 
     /// Ends the voter change. Proposed by the leader once Raft has the new voters, or by an admin
     /// to cancel a change that is not yet sealed.
-    EndChange(VoterChangeRef) {
+    EndVoterChange(VoterChangeRef) {
         wire: message commands::WireVoterChangeRef = 33,
         name: "end_change",
         level: Level::new(1),
         audit: always("end-voter-change"),
         subject: match outcome {
-            Outcome::ChangeEnded { done: true } => AuditSubject::text("made"),
+            Outcome::VoterChangeEnded { done: true } => AuditSubject::text("made"),
             _ => AuditSubject::text("given up"),
         },
     }
@@ -381,18 +383,18 @@ commands! {
     }
 
     /// Starts or completes a migration of bundles between the coordinators' disks and the bucket.
-    SetBundleHome(SetBundleHome) {
-        wire: message bucket::WireSetBundleHome = 44,
+    SetBundleLocation(SetBundleLocation) {
+        wire: message bucket::WireSetLocation = 44,
         name: "set_bundle_home",
         level: Level::new(2),
         audit: match command {
-            SetBundleHome::Begin { .. } => always("set-bundle-home"),
-            SetBundleHome::Settle { .. } => always("settle-bundle-home"),
+            SetBundleLocation::Begin { .. } => always("set-bundle-home"),
+            SetBundleLocation::Settle { .. } => always("settle-bundle-home"),
         },
         subject: match command {
-            SetBundleHome::Begin { to: BundleHome::Disks } => AuditSubject::text("disks"),
-            SetBundleHome::Begin { to: BundleHome::Bucket } => AuditSubject::text("bucket"),
-            SetBundleHome::Settle { .. } => AuditSubject::default(),
+            SetBundleLocation::Begin { to: BundleLocation::Disks } => AuditSubject::text("disks"),
+            SetBundleLocation::Begin { to: BundleLocation::Bucket } => AuditSubject::text("bucket"),
+            SetBundleLocation::Settle { .. } => AuditSubject::default(),
         },
     }
 
@@ -507,8 +509,8 @@ commands! {
 
     /// Records an audit event for an action that has no command, or for a request that was rejected
     /// before it became a command.
-    RecordAct(Box<RecordAct>) {
-        wire: message audit::WireRecordAct = 60,
+    RecordEvent(Box<RecordEvent>) {
+        wire: message audit::WireRecordEvent = 60,
         name: "record_act",
         level: Level::new(2),
         audit: None,
@@ -520,7 +522,7 @@ commands! {
         wire: message keys::WireKeys = 75,
         name: command.name(),
         level: Level::new(if command.requires_level_3() { 3 } else { 2 }),
-        audit: keys_act(command),
+        audit: keys_rule(command),
         subject: keys_subject(state, command),
     }
 
@@ -600,44 +602,44 @@ commands! {
     }
 
     /// Creates a pending change, which needs a second admin's approval and a delay.
-    RequestAct(RequestAct) {
-        wire: message retention::WireAct = 68,
+    RequestChange(RequestChange) {
+        wire: message retention::WirePendingChange = 68,
         name: "request_act",
         level: Level::new(2),
         audit: always("request-act"),
         subject: match &command.what {
-            DelayedAct::DeleteCluster { cluster } => {
+            PendingChange::DeleteCluster { cluster } => {
                 AuditSubject::cluster(*cluster).with_text("delete the cluster")
             }
-            DelayedAct::ShortenDelay { delay_ms } => {
+            PendingChange::ShortenDelay { delay_ms } => {
                 AuditSubject::text(&format!("wait {delay_ms} ms and no longer"))
             }
-            DelayedAct::SetPolicies { .. } | DelayedAct::SetLabels { .. } => {
+            PendingChange::SetPolicies { .. } | PendingChange::SetLabels { .. } => {
                 AuditSubject::default()
             }
         },
     }
 
     /// Approves or cancels a pending change.
-    DecideAct(DecideAct) {
-        wire: message commands::WireDecideAct = 69,
+    DecideChange(DecideChange) {
+        wire: message commands::WireDecideChange = 69,
         name: "decide_act",
         level: Level::new(2),
         audit: always(if command.approve { "approve-act" } else { "cancel-act" }),
-        subject: AuditSubject::text(&format!("act {}", command.act)),
+        subject: AuditSubject::text(&format!("act {}", command.change_id)),
     }
 
     /// Executes a pending change that is due. Proposed by the leader.
-    PerformAct(PerformAct) {
+    PerformChange(PerformChange) {
         wire: uint64 u64 = 70,
         name: "perform_act",
         level: Level::new(2),
         audit: always("perform-act"),
-        subject: AuditSubject::text(&format!("act {}", command.act)),
+        subject: AuditSubject::text(&format!("act {}", command.change_id)),
     }
 
     /// Increases the delay for pending changes.
-    SetActDelay(SetActDelay) {
+    SetChangeDelay(SetChangeDelay) {
         wire: message retention::WireSetDelay = 71,
         name: "set_act_delay",
         level: Level::new(2),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::context::ApplyContext;
 use crate::codec;
-use crate::command::{AuditCondition, RecordAct, Request};
+use crate::command::{AuditCondition, RecordEvent, Request};
 use crate::limits::{
     AUDIT_ACTION_BYTES_MAX, AUDIT_CODE_BYTES_MAX, AUDIT_PENDING_MAX, AUDIT_REFUSAL_MS,
     AUDIT_SEGMENT_ENTRIES, AUDIT_TEXT_BYTES_MAX,
@@ -45,7 +45,7 @@ pub(crate) fn record(
             record_refusal(state, context, draft(subject), code, 1);
         }
         None => {
-            let is_act = match rule.when {
+            let is_recorded = match rule.when {
                 AuditCondition::Always => true,
                 AuditCondition::ByOthers => !is_machine,
                 AuditCondition::Refused => false,
@@ -57,8 +57,8 @@ pub(crate) fn record(
                 Outcome::FindingCleared { existed: false }
                     | Outcome::AccessRecorded { is_changed: false }
             );
-            let is_act = is_act && !is_nothing;
-            if is_act {
+            let is_recorded = is_recorded && !is_nothing;
+            if is_recorded {
                 let mut subject = request.command.audit_subject(state, outcome);
                 if !context.audit_note.is_empty() {
                     subject = subject.with_text(&context.audit_note);
@@ -69,12 +69,12 @@ pub(crate) fn record(
     }
 }
 
-/// Applies [`RecordAct`].
-pub(crate) fn record_act(
+/// Applies [`RecordEvent`].
+pub(crate) fn record_event(
     state: &mut State,
     context: &mut ApplyContext<'_>,
     sender: Option<&AuditSender>,
-    command: &RecordAct,
+    command: &RecordEvent,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
     let is_word = |text: &str, max: usize, is_letter: fn(u8) -> bool| {
@@ -88,7 +88,8 @@ pub(crate) fn record_act(
         && !subject.chars().any(char::is_control)
         && command.count > 0
         && (command.count == 1 || !command.refusal.is_empty());
-    let sender = sender.filter(|_| valid).ok_or(Refusal::InvalidField { field: Field::Act })?;
+    let sender =
+        sender.filter(|_| valid).ok_or(Refusal::InvalidField { field: Field::AuditEvent })?;
     let draft = AuditEntryDraft {
         sender: sender.clone(),
         action: command.act.clone(),
@@ -99,7 +100,7 @@ pub(crate) fn record_act(
     } else {
         record_refusal(state, context, draft, command.refusal.clone(), command.count);
     }
-    Ok(Outcome::ActRecorded { number: state.audit.head.number })
+    Ok(Outcome::EventRecorded { number: state.audit.head.number })
 }
 
 struct AuditEntryDraft {
@@ -117,7 +118,7 @@ fn record_refusal(
     code: String,
     count: u64,
 ) {
-    let alike = (draft.sender.actor.clone(), draft.action.clone(), code.clone());
+    let refusal_key = (draft.sender.actor.clone(), draft.action.clone(), code.clone());
     let AuditEntryDraft { sender: AuditSender { certificate, via, .. }, subject, .. } = &draft;
     let pending = PendingRefusals {
         since: context.now,
@@ -126,20 +127,20 @@ fn record_refusal(
         via: *via,
         subject: subject.clone(),
     };
-    if let Some(known) = state.audit.pending.get(&alike) {
+    if let Some(known) = state.audit.pending.get(&refusal_key) {
         let (since, count) = (known.since, known.count.saturating_add(count));
-        state.audit.pending.insert(alike, PendingRefusals { since, count, ..pending });
+        state.audit.pending.insert(refusal_key, PendingRefusals { since, count, ..pending });
         return;
     }
     append(state, context, draft, code, count);
     if state.audit.pending.len() >= AUDIT_PENDING_MAX {
         let oldest = state.audit.pending.iter().min_by_key(|(_, row)| row.since);
-        if let Some(oldest) = oldest.map(|(alike, _)| alike.clone()) {
+        if let Some(oldest) = oldest.map(|(refusal_key, _)| refusal_key.clone()) {
             write_pending(state, context, &oldest);
             state.audit.pending.remove(&oldest);
         }
     }
-    state.audit.pending.insert(alike, pending);
+    state.audit.pending.insert(refusal_key, pending);
 }
 
 /// Writes aggregated rejections one minute after the last entry with the same key.
@@ -149,14 +150,14 @@ pub(crate) fn flush_due_refusals(state: &mut State, context: &mut ApplyContext<'
     let now = context.now;
     let is_due = |row: &PendingRefusals| now.millis_since(row.since) >= AUDIT_REFUSAL_MS;
     let due = state.audit.pending.iter().filter(|(_, row)| is_due(row));
-    let due: Vec<AuditRefusalKey> = due.map(|(alike, _)| alike.clone()).collect();
-    for alike in due {
-        if write_pending(state, context, &alike) {
-            if let Some(row) = state.audit.pending.get_mut(&alike) {
+    let due: Vec<AuditRefusalKey> = due.map(|(refusal_key, _)| refusal_key.clone()).collect();
+    for refusal_key in due {
+        if write_pending(state, context, &refusal_key) {
+            if let Some(row) = state.audit.pending.get_mut(&refusal_key) {
                 (row.since, row.count) = (now, 0);
             }
         } else {
-            state.audit.pending.remove(&alike);
+            state.audit.pending.remove(&refusal_key);
         }
     }
 }
@@ -165,12 +166,13 @@ pub(crate) fn flush_due_refusals(state: &mut State, context: &mut ApplyContext<'
 fn write_pending(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    alike: &AuditRefusalKey,
+    refusal_key: &AuditRefusalKey,
 ) -> bool {
-    let Some(row) = state.audit.pending.get(alike).filter(|row| row.count > 0).cloned() else {
+    let Some(row) = state.audit.pending.get(refusal_key).filter(|row| row.count > 0).cloned()
+    else {
         return false;
     };
-    let (actor, action, code) = alike.clone();
+    let (actor, action, code) = refusal_key.clone();
     let sender = AuditSender { actor, certificate: row.certificate, via: row.via };
     append(
         state,

@@ -29,7 +29,7 @@ pub(crate) fn set(
         sealed_root_key: command.sealed_root_key.clone(),
     };
     match state.authority() {
-        Some(there) if *there == offered => Ok(Outcome::AuthoritySet),
+        Some(existing) if *existing == offered => Ok(Outcome::AuthoritySet),
         Some(_) => Err(Refusal::AuthorityExists),
         None => {
             state.authority = Some(Arc::new(offered));

@@ -17,61 +17,62 @@ use proto_types::{BundleId, LeaseId, LogIndex};
 use super::context::ApplyContext;
 use super::holders;
 use crate::command::{
-    AddedBundle, AnnounceObject, ChangedContent, RecordObjects, RecordReadability, SetBundleHome,
+    AddedBundle, AnnounceObject, ChangedContent, RecordObjects, RecordReadability,
+    SetBundleLocation,
 };
 use crate::limits::{OBJECTS_PER_UPLOAD_MAX, RECORDED_HOLDERS_MAX};
 use crate::model::{
-    BundleHome, BundleHomeState, BundleRow, Field, Limit, ObjectRow, Outcome, Refusal, Voters,
-    check_limit,
+    BundleLocation, BundleLocationState, BundleRow, Field, Limit, ObjectRow, Outcome, Refusal,
+    Voters, check_limit,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
 
 /// Starts a storage migration, or completes it once every bundle is at the destination.
-pub(crate) fn set_home(
+pub(crate) fn set_location(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    command: SetBundleHome,
+    command: SetBundleLocation,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
     let index = context.log.index;
     match command {
-        SetBundleHome::Begin { to } if to == state.home.to => {}
-        SetBundleHome::Begin { to } => {
+        SetBundleLocation::Begin { to } if to == state.location.to => {}
+        SetBundleLocation::Begin { to } => {
             let copies = match to {
-                BundleHome::Bucket => state.object_generation(index),
-                BundleHome::Disks => state.home.copies,
+                BundleLocation::Bucket => state.object_generation(index),
+                BundleLocation::Disks => state.location.copies,
             };
-            state.home = BundleHomeState {
+            state.location = BundleLocationState {
                 to,
                 copies,
                 began: index,
                 changed: index,
                 settled: false,
-                ..state.home
+                ..state.location
             };
         }
-        SetBundleHome::Settle { began } => {
-            if began != state.home.began {
-                return Err(Refusal::HomeChanged);
+        SetBundleLocation::Settle { began } => {
+            if began != state.location.began {
+                return Err(Refusal::LocationChanged);
             }
-            if !state.home.settled || state.is_left_in_bucket() {
+            if !state.location.settled || state.is_left_in_bucket() {
                 complete_migration(state, context)?;
             }
         }
     }
-    Ok(Outcome::BundleHomeSet { began: state.home.began, settled: state.home.settled })
+    Ok(Outcome::BundleLocationSet { began: state.location.began, settled: state.location.settled })
 }
 
 fn complete_migration(state: &mut State, context: &ApplyContext<'_>) -> Result<(), Refusal> {
     let ids: Vec<BundleId> = state.bundles.keys().copied().collect();
-    match state.home.to {
-        BundleHome::Bucket => {
+    match state.location.to {
+        BundleLocation::Bucket => {
             // A lost bundle cannot be migrated and must not block the others.
             let missing =
                 state.not_in_bucket().filter(|(_, row)| !row.has_no_copy()).count() as u64;
             if missing > 0 {
-                return Err(Refusal::HomeNotReady { missing });
+                return Err(Refusal::LocationNotReady { missing });
             }
             // Nodes delete their local copies from now on, so those copies no longer count.
             for id in &ids {
@@ -81,13 +82,13 @@ fn complete_migration(state: &mut State, context: &ApplyContext<'_>) -> Result<(
                 }
             }
         }
-        BundleHome::Disks => {
+        BundleLocation::Disks => {
             let voters = state.durable_on(context.log.voters);
             let missing = state.not_on_disks(&voters);
             if missing > 0 {
-                return Err(Refusal::HomeNotReady { missing });
+                return Err(Refusal::LocationNotReady { missing });
             }
-            let copies = state.home.copies;
+            let copies = state.location.copies;
             for id in &ids {
                 let Some(row) = state.bundle_mut(id) else { continue };
                 let bytes = row.facts.bytes;
@@ -95,15 +96,15 @@ fn complete_migration(state: &mut State, context: &ApplyContext<'_>) -> Result<(
                     Some(generation) => generation,
                     // An unrecorded object may exist if a leader crashed between copying and
                     // recording it.
-                    None if !state.home.settled => copies,
+                    None if !state.location.settled => copies,
                     None => continue,
                 };
                 state.objects.insert((generation, *id), ObjectRow::unneeded(bytes));
             }
         }
     }
-    state.home.settled = true;
-    state.home.changed = context.log.index;
+    state.location.settled = true;
+    state.location.changed = context.log.index;
     Ok(())
 }
 
@@ -114,7 +115,7 @@ pub(crate) fn announce(state: &mut State, command: &AnnounceObject) -> Result<Ou
     let generation = state.object_generation(lease.index);
     let key = (generation, command.bundle);
     if !state.objects.contains_key(&key) {
-        if state.home.to != BundleHome::Bucket {
+        if state.location.to != BundleLocation::Bucket {
             return Err(Refusal::BundlesOnDisks);
         }
         let have = state.objects_of(generation).count() + 1;
@@ -196,8 +197,9 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
     }
     let (mut changed, mut unknown) = (0, 0);
     // Ignore copies from another migration, because they have different object names.
-    let is_current = state.home.to == BundleHome::Bucket && state.home.began == command.began;
-    let (copies, is_settled) = (state.home.copies, state.home.settled);
+    let is_current =
+        state.location.to == BundleLocation::Bucket && state.location.began == command.began;
+    let (copies, is_settled) = (state.location.copies, state.location.settled);
     for id in &command.present {
         match state.bundle_mut(id) {
             Some(row) if is_current => {

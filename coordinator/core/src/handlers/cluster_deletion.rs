@@ -9,7 +9,7 @@ use super::context::ApplyContext;
 use super::{enrollment, holds, leases, pending_queue, tasks};
 use crate::levels::{CATALOG_LEVEL, RETENTION_LEVEL};
 use crate::model::{
-    BundleFacts, BundleHome, Event, FindingScope, ObjectRow, PrincipalId, PrunedObject,
+    BundleFacts, BundleLocation, Event, FindingScope, ObjectRow, PrincipalId, PrunedObject,
 };
 use crate::state::State;
 
@@ -39,8 +39,8 @@ pub(crate) fn delete_cluster(
         state.objects[&key].pruned = None;
     }
     state.keys.release_wraps(|row| row.cluster == *cluster);
-    if let Some((act, _)) = state.pending_labels(cluster) {
-        pending_queue::end(state, context, act);
+    if let Some((change_id, _)) = state.pending_labels(cluster) {
+        pending_queue::end(state, context, change_id);
     }
     let findings: Vec<_> = state
         .findings
@@ -71,8 +71,8 @@ pub(crate) fn delete_cluster(
 pub(crate) fn release(state: &mut State, bundle: &BundleId, pruned_at: Option<LogIndex>) {
     let Some(row) = state.bundles.remove(bundle) else { return };
     // During a migration, the leader may have copied the bundle without recording it yet.
-    let is_moving = !state.home.settled || state.home.to == BundleHome::Bucket;
-    let copies = Some(state.home.copies).filter(|copies| copies.get() != 0);
+    let is_moving = !state.location.settled || state.location.to == BundleLocation::Bucket;
+    let copies = Some(state.location.copies).filter(|copies| copies.get() != 0);
     let copy = copies.filter(|_| is_moving && state.level >= RETENTION_LEVEL);
     if let Some(generation) = row.object.or(copy) {
         let BundleFacts { cluster, kind, bytes, .. } = *row.facts;

@@ -22,24 +22,27 @@ pub(crate) fn register(
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
     check_fields(command)?;
-    if let Some(there) = state.cluster(&command.cluster) {
-        let same = there.name == command.name
-            && there.signing_key == command.signing_key
-            && there.labels == command.labels
-            && there.kube_system_uid == command.kube_system_uid;
+    if let Some(existing) = state.cluster(&command.cluster) {
+        let same = existing.name == command.name
+            && existing.signing_key == command.signing_key
+            && existing.labels == command.labels
+            && existing.kube_system_uid == command.kube_system_uid;
         return if same {
-            Ok(Outcome::ClusterRegistered { cluster: there.id })
+            Ok(Outcome::ClusterRegistered { cluster: existing.id })
         } else {
-            Err(Refusal::ClusterExists { cluster: there.id })
+            Err(Refusal::ClusterExists { cluster: existing.id })
         };
     }
-    if let Some(there) = state.cluster_named(&command.name) {
-        return Err(Refusal::ClusterNameTaken { name: there.name.clone(), cluster: there.id });
+    if let Some(existing) = state.cluster_named(&command.name) {
+        return Err(Refusal::ClusterNameTaken {
+            name: existing.name.clone(),
+            cluster: existing.id,
+        });
     }
     if let Some(uid) = &command.kube_system_uid
-        && let Some(there) = state.clusters().find(|c| c.kube_system_uid.as_ref() == Some(uid))
+        && let Some(existing) = state.clusters().find(|c| c.kube_system_uid.as_ref() == Some(uid))
     {
-        return Err(Refusal::KubeSystemUidTaken { uid: uid.clone(), cluster: there.id });
+        return Err(Refusal::KubeSystemUidTaken { uid: uid.clone(), cluster: existing.id });
     }
     let cluster = Cluster {
         id: command.cluster,

@@ -49,9 +49,9 @@ pub(crate) fn create(
     if !(1..=most).contains(&command.count) {
         return Err(invalid(Field::EnrolCount));
     }
-    if let Some(there) = state.enroll_token(&command.token) {
-        let same = there.left == command.count && is_same(&there.grant, &command.grant);
-        return if same { Ok(created(there)) } else { Err(Refusal::EnrolTokenRefused) };
+    if let Some(existing) = state.enroll_token(&command.token) {
+        let same = existing.left == command.count && is_same(&existing.grant, &command.grant);
+        return if same { Ok(created(existing)) } else { Err(Refusal::EnrolTokenRefused) };
     }
     let grant = validate_grant(state, &command.grant)?;
     let replaced =
@@ -83,18 +83,18 @@ fn created(token: &EnrollToken) -> Outcome {
 }
 
 /// Compares grants, ignoring the cluster ID, which each retry generates again.
-fn is_same(there: &EnrollGrant, asked: &EnrollGrant) -> bool {
-    match (there, asked) {
+fn is_same(existing: &EnrollGrant, asked: &EnrollGrant) -> bool {
+    match (existing, asked) {
         (
             EnrollGrant::Cluster { name, labels, again, .. },
             EnrollGrant::Cluster { name: n, labels: l, again: a, .. },
         ) => (name, again) == (n, a) && (*again || labels == l),
-        _ => there == asked,
+        _ => existing == asked,
     }
 }
 
-fn is_for_same_principal(there: &EnrollGrant, asked: &EnrollGrant) -> bool {
-    match (there, asked) {
+fn is_for_same_principal(existing: &EnrollGrant, asked: &EnrollGrant) -> bool {
+    match (existing, asked) {
         (EnrollGrant::Cluster { name, .. }, EnrollGrant::Cluster { name: asked, .. })
         | (EnrollGrant::Operator { name, .. }, EnrollGrant::Operator { name: asked, .. }) => {
             name == asked
@@ -108,16 +108,16 @@ fn validate_grant(state: &State, grant: &EnrollGrant) -> Result<EnrollGrant, Ref
     match grant {
         EnrollGrant::Cluster { cluster, name, labels, again } => {
             check_new(name, labels)?;
-            let there = state.cluster_named(name);
-            match (there, again) {
-                (Some(there), true) => Ok(EnrollGrant::Cluster {
-                    cluster: there.id,
+            let existing = state.cluster_named(name);
+            match (existing, again) {
+                (Some(existing), true) => Ok(EnrollGrant::Cluster {
+                    cluster: existing.id,
                     name: name.clone(),
                     labels: BTreeMap::new(),
                     again: true,
                 }),
-                (Some(there), false) => {
-                    Err(Refusal::ClusterNameTaken { name: name.clone(), cluster: there.id })
+                (Some(existing), false) => {
+                    Err(Refusal::ClusterNameTaken { name: name.clone(), cluster: existing.id })
                 }
                 (None, true) => Err(Refusal::NotEnrolled { name: name.clone() }),
                 (None, false) if state.cluster(cluster).is_some() => {
@@ -128,10 +128,10 @@ fn validate_grant(state: &State, grant: &EnrollGrant) -> Result<EnrollGrant, Ref
         }
         EnrollGrant::Operator { name, again, .. } => {
             check_operator(name)?;
-            let is_there = state
+            let exists = state
                 .principal(&PrincipalId::Operator(name.clone()))
                 .is_some_and(|row| !row.is_revoked());
-            match (is_there, again) {
+            match (exists, again) {
                 (true, false) => Err(Refusal::AlreadyEnrolled { name: name.clone() }),
                 // Allow `again` for an unknown name. The first user is created with the fleet's
                 // files and has no row.
@@ -237,8 +237,8 @@ impl EnrollingAgent<'_> {
         state: &mut State,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Refusal> {
-        if let Some(there) = state.cluster(&self.cluster) {
-            if there.signing_key != self.signing_key {
+        if let Some(existing) = state.cluster(&self.cluster) {
+            if existing.signing_key != self.signing_key {
                 return Err(Refusal::SigningKeyDiffers { cluster: self.cluster });
             }
             clusters::replace_uid(state, &self.cluster, self.kube_system_uid);
@@ -348,10 +348,10 @@ fn queue_for_approval(
     check_new(name, labels)?;
     let uid = command.kube_system_uid.as_ref();
     clusters::check_identity(&command.signing_key, uid)?;
-    let known = state.cluster_named(name).map(|there| there.id);
+    let known = state.cluster_named(name).map(|existing| existing.id);
     let waits = state.waiting.iter().find(|(_, row)| !row.rejected && row.name == *name);
-    if let Some(there) = known.or_else(|| waits.map(|(id, _)| *id)) {
-        return Err(Refusal::ClusterNameTaken { name: name.clone(), cluster: there });
+    if let Some(existing) = known.or_else(|| waits.map(|(id, _)| *id)) {
+        return Err(Refusal::ClusterNameTaken { name: name.clone(), cluster: existing });
     }
     if state.cluster(&cluster).is_some() || state.waiting.contains_key(&cluster) {
         return Err(Refusal::ClusterExists { cluster });

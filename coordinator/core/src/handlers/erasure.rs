@@ -11,7 +11,7 @@ use proto_types::{BundleKind, ClusterId, Level, LogIndex};
 use super::context::ApplyContext;
 use crate::command::AcknowledgeErasure;
 use crate::limits::ERASURES_MAX;
-use crate::model::{DelayedRow, Erasure, NodeState, Outcome, Refusal};
+use crate::model::{Erasure, NodeState, Outcome, PendingChangeRow, Refusal};
 use crate::state::State;
 
 /// The feature level from which deleting a cluster creates an erasure record.
@@ -22,8 +22,8 @@ const ERASURE_RECORD_LEVEL: Level = Level::new(3);
 pub(crate) fn begin(
     state: &mut State,
     context: &ApplyContext<'_>,
-    act: LogIndex,
-    row: &DelayedRow,
+    change_id: LogIndex,
+    row: &PendingChangeRow,
     cluster: &ClusterId,
 ) {
     if state.level < ERASURE_RECORD_LEVEL {
@@ -61,10 +61,10 @@ pub(crate) fn begin(
         // Evict the oldest completed record, or else the oldest one. The audit log still has all
         // erasures.
         let done = state.erasures.iter().find(|(_, row)| row.nodes.values().all(Option::is_some));
-        let oldest = done.or_else(|| state.erasures.iter().next()).map(|(act, _)| *act);
-        oldest.and_then(|act| state.erasures.remove(&act));
+        let oldest = done.or_else(|| state.erasures.iter().next()).map(|(change_id, _)| *change_id);
+        oldest.and_then(|change_id| state.erasures.remove(&change_id));
     }
-    state.erasures.insert(act, Arc::new(erasure));
+    state.erasures.insert(change_id, Arc::new(erasure));
 }
 
 /// Records that a coordinator has erased its copies of the keys.
@@ -73,15 +73,15 @@ pub(crate) fn acknowledge(
     context: &ApplyContext<'_>,
     command: AcknowledgeErasure,
 ) -> Result<Outcome, Refusal> {
-    let AcknowledgeErasure { act, node } = command;
-    let row = state.erasures.get(&act).ok_or(Refusal::ActUnknown { act })?;
+    let AcknowledgeErasure { change_id, node } = command;
+    let row = state.erasures.get(&change_id).ok_or(Refusal::ChangeUnknown { change_id })?;
     match row.nodes.get(&node) {
         None => Err(Refusal::NodeUnknown { node }),
         Some(Some(_)) => Ok(Outcome::KeysNoted { new: false }),
         Some(None) => {
             let mut row = row.as_ref().clone();
             row.nodes.insert(node, Some(context.now));
-            state.erasures.insert(act, Arc::new(row));
+            state.erasures.insert(change_id, Arc::new(row));
             Ok(Outcome::KeysNoted { new: true })
         }
     }

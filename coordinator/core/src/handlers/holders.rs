@@ -11,7 +11,7 @@ use super::context::ApplyContext;
 use crate::command::RecordHolders;
 use crate::limits::RECORDED_HOLDERS_MAX;
 use crate::model::{
-    BundleHome, BundleRow, Event, Field, Limit, Outcome, Refusal, Voters, check_limit,
+    BundleLocation, BundleRow, Event, Field, Limit, Outcome, Refusal, Voters, check_limit,
 };
 use crate::state::State;
 
@@ -40,11 +40,12 @@ pub(crate) fn record(
     if !command.present.iter().chain(&command.absent).all(|bundle| seen.insert(bundle)) {
         return Err(Refusal::InvalidField { field: Field::Holders });
     }
-    let home = state.home;
+    let location = state.location;
     let mut changed = 0;
     let mut unknown = 0;
-    let released =
-        |row: &BundleRow| home.to == BundleHome::Bucket && home.settled && row.object.is_some();
+    let released = |row: &BundleRow| {
+        location.to == BundleLocation::Bucket && location.settled && row.object.is_some()
+    };
     let voters = state.durable_on(context.log.voters);
     let mut record = |bundle: &BundleId, change: &dyn Fn(&mut BundleRow) -> bool| match state
         .bundles
@@ -63,7 +64,7 @@ pub(crate) fn record(
     };
     // Ignore copies reported before the last storage location change, because the node may have
     // deleted them since.
-    let is_current = command.home == home.changed;
+    let is_current = command.location == location.changed;
     for bundle in command.present.iter().filter(|_| is_current) {
         record(bundle, &|row| {
             let is_new = !released(row) && row.holders.insert(command.node);

@@ -35,10 +35,10 @@ pub(super) fn begin(
 ) -> Result<Outcome, Refusal> {
     let cluster = require_epoch(state, &command.cluster, command.epoch)?.clone();
     let fleet = require_fleet(state)?;
-    let there = state.keys.lineages.get(&cluster.id).cloned();
+    let existing = state.keys.lineages.get(&cluster.id).cloned();
     let approved = |lineage: Option<&Lineage>| lineage.is_none_or(|l| l.unapproved.is_none());
     if cluster.lineage == command.lineage && cluster.signing_key == command.signing_key {
-        let approved = approved(there.as_deref());
+        let approved = approved(existing.as_deref());
         return Ok(Outcome::LineageBegun { lineage: cluster.lineage, approved });
     }
     if Some(command.lineage) != cluster.lineage.checked_add(1) {
@@ -56,7 +56,7 @@ pub(super) fn begin(
     if !statement.is_signed_by(&command.signing_key, &command.signature) {
         return Err(keys_refused(KeysProblem::LineageNotSigned));
     }
-    let mut row = there.map_or_else(
+    let mut row = existing.map_or_else(
         || Lineage { former: Vec::new(), unapproved: None },
         |row| row.as_ref().clone(),
     );

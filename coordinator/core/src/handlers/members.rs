@@ -11,7 +11,7 @@ use proto_types::NodeId;
 
 use super::bucket;
 use super::context::ApplyContext;
-use crate::command::{AddNode, BeginChange, RemoveNode, VoterChangeRef};
+use crate::command::{AddNode, BeginVoterChange, RemoveNode, VoterChangeRef};
 use crate::limits::{NODE_ADDRESS_BYTES_MAX, NODES_MAX, VOTERS_MAX};
 use crate::model::{
     BundleRow, Event, Field, Limit, NodeRow, NodeState, Outcome, Refusal, VoterChangeRow, Voters,
@@ -92,24 +92,30 @@ pub(crate) fn admit(
 pub(crate) fn begin(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    command: &BeginChange,
+    command: &BeginVoterChange,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
     if let Some(change) = &state.change {
         let same = change.voters == command.voters && change.remove == command.remove;
-        return if same { Ok(Outcome::ChangeBegun) } else { Err(Refusal::ChangeUnderWay) };
+        return if same {
+            Ok(Outcome::VoterChangeBegun)
+        } else {
+            Err(Refusal::VoterChangeUnderWay)
+        };
     }
-    let Some(now) = context.log.voters.single_set() else { return Err(Refusal::ChangeUnderWay) };
+    let Some(now) = context.log.voters.single_set() else {
+        return Err(Refusal::VoterChangeUnderWay);
+    };
     check_limit(Limit::Voters, command.voters.len(), VOTERS_MAX)?;
     let coming: Vec<_> = command.voters.difference(now).copied().collect();
-    let going: Vec<_> = now.difference(&command.voters).copied().collect();
-    let one_step = match (&coming[..], &going[..], command.remove) {
+    let removed: Vec<_> = now.difference(&command.voters).copied().collect();
+    let one_step = match (&coming[..], &removed[..], command.remove) {
         ([_], [], None) | ([], [_], None) => true,
         ([], [gone], Some(remove)) => *gone == remove,
         _ => false,
     };
     if !one_step || command.voters.is_empty() {
-        return Err(Refusal::ChangeNotOneStep);
+        return Err(Refusal::VoterChangeNotOneStep);
     }
     for node in coming {
         require_admitted(state, node)?;
@@ -120,7 +126,7 @@ pub(crate) fn begin(
         begun: context.log.index,
         sealed: false,
     }));
-    Ok(Outcome::ChangeBegun)
+    Ok(Outcome::VoterChangeBegun)
 }
 
 /// Allows the change to proceed to Raft, if every required bundle is on a quorum of the new voters.
@@ -138,7 +144,7 @@ pub(crate) fn seal(state: &mut State, of: VoterChangeRef) -> Result<Outcome, Ref
         }
         state.change = Some(Arc::new(VoterChangeRow { sealed: true, ..change.as_ref().clone() }));
     }
-    Ok(Outcome::ChangeSealed)
+    Ok(Outcome::VoterChangeSealed)
 }
 
 /// Ends the change. It is completed if Raft has the new voters, and canceled if it is not sealed
@@ -151,7 +157,7 @@ pub(crate) fn end(
     let change = require_change(state, of)?;
     let done = context.log.voters.single_set() == Some(&change.voters);
     if !done && change.sealed {
-        return Err(Refusal::ChangeUnderWay);
+        return Err(Refusal::VoterChangeUnderWay);
     }
     state.change = None;
     if done {
@@ -160,7 +166,7 @@ pub(crate) fn end(
     if done && let Some(node) = change.remove {
         mark_removed(state, context, node);
     }
-    Ok(Outcome::ChangeEnded { done })
+    Ok(Outcome::VoterChangeEnded { done })
 }
 
 /// Removes a non-voting node. Its ID is never reused.

@@ -35,8 +35,8 @@ pub(crate) fn move_node(
         let address = command.address.clone();
         return Err(Refusal::NodeAddressTaken { address, node: row.id });
     }
-    let is_there = state.nodes.get(&node).is_some_and(|row| row.address == command.address);
-    if !is_there {
+    let exists = state.nodes.get(&node).is_some_and(|row| row.address == command.address);
+    if !exists {
         let since = state.nodes.get(&node).map_or(context.now, |row| row.since);
         let address = command.address.clone();
         let row = NodeRow { id: node, name, address, state: NodeState::Admitted, since };

@@ -10,22 +10,22 @@ use super::findings;
 use crate::command::FindingHandle;
 use crate::finding_kinds::ACT_WAITS;
 use crate::levels::TIME_CORRECTION_LEVEL;
-use crate::limits::{PENDING_ACTS_MAX, WITHDRAWN_MAX};
+use crate::limits::{PENDING_CHANGES_MAX, WITHDRAWN_MAX};
 use crate::model::{
-    Actor, AuditSender, DelayedAct, DelayedRow, FindingScope, Limit, OperatorRole, Refusal,
-    RetentionPlan, check_limit,
+    Actor, AuditSender, FindingScope, Limit, OperatorRole, PendingChange, PendingChangeRow,
+    Refusal, RetentionPlan, check_limit,
 };
 use crate::state::State;
 
-impl DelayedAct {
-    fn topic(&self, act: LogIndex) -> FindingHandle {
+impl PendingChange {
+    fn topic(&self, change_id: LogIndex) -> FindingHandle {
         let scope = match self {
             Self::DeleteCluster { cluster } | Self::SetLabels { cluster, .. } => {
                 FindingScope::Cluster(*cluster)
             }
             Self::ShortenDelay { .. } | Self::SetPolicies { .. } => FindingScope::Fleet,
         };
-        FindingHandle::new(&ACT_WAITS, scope, act)
+        FindingHandle::new(&ACT_WAITS, scope, change_id)
     }
 }
 
@@ -42,82 +42,87 @@ pub(crate) fn begin(
     state: &mut State,
     context: &mut ApplyContext<'_>,
     requested_by: &str,
-    what: DelayedAct,
+    what: PendingChange,
     withdrawn: Option<LogIndex>,
 ) -> Result<LogIndex, Refusal> {
     match withdrawn {
-        Some(act) => withdraw(state, context, act),
-        None => check_limit(Limit::ActsWaiting, state.acts.len() + 1, PENDING_ACTS_MAX)?,
+        Some(change_id) => withdraw(state, context, change_id),
+        None => check_limit(
+            Limit::PendingChanges,
+            state.pending_changes.len() + 1,
+            PENDING_CHANGES_MAX,
+        )?,
     }
-    let act = context.log.index;
-    let words = match &what {
-        DelayedAct::DeleteCluster { .. } => "the deletion of this cluster and of all its points",
-        DelayedAct::ShortenDelay { .. } => "a shorter wait for acts that need a second admin",
-        DelayedAct::SetPolicies { .. } => "policies by which clusters keep fewer points",
-        DelayedAct::SetLabels { .. } => "labels with which this cluster keeps fewer points",
+    let change_id = context.log.index;
+    let description = match &what {
+        PendingChange::DeleteCluster { .. } => "the deletion of this cluster and of all its points",
+        PendingChange::ShortenDelay { .. } => "a shorter wait for acts that need a second admin",
+        PendingChange::SetPolicies { .. } => "policies by which clusters keep fewer points",
+        PendingChange::SetLabels { .. } => "labels with which this cluster keeps fewer points",
     };
     let (remedy, due) = if what.affects_retention() {
         let remedy = format!(
-            "`strongroom pending show {act}` names the points that would go; if that is wanted, \
-             another admin says `strongroom pending approve {act}`, and it waits (where there is no \
-             other, the wait alone does it); if not, `strongroom pending cancel {act}`"
+            "`strongroom pending show {change_id}` names the points that would go; if that is wanted, \
+             another admin says `strongroom pending approve {change_id}`, and it waits (where there is no \
+             other, the wait alone does it); if not, `strongroom pending cancel {change_id}`"
         );
-        (remedy, context.now.plus_millis(state.act_delay.delay_ms))
+        (remedy, context.now.plus_millis(state.change_delay.delay_ms))
     } else {
         let remedy = format!(
-            "if that is wanted, another admin says `strongroom pending approve {act}`, and it waits; \
-             if not, `strongroom pending cancel {act}`"
+            "if that is wanted, another admin says `strongroom pending approve {change_id}`, and it waits; \
+             if not, `strongroom pending cancel {change_id}`"
         );
         (remedy, LogTime::ZERO)
     };
-    let finding = what.topic(act).raise(format!("{requested_by} asked for {words}"));
+    let finding = what.topic(change_id).raise(format!("{requested_by} asked for {description}"));
     findings::raise_internal(state, context, finding.with_remedy(remedy));
     let (requested_by, requested) = (requested_by.to_owned(), context.now);
-    let row = DelayedRow { what, requested_by, requested, approved_by: None, due };
-    state.acts.insert(act, Arc::new(row));
-    Ok(act)
+    let row = PendingChangeRow { what, requested_by, requested, approved_by: None, due };
+    state.pending_changes.insert(change_id, Arc::new(row));
+    Ok(change_id)
 }
 
 /// Removes a pending change and clears its finding.
-pub(crate) fn end(state: &mut State, context: &mut ApplyContext<'_>, act: LogIndex) {
-    if let Some(row) = state.acts.remove(&act) {
-        findings::end(state, context, row.what.topic(act).key());
+pub(crate) fn end(state: &mut State, context: &mut ApplyContext<'_>, change_id: LogIndex) {
+    if let Some(row) = state.pending_changes.remove(&change_id) {
+        findings::end(state, context, row.what.topic(change_id).key());
     }
 }
 
 /// Restarts the delay of all pending changes. After a clock jump, the time that has elapsed cannot
 /// be trusted.
 pub(crate) fn restart_delays(state: &mut State, now: LogTime) {
-    let delay_ms = state.act_delay.delay_ms;
-    let restarted = state.acts.iter().map(|(act, row)| {
+    let delay_ms = state.change_delay.delay_ms;
+    let restarted = state.pending_changes.iter().map(|(change_id, row)| {
         let mut row = row.as_ref().clone();
         if row.approved_by.is_some() || row.what.affects_retention() {
             let due = now.plus_millis(delay_ms);
             // Log time may have been set back, which must not bring a change closer.
             row.due = if state.level >= TIME_CORRECTION_LEVEL { row.due.max(due) } else { due };
         }
-        (*act, Arc::new(row))
+        (*change_id, Arc::new(row))
     });
-    state.acts = restarted.collect();
+    state.pending_changes = restarted.collect();
 }
 
 /// Ends a pending change without executing it.
 ///
 /// Backups that the change was keeping stay protected for one more delay, so that a single admin
 /// cannot release them immediately.
-pub(crate) fn withdraw(state: &mut State, context: &mut ApplyContext<'_>, act: LogIndex) {
-    let keeps_more = |row: &&Arc<DelayedRow>| {
+pub(crate) fn withdraw(state: &mut State, context: &mut ApplyContext<'_>, change_id: LogIndex) {
+    let keeps_more = |row: &&Arc<PendingChangeRow>| {
         state.clusters().any(|cluster| {
             let plan = RetentionPlan::of(state.policies(), &cluster.labels);
             state.plan_by(&row.what, cluster).is_some_and(|other| plan.keeps_less_than(&other))
         })
     };
-    if let Some(row) = state.acts.get(&act).filter(keeps_more) {
-        let due = context.now.plus_millis(state.act_delay.delay_ms);
-        let row = Arc::new(DelayedRow { due, ..row.as_ref().clone() });
+    if let Some(row) = state.pending_changes.get(&change_id).filter(keeps_more) {
+        let due = context.now.plus_millis(state.change_delay.delay_ms);
+        let row = Arc::new(PendingChangeRow { due, ..row.as_ref().clone() });
         let lasting = state.retention.withdrawn.iter().filter(|(_, row)| row.due > context.now);
-        let newest = lasting.rev().take(WITHDRAWN_MAX - 1).map(|(act, row)| (*act, row.clone()));
-        state.retention.withdrawn = newest.chain([(act, row)]).collect();
+        let newest =
+            lasting.rev().take(WITHDRAWN_MAX - 1).map(|(change_id, row)| (*change_id, row.clone()));
+        state.retention.withdrawn = newest.chain([(change_id, row)]).collect();
     }
-    end(state, context, act);
+    end(state, context, change_id);
 }

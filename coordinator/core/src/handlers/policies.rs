@@ -13,7 +13,7 @@ use super::pending_queue::withdraw;
 use super::{clusters, pending_queue};
 use crate::command::{SetLabels, SetPolicies};
 use crate::model::{
-    ActivePolicies, Actor, AuditSender, DelayedAct, Field, Labels, Outcome, Refusal,
+    ActivePolicies, Actor, AuditSender, Field, Labels, Outcome, PendingChange, Refusal,
     RetentionPolicies,
 };
 use crate::state::State;
@@ -33,24 +33,24 @@ pub(crate) fn set_policies(
     let is_own = matches!(sender.map(|sender| &sender.actor), Some(Actor::Coordinator(_)));
     if is_own && state.accepts_initial_policies() {
         put_policies(state, context.now, policies, "");
-        return Ok(Outcome::RetentionSet { act: None, withdrawn: None });
+        return Ok(Outcome::RetentionSet { change_id: None, withdrawn: None });
     }
     let by = pending_queue::require_admin(sender)?;
     let waits = state.pending_policies();
-    if let Some((act, _)) = waits.filter(|(_, waiting)| waiting.is_equivalent_to(policies)) {
-        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
+    if let Some((change_id, _)) = waits.filter(|(_, waiting)| waiting.is_equivalent_to(policies)) {
+        return Ok(Outcome::RetentionSet { change_id: Some(change_id), withdrawn: None });
     }
-    let withdrawn = waits.map(|(act, _)| act);
+    let withdrawn = waits.map(|(change_id, _)| change_id);
     if state.clusters().any(|cluster| state.policies_keep_less(policies, cluster)) {
-        let what = DelayedAct::SetPolicies { policies: policies.clone() };
-        let act = pending_queue::begin(state, context, by, what, withdrawn)?;
-        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
+        let what = PendingChange::SetPolicies { policies: policies.clone() };
+        let change_id = pending_queue::begin(state, context, by, what, withdrawn)?;
+        return Ok(Outcome::RetentionSet { change_id: Some(change_id), withdrawn });
     }
-    withdrawn.inspect(|act| withdraw(state, context, *act));
+    withdrawn.inspect(|change_id| withdraw(state, context, *change_id));
     if state.policies() != Some(policies) {
         put_policies(state, context.now, policies, by);
     }
-    Ok(Outcome::RetentionSet { act: None, withdrawn })
+    Ok(Outcome::RetentionSet { change_id: None, withdrawn })
 }
 
 pub(crate) fn set_labels(
@@ -64,18 +64,18 @@ pub(crate) fn set_labels(
     let labels = command.applied_to(&cluster.labels);
     clusters::check_labels(&labels)?;
     let waits = state.pending_labels(&cluster.id);
-    if let Some((act, _)) = waits.filter(|(_, waiting)| **waiting == labels) {
-        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
+    if let Some((change_id, _)) = waits.filter(|(_, waiting)| **waiting == labels) {
+        return Ok(Outcome::RetentionSet { change_id: Some(change_id), withdrawn: None });
     }
-    let withdrawn = waits.map(|(act, _)| act);
+    let withdrawn = waits.map(|(change_id, _)| change_id);
     if state.labels_keep_less(&labels, cluster) {
-        let what = DelayedAct::SetLabels { cluster: cluster.id, labels };
-        let act = pending_queue::begin(state, context, by, what, withdrawn)?;
-        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
+        let what = PendingChange::SetLabels { cluster: cluster.id, labels };
+        let change_id = pending_queue::begin(state, context, by, what, withdrawn)?;
+        return Ok(Outcome::RetentionSet { change_id: Some(change_id), withdrawn });
     }
-    withdrawn.inspect(|act| withdraw(state, context, *act));
+    withdrawn.inspect(|change_id| withdraw(state, context, *change_id));
     put_labels(state, &command.cluster, labels);
-    Ok(Outcome::RetentionSet { act: None, withdrawn })
+    Ok(Outcome::RetentionSet { change_id: None, withdrawn })
 }
 
 /// Activates the policies.

@@ -29,12 +29,12 @@ pub(crate) fn remove(
     };
     let verdicts = state.verdicts(cluster, context.now);
     let named = verdicts.prunable_points().filter(is_named).take(REMOVED_POINTS_MAX);
-    let mut going: Vec<Sequence> = named.map(|point| point.sequence).collect();
-    if state.level >= PROTECTION_LEVEL && !verdicts.are_replaced(&going, &command.verified) {
-        going.clear();
+    let mut pruned: Vec<Sequence> = named.map(|point| point.sequence).collect();
+    if state.level >= PROTECTION_LEVEL && !verdicts.are_replaced(&pruned, &command.verified) {
+        pruned.clear();
     }
-    let needed = needed_by(going.iter().filter_map(|number| state.point(&cluster.id, *number)));
-    for sequence in &going {
+    let needed = needed_by(pruned.iter().filter_map(|number| state.point(&cluster.id, *number)));
+    for sequence in &pruned {
         state.points.remove(&(command.cluster, *sequence));
         // Remove the expired hold, if there is one.
         state.holds.remove(&(command.cluster, *sequence));
@@ -46,9 +46,9 @@ pub(crate) fn remove(
             cluster_deletion::release(state, &bundle, Some(context.log.index));
         }
     }
-    let removed = going.len() as u64;
+    let removed = pruned.len() as u64;
     let runs: Vec<String> =
-        SequenceRange::join(going.into_iter()).iter().map(SequenceRange::to_string).collect();
+        SequenceRange::join(pruned.into_iter()).iter().map(SequenceRange::to_string).collect();
     context.audit_note = format!("{}: {}", count(removed, "point"), runs.join(" "));
     Ok(Outcome::PointsRemoved { removed })
 }

@@ -17,8 +17,8 @@ use crate::command::{AbandonRestore, BeginRestore, FindingHandle, FinishRecovery
 use crate::finding_kinds::{ACT_WAITS, RESTORED};
 use crate::levels::CATALOG_LEVEL;
 use crate::model::{
-    BundleHome, BundleHomeState, Cluster, Event, Field, FindingScope, LeaseEnd, Limit, NodeRow,
-    NodeState, ObjectRow, Outcome, PrincipalId, Refusal, RestoreProblem, RetentionState,
+    BundleLocation, BundleLocationState, Cluster, Event, Field, FindingScope, LeaseEnd, Limit,
+    NodeRow, NodeState, ObjectRow, Outcome, PrincipalId, Refusal, RestoreProblem, RetentionState,
     SnapshotRestoreRow, check_limit,
 };
 use crate::state::State;
@@ -209,7 +209,7 @@ pub(crate) fn finish(
         hex::encode(before.hash)
     );
     if claim.is_some() {
-        state.home.name_base = BundleHomeState::name_base_of(generation);
+        state.location.name_base = BundleLocationState::name_base_of(generation);
     }
     let keep_in_bucket = claim.is_some_and(|claim| claim.keep_in_bucket);
     import_snapshot(state, context, snapshot, generation, id, &old_nodes, keep_in_bucket);
@@ -275,13 +275,14 @@ fn import_snapshot(
     // The bucket's contents are unknown, so either location starts with a migration, which checks
     // them. Copies that came with the snapshot must not be released before that.
     let index = context.log.index;
-    let migration = BundleHomeState { began: index, settled: false, changed: index, ..state.home };
+    let migration =
+        BundleLocationState { began: index, settled: false, changed: index, ..state.location };
     if keep_in_bucket {
         let copies = state.object_generation(index);
-        state.home = BundleHomeState { to: BundleHome::Bucket, copies, ..migration };
+        state.location = BundleLocationState { to: BundleLocation::Bucket, copies, ..migration };
     } else if state.bundles.values().any(|row| row.object.is_some()) {
-        let copies = snapshot.home.copies;
-        state.home = BundleHomeState { to: BundleHome::Disks, copies, ..migration };
+        let copies = snapshot.location.copies;
+        state.location = BundleLocationState { to: BundleLocation::Disks, copies, ..migration };
     }
     // Objects from the old fleet's unfinished uploads are abandoned.
     state.objects = snapshot
@@ -300,7 +301,7 @@ fn import_snapshot(
     let own_limits = std::mem::replace(&mut state.cluster_limits, snapshot.cluster_limits);
     state.cluster_limits.extend(own_limits);
     // Pending changes and their findings are not restored. They must be requested again.
-    state.act_delay = snapshot.act_delay;
+    state.change_delay = snapshot.change_delay;
     state.holds = snapshot.holds;
     state.retention = RetentionState { withdrawn: OrdMap::new(), ..snapshot.retention };
     // Tasks are not restored, and agents report their schedules again.

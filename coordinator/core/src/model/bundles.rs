@@ -69,7 +69,7 @@ impl BundleRow {
 
 /// The storage location of bundles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum BundleHome {
+pub enum BundleLocation {
     /// On the disks of the coordinators.
     #[default]
     Disks,
@@ -77,7 +77,7 @@ pub enum BundleHome {
     Bucket,
 }
 
-impl BundleHome {
+impl BundleLocation {
     /// Returns the name used in messages, metrics and JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -89,9 +89,9 @@ impl BundleHome {
 
 /// The bundle storage location, and the state of any migration to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BundleHomeState {
+pub struct BundleLocationState {
     /// The location for the bundles of new backups.
-    pub to: BundleHome,
+    pub to: BundleLocation,
     /// Log index at which the location was set, or 0 if it never was.
     pub began: LogIndex,
     /// The object generation of the current or last migration to the bucket.
@@ -104,18 +104,18 @@ pub struct BundleHomeState {
     pub name_base: u64,
 }
 
-impl BundleHomeState {
+impl BundleLocationState {
     /// Returns the name base of a fleet generation. No log reaches the next generation's base.
     pub(crate) fn name_base_of(generation: u32) -> u64 {
         u64::from(generation).saturating_mul(1_000_000_000_000)
     }
 }
 
-impl Default for BundleHomeState {
+impl Default for BundleLocationState {
     fn default() -> Self {
         let never = LogIndex::new(0);
         Self {
-            to: BundleHome::Disks,
+            to: BundleLocation::Disks,
             began: never,
             copies: never,
             settled: true,

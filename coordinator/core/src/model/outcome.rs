@@ -103,11 +103,11 @@ pub enum Outcome {
     /// The node is admitted.
     NodeAdded { node: NodeId },
     /// The voter change has started.
-    ChangeBegun,
+    VoterChangeBegun,
     /// The voter change can proceed to Raft.
-    ChangeSealed,
+    VoterChangeSealed,
     /// The voter change has ended.
-    ChangeEnded {
+    VoterChangeEnded {
         /// `true` if it was completed, `false` if it was canceled.
         done: bool,
     },
@@ -145,7 +145,7 @@ pub enum Outcome {
     /// The node's address is recorded.
     NodeMoved { node: NodeId },
     /// The bundle storage location is set, or a migration to it is in progress.
-    BundleHomeSet {
+    BundleLocationSet {
         /// Log index at which the migration started.
         began: LogIndex,
         /// Whether the migration is complete.
@@ -189,7 +189,7 @@ pub enum Outcome {
         time: LogTime,
     },
     /// The event is in the audit log, or in a rejection aggregate.
-    ActRecorded {
+    EventRecorded {
         /// Number of the last audit entry.
         number: u64,
     },
@@ -251,20 +251,20 @@ pub enum Outcome {
     /// The pending enrollment was approved or rejected.
     EnrolmentDecided { approved: bool },
     /// The change is pending.
-    ActRequested {
+    ChangeRequested {
         /// The change's ID, which is the log index of its request.
-        act: LogIndex,
+        change_id: LogIndex,
     },
     /// The pending change was approved or canceled.
-    ActDecided {
+    ChangeDecided {
         approved: bool,
         /// Time at which an approved change is executed.
         due: LogTime,
     },
     /// The pending change was executed.
-    ActPerformed,
+    ChangePerformed,
     /// The delay for pending changes is set.
-    ActDelaySet { delay_ms: u64 },
+    ChangeDelaySet { delay_ms: u64 },
     /// The agent's version is recorded.
     AgentRecorded,
     /// The task was created with this ID.
@@ -283,7 +283,7 @@ pub enum Outcome {
     /// The policy or label change took effect or is pending.
     RetentionSet {
         /// ID of the pending change, or `None` if the change took effect immediately.
-        act: Option<LogIndex>,
+        change_id: Option<LogIndex>,
         /// ID of the earlier pending change that this one replaced.
         withdrawn: Option<LogIndex>,
     },

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use proto_types::{ClusterId, LogTime};
 
 use super::policy::{Labels, RetentionPolicies};
-use crate::limits::ACT_DELAY_MS;
+use crate::limits::CHANGE_DELAY_MS;
 
 /// The operation that a pending change performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DelayedAct {
+pub enum PendingChange {
     /// Deletes a cluster, its backups and the bundles that only they need.
     DeleteCluster { cluster: ClusterId },
     /// Shortens the delay for later changes.
@@ -27,7 +27,7 @@ pub enum DelayedAct {
     },
 }
 
-impl DelayedAct {
+impl PendingChange {
     /// Returns whether the change affects retention. A fleet's only admin can make such a change
     /// without approval, after the delay.
     pub const fn affects_retention(&self) -> bool {
@@ -37,9 +37,9 @@ impl DelayedAct {
 
 /// A pending change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DelayedRow {
+pub struct PendingChangeRow {
     /// The requested operation.
-    pub what: DelayedAct,
+    pub what: PendingChange,
     /// Name of the requesting admin.
     pub requested_by: String,
     /// Log time of the request.
@@ -53,15 +53,15 @@ pub struct DelayedRow {
 
 /// The delay setting for pending changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ActDelay {
+pub struct ChangeDelay {
     /// Delay in milliseconds, measured from the approval.
     pub delay_ms: u64,
     /// Whether the delay has a permanent minimum of one day.
     pub has_floor: bool,
 }
 
-impl Default for ActDelay {
+impl Default for ChangeDelay {
     fn default() -> Self {
-        Self { delay_ms: ACT_DELAY_MS, has_floor: false }
+        Self { delay_ms: CHANGE_DELAY_MS, has_floor: false }
     }
 }

@@ -225,12 +225,12 @@ pub enum Refusal {
         "another membership change is in progress (a coordinator is being added or removed): wait \
          until `strongroom node list` shows that it has finished"
     )]
-    ChangeUnderWay,
+    VoterChangeUnderWay,
     #[error(
         "a membership change must add or remove exactly one voter, and cannot remove the last \
          voter"
     )]
-    ChangeNotOneStep,
+    VoterChangeNotOneStep,
     #[error(
         "there is no such membership change (adding or removing a voter) in progress: start one \
          first, with `strongroom node promote` or `strongroom node remove`"
@@ -270,7 +270,7 @@ pub enum Refusal {
         "the bundle migration is not finished ({missing} remaining): wait, and check `strongroom \
          fleet bundles status`"
     )]
-    HomeNotReady {
+    LocationNotReady {
         /// Number of bundles that are not at the destination yet.
         missing: u64,
     },
@@ -278,7 +278,7 @@ pub enum Refusal {
         "another request changed the bundle storage location at the same time: check `strongroom \
          fleet bundles status` again"
     )]
-    HomeChanged,
+    LocationChanged,
     #[error(
         "this fleet stores bundles on the coordinators' disks, not in a bucket: upload them to a \
          coordinator"
@@ -337,10 +337,10 @@ pub enum Refusal {
     )]
     NobodyWaits { cluster: ClusterId },
     #[error(
-        "pending change {act} does not exist: run `strongroom pending list` to list pending \
+        "pending change {change_id} does not exist: run `strongroom pending list` to list pending \
          changes"
     )]
-    ActUnknown { act: LogIndex },
+    ChangeUnknown { change_id: LogIndex },
     #[error("task {task} does not exist: run `strongroom task list` to list the recent tasks")]
     TaskUnknown { task: LogIndex },
     #[error(
@@ -353,15 +353,15 @@ pub enum Refusal {
     )]
     SecondAdminNeeded,
     #[error(
-        "pending change {act} cannot take effect yet: it is waiting for another admin's approval, \
+        "pending change {change_id} cannot take effect yet: it is waiting for another admin's approval, \
          or for its delay to pass. See `strongroom pending list`"
     )]
-    ActNotDue { act: LogIndex },
+    ChangeNotDue { change_id: LogIndex },
     #[error(
-        "pending change {act} is blocked because a backup that it would delete is being read: the \
+        "pending change {change_id} is blocked because a backup that it would delete is being read: the \
          change is retried automatically"
     )]
-    ActBlocked { act: LogIndex },
+    ChangeBlocked { change_id: LogIndex },
     #[error(
         "backups of this cluster are protected from deletion by a hold. A hold lasts until a \
          date, or until a finding is cleared. List the holds with `strongroom backup holds`"
@@ -432,17 +432,17 @@ impl Refusal {
             Self::RoleMissing { role, .. } | Self::RoleWrong { role, .. } => role.code(),
             Self::KeysMissing { .. } => Code::KeyBundleIncomplete,
             Self::BundleNotDurable { .. } => Code::BundleNotDurable,
-            Self::NodeUnknown { .. } | Self::ChangeNotOneStep => Code::InvalidArgument,
+            Self::NodeUnknown { .. } | Self::VoterChangeNotOneStep => Code::InvalidArgument,
             Self::NodeNameTaken { .. } | Self::NodeAddressTaken { .. } => Code::AlreadyExists,
             Self::NodeWasRemoved { .. }
             | Self::NodeVotes { .. }
-            | Self::ChangeUnderWay
+            | Self::VoterChangeUnderWay
             | Self::AuthorityExists
             | Self::AuthorityMissing
             | Self::NoChange
             | Self::RestoreUnderWay { .. }
-            | Self::HomeNotReady { .. }
-            | Self::HomeChanged
+            | Self::LocationNotReady { .. }
+            | Self::LocationChanged
             | Self::BundlesOnDisks => Code::Conflict,
             Self::RestoreRefused { problem } => problem.code(),
             Self::SessionEnded { .. } => Code::SessionExpired,
@@ -457,14 +457,14 @@ impl Refusal {
             Self::AccessRefused { problem } => problem.code(),
             Self::CertificateVoid | Self::EnrollmentUnknown => Code::Unauthenticated,
             Self::OwnCertificate
-            | Self::ActNotDue { .. }
-            | Self::ActBlocked { .. }
+            | Self::ChangeNotDue { .. }
+            | Self::ChangeBlocked { .. }
             | Self::HoldStands => Code::Conflict,
             Self::SecondAdminNeeded => Code::PermissionDenied,
             Self::AlreadyEnrolled { .. } => Code::AlreadyExists,
             Self::NotEnrolled { .. }
             | Self::NobodyWaits { .. }
-            | Self::ActUnknown { .. }
+            | Self::ChangeUnknown { .. }
             | Self::TaskUnknown { .. }
             | Self::UserUnknown { .. }
             | Self::NoClusterSelected => Code::NothingMatches,
@@ -543,15 +543,15 @@ words! {
         Authority = 40, "fleet CA", "send the certificate and encrypted key that `fleet init` created", InvalidArgument;
         JoinTtl = 41, "token TTL", "use a duration from one second to one day", InvalidArgument;
         /// A bundle that is inline in a commit.
-        Carried = 70, "inline bundle", "the file must match its digest and length; send either all or none of a backup's bundles inline, without a lease or replicas", InvalidArgument;
+        Inline = 70, "inline bundle", "the file must match its digest and length; send either all or none of a backup's bundles inline, without a lease or replicas", InvalidArgument;
         /// An audit event to record.
-        Act = 48, "audit event", "set the actor, an action of lower-case letters and hyphens, and an error code if the request was refused", InvalidArgument;
+        AuditEvent = 48, "audit event", "set the actor, an action of lower-case letters and hyphens, and an error code if the request was refused", InvalidArgument;
         KeyOrder = 59, "key rotation request", "select the cluster key or the data key, and refer only to requests that exist", InvalidArgument;
         Share = 60, "share number, threshold or total", "send the values that the share contains", InvalidArgument;
         EnrolTtl = 49, "token TTL", "use a duration from one second to 92 days", InvalidArgument;
         OperatorName = 50, "user name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
         EnrolCount = 51, "number of agents for the token", "use 1 to 10000, or 1 if the token is for a named cluster or user", InvalidArgument;
-        ActDelay = 52, "delay for pending changes", "use at most 92 days, and at least one day if `pending delay --floor` is set; a shorter delay than the current one must be requested as a pending change", InvalidArgument;
+        ChangeDelay = 52, "delay for pending changes", "use at most 92 days, and at least one day if `pending delay --floor` is set; a shorter delay than the current one must be requested as a pending change", InvalidArgument;
         HoldUntil = 110, "hold expiry", "use a time within the next ten years", InvalidArgument;
         AgentVersion = 123, "agent version", "use 1 to 64 printable ASCII characters", InvalidArgument;
         /// A cluster name that an agent chose and that no admin reviews.
@@ -566,7 +566,7 @@ words! {
         Policies = 120, "set of policies", "run `strongroom policy check` for details", InvalidArgument;
         /// A retention change that was requested directly as a pending change, instead of with its
         /// own command.
-        RetentionAct = 121, "pending change", "set the policies or labels directly; a pending change is created if one is needed", InvalidArgument;
+        RetentionChange = 121, "pending change", "set the policies or labels directly; a pending change is created if one is needed", InvalidArgument;
     }
     second rule: /** What a valid one looks like. */
 }
@@ -591,13 +591,13 @@ words! {
         Voters = 14, "the number of voters", "remove a coordinator first; more voters slow down every write and add little safety", LimitReached;
         Objects = 23, "the number of objects in the upload", "start a new upload", TooLarge;
         /// The total size of a commit's inline bundles.
-        Carried = 70, "the size of the commit's inline bundles in bytes", "upload them first", TooLarge;
+        Inline = 70, "the size of the commit's inline bundles in bytes", "upload them first", TooLarge;
         JoinTokens = 40, "the number of join tokens", "wait until some expire", LimitReached;
         EnrolTokens = 49, "the number of enrollment tokens", "wait until some expire", LimitReached;
         /// Pending enrollments.
         Waiting = 50, "the number of agents waiting for approval", "approve or reject some first", LimitReached;
         /// Pending changes.
-        ActsWaiting = 51, "the number of pending changes", "cancel some first", LimitReached;
+        PendingChanges = 51, "the number of pending changes", "cancel some first", LimitReached;
         /// Backup ranges in one prune command.
         Removed = 120, "the number of backup ranges in one prune command", "send several commands", TooLarge;
         Tasks = 130, "the number of open tasks", "wait until some end, or cancel them", LimitReached;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto_types::{LogIndex, LogTime, Sequence};
 
-use super::pending_changes::DelayedRow;
+use super::pending_changes::PendingChangeRow;
 use super::policy::RetentionPolicies;
 
 /// An active or expired hold.
@@ -44,7 +44,7 @@ pub(crate) struct RetentionState {
     pub(crate) knows_founder: bool,
     /// Withdrawn pending changes that would have kept more backups. They continue to keep those
     /// backups until `due`.
-    pub(crate) withdrawn: OrdMap<LogIndex, Arc<DelayedRow>>,
+    pub(crate) withdrawn: OrdMap<LogIndex, Arc<PendingChangeRow>>,
 }
 
 /// The active retention policies.

@@ -29,12 +29,14 @@ impl<'a> RetentionVerdicts<'a> {
                 chosen.insert((rule, zone.period(rule, point.committed)), point);
             }
         }
-        let speaker = VerdictExplainer { keep, zone, chosen };
+        let explainer = VerdictExplainer { keep, zone, chosen };
         let explained = self.all().map(|(point, reasons)| match reasons {
-            [] => (point, false, vec![speaker.explain_pruned(point)]),
-            _ => {
-                (point, true, reasons.iter().map(|why| speaker.explain_kept(point, *why)).collect())
-            }
+            [] => (point, false, vec![explainer.explain_pruned(point)]),
+            _ => (
+                point,
+                true,
+                reasons.iter().map(|reason| explainer.explain_kept(point, *reason)).collect(),
+            ),
         });
         explained.collect()
     }
@@ -84,7 +86,7 @@ impl VerdictExplainer<'_> {
             KeepReason::Drilled => "newest backup that passed a drill".to_owned(),
             KeepReason::Read(ReadPurpose::Read) => "being read".to_owned(),
             KeepReason::Read(purpose) => format!("being read: {}", purpose.as_str()),
-            KeepReason::StandsIn => "replaces a backup that has missing bundles".to_owned(),
+            KeepReason::Substitute => "replaces a backup that has missing bundles".to_owned(),
             KeepReason::AgentTime => "the rules would keep it by its agent's clock".to_owned(),
             KeepReason::Awaited => {
                 "a pending or recently withdrawn change would keep it".to_owned()

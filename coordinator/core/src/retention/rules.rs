@@ -55,7 +55,7 @@ pub enum KeepReason<'a> {
     /// It is being read.
     Read(ReadPurpose),
     /// The rules would select it in place of a backup that has missing bundles.
-    StandsIn,
+    Substitute,
     /// The rules would select it if backups were dated by their agent's clock, which was ahead of
     /// log time.
     AgentTime,

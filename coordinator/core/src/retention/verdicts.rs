@@ -130,7 +130,7 @@ impl<'a> RetentionVerdicts<'a> {
             let whole: Vec<_> = places.iter().map(|at| all[*at]).collect();
             let mut wanted = vec![false; all.len()];
             evaluate_rules(&whole, keep, zone, &mut |at, _| wanted[places[at]] = true);
-            self.keep_also(KeepReason::StandsIn, |at| wanted[at]);
+            self.keep_also(KeepReason::Substitute, |at| wanted[at]);
             // Keep all backups, because it is unknown whose bundles will be recovered.
             self.keep_also(KeepReason::NoneWhole, |_| whole.is_empty());
         }

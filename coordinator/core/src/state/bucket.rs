@@ -3,17 +3,17 @@
 use proto_types::{BundleId, LogIndex};
 
 use super::State;
-use crate::model::{BundleHome, BundleHomeState, BundleRow, ObjectRow, PointRow, Voters};
+use crate::model::{BundleLocation, BundleLocationState, BundleRow, ObjectRow, PointRow, Voters};
 
 impl State {
     /// Returns the bundle storage location, or the destination of a migration in progress.
-    pub fn home(&self) -> &BundleHomeState {
-        &self.home
+    pub fn location(&self) -> &BundleLocationState {
+        &self.location
     }
 
     /// Returns the generation in the names of objects that belong to the log entry at `index`.
     pub fn object_generation(&self, index: LogIndex) -> LogIndex {
-        LogIndex::new(self.home.name_base.saturating_add(index.get()))
+        LogIndex::new(self.location.name_base.saturating_add(index.get()))
     }
 
     /// Returns whether another fleet has taken over the bucket, given the newest claim in it. A fleet
@@ -21,14 +21,15 @@ impl State {
     pub fn is_superseded_by(&self, claim: u32) -> bool {
         let generation = self.fleet().map_or(0, |fleet| fleet.generation);
         claim > generation
-            || (claim == generation && self.home.name_base != BundleHomeState::name_base_of(claim))
+            || (claim == generation
+                && self.location.name_base != BundleLocationState::name_base_of(claim))
     }
 
     /// Returns whether the objects and records of earlier generations must stay in the bucket, because
     /// no admin has reviewed the recovery yet.
     pub fn keeps_earlier_generations(&self) -> bool {
-        self.home.name_base != 0
-            && self.home.to == BundleHome::Bucket
+        self.location.name_base != 0
+            && self.location.to == BundleLocation::Bucket
             && self.restored_at().is_some()
     }
 
@@ -60,25 +61,26 @@ impl State {
     /// migration to disks completed. The leader completes the migration again once those bundles
     /// are on disk.
     pub fn is_left_in_bucket(&self) -> bool {
-        self.home.to == BundleHome::Disks && self.bundles.values().any(|row| row.object.is_some())
+        self.location.to == BundleLocation::Disks
+            && self.bundles.values().any(|row| row.object.is_some())
     }
 
     /// Returns whether every node may delete its copy of a bundle. This requires that the bundle is
     /// in the bucket and that the migration has completed (invariant B1).
     pub fn is_released(&self, bundle: &BundleId) -> bool {
-        self.home.to == BundleHome::Bucket
-            && self.home.settled
+        self.location.to == BundleLocation::Bucket
+            && self.location.settled
             && self.bundles.get(bundle).is_some_and(|row| row.object.is_some())
     }
 
     /// Returns whether a node that lacks this bundle should fetch it.
     pub fn wants_copies(&self, row: &BundleRow) -> bool {
-        self.home.to == BundleHome::Disks || row.object.is_none()
+        self.location.to == BundleLocation::Disks || row.object.is_none()
     }
 
     /// Returns the objects that no backup, upload, protected snapshot or unreviewed recovery needs.
     pub fn objects_to_delete(&self) -> impl Iterator<Item = (LogIndex, BundleId)> {
-        let first = if self.keeps_earlier_generations() { self.home.name_base } else { 0 };
+        let first = if self.keeps_earlier_generations() { self.location.name_base } else { 0 };
         let over = self
             .objects
             .iter()

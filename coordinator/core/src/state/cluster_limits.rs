@@ -7,7 +7,8 @@ use proto_types::ClusterId;
 
 use super::State;
 use crate::model::{
-    Cluster, ClusterLimit, DelayedAct, FindingScope, LIMITED_GENERATION_MIN, PrincipalId, Refusal,
+    Cluster, ClusterLimit, FindingScope, LIMITED_GENERATION_MIN, PendingChange, PrincipalId,
+    Refusal,
 };
 
 impl State {
@@ -49,17 +50,17 @@ impl State {
             FindingScope::Fleet | FindingScope::Node(_) => false,
         });
         let reads = filtered(&self.reads, |_, lease| is_kept(&lease.cluster));
-        let acts = filtered(&self.acts, |_, row| match &row.what {
-            DelayedAct::DeleteCluster { cluster } | DelayedAct::SetLabels { cluster, .. } => {
+        let pending_changes = filtered(&self.pending_changes, |_, row| match &row.what {
+            PendingChange::DeleteCluster { cluster } | PendingChange::SetLabels { cluster, .. } => {
                 is_kept(cluster)
             }
-            DelayedAct::ShortenDelay { .. } | DelayedAct::SetPolicies { .. } => true,
+            PendingChange::ShortenDelay { .. } | PendingChange::SetPolicies { .. } => true,
         });
         Self {
             clusters,
             findings,
             reads,
-            acts,
+            pending_changes,
             erasures: OrdMap::new(),
             enrol_tokens: OrdMap::new(),
             join_tokens: OrdMap::new(),

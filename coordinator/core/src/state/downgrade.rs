@@ -42,7 +42,7 @@ impl State {
         state.keys.release_all_snapshots();
         // Without the base, the names of these objects would not match their uploads, which a restore
         // ends anyway.
-        if std::mem::take(&mut state.home.name_base) != 0 {
+        if std::mem::take(&mut state.location.name_base) != 0 {
             for (key, row) in self.objects.iter().filter(|(_, row)| row.lease.is_some()) {
                 state.objects.insert(*key, ObjectRow::unneeded(row.bytes));
             }
@@ -77,8 +77,9 @@ impl State {
     }
 
     fn at_first_release_level(&self) -> Option<Self> {
-        let has_newer_content = self.acts.values().any(|act| act.what.affects_retention())
-            || self.findings.values().any(|finding| !finding.held.is_empty());
+        let has_newer_content =
+            self.pending_changes.values().any(|change| change.what.affects_retention())
+                || self.findings.values().any(|finding| !finding.held.is_empty());
         // Agents report their version again. Without a baseline, a loss that a user accepted is reported again.
         let clusters = self.clusters.iter().map(|(id, row)| {
             (*id, Arc::new(Cluster { agent: None, baseline: Sequence::new(0), ..(**row).clone() }))
@@ -130,7 +131,7 @@ impl State {
             change: self.change.clone(),
             restore: self.restore.clone(),
             recoveries: self.recoveries.clone(),
-            home: self.home,
+            location: self.location,
             objects: self.objects.clone(),
             last_snapshot: self.last_snapshot.clone(),
             last_good_snapshot: self.last_good_snapshot.clone(),
@@ -142,8 +143,8 @@ impl State {
             keys: self.keys.clone(),
             parties: self.parties.clone(),
             enrol_tokens: self.enrol_tokens.clone(),
-            acts: self.acts.clone(),
-            act_delay: self.act_delay,
+            pending_changes: self.pending_changes.clone(),
+            change_delay: self.change_delay,
             holds: self.holds.clone(),
             erasures: self.erasures.clone(),
             succession: self.succession.clone(),

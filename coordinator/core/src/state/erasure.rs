@@ -8,7 +8,7 @@ use crate::model::Erasure;
 impl State {
     /// Returns the erasure records, by the ID of the change that deleted the cluster.
     pub fn erasures(&self) -> impl Iterator<Item = (LogIndex, &Erasure)> {
-        self.erasures.iter().map(|(act, row)| (*act, row.as_ref()))
+        self.erasures.iter().map(|(change_id, row)| (*change_id, row.as_ref()))
     }
 
     /// Returns the erasures that a coordinator has not acknowledged.

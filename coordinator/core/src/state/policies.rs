@@ -4,7 +4,9 @@
 use proto_types::{ClusterId, LogIndex, LogTime};
 
 use super::State;
-use crate::model::{ActivePolicies, Cluster, DelayedAct, Labels, RetentionPlan, RetentionPolicies};
+use crate::model::{
+    ActivePolicies, Cluster, Labels, PendingChange, RetentionPlan, RetentionPolicies,
+};
 
 impl State {
     /// Returns the active policies, with the admin who applied them.
@@ -26,16 +28,18 @@ impl State {
 
     /// Returns the pending policies, with the ID of their change.
     pub fn pending_policies(&self) -> Option<(LogIndex, &RetentionPolicies)> {
-        self.acts().find_map(|(act, row)| match &row.what {
-            DelayedAct::SetPolicies { policies } => Some((act, &**policies)),
+        self.pending_changes().find_map(|(change_id, row)| match &row.what {
+            PendingChange::SetPolicies { policies } => Some((change_id, &**policies)),
             _ => None,
         })
     }
 
     /// Returns a cluster's pending labels, with the ID of their change.
     pub fn pending_labels(&self, of: &ClusterId) -> Option<(LogIndex, &Labels)> {
-        self.acts().find_map(|(act, row)| match &row.what {
-            DelayedAct::SetLabels { cluster, labels } if cluster == of => Some((act, labels)),
+        self.pending_changes().find_map(|(change_id, row)| match &row.what {
+            PendingChange::SetLabels { cluster, labels } if cluster == of => {
+                Some((change_id, labels))
+            }
             _ => None,
         })
     }
@@ -77,14 +81,14 @@ impl State {
     /// does not concern its retention.
     pub(crate) fn plan_by<'a>(
         &'a self,
-        act: &'a DelayedAct,
+        change: &'a PendingChange,
         of: &Cluster,
     ) -> Option<RetentionPlan<'a>> {
-        match act {
-            DelayedAct::SetPolicies { policies } => {
+        match change {
+            PendingChange::SetPolicies { policies } => {
                 Some(RetentionPlan::of(Some(policies), &of.labels))
             }
-            DelayedAct::SetLabels { cluster, labels } if *cluster == of.id => {
+            PendingChange::SetLabels { cluster, labels } if *cluster == of.id => {
                 Some(RetentionPlan::of(self.policies(), labels))
             }
             _ => None,

@@ -8,8 +8,8 @@ use proto_types::{BundleId, ClusterId, LogIndex, LogTime};
 use super::State;
 use crate::finding_kinds::RESTORED;
 use crate::model::{
-    BundleHome, FindingScope, FormerRecoveryKeyRow, ObjectRow, PrunedObject, SnapshotRestoreRow,
-    SnapshotRow,
+    BundleLocation, FindingScope, FormerRecoveryKeyRow, ObjectRow, PrunedObject,
+    SnapshotRestoreRow, SnapshotRow,
 };
 
 /// A manual snapshot that is this much newer than the last scheduled one replaces it: 30 days.
@@ -56,8 +56,8 @@ impl State {
         }
         let Some(pruned) = row.pruned else { return false };
         // The objects of earlier generations precede every entry of this log.
-        let written = LogIndex::new(generation.get().saturating_sub(self.home.name_base));
-        self.home.to == BundleHome::Bucket
+        let written = LogIndex::new(generation.get().saturating_sub(self.location.name_base));
+        self.location.to == BundleLocation::Bucket
             && self.protected_snapshots().any(|index| (written..pruned.index).contains(&index))
     }
 

@@ -2,10 +2,10 @@
 
 use coordinator_core::{
     ACCESS_LEVEL, AccessProblem, AccessRecord, AccessRecordName, AccessSubject, Actor,
-    AppendAccessEntry, AuditSender, Command, DecideAct, DelayedAct, Field, FleetRecord, InitFleet,
-    KeyEnvelope, KeyPackage, Limit, OperatorRole, Outcome, PerformAct, PrincipalId,
-    PublishReadKeys, RaiseLevel, RecordName, Refusal, RegisterPersonalKey, Request, RequestAct,
-    ShareReadKeys, State, codec, limits,
+    AppendAccessEntry, AuditSender, Command, DecideChange, Field, FleetRecord, InitFleet,
+    KeyEnvelope, KeyPackage, Limit, OperatorRole, Outcome, PendingChange, PerformChange,
+    PrincipalId, PublishReadKeys, RaiseLevel, RecordName, Refusal, RegisterPersonalKey, Request,
+    RequestChange, ShareReadKeys, State, codec, limits,
 };
 use ed25519_dalek::Signer;
 use proto_types::access::{
@@ -407,12 +407,12 @@ fn revoked_users_and_deleted_clusters_lose_their_rows() {
     assert_eq!(outcome, Outcome::Refused(Refusal::CertificateVoid));
     assert_eq!(world.state.personal_keys().count(), 0);
 
-    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
-    admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
-    let act = LogIndex::new(world.index);
-    admin(&mut world, "eve", Command::DecideAct(DecideAct { act, approve: true }));
-    world.now_ms += limits::ACT_DELAY_MS;
-    world.ok(Command::PerformAct(PerformAct { act }));
+    let what = PendingChange::DeleteCluster { cluster: cluster(1) };
+    admin(&mut world, "ann", Command::RequestChange(RequestChange { what }));
+    let change_id = LogIndex::new(world.index);
+    admin(&mut world, "eve", Command::DecideChange(DecideChange { change_id, approve: true }));
+    world.now_ms += limits::CHANGE_DELAY_MS;
+    world.ok(Command::PerformChange(PerformChange { change_id }));
     assert_eq!((holders(&world.state, 1), holders(&world.state, 2)), (vec![], vec![BOB]));
     assert_round_trip(&world.state);
 }

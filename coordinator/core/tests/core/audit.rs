@@ -9,7 +9,7 @@ use coordinator_core::limits::{
 use coordinator_core::{
     AcquireEpoch, Actor, ApplyResult, AuditCondition, AuditEntry, AuditHead, AuditSegment,
     AuditSender, AuditSubject, ChainError, ClearFinding, Command, ConfirmTime, Event, Field,
-    FindingKey, FindingScope, OperatorRole, Outcome, RaiseFinding, RaiseLevel, RecordAct,
+    FindingKey, FindingScope, OperatorRole, Outcome, RaiseFinding, RaiseLevel, RecordEvent,
     RecoverByForce, Refusal, Request, State, codec,
 };
 use proto_types::{Code, FleetId, Level, LogIndex, LogTime, NodeId, Severity};
@@ -70,7 +70,7 @@ fn last(world: &CoreTestWorld) -> AuditEntry {
 }
 
 fn refusal(act: &str, code: &str, count: u64) -> Command {
-    Command::RecordAct(Box::new(RecordAct {
+    Command::RecordEvent(Box::new(RecordEvent {
         act: act.to_owned(),
         subject: AuditSubject::cluster(cluster(1)),
         refusal: code.to_owned(),
@@ -79,7 +79,7 @@ fn refusal(act: &str, code: &str, count: u64) -> Command {
 }
 
 fn accepted(act: &str) -> Command {
-    Command::RecordAct(Box::new(RecordAct {
+    Command::RecordEvent(Box::new(RecordEvent {
         act: act.to_owned(),
         subject: AuditSubject::node(NodeId::new(2)).with_text("text"),
         refusal: String::new(),
@@ -487,14 +487,14 @@ fn audit_aggregate_overflow_loses_no_rejections() {
 fn audit_rejects_invalid_events_and_missing_senders() {
     let mut world = world();
     let mut bad = |act: &str, code: &str, text: &str, count| {
-        let command = Command::RecordAct(Box::new(RecordAct {
+        let command = Command::RecordEvent(Box::new(RecordEvent {
             act: act.to_owned(),
             subject: AuditSubject { text: text.to_owned(), ..AuditSubject::default() },
             refusal: code.to_owned(),
             count,
         }));
         let applied = send(&mut world, &operator("ann"), command);
-        let refused = Outcome::Refused(Refusal::InvalidField { field: Field::Act });
+        let refused = Outcome::Refused(Refusal::InvalidField { field: Field::AuditEvent });
         assert_eq!(applied.outcome, refused, "{act:?} {code:?} {text:?} {count}");
     };
     for (act, code, text, count) in [

@@ -2,21 +2,21 @@
 //! migrated.
 
 use coordinator_core::{
-    AnnounceObject, BundleHome, BundleHomeState, Command, EndUpload, Field, Limit, Outcome,
+    AnnounceObject, BundleLocation, BundleLocationState, Command, EndUpload, Field, Limit, Outcome,
     RecordHolders, RecordObjects, RecordReadability, RecordSnapshot, Refusal, RetentionRule,
-    SetBundleHome, SnapshotRow, UploadEnd,
+    SetBundleLocation, SnapshotRow, UploadEnd,
 };
 use proto_types::{BundleId, LeaseId, LogIndex, LogTime, NodeId};
 
 use crate::retention::{activate_policies, everywhere, numbers, prune};
 use crate::scenario::{CommitDraft, CoreTestWorld, bundle, check, lease, nodes};
 
-pub(crate) fn begin(to: BundleHome) -> Command {
-    Command::SetBundleHome(SetBundleHome::Begin { to })
+pub(crate) fn begin(to: BundleLocation) -> Command {
+    Command::SetBundleLocation(SetBundleLocation::Begin { to })
 }
 
 fn settle(world: &CoreTestWorld) -> Command {
-    Command::SetBundleHome(SetBundleHome::Settle { began: world.state.home().began })
+    Command::SetBundleLocation(SetBundleLocation::Settle { began: world.state.location().began })
 }
 
 fn announce(lease: LeaseId, label: &str, bytes: u64) -> Command {
@@ -31,7 +31,7 @@ fn report(
 ) -> Command {
     let of = |labels: &[&str]| labels.iter().map(|label| bundle(label)).collect();
     Command::RecordObjects(RecordObjects {
-        began: world.state.home().began,
+        began: world.state.location().began,
         present: of(present),
         absent: of(absent),
         gone: gone.iter().map(|(at, label)| (LogIndex::new(*at), bundle(label))).collect(),
@@ -43,7 +43,7 @@ fn record_holders(world: &CoreTestWorld, node: u64, labels: &[&str]) -> Command 
         node: NodeId::new(node),
         present: labels.iter().map(|label| bundle(label)).collect(),
         absent: Vec::new(),
-        home: world.state.home().changed,
+        location: world.state.location().changed,
     })
 }
 
@@ -68,7 +68,7 @@ fn objects_to_delete(world: &CoreTestWorld) -> Vec<(u64, BundleId)> {
 /// Returns a world with backup 1 on the disks and a migration to the bucket in progress.
 fn migrating_world() -> CoreTestWorld {
     let mut world = CoreTestWorld::with_first_point();
-    world.ok(begin(BundleHome::Bucket));
+    world.ok(begin(BundleLocation::Bucket));
     world
 }
 
@@ -137,7 +137,7 @@ fn uploads_announce_limited_objects_only_in_bucket_mode() {
     let mut world = CoreTestWorld::with_first_point();
     let upload = world.open(1);
     check(&world, announce(upload, "c2", 9), Err(Refusal::BundlesOnDisks));
-    world.ok(begin(BundleHome::Bucket));
+    world.ok(begin(BundleLocation::Bucket));
     for n in 0..16 {
         world.ok(announce(upload, &n.to_string(), 9));
     }
@@ -145,7 +145,7 @@ fn uploads_announce_limited_objects_only_in_bucket_mode() {
     check(&world, announce(upload, "more", 9), Err(full));
     check(&world, announce(lease(9), "c2", 9), Err(Refusal::LeaseGone { lease: lease(9) }));
     // An object announced before the migration back to disks can still be committed.
-    world.ok(begin(BundleHome::Disks));
+    world.ok(begin(BundleLocation::Disks));
     world.ok(announce(upload, "3", 9));
     check(&world, announce(upload, "other", 9), Err(Refusal::BundlesOnDisks));
 }
@@ -153,11 +153,15 @@ fn uploads_announce_limited_objects_only_in_bucket_mode() {
 #[test]
 fn bundles_keep_local_copies_until_migration_completes() {
     let mut world = migrating_world();
-    let began = world.state.home().began;
-    check(&world, begin(BundleHome::Bucket), Ok(Outcome::BundleHomeSet { began, settled: false }));
-    check(&world, settle(&world), Err(Refusal::HomeNotReady { missing: 4 }));
-    let other = Command::SetBundleHome(SetBundleHome::Settle { began: LogIndex::new(1) });
-    check(&world, other, Err(Refusal::HomeChanged));
+    let began = world.state.location().began;
+    check(
+        &world,
+        begin(BundleLocation::Bucket),
+        Ok(Outcome::BundleLocationSet { began, settled: false }),
+    );
+    check(&world, settle(&world), Err(Refusal::LocationNotReady { missing: 4 }));
+    let other = Command::SetBundleLocation(SetBundleLocation::Settle { began: LogIndex::new(1) });
+    check(&world, other, Err(Refusal::LocationChanged));
     // Reports for another migration or an unknown bundle are ignored.
     let mut stale = RecordObjects {
         began: LogIndex::new(1),
@@ -171,9 +175,9 @@ fn bundles_keep_local_copies_until_migration_completes() {
     check(&world, Command::RecordObjects(stale), nothing);
     world.ok(report(&world, &FIRST_POINT_BUNDLES[..3], &[], &[]));
     assert!(!FIRST_POINT_BUNDLES.iter().any(|label| world.state.is_released(&bundle(label))));
-    check(&world, settle(&world), Err(Refusal::HomeNotReady { missing: 1 }));
+    check(&world, settle(&world), Err(Refusal::LocationNotReady { missing: 1 }));
     world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
-    let copies = world.state.home().copies;
+    let copies = world.state.location().copies;
     assert_eq!((copies, world.state.bundle(&bundle("m1")).unwrap().object), (began, Some(began)));
     let late = record_holders(&world, 4, &FIRST_POINT_BUNDLES);
     world.ok(settle(&world));
@@ -189,7 +193,7 @@ fn bundles_keep_local_copies_until_migration_completes() {
         assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
     }
     // A stale report is ignored even after the migration back starts. A fresh report is accepted.
-    world.ok(begin(BundleHome::Disks));
+    world.ok(begin(BundleLocation::Disks));
     world.ok(late);
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
     world.ok(record_holders(&world, 1, &FIRST_POINT_BUNDLES));
@@ -199,7 +203,7 @@ fn bundles_keep_local_copies_until_migration_completes() {
 #[test]
 fn bundles_leave_the_bucket_only_after_reaching_quorum() {
     let mut world = migrating_world();
-    let copies = world.state.home().copies.get();
+    let copies = world.state.location().copies.get();
     world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     let upload = world.open(1);
@@ -209,7 +213,7 @@ fn bundles_leave_the_bucket_only_after_reaching_quorum() {
     world.ok(draft.command());
     let second = ["c2", "k1", "m2", "w1"];
 
-    world.ok(begin(BundleHome::Disks));
+    world.ok(begin(BundleLocation::Disks));
     assert_eq!(world.state.missing_on(NodeId::new(1)).len(), world.state.bundles().count());
     let all: Vec<&str> = ["c1", "c2", "k1", "k2", "m1", "m2", "w1", "w2"]
         .into_iter()
@@ -217,7 +221,7 @@ fn bundles_leave_the_bucket_only_after_reaching_quorum() {
         .collect();
     world.ok(record_holders(&world, 1, &all));
     let missing = all.len() as u64;
-    check(&world, settle(&world), Err(Refusal::HomeNotReady { missing }));
+    check(&world, settle(&world), Err(Refusal::LocationNotReady { missing }));
     // During the migration, a backup in the bucket is still durable.
     world.commit_unchanged(1);
     world.ok(record_holders(&world, 2, &all));
@@ -244,7 +248,7 @@ fn bundles_leave_the_bucket_only_after_reaching_quorum() {
     assert!(world.state.bundles().all(|(_, row)| row.object.is_none()));
     assert_eq!(world.state.not_durable_on(&nodes(&[1, 2, 3])), 0);
     // A second migration to the bucket uses new object names.
-    world.ok(begin(BundleHome::Bucket));
+    world.ok(begin(BundleLocation::Bucket));
     world.ok(report(&world, &all, &[], &[]));
     assert!(world.state.bundle(&bundle("c1")).unwrap().object.unwrap().get() > generation);
     assert_eq!(objects_to_delete(&world), expect);
@@ -256,7 +260,7 @@ fn stragglers_committed_after_migration_are_also_migrated() {
     let mut world = CoreTestWorld::with_first_point();
     let upload = world.open(1);
     let draft = CommitDraft::delta(&world, 1, upload);
-    world.ok(begin(BundleHome::Bucket));
+    world.ok(begin(BundleLocation::Bucket));
     world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     world.ok(draft.command());
@@ -270,7 +274,7 @@ fn stragglers_committed_after_migration_are_also_migrated() {
     let upload = world.open(1);
     let mut draft = CommitDraft::delta(&world, 1, upload);
     to_bucket(&mut world, upload, &mut draft);
-    world.ok(begin(BundleHome::Disks));
+    world.ok(begin(BundleLocation::Disks));
     for node in [1, 2] {
         world.ok(record_holders(&world, node, &["c1", "c2", "k1", "m1", "m2", "w1"]));
     }
@@ -278,7 +282,7 @@ fn stragglers_committed_after_migration_are_also_migrated() {
     let before = objects_to_delete(&world);
     world.ok(draft.command());
     assert!(world.state.is_left_in_bucket());
-    check(&world, settle(&world), Err(Refusal::HomeNotReady { missing: 2 }));
+    check(&world, settle(&world), Err(Refusal::LocationNotReady { missing: 2 }));
     for node in [1, 2] {
         world.ok(record_holders(&world, node, &["c3", "m3"]));
     }
@@ -290,10 +294,10 @@ fn stragglers_committed_after_migration_are_also_migrated() {
 #[test]
 fn copies_never_recorded_are_deleted_when_migration_reverses() {
     let mut world = migrating_world();
-    let copies = world.state.home().copies.get();
+    let copies = world.state.location().copies.get();
     // The leader copied bundles and crashed before recording them. An admin then reverses the
     // migration.
-    world.ok(begin(BundleHome::Disks));
+    world.ok(begin(BundleLocation::Disks));
     world.ok(settle(&world));
     let mut expect: Vec<_> =
         FIRST_POINT_BUNDLES.iter().map(|label| (copies, bundle(label))).collect();
@@ -320,12 +324,12 @@ fn an_object_loss_makes_nodes_fetch_the_bundle() {
 }
 
 #[test]
-fn home_defaults_to_disks() {
+fn location_defaults_to_disks() {
     let world = CoreTestWorld::new();
-    assert_eq!(*world.state.home(), BundleHomeState::default());
-    assert!(world.state.home().settled);
+    assert_eq!(*world.state.location(), BundleLocationState::default());
+    assert!(world.state.location().settled);
     let mut empty = CoreTestWorld::empty();
-    assert_eq!(empty.refused(begin(BundleHome::Bucket)), Refusal::FleetMissing);
+    assert_eq!(empty.refused(begin(BundleLocation::Bucket)), Refusal::FleetMissing);
 }
 
 pub(crate) fn snapshot(due: u64, problem: &str) -> SnapshotRow {

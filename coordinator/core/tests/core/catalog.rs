@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    BucketInventory, BundleHome, CATALOG_LEVEL, CatalogListing, CatalogMerge, CatalogRecord,
-    Command, CommitContent, DelayedAct, FindingScope, HoldPoint, Outcome, RaiseLevel, RecordExtent,
-    RecordName, RecoveredCluster, RegisterCluster, RequestAct, RetentionRule, SetBundleHome,
-    SnapshotRow, State, UnknownBackups, codec,
+    BucketInventory, BundleLocation, CATALOG_LEVEL, CatalogListing, CatalogMerge, CatalogRecord,
+    Command, CommitContent, FindingScope, HoldPoint, Outcome, PendingChange, RaiseLevel,
+    RecordExtent, RecordName, RecoveredCluster, RegisterCluster, RequestChange, RetentionRule,
+    SetBundleLocation, SnapshotRow, State, UnknownBackups, codec,
 };
 use proto_types::{BundleId, Level, LogIndex, LogTime, SignedHeader};
 
@@ -31,9 +31,9 @@ impl BucketFleet {
     pub(crate) fn new() -> Self {
         let mut world = CoreTestWorld::new();
         world.ok(Command::RaiseLevel(RaiseLevel { to: CATALOG_LEVEL }));
-        world.ok(begin(BundleHome::Bucket));
-        let began = world.state.home().began;
-        world.ok(Command::SetBundleHome(SetBundleHome::Settle { began }));
+        world.ok(begin(BundleLocation::Bucket));
+        let began = world.state.location().began;
+        world.ok(Command::SetBundleLocation(SetBundleLocation::Settle { began }));
         let mut fleet = Self { world, headers: BTreeMap::new(), records: Vec::new() };
         let draft = fleet.upload(CommitDraft::first);
         fleet.commit(&draft);
@@ -315,10 +315,10 @@ fn invariant_b2_pruned_objects_await_a_newer_good_snapshot() {
 #[test]
 fn erasure_deletes_pruned_objects_that_a_snapshot_needs() {
     let mut fleet = pruned_after_snapshots();
-    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
-    let requested = admin(&mut fleet.world, "ann", Command::RequestAct(RequestAct { what }));
-    let Outcome::ActRequested { act } = requested else { panic!("{requested:?}") };
-    approve_and_perform(&mut fleet.world, act);
+    let what = PendingChange::DeleteCluster { cluster: cluster(1) };
+    let requested = admin(&mut fleet.world, "ann", Command::RequestChange(RequestChange { what }));
+    let Outcome::ChangeRequested { change_id } = requested else { panic!("{requested:?}") };
+    approve_and_perform(&mut fleet.world, change_id);
     assert_eq!(fleet.to_delete().len(), 16);
     let state = &fleet.world.state;
     assert_eq!(state.erasures().next().unwrap().1.objects.len(), 8, "every key bundle and wraps");

@@ -143,7 +143,7 @@ fn invariant_b1_inherited_bundles_need_quorum() {
             node: NodeId::new(node),
             present: vec![],
             absent: vec![bundle("c1")],
-            home: LogIndex::new(0),
+            location: LogIndex::new(0),
         }));
     }
     let expect = Refusal::BundleNotDurable { bundle: bundle("c1"), have: 1, need: 2 };
@@ -155,7 +155,7 @@ fn invariant_b1_inherited_bundles_need_quorum() {
         node: NodeId::new(3),
         present: vec![bundle("c1")],
         absent: vec![],
-        home: LogIndex::new(0),
+        location: LogIndex::new(0),
     }));
     world.ok(CommitDraft::delta(&world, 1, lease).command());
 }

@@ -1,9 +1,9 @@
 //! Tests for backup holds and for tracking the key erasure of deleted clusters.
 
 use coordinator_core::{
-    AcknowledgeErasure, Actor, AddNode, AuditSender, BundleHome, ClockJump, Command, DecideAct,
-    DelayedAct, FreezeTime, HoldPoint, KeysCommand, OperatorRole, Outcome, PerformAct, RaiseLevel,
-    Refusal, RemoveNode, Request, RequestAct, State, limits,
+    AcknowledgeErasure, Actor, AddNode, AuditSender, BundleLocation, ClockJump, Command,
+    DecideChange, FreezeTime, HoldPoint, KeysCommand, OperatorRole, Outcome, PendingChange,
+    PerformChange, RaiseLevel, Refusal, RemoveNode, Request, RequestChange, State, limits,
 };
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId};
 
@@ -23,13 +23,15 @@ fn hold(world: &CoreTestWorld, sequence: u64, for_ms: u64) -> Command {
     Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(sequence), until })
 }
 
-fn acknowledge(act: LogIndex, node: u64) -> Command {
-    let command = AcknowledgeErasure { act, node: NodeId::new(node) };
+fn acknowledge(change_id: LogIndex, node: u64) -> Command {
+    let command = AcknowledgeErasure { change_id, node: NodeId::new(node) };
     Command::Keys(Box::new(KeysCommand::AcknowledgeErasure(command)))
 }
 
 fn request_deletion() -> Command {
-    Command::RequestAct(RequestAct { what: DelayedAct::DeleteCluster { cluster: cluster(1) } })
+    Command::RequestChange(RequestChange {
+        what: PendingChange::DeleteCluster { cluster: cluster(1) },
+    })
 }
 
 /// Returns a world at feature level 3 with two clusters. The first has one backup.
@@ -42,16 +44,17 @@ fn world() -> CoreTestWorld {
 
 /// Requests and approves the deletion of the first cluster, and advances time until it is due.
 pub(crate) fn make_deletion_due(world: &mut CoreTestWorld) -> LogIndex {
-    let Outcome::ActRequested { act } = run_as_admin(world, "ann", request_deletion()) else {
+    let Outcome::ChangeRequested { change_id } = run_as_admin(world, "ann", request_deletion())
+    else {
         panic!("not requested")
     };
-    run_as_admin(world, "bob", Command::DecideAct(DecideAct { act, approve: true }));
+    run_as_admin(world, "bob", Command::DecideChange(DecideChange { change_id, approve: true }));
     world.now_ms += 3 * DAY_MS;
-    act
+    change_id
 }
 
-fn perform(act: LogIndex) -> Command {
-    Command::PerformAct(PerformAct { act })
+fn perform(change_id: LogIndex) -> Command {
+    Command::PerformChange(PerformChange { change_id })
 }
 
 /// Returns a sample of every command for the format fixtures.
@@ -67,9 +70,9 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 /// Returns a state with a hold and the erasure record of a deleted cluster.
 pub(crate) fn state() -> State {
     let mut world = world();
-    let act = make_deletion_due(&mut world);
-    world.ok(perform(act));
-    world.ok(acknowledge(act, 2));
+    let change_id = make_deletion_due(&mut world);
+    world.ok(perform(change_id));
+    world.ok(acknowledge(change_id, 2));
     world.add_cluster(2);
     world.commit_first(2);
     let until = LogTime::from_millis(world.now_ms + DAY_MS);
@@ -119,23 +122,23 @@ fn hold_blocks_new_and_pending_cluster_deletion() {
         Outcome::Refused(Refusal::HoldStands)
     );
     world.now_ms += 30 * DAY_MS;
-    let act = make_deletion_due(&mut world);
+    let change_id = make_deletion_due(&mut world);
     // A hold placed during the delay blocks the deletion, which is not reported as due.
     let command = hold(&world, 1, DAY_MS);
     world.ok(command);
-    assert_eq!(world.refused(perform(act)), Refusal::HoldStands);
-    assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
+    assert_eq!(world.refused(perform(change_id)), Refusal::HoldStands);
+    assert_eq!(world.state.changes_due(LogTime::from_millis(world.now_ms)), []);
     assert!(world.state.cluster(&cluster(1)).is_some());
     // Frozen log time also blocks the deletion.
     let jump = ClockJump { by_ms: 3_600_000, elapsed_known: true, nodes: nodes(&[1]) };
     world.now_ms += DAY_MS - 1;
     world.ok(Command::FreezeTime(FreezeTime { jump }));
     world.now_ms += DAY_MS;
-    assert_eq!(world.refused(perform(act)), Refusal::TimeFrozen);
+    assert_eq!(world.refused(perform(change_id)), Refusal::TimeFrozen);
     world.ok(Command::ConfirmTime(coordinator_core::ConfirmTime));
     world.now_ms += 3 * DAY_MS;
-    assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), [act]);
-    world.ok(perform(act));
+    assert_eq!(world.state.changes_due(LogTime::from_millis(world.now_ms)), [change_id]);
+    world.ok(perform(change_id));
     assert_eq!(world.state.holds_of(&cluster(1)).count(), 0);
 }
 
@@ -145,11 +148,11 @@ fn erasure_tracks_acknowledgment_from_every_coordinator() {
     world
         .ok(Command::AddNode(AddNode { name: "four".to_owned(), address: "four:7410".to_owned() }));
     let registered = world.state.cluster(&cluster(1)).unwrap().registered;
-    let act = make_deletion_due(&mut world);
+    let change_id = make_deletion_due(&mut world);
     assert_eq!(world.state.erasures().count(), 0, "nothing is erased before it is due");
-    world.ok(perform(act));
+    world.ok(perform(change_id));
     let (of, row) = world.state.erasures().next().unwrap();
-    assert_eq!((of, row.cluster, row.registered), (act, cluster(1), registered));
+    assert_eq!((of, row.cluster, row.registered), (change_id, cluster(1), registered));
     assert_eq!((row.requested_by.as_str(), row.approved_by.as_str()), ("ann", "bob"));
     assert_eq!(
         row.nodes.keys().copied().collect::<std::collections::BTreeSet<_>>(),
@@ -157,17 +160,20 @@ fn erasure_tracks_acknowledgment_from_every_coordinator() {
     );
     assert!(row.nodes.values().all(Option::is_none), "no node has confirmed yet");
 
-    assert_eq!(world.ok(acknowledge(act, 2)), Outcome::KeysNoted { new: true });
+    assert_eq!(world.ok(acknowledge(change_id, 2)), Outcome::KeysNoted { new: true });
     let acknowledged_at = LogTime::from_millis(world.now_ms);
     world.now_ms += 5;
-    assert_eq!(world.ok(acknowledge(act, 2)), Outcome::KeysNoted { new: false });
+    assert_eq!(world.ok(acknowledge(change_id, 2)), Outcome::KeysNoted { new: false });
     let (_, row) = world.state.erasures().next().unwrap();
     assert_eq!(row.nodes[&NodeId::new(2)], Some(acknowledged_at), "the first confirmation is kept");
     assert_eq!(world.state.unacknowledged_erasures(NodeId::new(2)).count(), 0);
     assert_eq!(world.state.unacknowledged_erasures(NodeId::new(3)).count(), 1);
-    assert_eq!(world.refused(acknowledge(act, 9)).code(), Code::InvalidArgument);
+    assert_eq!(world.refused(acknowledge(change_id, 9)).code(), Code::InvalidArgument);
     let unknown = LogIndex::new(9999);
-    assert_eq!(world.refused(acknowledge(unknown, 1)), Refusal::ActUnknown { act: unknown });
+    assert_eq!(
+        world.refused(acknowledge(unknown, 1)),
+        Refusal::ChangeUnknown { change_id: unknown }
+    );
 
     // A removed node is no longer awaited, but its removal does not count as an acknowledgment.
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
@@ -180,8 +186,8 @@ fn erasure_tracks_acknowledgment_from_every_coordinator() {
 #[test]
 fn erasure_tracks_bucket_keys_until_deleted() {
     let mut world = world();
-    world.ok(crate::bucket::begin(BundleHome::Bucket));
-    let began = world.state.home().began;
+    world.ok(crate::bucket::begin(BundleLocation::Bucket));
+    let began = world.state.location().began;
     let record = |present: &[&str], gone: &[&str]| {
         let ids = |labels: &[&str]| labels.iter().map(|label| bundle(label)).collect();
         let present = ids(present);
@@ -194,8 +200,8 @@ fn erasure_tracks_bucket_keys_until_deleted() {
         })
     };
     world.ok(record(&["c1", "k1", "w1"], &[]));
-    let act = make_deletion_due(&mut world);
-    world.ok(perform(act));
+    let change_id = make_deletion_due(&mut world);
+    world.ok(perform(change_id));
     let (_, row) = world.state.erasures().next().unwrap();
     let mut keys = vec![(began, bundle("k1")), (began, bundle("w1"))];
     keys.sort();
@@ -213,8 +219,8 @@ fn erasure_tracks_bucket_keys_until_deleted() {
 fn erasure_is_not_recorded_below_required_level() {
     let mut world = CoreTestWorld::with_first_point();
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
-    let act = make_deletion_due(&mut world);
-    world.ok(perform(act));
+    let change_id = make_deletion_due(&mut world);
+    world.ok(perform(change_id));
     assert!(world.state.cluster(&cluster(1)).is_none());
     assert_eq!(world.state.erasures().count(), 0);
 }

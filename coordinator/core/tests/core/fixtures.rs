@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use coordinator_core::{
-    AbandonRestore, AccessProblem, AcquireEpoch, AddNode, AnnounceObject, BeginChange, BundleHome,
-    BundlePrefix, ClearFinding, ClockJump, Command, ConfirmTime, CreateJoinToken, EndReadLease,
-    EndUpload, ExpireLeases, ExpireSessions, Field, FindingKey, FindingScope, FinishRestore,
-    FreezeTime, HeaderField, HeaderProblem, KeysProblem, Limit, MoveNode, Outcome, Proof,
-    ProofState, RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RecoverByForce,
+    AbandonRestore, AccessProblem, AcquireEpoch, AddNode, AnnounceObject, BeginVoterChange,
+    BundleLocation, BundlePrefix, ClearFinding, ClockJump, Command, ConfirmTime, CreateJoinToken,
+    EndReadLease, EndUpload, ExpireLeases, ExpireSessions, Field, FindingKey, FindingScope,
+    FinishRestore, FreezeTime, HeaderField, HeaderProblem, KeysProblem, Limit, MoveNode, Outcome,
+    Proof, ProofState, RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RecoverByForce,
     RedeemJoinToken, Refusal, RemoveNode, RenewLease, Request, RestorePiece, RestoreProblem, Role,
-    SealSnapshot, SetAuthority, SetBundleHome, State, UploadEnd, VoterChangeRef, codec,
+    SealSnapshot, SetAuthority, SetBundleLocation, State, UploadEnd, VoterChangeRef, codec,
 };
 use proto_types::{Epoch, Level, LogIndex, LogTime, NodeId, Severity};
 
@@ -109,7 +109,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 node: NodeId::new(2),
                 present: vec![bundle("c1"), bundle("m1")],
                 absent: vec![bundle("k1")],
-                home: LogIndex::new(0),
+                location: LogIndex::new(0),
             }),
         ),
         (
@@ -133,17 +133,20 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         ),
         (
             "begin_change",
-            Command::BeginChange(BeginChange { voters: nodes(&[1, 2, 3, 4]), remove: None }),
+            Command::BeginVoterChange(BeginVoterChange {
+                voters: nodes(&[1, 2, 3, 4]),
+                remove: None,
+            }),
         ),
         (
             "begin_change-removal",
-            Command::BeginChange(BeginChange {
+            Command::BeginVoterChange(BeginVoterChange {
                 voters: nodes(&[1, 3]),
                 remove: Some(NodeId::new(2)),
             }),
         ),
-        ("seal_change", Command::SealChange(VoterChangeRef { begun: LogIndex::new(77) })),
-        ("end_change", Command::EndChange(VoterChangeRef { begun: LogIndex::new(77) })),
+        ("seal_change", Command::SealVoterChange(VoterChangeRef { begun: LogIndex::new(77) })),
+        ("end_change", Command::EndVoterChange(VoterChangeRef { begun: LogIndex::new(77) })),
         ("remove_node", Command::RemoveNode(RemoveNode { node: NodeId::new(4) })),
         ("seal_snapshot", Command::SealSnapshot(SealSnapshot { nonce: [7; 16] })),
         ("begin_restore", crate::restore::begin(lease(7), b"state", &[1, 2, 5])),
@@ -175,10 +178,10 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 address: "elsewhere:7410".to_owned(),
             }),
         ),
-        ("set_bundle_home", crate::bucket::begin(BundleHome::Bucket)),
+        ("set_bundle_home", crate::bucket::begin(BundleLocation::Bucket)),
         (
             "set_bundle_home-settled",
-            Command::SetBundleHome(SetBundleHome::Settle { began: LogIndex::new(77) }),
+            Command::SetBundleLocation(SetBundleLocation::Settle { began: LogIndex::new(77) }),
         ),
         (
             "announce_object",
@@ -203,7 +206,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 node: NodeId::new(2),
                 present: vec![bundle("c1")],
                 absent: vec![],
-                home: LogIndex::new(78),
+                location: LogIndex::new(78),
             }),
         ),
         ("commit_point-bucket", in_bucket.command()),
@@ -314,9 +317,9 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("finding_raised".to_owned(), Outcome::FindingRaised { new: true }),
         ("finding_cleared".to_owned(), Outcome::FindingCleared { existed: true }),
         ("node_added".to_owned(), Outcome::NodeAdded { node: NodeId::new(4) }),
-        ("change_begun".to_owned(), Outcome::ChangeBegun),
-        ("change_sealed".to_owned(), Outcome::ChangeSealed),
-        ("change_ended".to_owned(), Outcome::ChangeEnded { done: true }),
+        ("change_begun".to_owned(), Outcome::VoterChangeBegun),
+        ("change_sealed".to_owned(), Outcome::VoterChangeSealed),
+        ("change_ended".to_owned(), Outcome::VoterChangeEnded { done: true }),
         ("node_removed".to_owned(), Outcome::NodeRemoved { node: NodeId::new(4) }),
         ("snapshot_sealed".to_owned(), Outcome::SnapshotSealed { index }),
         (
@@ -329,7 +332,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("node_moved".to_owned(), Outcome::NodeMoved { node: NodeId::new(2) }),
         (
             "bundle_home_set".to_owned(),
-            Outcome::BundleHomeSet { began: LogIndex::new(5), settled: true },
+            Outcome::BundleLocationSet { began: LogIndex::new(5), settled: true },
         ),
         ("object_announced".to_owned(), Outcome::ObjectAnnounced { generation: index }),
         ("objects_recorded".to_owned(), Outcome::ObjectsRecorded { changed: 3, unknown: 4 }),
@@ -339,7 +342,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("level_raised".to_owned(), Outcome::LevelRaised { level: Level::new(2) }),
         ("time_frozen".to_owned(), Outcome::TimeFrozen { new: true }),
         ("time_confirmed".to_owned(), Outcome::TimeConfirmed { was_frozen: true, time }),
-        ("act_recorded".to_owned(), Outcome::ActRecorded { number: 7 }),
+        ("act_recorded".to_owned(), Outcome::EventRecorded { number: 7 }),
         ("keys_noted".to_owned(), Outcome::KeysNoted { new: true }),
         ("recovery_rotated".to_owned(), Outcome::RecoveryRotated { generation: 2 }),
         ("lineage_begun".to_owned(), Outcome::LineageBegun { lineage: 1, approved: true }),
@@ -358,16 +361,16 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("certificate_recorded".to_owned(), Outcome::CertificateRecorded { generation: 2 }),
         ("party_revoked".to_owned(), Outcome::PartyRevoked { was_known: true }),
         ("enrolment_decided".to_owned(), Outcome::EnrolmentDecided { approved: true }),
-        ("act_requested".to_owned(), Outcome::ActRequested { act: LogIndex::new(7) }),
-        ("act_decided".to_owned(), Outcome::ActDecided { approved: true, due: time }),
-        ("act_performed".to_owned(), Outcome::ActPerformed),
-        ("act_delay_set".to_owned(), Outcome::ActDelaySet { delay_ms: 9 }),
+        ("act_requested".to_owned(), Outcome::ChangeRequested { change_id: LogIndex::new(7) }),
+        ("act_decided".to_owned(), Outcome::ChangeDecided { approved: true, due: time }),
+        ("act_performed".to_owned(), Outcome::ChangePerformed),
+        ("act_delay_set".to_owned(), Outcome::ChangeDelaySet { delay_ms: 9 }),
         ("point_held".to_owned(), Outcome::PointHeld { until: time }),
-        ("retention_set".to_owned(), Outcome::RetentionSet { act: None, withdrawn: None }),
+        ("retention_set".to_owned(), Outcome::RetentionSet { change_id: None, withdrawn: None }),
         (
             "retention_set-waits".to_owned(),
             Outcome::RetentionSet {
-                act: Some(LogIndex::new(9)),
+                change_id: Some(LogIndex::new(9)),
                 withdrawn: Some(LogIndex::new(7)),
             },
         ),
@@ -423,8 +426,8 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
         ("node_was_removed", Refusal::NodeWasRemoved { node }),
         ("node_name_taken", Refusal::NodeNameTaken { name: "four".to_owned(), node }),
         ("node_votes", Refusal::NodeVotes { node }),
-        ("change_under_way", Refusal::ChangeUnderWay),
-        ("change_not_one_step", Refusal::ChangeNotOneStep),
+        ("change_under_way", Refusal::VoterChangeUnderWay),
+        ("change_not_one_step", Refusal::VoterChangeNotOneStep),
         ("no_change", Refusal::NoChange),
         ("restore_under_way", Refusal::RestoreUnderWay { restore: lease }),
         ("session_ended", Refusal::SessionEnded { cluster }),
@@ -433,8 +436,8 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
             "node_address_taken",
             Refusal::NodeAddressTaken { address: "two:7410".to_owned(), node: NodeId::new(2) },
         ),
-        ("home_not_ready", Refusal::HomeNotReady { missing: 4 }),
-        ("home_changed", Refusal::HomeChanged),
+        ("home_not_ready", Refusal::LocationNotReady { missing: 4 }),
+        ("home_changed", Refusal::LocationChanged),
         ("bundles_on_disks", Refusal::BundlesOnDisks),
         ("object_unknown", Refusal::ObjectUnknown { bundle }),
         ("join_token_refused", Refusal::JoinTokenRefused),
@@ -449,10 +452,10 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
         ("already_enrolled", Refusal::AlreadyEnrolled { name: "ann".to_owned() }),
         ("not_enrolled", Refusal::NotEnrolled { name: "ann".to_owned() }),
         ("nobody_waits", Refusal::NobodyWaits { cluster }),
-        ("act_unknown", Refusal::ActUnknown { act: LogIndex::new(7) }),
+        ("act_unknown", Refusal::ChangeUnknown { change_id: LogIndex::new(7) }),
         ("second_admin_needed", Refusal::SecondAdminNeeded),
-        ("act_not_due", Refusal::ActNotDue { act: LogIndex::new(7) }),
-        ("act_blocked", Refusal::ActBlocked { act: LogIndex::new(7) }),
+        ("act_not_due", Refusal::ChangeNotDue { change_id: LogIndex::new(7) }),
+        ("act_blocked", Refusal::ChangeBlocked { change_id: LogIndex::new(7) }),
         ("task_unknown", Refusal::TaskUnknown { task: LogIndex::new(7) }),
         ("no_cluster_selected", Refusal::NoClusterSelected),
         ("user_unknown", Refusal::UserUnknown { name: "ann".to_owned() }),
@@ -538,7 +541,7 @@ pub(crate) fn state_of_members() -> State {
     world.ok(add("five"));
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
     let remove = Some(NodeId::new(2));
-    world.ok(Command::BeginChange(BeginChange { voters: nodes(&[1, 3]), remove }));
+    world.ok(Command::BeginVoterChange(BeginVoterChange { voters: nodes(&[1, 3]), remove }));
     world.ok(world.seal());
     world.state
 }
@@ -574,7 +577,7 @@ pub(crate) fn state_recovered() -> State {
 /// Returns a state with a migration to the bucket in progress and with scheduled snapshots.
 pub(crate) fn state_of_bucket() -> State {
     let mut world = CoreTestWorld::with_first_point();
-    world.ok(crate::bucket::begin(BundleHome::Bucket));
+    world.ok(crate::bucket::begin(BundleLocation::Bucket));
     let upload = world.open(1);
     for label in ["c2", "m2"] {
         let command = AnnounceObject { lease: upload, bundle: bundle(label), bytes: 9 };
@@ -585,7 +588,7 @@ pub(crate) fn state_of_bucket() -> State {
     let command = AnnounceObject { lease: upload, bundle: bundle("c2"), bytes: 9 };
     world.ok(Command::AnnounceObject(command));
     world.ok(Command::RecordObjects(RecordObjects {
-        began: world.state.home().began,
+        began: world.state.location().began,
         present: vec![bundle("c1")],
         absent: vec![],
         gone: vec![],
@@ -647,9 +650,9 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::RaiseFinding(_) => 12,
             Command::ClearFinding(_) => 13,
             Command::AddNode(_) => 14,
-            Command::BeginChange(_) => 15,
-            Command::SealChange(_) => 16,
-            Command::EndChange(_) => 17,
+            Command::BeginVoterChange(_) => 15,
+            Command::SealVoterChange(_) => 16,
+            Command::EndVoterChange(_) => 17,
             Command::RemoveNode(_) => 18,
             Command::SealSnapshot(_) => 19,
             Command::BeginRestore(_) => 20,
@@ -658,7 +661,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::AbandonRestore(_) => 23,
             Command::RecoverByForce(_) => 24,
             Command::MoveNode(_) => 25,
-            Command::SetBundleHome(_) => 26,
+            Command::SetBundleLocation(_) => 26,
             Command::AnnounceObject(_) => 27,
             Command::RecordObjects(_) => 28,
             Command::RecordSnapshot(_) => 29,
@@ -669,17 +672,17 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::RaiseLevel(_) => 33,
             Command::FreezeTime(_) => 34,
             Command::ConfirmTime(_) => 35,
-            Command::RecordAct(_) => 36,
+            Command::RecordEvent(_) => 36,
             Command::Keys(_) => 46,
             Command::CreateEnrolToken(_) => 37,
             Command::RedeemEnrolToken(_) => 38,
             Command::RecordCertificate(_) => 39,
             Command::RevokeParty(_) => 40,
             Command::DecideEnrolment(_) => 41,
-            Command::RequestAct(_) => 42,
-            Command::DecideAct(_) => 43,
-            Command::PerformAct(_) => 44,
-            Command::SetActDelay(_) => 45,
+            Command::RequestChange(_) => 42,
+            Command::DecideChange(_) => 43,
+            Command::PerformChange(_) => 44,
+            Command::SetChangeDelay(_) => 45,
             Command::HoldPoint(_) => 47,
             Command::SetPolicies(_) => 48,
             Command::SetLabels(_) => 49,
@@ -744,7 +747,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let audited = crate::audit::state();
     let keys = crate::keys::state();
     let enrolment = crate::enrollment::state();
-    let acts = crate::pending_changes::state();
+    let pending_changes = crate::pending_changes::state();
     let carried = crate::inline_bundles::state();
     let erased = crate::erasure::state();
     let succession = crate::ca_rotation::state();
@@ -765,7 +768,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
         ("state-audited", &audited),
         ("state-keys", &keys),
         ("state-enrolment", &enrolment),
-        ("state-acts", &acts),
+        ("state-acts", &pending_changes),
         ("state-carried", &carried),
         ("state-erased", &erased),
         ("state-succession", &succession),
@@ -790,7 +793,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     assert!(codec::read_state(&mut &frozen["state-audited"][..]).unwrap() == audited);
     assert!(codec::read_state(&mut &frozen["state-keys"][..]).unwrap() == keys);
     assert!(codec::read_state(&mut &frozen["state-enrolment"][..]).unwrap() == enrolment);
-    assert!(codec::read_state(&mut &frozen["state-acts"][..]).unwrap() == acts);
+    assert!(codec::read_state(&mut &frozen["state-acts"][..]).unwrap() == pending_changes);
     assert!(codec::read_state(&mut &frozen["state-carried"][..]).unwrap() == carried);
     assert!(codec::read_state(&mut &frozen["state-erased"][..]).unwrap() == erased);
     assert!(codec::read_state(&mut &frozen["state-succession"][..]).unwrap() == succession);

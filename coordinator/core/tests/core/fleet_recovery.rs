@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use coordinator_core::finding_kinds::{ACCESS_UNREVIEWED, RESTORED};
 use coordinator_core::{
-    AcquireEpoch, AnnounceObject, BundleHome, CatalogMerge, CatalogRecord, Command, Field,
+    AcquireEpoch, AnnounceObject, BundleLocation, CatalogMerge, CatalogRecord, Command, Field,
     FindingHandle, FindingScope, FleetRecord, Outcome, RECOVERY_LEVEL, RaiseLevel, RecordExtent,
     Refusal, RegisterCluster, RetentionRule, State, limits,
 };
@@ -41,8 +41,8 @@ fn recovery_keeps_old_names_and_never_reuses_them() {
     let fleet = BucketFleet::new();
     let mut world = receiving(&fleet);
     assert_eq!(world.ok(finish_claimed(3, true)), Outcome::Restored { generation: 3 });
-    assert_eq!(world.state.home().to, BundleHome::Bucket);
-    assert!(world.state.home().copies.get() > 3_000_000_000_000);
+    assert_eq!(world.state.location().to, BundleLocation::Bucket);
+    assert!(world.state.location().copies.get() > 3_000_000_000_000);
     for (id, row) in fleet.world.state.bundles() {
         assert_eq!(world.state.bundle(id).unwrap().object, row.object);
     }
@@ -60,7 +60,7 @@ fn recovery_keeps_old_names_and_never_reuses_them() {
     );
     assert_round_trip(&world.state);
     let downgraded = world.state.downgraded_for(8).unwrap();
-    assert_eq!(downgraded.home().name_base, 0);
+    assert_eq!(downgraded.location().name_base, 0);
     assert_round_trip(&downgraded);
 
     // A new agent ends the upload, which releases its object even before the review.
@@ -94,7 +94,7 @@ fn claimed_generation_must_be_new_and_in_range() {
         assert_eq!(refusal, Refusal::InvalidField { field: Field::Snapshot });
     }
     world.ok(finish_claimed(2, false));
-    assert_eq!(world.state.home().to, BundleHome::Disks);
+    assert_eq!(world.state.location().to, BundleLocation::Disks);
     assert_eq!(world.ok(finish_claimed(0, false)), Outcome::Restored { generation: 2 }, "a retry");
 }
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    AddedBundle, BeginChange, BundleHome, Command, CommitContent, CommitPoint, Field, Limit,
-    Outcome, RecordHolders, Refusal, SetBundleHome, State, VoterChangeRef,
+    AddedBundle, BeginVoterChange, BundleLocation, Command, CommitContent, CommitPoint, Field,
+    Limit, Outcome, RecordHolders, Refusal, SetBundleLocation, State, VoterChangeRef,
 };
 use ed25519_dalek::Signer;
 use proto_types::{
-    BundleId, CARRIED_BYTES_MAX, LogIndex, NodeId, SignedHeader, header_signing_input,
+    BundleId, INLINE_BYTES_MAX, LogIndex, NodeId, SignedHeader, header_signing_input,
 };
 
 use crate::scenario::{CommitDraft, CoreTestWorld, check, nodes};
@@ -79,8 +79,8 @@ fn ids(commit: &CommitPoint) -> Vec<BundleId> {
 
 fn record(node: u64, present: Vec<BundleId>) -> Command {
     let node = NodeId::new(node);
-    let home = LogIndex::new(0);
-    Command::RecordHolders(RecordHolders { node, present, absent: Vec::new(), home })
+    let location = LogIndex::new(0);
+    Command::RecordHolders(RecordHolders { node, present, absent: Vec::new(), location })
 }
 
 fn in_log(world: &CoreTestWorld) -> Vec<bool> {
@@ -116,7 +116,7 @@ fn invariant_b1_inline_bundles_are_durable_before_holders_report() {
         node: NodeId::new(3),
         present: Vec::new(),
         absent: vec![next_manifest(&commit)],
-        home: LogIndex::new(0),
+        location: LogIndex::new(0),
     };
     world.ok(Command::RecordHolders(lost.clone()));
     let after = inline_commit(CommitDraft::delta(&world, 1, crate::scenario::lease(92)));
@@ -136,10 +136,10 @@ fn next_manifest(commit: &CommitPoint) -> BundleId {
 fn invariant_b1_voter_change_needs_holders_and_blocks_inline() {
     let (mut world, commit) = first();
     world.ok(command(&commit));
-    world.ok(Command::BeginChange(BeginChange { voters: nodes(&[1, 2]), remove: None }));
+    world.ok(Command::BeginVoterChange(BeginVoterChange { voters: nodes(&[1, 2]), remove: None }));
     let of = VoterChangeRef { begun: LogIndex::new(world.index) };
     assert!(matches!(
-        world.refused(Command::SealChange(of)),
+        world.refused(Command::SealVoterChange(of)),
         Refusal::BundleNotDurable { have: 0, need: 2, .. }
     ));
     assert_eq!(world.state.not_durable_on(&nodes(&[1, 2])), 4);
@@ -148,19 +148,19 @@ fn invariant_b1_voter_change_needs_holders_and_blocks_inline() {
     for node in [1, 2] {
         world.ok(record(node, ids(&commit)));
     }
-    world.ok(Command::SealChange(of));
+    world.ok(Command::SealVoterChange(of));
 }
 
 #[test]
 fn commit_rejects_inline_bundles_in_bucket_mode() {
     let (mut world, commit) = first();
-    world.ok(Command::SetBundleHome(SetBundleHome::Begin { to: BundleHome::Bucket }));
+    world.ok(Command::SetBundleLocation(SetBundleLocation::Begin { to: BundleLocation::Bucket }));
     check(&world, command(&commit), Err(Refusal::UploadFirst));
 }
 
 #[test]
 fn commit_rejects_inconsistent_or_oversized_inline_bundles() {
-    let invalid = Refusal::InvalidField { field: Field::Carried };
+    let invalid = Refusal::InvalidField { field: Field::Inline };
     let (mut world, good) = first();
     type CommitMutation = fn(&mut CommitPoint, &mut AddedBundle);
     let cases: [(&str, CommitMutation, Refusal); 6] = [
@@ -189,7 +189,7 @@ fn commit_rejects_inconsistent_or_oversized_inline_bundles() {
     let CommitContent::Changed(content) = &mut large.content else { panic!("changed") };
     content.added[0].carried = vec![0; 9_000];
     let have = large.inline_bytes();
-    let expect = Refusal::LimitReached { limit: Limit::Carried, have, max: CARRIED_BYTES_MAX };
+    let expect = Refusal::LimitReached { limit: Limit::Inline, have, max: INLINE_BYTES_MAX };
     check(&world, command(&large), Err(expect));
     world.ok(command(&good));
 }

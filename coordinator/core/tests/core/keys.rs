@@ -4,7 +4,7 @@
 use coordinator_core::{
     ATTESTATION_VALIDITY_MS, AddedBundle, ApproveLineage, AttestShare, BeginLineage, Command,
     CommitContent, FindingScope, HeaderField, KeyOrders, KeysCommand, KeysProblem, OrderKeys,
-    Outcome, PerformAct, ProofState, RaiseLevel, RecordKeys, RecoveryPublicKey, Refusal,
+    Outcome, PerformChange, ProofState, RaiseLevel, RecordKeys, RecoveryPublicKey, Refusal,
     ReplaceWraps, RotateRecovery, SnapshotRow, State, codec,
 };
 use ed25519_dalek::{Signer, SigningKey};
@@ -259,8 +259,8 @@ fn replaced_keys_stay_until_a_newer_snapshot() {
 #[test]
 fn cluster_deletion_releases_replaced_keys() {
     let mut world = rotated_after_snapshot(9);
-    let act = crate::erasure::make_deletion_due(&mut world);
-    world.ok(Command::PerformAct(PerformAct { act }));
+    let change_id = crate::erasure::make_deletion_due(&mut world);
+    world.ok(Command::PerformChange(PerformChange { change_id }));
     assert!(!world.state.is_needed(&bundle("w1")));
 }
 

@@ -1,7 +1,7 @@
 //! Tests for coordinator membership and voter changes (invariant B1).
 
 use coordinator_core::{
-    AddNode, BeginChange, Command, MoveNode, NodeState, Outcome, RecordHolders, Refusal,
+    AddNode, BeginVoterChange, Command, MoveNode, NodeState, Outcome, RecordHolders, Refusal,
     RemoveNode, Voters, limits,
 };
 use proto_types::{Code, NodeId};
@@ -13,12 +13,12 @@ fn add(name: &str, port: u16) -> Command {
 }
 
 fn change(voters: &[u64]) -> Command {
-    Command::BeginChange(BeginChange { voters: nodes(voters), remove: None })
+    Command::BeginVoterChange(BeginVoterChange { voters: nodes(voters), remove: None })
 }
 
 fn removal(voters: &[u64], remove: u64) -> Command {
     let remove = Some(NodeId::new(remove));
-    Command::BeginChange(BeginChange { voters: nodes(voters), remove })
+    Command::BeginVoterChange(BeginVoterChange { voters: nodes(voters), remove })
 }
 
 fn record_holder(node: u64, bundles: &[&str]) -> Command {
@@ -26,7 +26,7 @@ fn record_holder(node: u64, bundles: &[&str]) -> Command {
         node: NodeId::new(node),
         present: bundles.iter().map(|name| bundle(name)).collect(),
         absent: vec![],
-        home: proto_types::LogIndex::new(0),
+        location: proto_types::LogIndex::new(0),
     })
 }
 
@@ -80,10 +80,10 @@ fn membership_changes_one_voter_at_a_time() {
     world.ok(add("four", 4));
     world.ok(add("five", 5));
     for voters in [&[1, 2, 3][..], &[1, 2, 3, 4, 5], &[1, 2, 4], &[1], &[]] {
-        assert_eq!(world.refused(change(voters)), Refusal::ChangeNotOneStep, "{voters:?}");
+        assert_eq!(world.refused(change(voters)), Refusal::VoterChangeNotOneStep, "{voters:?}");
     }
-    assert_eq!(world.refused(removal(&[1, 2], 1)), Refusal::ChangeNotOneStep);
-    assert_eq!(world.refused(removal(&[1, 2, 3, 4], 4)), Refusal::ChangeNotOneStep);
+    assert_eq!(world.refused(removal(&[1, 2], 1)), Refusal::VoterChangeNotOneStep);
+    assert_eq!(world.refused(removal(&[1, 2, 3, 4], 4)), Refusal::VoterChangeNotOneStep);
     let unknown = Refusal::NodeUnknown { node: NodeId::new(7) };
     assert_eq!(world.refused(change(&[1, 2, 3, 7])), unknown);
     assert_eq!(world.refused(world.seal()), Refusal::NoChange);
@@ -91,22 +91,22 @@ fn membership_changes_one_voter_at_a_time() {
 
     world.ok(change(&[1, 2, 3, 4]));
     world.ok(change(&[1, 2, 3, 4]));
-    assert_eq!(world.refused(change(&[1, 2, 3, 5])), Refusal::ChangeUnderWay);
+    assert_eq!(world.refused(change(&[1, 2, 3, 5])), Refusal::VoterChangeUnderWay);
     let node = NodeId::new(4);
     assert_eq!(
         world.refused(Command::RemoveNode(RemoveNode { node })),
         Refusal::NodeVotes { node }
     );
     // A change that ends before it is sealed has no effect.
-    assert_eq!(world.ok(world.end()), Outcome::ChangeEnded { done: false });
+    assert_eq!(world.ok(world.end()), Outcome::VoterChangeEnded { done: false });
     world.ok(change(&[1, 2, 3, 5]));
     world.ok(world.seal());
-    assert_eq!(world.refused(world.end()), Refusal::ChangeUnderWay, "Raft may have it");
+    assert_eq!(world.refused(world.end()), Refusal::VoterChangeUnderWay, "Raft may have it");
     world.next_voters = Some(nodes(&[1, 2, 3, 5]));
-    assert_eq!(world.refused(world.end()), Refusal::ChangeUnderWay);
+    assert_eq!(world.refused(world.end()), Refusal::VoterChangeUnderWay);
     world.voters = nodes(&[1, 2, 3, 5]);
     world.next_voters = None;
-    assert_eq!(world.ok(world.end()), Outcome::ChangeEnded { done: true });
+    assert_eq!(world.ok(world.end()), Outcome::VoterChangeEnded { done: true });
     assert!(world.state.change().is_none());
     // A voter cannot be added again under the same ID, even if it lost its disk.
     let node = NodeId::new(5);
@@ -119,7 +119,7 @@ fn membership_changes_one_voter_at_a_time() {
     world.ok(world.end());
     // No change can begin during Raft joint consensus.
     world.next_voters = Some(nodes(&[1, 2, 3]));
-    assert_eq!(world.refused(change(&[1, 2, 3])), Refusal::ChangeUnderWay);
+    assert_eq!(world.refused(change(&[1, 2, 3])), Refusal::VoterChangeUnderWay);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn invariant_b1_copies_on_removed_node_are_ignored() {
         node: NodeId::new(1),
         present: vec![],
         absent: vec![bundle("c1")],
-        home: proto_types::LogIndex::new(0),
+        location: proto_types::LogIndex::new(0),
     }));
     // Without node 3, only node 2 holds the bundle.
     world.ok(removal(&[1, 2], 3));
@@ -177,7 +177,7 @@ fn invariant_b1_copies_on_removed_node_are_ignored() {
     world.ok(record_holder(1, &["c1"]));
     world.ok(world.seal());
     world.voters = nodes(&[1, 2]);
-    assert_eq!(world.ok(world.end()), Outcome::ChangeEnded { done: true });
+    assert_eq!(world.ok(world.end()), Outcome::VoterChangeEnded { done: true });
     let gone = NodeId::new(3);
     assert!(world.state.was_removed(gone));
     assert!(world.state.bundles().all(|(_, row)| !row.holders.contains(&gone)));

@@ -2,9 +2,9 @@
 //! and a delay, and can be canceled until then.
 
 use coordinator_core::{
-    Actor, ApplyResult, AuditSender, BundleHome, ClockJump, Command, DecideAct, DelayedAct,
-    EndReadLease, Event, FreezeTime, OperatorRole, Outcome, PerformAct, RaiseLevel, Refusal,
-    Request, RequestAct, SetActDelay, State, limits,
+    Actor, ApplyResult, AuditSender, BundleLocation, ClockJump, Command, DecideChange,
+    EndReadLease, Event, FreezeTime, OperatorRole, Outcome, PendingChange, PerformChange,
+    RaiseLevel, Refusal, Request, RequestChange, SetChangeDelay, State, limits,
 };
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId, Severity};
 
@@ -29,28 +29,30 @@ fn admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outcome {
 }
 
 fn delete(n: u8) -> Command {
-    Command::RequestAct(RequestAct { what: DelayedAct::DeleteCluster { cluster: cluster(n) } })
+    Command::RequestChange(RequestChange {
+        what: PendingChange::DeleteCluster { cluster: cluster(n) },
+    })
 }
 
 fn shorten(delay_ms: u64) -> Command {
-    Command::RequestAct(RequestAct { what: DelayedAct::ShortenDelay { delay_ms } })
+    Command::RequestChange(RequestChange { what: PendingChange::ShortenDelay { delay_ms } })
 }
 
-fn decide(act: LogIndex, approve: bool) -> Command {
-    Command::DecideAct(DecideAct { act, approve })
+fn decide(change_id: LogIndex, approve: bool) -> Command {
+    Command::DecideChange(DecideChange { change_id, approve })
 }
 
-fn perform(act: LogIndex) -> Command {
-    Command::PerformAct(PerformAct { act })
+fn perform(change_id: LogIndex) -> Command {
+    Command::PerformChange(PerformChange { change_id })
 }
 
 fn set_delay(delay_ms: u64, floor: bool) -> Command {
-    Command::SetActDelay(SetActDelay { delay_ms, floor })
+    Command::SetChangeDelay(SetChangeDelay { delay_ms, floor })
 }
 
-fn requested_act(outcome: &Outcome) -> LogIndex {
+fn requested_id(outcome: &Outcome) -> LogIndex {
     match outcome {
-        Outcome::ActRequested { act } => *act,
+        Outcome::ChangeRequested { change_id } => *change_id,
         other => panic!("{other:?}"),
     }
 }
@@ -65,10 +67,10 @@ fn world() -> CoreTestWorld {
 
 /// Requests and approves the deletion of cluster 1, and returns the ID of the pending change.
 fn approve_deletion(world: &mut CoreTestWorld) -> LogIndex {
-    let act = requested_act(&admin(world, "ann", delete(1)));
-    let outcome = admin(world, "bob", decide(act, true));
-    assert!(matches!(outcome, Outcome::ActDecided { approved: true, .. }), "{outcome:?}");
-    act
+    let change_id = requested_id(&admin(world, "ann", delete(1)));
+    let outcome = admin(world, "bob", decide(change_id, true));
+    assert!(matches!(outcome, Outcome::ChangeDecided { approved: true, .. }), "{outcome:?}");
+    change_id
 }
 
 /// Returns a sample of every command for the format fixtures.
@@ -96,79 +98,79 @@ pub(crate) fn state() -> State {
 #[test]
 fn sabotage_needs_second_admin_and_three_day_delay() {
     let mut world = world();
-    assert_eq!(limits::ACT_DELAY_MS, 3 * DAY_MS);
+    assert_eq!(limits::CHANGE_DELAY_MS, 3 * DAY_MS);
     for role in [OperatorRole::Viewer, OperatorRole::Operator] {
         let refused = run_as(&mut world, "ann", role, delete(1)).outcome;
         assert_eq!(refused, Outcome::Refused(Refusal::SecondAdminNeeded));
     }
-    let act = requested_act(&admin(&mut world, "ann", delete(1)));
-    assert_eq!(requested_act(&admin(&mut world, "bob", delete(1))), act, "it waits already");
+    let change_id = requested_id(&admin(&mut world, "ann", delete(1)));
+    assert_eq!(requested_id(&admin(&mut world, "bob", delete(1))), change_id, "it waits already");
     let finding = world.state.findings().find(|(key, _)| key.kind == "act-waits").unwrap();
     assert!(finding.1.message.contains("ann asked for the deletion"), "{}", finding.1.message);
     let remedy = format!(
-        "if that is wanted, another admin says `strongroom pending approve {act}`, and it waits; if not, `strongroom \
-         pending cancel {act}`"
+        "if that is wanted, another admin says `strongroom pending approve {change_id}`, and it waits; if not, `strongroom \
+         pending cancel {change_id}`"
     );
     world.assert_frozen("act-waits", Severity::Warning, &remedy);
-    let own = admin(&mut world, "ann", decide(act, true));
+    let own = admin(&mut world, "ann", decide(change_id, true));
     assert_eq!(own, Outcome::Refused(Refusal::SecondAdminNeeded));
-    let undue = Refusal::ActNotDue { act };
+    let undue = Refusal::ChangeNotDue { change_id };
     world.now_ms += 30 * DAY_MS;
-    assert_eq!(world.refused(perform(act)), undue, "not approved, however long");
+    assert_eq!(world.refused(perform(change_id)), undue, "not approved, however long");
     let due = LogTime::from_millis(world.now_ms + 3 * DAY_MS);
-    let done = Outcome::ActDecided { approved: true, due };
-    assert_eq!(admin(&mut world, "bob", decide(act, true)), done);
-    assert_eq!(admin(&mut world, "eve", decide(act, true)), done, "again is the same");
+    let done = Outcome::ChangeDecided { approved: true, due };
+    assert_eq!(admin(&mut world, "bob", decide(change_id, true)), done);
+    assert_eq!(admin(&mut world, "eve", decide(change_id, true)), done, "again is the same");
     world.now_ms += 3 * DAY_MS - 1;
-    assert_eq!(world.refused(perform(act)), undue);
-    assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
+    assert_eq!(world.refused(perform(change_id)), undue);
+    assert_eq!(world.state.changes_due(LogTime::from_millis(world.now_ms)), []);
     world.now_ms += 1;
-    assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), [act]);
-    assert_eq!(world.ok(perform(act)), Outcome::ActPerformed);
-    assert_eq!(world.refused(perform(act)).code(), Code::NothingMatches);
+    assert_eq!(world.state.changes_due(LogTime::from_millis(world.now_ms)), [change_id]);
+    assert_eq!(world.ok(perform(change_id)), Outcome::ChangePerformed);
+    assert_eq!(world.refused(perform(change_id)).code(), Code::NothingMatches);
 }
 
 #[test]
 fn sabotage_can_be_canceled_by_any_admin() {
     let mut world = world();
-    let act = approve_deletion(&mut world);
+    let change_id = approve_deletion(&mut world);
     world.now_ms += 4 * DAY_MS;
-    let cancelled = Outcome::ActDecided { approved: false, due: LogTime::ZERO };
-    assert_eq!(admin(&mut world, "eve", decide(act, false)), cancelled);
-    assert_eq!(world.refused(perform(act)), Refusal::ActUnknown { act });
+    let cancelled = Outcome::ChangeDecided { approved: false, due: LogTime::ZERO };
+    assert_eq!(admin(&mut world, "eve", decide(change_id, false)), cancelled);
+    assert_eq!(world.refused(perform(change_id)), Refusal::ChangeUnknown { change_id });
     assert!(world.state.findings().all(|(key, _)| key.kind != "act-waits"));
     assert!(world.state.cluster(&cluster(1)).is_some());
     // A new request restarts the delay.
     let again = approve_deletion(&mut world);
-    assert!(again > act);
-    assert_eq!(world.refused(perform(again)), Refusal::ActNotDue { act: again });
+    assert!(again > change_id);
+    assert_eq!(world.refused(perform(again)), Refusal::ChangeNotDue { change_id: again });
 }
 
 #[test]
 fn sabotage_delay_restarts_after_time_freeze() {
     let mut world = world();
-    let act = approve_deletion(&mut world);
+    let change_id = approve_deletion(&mut world);
     world.now_ms += 3 * DAY_MS - 1;
     let jump = ClockJump { by_ms: 3_600_000, elapsed_known: true, nodes: nodes(&[1]) };
     world.ok(Command::FreezeTime(FreezeTime { jump }));
     world.now_ms += DAY_MS;
-    assert_eq!(world.refused(perform(act)), Refusal::TimeFrozen);
-    assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
+    assert_eq!(world.refused(perform(change_id)), Refusal::TimeFrozen);
+    assert_eq!(world.state.changes_due(LogTime::from_millis(world.now_ms)), []);
     world.ok(Command::ConfirmTime(coordinator_core::ConfirmTime));
-    assert_eq!(world.refused(perform(act)), Refusal::ActNotDue { act });
+    assert_eq!(world.refused(perform(change_id)), Refusal::ChangeNotDue { change_id });
     world.now_ms += 3 * DAY_MS;
-    world.ok(perform(act));
+    world.ok(perform(change_id));
 }
 
 #[test]
 fn sabotage_is_blocked_by_read_lease() {
     let mut world = world();
-    let act = approve_deletion(&mut world);
+    let change_id = approve_deletion(&mut world);
     world.open_read(1, lease(8), 1);
     world.now_ms += 3 * DAY_MS;
-    assert_eq!(world.refused(perform(act)), Refusal::ActBlocked { act });
+    assert_eq!(world.refused(perform(change_id)), Refusal::ChangeBlocked { change_id });
     world.ok(Command::EndReadLease(EndReadLease { lease: lease(8) }));
-    world.ok(perform(act));
+    world.ok(perform(change_id));
 }
 
 #[test]
@@ -179,10 +181,10 @@ fn deletion_of_cluster_removes_only_its_data() {
     world.commit_first(2);
     world.open(1);
     let other = world.state.points(&cluster(2)).cloned().collect::<Vec<_>>();
-    let act = approve_deletion(&mut world);
+    let change_id = approve_deletion(&mut world);
     world.now_ms += 3 * DAY_MS;
-    let applied = world.run(perform(act));
-    assert_eq!(applied.outcome, Outcome::ActPerformed);
+    let applied = world.run(perform(change_id));
+    assert_eq!(applied.outcome, Outcome::ChangePerformed);
     assert!(applied.events.iter().any(|event| matches!(event, Event::LeaseEnded { .. })));
     assert!(world.state.cluster(&cluster(1)).is_none());
     assert_eq!(world.state.points(&cluster(1)).count(), 0);
@@ -203,17 +205,17 @@ fn deletion_of_cluster_removes_only_its_data() {
 #[test]
 fn deletion_of_cluster_releases_bucket_objects() {
     let mut world = CoreTestWorld::with_first_point();
-    world.ok(crate::bucket::begin(BundleHome::Bucket));
+    world.ok(crate::bucket::begin(BundleLocation::Bucket));
     world.ok(Command::RecordObjects(coordinator_core::RecordObjects {
-        began: world.state.home().began,
+        began: world.state.location().began,
         present: vec![bundle("c1")],
         absent: vec![],
         gone: vec![],
     }));
     assert_eq!(world.state.objects_to_delete().count(), 0);
-    let act = approve_deletion(&mut world);
+    let change_id = approve_deletion(&mut world);
     world.now_ms += 3 * DAY_MS;
-    world.ok(perform(act));
+    world.ok(perform(change_id));
     let left: Vec<_> = world.state.objects_to_delete().map(|(_, bundle)| bundle).collect();
     assert_eq!(left, [bundle("c1")]);
 }
@@ -221,24 +223,24 @@ fn deletion_of_cluster_releases_bucket_objects() {
 #[test]
 fn sabotage_delay_increases_immediately_but_decreases_after_delay() {
     let mut world = world();
-    for bad in [0, 3 * DAY_MS - 1, limits::ACT_DELAY_MS_MAX + 1] {
+    for bad in [0, 3 * DAY_MS - 1, limits::CHANGE_DELAY_MS_MAX + 1] {
         assert_eq!(world.refused(set_delay(bad, false)).code(), Code::InvalidArgument, "{bad}");
     }
     assert_eq!(
         world.ok(set_delay(4 * DAY_MS, true)),
-        Outcome::ActDelaySet { delay_ms: 4 * DAY_MS }
+        Outcome::ChangeDelaySet { delay_ms: 4 * DAY_MS }
     );
     for bad in [DAY_MS - 1, 4 * DAY_MS] {
         let refused = admin(&mut world, "ann", shorten(bad));
         assert_eq!(refused.refusal().map(Refusal::code), Some(Code::InvalidArgument), "{bad}");
     }
-    let act = requested_act(&admin(&mut world, "ann", shorten(DAY_MS)));
-    admin(&mut world, "bob", decide(act, true));
+    let change_id = requested_id(&admin(&mut world, "ann", shorten(DAY_MS)));
+    admin(&mut world, "bob", decide(change_id, true));
     world.now_ms += 4 * DAY_MS - 1;
-    assert_eq!(world.refused(perform(act)), Refusal::ActNotDue { act });
+    assert_eq!(world.refused(perform(change_id)), Refusal::ChangeNotDue { change_id });
     world.now_ms += 1;
-    world.ok(perform(act));
-    let delay = world.state.act_delay();
+    world.ok(perform(change_id));
+    let delay = world.state.change_delay();
     assert_eq!((delay.delay_ms, delay.has_floor), (DAY_MS, true), "the floor stays");
     let deleting = approve_deletion(&mut world);
     world.now_ms += DAY_MS;
@@ -252,11 +254,11 @@ fn sabotage_delay_floor_applies_to_already_pending_changes() {
     for (level, expected) in [(3, HOUR_MS), (4, DAY_MS)] {
         let mut world = world();
         world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(level) }));
-        let act = requested_act(&admin(&mut world, "ann", shorten(HOUR_MS)));
-        admin(&mut world, "bob", decide(act, true));
+        let change_id = requested_id(&admin(&mut world, "ann", shorten(HOUR_MS)));
+        admin(&mut world, "bob", decide(change_id, true));
         world.ok(set_delay(4 * DAY_MS, true));
         world.now_ms += 3 * DAY_MS;
-        world.ok(perform(act));
-        assert_eq!(world.state.act_delay().delay_ms, expected, "level {level}");
+        world.ok(perform(change_id));
+        assert_eq!(world.state.change_delay().delay_ms, expected, "level {level}");
     }
 }

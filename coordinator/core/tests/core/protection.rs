@@ -53,7 +53,7 @@ fn policies_add_up_and_prune_nothing_without_keep() {
     }
     let settings = [("0 * * * *", 7200, 0), ("0 3 * * *", 0, 3600), ("0 * * * *", 9000, 7200)];
     let outcome = admin(&mut world, "ann", set(protecting(&settings)));
-    assert_eq!(outcome, Outcome::RetentionSet { act: None, withdrawn: None });
+    assert_eq!(outcome, Outcome::RetentionSet { change_id: None, withdrawn: None });
     let plan = plan(&world);
     assert!(plan.schedules.iter().map(|it| &*it.pattern).eq(["0 * * * *", "0 3 * * *"]));
     assert_eq!((plan.rpo_ms, plan.drill_interval_ms), (Some(2 * HOUR_MS), Some(HOUR_MS)));
@@ -80,7 +80,7 @@ fn pending_policies_only_add_protection() {
     let mut next = protecting(&[("0 * * * *", 7200, 0)]);
     next.list.extend(everywhere(&[(RetentionRule::Daily, 1)]).list);
     let outcome = admin(&mut world, "ann", set(next));
-    assert!(matches!(outcome, Outcome::RetentionSet { act: Some(_), .. }), "{outcome:?}");
+    assert!(matches!(outcome, Outcome::RetentionSet { change_id: Some(_), .. }), "{outcome:?}");
     let plan = plan(&world);
     assert!(plan.policies.iter().map(|(_, is_pending)| *is_pending).eq([false, true]));
     assert_eq!(plan.schedules.len(), 2);

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AcquireEpoch, Actor, AnnounceObject, ApplyResult, AuditSender, BundleHome, ClearFinding,
+    AcquireEpoch, Actor, AnnounceObject, ApplyResult, AuditSender, BundleLocation, ClearFinding,
     Command, EndReadLease, EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey,
     FindingScope, LogContext, MANAGEMENT_LEVEL, Outcome, RETENTION_LEVEL, RaiseFinding, RaiseLevel,
     RecordHolders, RecordObjects, RemovePoints, RenewLease, Request, RetentionRule, SequenceRange,
-    SetBundleHome, State, TaskKind, TaskRef, UploadEnd, apply, codec, majority,
+    SetBundleLocation, State, TaskKind, TaskRef, UploadEnd, apply, codec, majority,
 };
 use proptest::prelude::{
     Just, ProptestConfig, Strategy, any, prop, prop_assert, prop_oneof, proptest,
@@ -46,7 +46,7 @@ enum RandomAction {
     Voters { count: u8 },
     Wait { ms: u64 },
     ClockBack { ms: u64 },
-    Home { bucket: bool },
+    Location { bucket: bool },
     Settle,
     Announce { n: u8, lease: u8, which: u8 },
     Objects { present: u32, absent: u32, gone: bool },
@@ -58,7 +58,7 @@ fn action() -> impl Strategy<Value = RandomAction> {
     let n = 1..=2_u8;
     let id = 0..6_u8;
     prop_oneof![
-        1 => any::<bool>().prop_map(|bucket| RandomAction::Home { bucket }),
+        1 => any::<bool>().prop_map(|bucket| RandomAction::Location { bucket }),
         1 => Just(RandomAction::Settle),
         8 => (n.clone(), 0..12_u8).prop_map(|(n, step)| RandomAction::Task { n, step }),
         5 => (n.clone(), 0..3_u8, 0..6_u8).prop_map(|(n, first, more)| RandomAction::Remove { n, first, more }),
@@ -151,7 +151,7 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
                 node: NodeId::new(node.into()),
                 present: of(present & !absent),
                 absent: of(absent),
-                home: world.state.home().changed,
+                location: world.state.location().changed,
             })
         }
         RandomAction::Raise { n, subject } => Command::RaiseFinding(RaiseFinding {
@@ -172,13 +172,13 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
             world.now_ms += ms;
             return None;
         }
-        RandomAction::Home { bucket } => {
-            let to = if bucket { BundleHome::Bucket } else { BundleHome::Disks };
-            Command::SetBundleHome(SetBundleHome::Begin { to })
+        RandomAction::Location { bucket } => {
+            let to = if bucket { BundleLocation::Bucket } else { BundleLocation::Disks };
+            Command::SetBundleLocation(SetBundleLocation::Begin { to })
         }
-        RandomAction::Settle => {
-            Command::SetBundleHome(SetBundleHome::Settle { began: world.state.home().began })
-        }
+        RandomAction::Settle => Command::SetBundleLocation(SetBundleLocation::Settle {
+            began: world.state.location().began,
+        }),
         RandomAction::Announce { n, lease: id, which } => {
             let of_cluster = cluster(n);
             let live: Vec<LeaseId> =
@@ -200,7 +200,7 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
             };
             let deleted = world.state.objects_to_delete().take(if gone { 9 } else { 0 });
             Command::RecordObjects(RecordObjects {
-                began: world.state.home().began,
+                began: world.state.location().began,
                 present: of(present & !absent),
                 absent: of(absent),
                 gone: deleted.collect(),
@@ -446,18 +446,18 @@ impl AppliedStep<'_> {
         at: proto_types::Sequence,
     ) {
         let point = self.after.point(&of, at).unwrap();
-        let mut sealed_under = BTreeSet::<DekId>::new();
+        let mut encrypted_under = BTreeSet::<DekId>::new();
         for (_, row) in self.after.bundles_of(point) {
             let have = row.holders.intersection(self.voters).count();
             let on_disks = have >= majority(self.voters.len());
             assert!(on_disks || row.object.is_some(), "B1");
             assert_eq!(row.facts.cluster, of);
             if matches!(row.facts.kind, BundleKind::Config | BundleKind::Manifest) {
-                sealed_under.extend(&row.facts.dek_ids);
+                encrypted_under.extend(&row.facts.dek_ids);
             }
         }
         let held = &self.after.bundle(&point.key_bundle).unwrap().facts.dek_ids;
-        assert!(sealed_under.is_subset(&held.iter().copied().collect()), "B4");
+        assert!(encrypted_under.is_subset(&held.iter().copied().collect()), "B4");
         assert_eq!(point.epoch, self.before.cluster(&of).unwrap().epoch, "E1");
     }
 }

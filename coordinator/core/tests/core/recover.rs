@@ -1,7 +1,7 @@
 //! Tests for forced recovery after quorum loss, and for coordinator address changes.
 
 use coordinator_core::{
-    AcquireEpoch, AddNode, BeginChange, Command, FindingScope, MoveNode, NodeState, Outcome,
+    AcquireEpoch, AddNode, BeginVoterChange, Command, FindingScope, MoveNode, NodeState, Outcome,
     RecordHolders, RecoverByForce, Refusal, RemoveNode,
 };
 use proto_types::{Code, Epoch, LogIndex, NodeId, Severity};
@@ -23,7 +23,7 @@ fn lost_on(node: u64, bundles: &[&str]) -> Command {
         node: NodeId::new(node),
         present: vec![],
         absent: bundles.iter().map(|name| bundle(name)).collect(),
-        home: proto_types::LogIndex::new(0),
+        location: proto_types::LogIndex::new(0),
     })
 }
 
@@ -42,7 +42,10 @@ fn recover_permanently_removes_all_other_nodes() {
     world.ok(add("four"));
     world.ok(add("five"));
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(5) }));
-    world.ok(Command::BeginChange(BeginChange { voters: nodes(&[1, 2, 3, 4]), remove: None }));
+    world.ok(Command::BeginVoterChange(BeginVoterChange {
+        voters: nodes(&[1, 2, 3, 4]),
+        remove: None,
+    }));
     let refused = world.refused(force_recovery(1, &[1, 2, 3, 4]));
     assert_eq!(refused, Refusal::NotTheOnlyVoter { node: NodeId::new(1) });
     world.voters = nodes(&[2]);
@@ -111,7 +114,7 @@ fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
         node,
         present: vec![],
         absent,
-        home: proto_types::LogIndex::new(0),
+        location: proto_types::LogIndex::new(0),
     }));
     assert_eq!(world.state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(2));
     world.voters = nodes(&[1]);
@@ -126,7 +129,7 @@ fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
     world.ok(add("next"));
     let node = NodeId::new(101);
     let voters = nodes(&[1, 101]);
-    world.ok(Command::BeginChange(BeginChange { voters: voters.clone(), remove: None }));
+    world.ok(Command::BeginVoterChange(BeginVoterChange { voters: voters.clone(), remove: None }));
     assert!(world.state.not_durable_on(&voters) > 0);
     assert_eq!(world.refused(world.seal()).code(), Code::BundleNotDurable);
     let held = world.state.bundles().filter(|(_, row)| !row.holders.is_empty());
@@ -135,7 +138,7 @@ fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
         node,
         present,
         absent: vec![],
-        home: proto_types::LogIndex::new(0),
+        location: proto_types::LogIndex::new(0),
     }));
     assert_eq!(world.state.not_durable_on(&voters), 0);
     world.ok(world.seal());

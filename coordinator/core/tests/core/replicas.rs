@@ -13,7 +13,7 @@ fn record(node: u64, present: &[&str], absent: &[&str]) -> Command {
         node: NodeId::new(node),
         present: present.iter().map(|label| bundle(label)).collect(),
         absent: absent.iter().map(|label| bundle(label)).collect(),
-        home: proto_types::LogIndex::new(0),
+        location: proto_types::LogIndex::new(0),
     })
 }
 
@@ -54,7 +54,7 @@ fn holders_report_rejects_duplicates_and_oversized_batches() {
         node: NodeId::new(1),
         present: ids[..60].to_vec(),
         absent: ids[60..].to_vec(),
-        home: proto_types::LogIndex::new(0),
+        location: proto_types::LogIndex::new(0),
     };
     let expect = Refusal::LimitReached { limit: Limit::RecordedHolders, have: 113, max: 112 };
     check(&world, Command::RecordHolders(command), Err(expect));

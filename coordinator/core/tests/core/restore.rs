@@ -162,7 +162,7 @@ fn snapshot_restore_never_reuses_epochs_or_sequences() {
             node,
             present,
             absent,
-            home: proto_types::LogIndex::new(0),
+            location: proto_types::LogIndex::new(0),
         }));
     }
     assert_eq!(world.state.absent_bundles().len(), 0);

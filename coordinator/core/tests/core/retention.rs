@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, AuditSender, BundleHome, Command, DecideAct, EndReadLease, HoldPoint, OperatorRole,
-    Outcome, PerformAct, PolicySelector, PolicyTimeZone, RETENTION_LEVEL, RaiseLevel,
-    RecordHolders, Refusal, RemovePoints, Request, RetentionPolicies, RetentionPolicyDefinition,
-    RetentionRule, RetentionRuleSet, SequenceRange, SetBundleHome, SetPolicies, State, codec,
-    limits,
+    Actor, AuditSender, BundleLocation, Command, DecideChange, EndReadLease, HoldPoint,
+    OperatorRole, Outcome, PerformChange, PolicySelector, PolicyTimeZone, RETENTION_LEVEL,
+    RaiseLevel, RecordHolders, Refusal, RemovePoints, Request, RetentionPolicies,
+    RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, SequenceRange, SetBundleLocation,
+    SetPolicies, State, codec, limits,
 };
 use jiff::tz::TimeZoneDatabase;
 use proto_types::{BundleId, Level, LogIndex, LogTime, NodeId};
@@ -50,16 +50,18 @@ pub(crate) fn admin(world: &mut CoreTestWorld, name: &str, command: Command) -> 
 }
 
 /// Approves a pending change as a second admin, waits out the delay and performs it.
-pub(crate) fn approve_and_perform(world: &mut CoreTestWorld, act: LogIndex) {
-    admin(world, "bo", Command::DecideAct(DecideAct { act, approve: true }));
-    world.now_ms += limits::ACT_DELAY_MS;
-    world.ok(Command::PerformAct(PerformAct { act }));
+pub(crate) fn approve_and_perform(world: &mut CoreTestWorld, change_id: LogIndex) {
+    admin(world, "bo", Command::DecideChange(DecideChange { change_id, approve: true }));
+    world.now_ms += limits::CHANGE_DELAY_MS;
+    world.ok(Command::PerformChange(PerformChange { change_id }));
 }
 
 /// Puts the policies into effect, with approval and delay if required.
 pub(crate) fn activate_policies(world: &mut CoreTestWorld, policies: RetentionPolicies) {
     match admin(world, "ann", set(policies)) {
-        Outcome::RetentionSet { act: Some(act), .. } => approve_and_perform(world, act),
+        Outcome::RetentionSet { change_id: Some(change_id), .. } => {
+            approve_and_perform(world, change_id)
+        }
         outcome => assert!(outcome.refusal().is_none(), "{outcome:?}"),
     }
 }
@@ -191,11 +193,11 @@ fn retention_waits_until_next_backup_is_old_enough() {
 #[test]
 fn retention_damaged_backup_does_not_displace_intact_one() {
     let mut world = world_with_six_points();
-    let home = world.state.home().changed;
+    let location = world.state.location().changed;
     let lose = |world: &mut CoreTestWorld, label: &str| {
         for node in [1, 2, 3].map(NodeId::new) {
             let (present, absent) = (vec![], vec![bundle(label)]);
-            world.ok(Command::RecordHolders(RecordHolders { node, present, absent, home }));
+            world.ok(Command::RecordHolders(RecordHolders { node, present, absent, location }));
         }
     };
     lose(&mut world, "c5");
@@ -247,11 +249,11 @@ fn retention_commit_retry_succeeds_after_parent_is_pruned() {
 #[test]
 fn invariant_b2_prune_during_migration_deletes_bucket_objects() {
     let mut world = world_with_six_points();
-    world.ok(Command::SetBundleHome(SetBundleHome::Begin { to: BundleHome::Bucket }));
+    world.ok(Command::SetBundleLocation(SetBundleLocation::Begin { to: BundleLocation::Bucket }));
     prune(&mut world);
     let objects: Vec<(LogIndex, BundleId)> = world.state.objects_to_delete().collect();
     assert_eq!(objects.len(), 7);
-    assert!(objects.contains(&(world.state.home().copies, bundle("m5"))));
+    assert!(objects.contains(&(world.state.location().copies, bundle("m5"))));
 }
 
 #[test]

@@ -2,11 +2,11 @@
 //! takes effect immediately; one that keeps fewer becomes a pending change.
 
 use coordinator_core::{
-    Actor, ClockJump, Command, ConfirmTime, CreateEnrolToken, DecideAct, DelayedAct, EnrollGrant,
-    FreezeTime, OperatorRole, Outcome, PerformAct, PolicySelector, PolicySelectorTerm,
-    PolicyTimeZone, PrincipalId, RedeemEnrolToken, Refusal, RemovePoints, RequestAct,
-    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RevokeParty, SequenceRange,
-    SetAuthority, SetLabels, State, codec, limits,
+    Actor, ClockJump, Command, ConfirmTime, CreateEnrolToken, DecideChange, EnrollGrant,
+    FreezeTime, OperatorRole, Outcome, PendingChange, PerformChange, PolicySelector,
+    PolicySelectorTerm, PolicyTimeZone, PrincipalId, RedeemEnrolToken, Refusal, RemovePoints,
+    RequestChange, RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RevokeParty,
+    SequenceRange, SetAuthority, SetLabels, State, codec, limits,
 };
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, SigningPublicKey};
 
@@ -18,12 +18,12 @@ use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, nodes, seq};
 use OperatorRole::{Admin, Viewer};
 use RetentionRule::{Daily, Hourly, Last};
 
-const WAIT_MS: u64 = limits::ACT_DELAY_MS;
-const APPLIED_IMMEDIATELY: Outcome = Outcome::RetentionSet { act: None, withdrawn: None };
+const WAIT_MS: u64 = limits::CHANGE_DELAY_MS;
+const APPLIED_IMMEDIATELY: Outcome = Outcome::RetentionSet { change_id: None, withdrawn: None };
 
 fn expect_pending(outcome: &Outcome) -> LogIndex {
     match outcome {
-        Outcome::RetentionSet { act: Some(act), .. } => *act,
+        Outcome::RetentionSet { change_id: Some(change_id), .. } => *change_id,
         other => panic!("{other:?}"),
     }
 }
@@ -78,14 +78,18 @@ fn retention_reduction_needs_two_admins_and_delay() {
         }
     }
     // Without a policy all backups are kept, so the first policy keeps fewer.
-    let act = expect_pending(&admin(&mut world, "ann", daily()));
+    let change_id = expect_pending(&admin(&mut world, "ann", daily()));
     world.now_ms += 2 * WAIT_MS;
-    assert_eq!(expect_pending(&admin(&mut world, "ann", daily())), act, "requested again");
-    assert_eq!(world.refused(Command::PerformAct(PerformAct { act })), Refusal::ActNotDue { act });
-    let own = admin(&mut world, "ann", Command::DecideAct(DecideAct { act, approve: true }));
+    assert_eq!(expect_pending(&admin(&mut world, "ann", daily())), change_id, "requested again");
+    assert_eq!(
+        world.refused(Command::PerformChange(PerformChange { change_id })),
+        Refusal::ChangeNotDue { change_id }
+    );
+    let own =
+        admin(&mut world, "ann", Command::DecideChange(DecideChange { change_id, approve: true }));
     assert_eq!(own, Outcome::Refused(Refusal::SecondAdminNeeded));
     assert_eq!(prune(&mut world), 0);
-    approve_and_perform(&mut world, act);
+    approve_and_perform(&mut world, change_id);
     assert_eq!((prune(&mut world), world.state.findings().count()), (2, 0));
     assert_eq!(world.state.active_policies().unwrap().by, "ann");
 }
@@ -117,10 +121,10 @@ fn retention_increase_applies_immediately() {
 fn retention_increase_within_pending_change_applies_immediately() {
     let mut world = world();
     activate_policies(&mut world, everywhere(&[(Daily, 1)]));
-    let act = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Hourly, 2)]))));
+    let change_id = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Hourly, 2)]))));
     prune(&mut world);
     assert_eq!(numbers(&world), [2, 3]);
-    admin(&mut world, "bo", Command::DecideAct(DecideAct { act, approve: false }));
+    admin(&mut world, "bo", Command::DecideChange(DecideChange { change_id, approve: false }));
     // Canceling the change also keeps fewer backups, so the delay applies.
     world.now_ms += WAIT_MS - 1;
     assert_eq!(prune(&mut world), 0);
@@ -133,16 +137,20 @@ fn retention_approval_does_not_cover_later_change() {
     let mut world = world();
     activate_policies(&mut world, everywhere(&[(Daily, 7)]));
     let first = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Daily, 6)]))));
-    admin(&mut world, "bo", Command::DecideAct(DecideAct { act: first, approve: true }));
+    admin(
+        &mut world,
+        "bo",
+        Command::DecideChange(DecideChange { change_id: first, approve: true }),
+    );
     let outcome = admin(&mut world, "ann", set(everywhere(&[(Daily, 1)])));
     let second = expect_pending(&outcome);
-    assert_eq!(outcome, Outcome::RetentionSet { act: Some(second), withdrawn: Some(first) });
+    assert_eq!(outcome, Outcome::RetentionSet { change_id: Some(second), withdrawn: Some(first) });
     world.now_ms += WAIT_MS;
-    assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
+    assert_eq!(world.state.changes_due(LogTime::from_millis(world.now_ms)), []);
     // The pending change is withdrawn, because it would undo the policy that keeps more.
     let outcome = admin(&mut world, "ann", set(everywhere(&[(Daily, 30)])));
-    assert_eq!(outcome, Outcome::RetentionSet { act: None, withdrawn: Some(second) });
-    assert_eq!((world.state.acts().count(), world.state.findings().count()), (0, 0));
+    assert_eq!(outcome, Outcome::RetentionSet { change_id: None, withdrawn: Some(second) });
+    assert_eq!((world.state.pending_changes().count(), world.state.findings().count()), (0, 0));
 }
 
 #[test]
@@ -160,21 +168,21 @@ fn retention_reducing_label_change_is_delayed() {
     assert_eq!(admin(&mut world, "ann", label("team")), APPLIED_IMMEDIATELY);
     for change in ["env", "env=dev"] {
         let mut world = world.clone();
-        let act = expect_pending(&admin(&mut world, "ann", label(change)));
-        assert_eq!(expect_pending(&admin(&mut world, "bo", label(change))), act);
+        let change_id = expect_pending(&admin(&mut world, "ann", label(change)));
+        assert_eq!(expect_pending(&admin(&mut world, "bo", label(change))), change_id);
         assert_eq!(world.state.cluster(&cluster(1)).unwrap().labels["env"], "prod");
         assert_eq!(prune(&mut world), 0);
-        approve_and_perform(&mut world, act);
+        approve_and_perform(&mut world, change_id);
         assert_eq!(prune(&mut world), 2);
         assert_eq!(admin(&mut world, "ann", label("env=prod")), APPLIED_IMMEDIATELY);
     }
     // Deleting a cluster also removes its pending changes.
-    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
-    let asked = admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
-    let Outcome::ActRequested { act } = asked else { panic!("{asked:?}") };
+    let what = PendingChange::DeleteCluster { cluster: cluster(1) };
+    let asked = admin(&mut world, "ann", Command::RequestChange(RequestChange { what }));
+    let Outcome::ChangeRequested { change_id } = asked else { panic!("{asked:?}") };
     expect_pending(&admin(&mut world, "ann", label("env")));
-    approve_and_perform(&mut world, act);
-    assert_eq!(world.state.acts().count(), 0);
+    approve_and_perform(&mut world, change_id);
+    assert_eq!(world.state.pending_changes().count(), 0);
 }
 
 #[test]
@@ -233,15 +241,21 @@ fn with_authority() -> CoreTestWorld {
 /// without approval.
 fn delays_until_performed(world: &CoreTestWorld, name: &str) -> Option<u64> {
     let mut world = world.clone();
-    let act = expect_pending(&admin(&mut world, name, set(everywhere(&[(Daily, 1)]))));
+    let change_id = expect_pending(&admin(&mut world, name, set(everywhere(&[(Daily, 1)]))));
     let began = world.now_ms;
     (1..=4).find(|waits| {
         world.now_ms = began + waits * WAIT_MS - 1;
-        assert!(world.run(Command::PerformAct(PerformAct { act })).outcome.refusal().is_some());
+        assert!(
+            world
+                .run(Command::PerformChange(PerformChange { change_id }))
+                .outcome
+                .refusal()
+                .is_some()
+        );
         world.now_ms += 1;
-        let is_due = world.state.acts_due(LogTime::from_millis(world.now_ms)) == [act];
-        let outcome = world.run(Command::PerformAct(PerformAct { act })).outcome;
-        assert_eq!(outcome == Outcome::ActPerformed, is_due);
+        let is_due = world.state.changes_due(LogTime::from_millis(world.now_ms)) == [change_id];
+        let outcome = world.run(Command::PerformChange(PerformChange { change_id })).outcome;
+        assert_eq!(outcome == Outcome::ChangePerformed, is_due);
         is_due
     })
 }
@@ -261,9 +275,9 @@ fn retention_sole_admin_needs_only_the_delay() {
     enroll(&mut world, "ann", Admin, 3, 13);
     assert_eq!(delays_until_performed(&world, "ann"), Some(1), "with a new key");
     // Deleting a cluster still requires two admins.
-    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
-    admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
-    assert_eq!(world.state.acts_due(LogTime::from_millis(u64::MAX >> 1)), []);
+    let what = PendingChange::DeleteCluster { cluster: cluster(1) };
+    admin(&mut world, "ann", Command::RequestChange(RequestChange { what }));
+    assert_eq!(world.state.changes_due(LogTime::from_millis(u64::MAX >> 1)), []);
 }
 
 #[test]
@@ -295,12 +309,15 @@ fn retention_removing_other_admin_doubles_delay() {
 #[test]
 fn invariant_t1_clock_jump_cannot_skip_sole_admin_delay() {
     let mut world = with_authority();
-    let act = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
+    let change_id = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
     let jump = ClockJump { by_ms: 1 << 40, elapsed_known: true, nodes: nodes(&[1, 2]) };
     world.ok(Command::FreezeTime(FreezeTime { jump }));
     world.now_ms += 10 * WAIT_MS;
     world.ok(Command::ConfirmTime(ConfirmTime));
-    assert_eq!(world.refused(Command::PerformAct(PerformAct { act })), Refusal::ActNotDue { act });
+    assert_eq!(
+        world.refused(Command::PerformChange(PerformChange { change_id })),
+        Refusal::ChangeNotDue { change_id }
+    );
 }
 
 #[test]

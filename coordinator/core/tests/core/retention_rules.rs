@@ -57,7 +57,7 @@ fn kept_by_rules(
     let verdicts = world.state.verdicts_by(cluster, plan, LogTime::from_millis(world.now_ms));
     [true, false].map(|stays| {
         let all = verdicts.explanations().into_iter().rev().filter(|(_, is, _)| *is == stays);
-        all.map(|(point, _, why)| (point.sequence.get(), why.join("; "))).collect()
+        all.map(|(point, _, reason)| (point.sequence.get(), reason.join("; "))).collect()
     })
 }
 

@@ -2,9 +2,9 @@
 //! hold backups, and shrinking backups.
 
 use coordinator_core::{
-    Actor, AgentVersion, ClearFinding, Command, DelayedAct, FindingKey, FindingScope, Outcome,
-    PROTECTION_LEVEL, RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal, RemovePoints,
-    RequestAct, RetentionRule, SequenceRange, State,
+    Actor, AgentVersion, ClearFinding, Command, FindingKey, FindingScope, Outcome,
+    PROTECTION_LEVEL, PendingChange, RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal,
+    RemovePoints, RequestChange, RetentionRule, SequenceRange, State,
 };
 use proptest::prelude::*;
 use proto_types::{LogTime, NodeId, Severity};
@@ -35,10 +35,10 @@ fn back_up(world: &mut CoreTestWorld, hours: u64, items: u64) {
 
 /// Makes every coordinator report that its copy of a backup's content is damaged.
 fn damage(world: &mut CoreTestWorld, number: u64) {
-    let home = world.state.home().changed;
+    let location = world.state.location().changed;
     for node in [1, 2, 3].map(NodeId::new) {
         let (present, absent) = (vec![], vec![bundle(&format!("c{number}"))]);
-        world.ok(Command::RecordHolders(RecordHolders { node, present, absent, home }));
+        world.ok(Command::RecordHolders(RecordHolders { node, present, absent, location }));
     }
 }
 
@@ -156,8 +156,8 @@ fn invariant_b6_open_finding_holds_its_backups_indefinitely() {
         prune(&mut world);
     }
     assert_eq!(numbers(&world), [1, 2, 5]);
-    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
-    let deletion = admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
+    let what = PendingChange::DeleteCluster { cluster: cluster(1) };
+    let deletion = admin(&mut world, "ann", Command::RequestChange(RequestChange { what }));
     assert_eq!(deletion, Outcome::Refused(Refusal::HoldStands));
     admin(&mut world, "ann", clear(key("source-mass-overwrite")));
     prune(&mut world);

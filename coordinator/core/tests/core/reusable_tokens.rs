@@ -1,8 +1,8 @@
 //! Tests for reusable enrollment tokens with automatic approval, and for token revocation.
 
 use coordinator_core::{
-    Actor, AuditSender, Command, DelayedAct, EnrollGrant, Field, OperatorRole, Outcome, RaiseLevel,
-    RedeemEnrolToken, Refusal, Request, RequestAct, RevokeEnrollToken, State,
+    Actor, AuditSender, Command, EnrollGrant, Field, OperatorRole, Outcome, PendingChange,
+    RaiseLevel, RedeemEnrolToken, Refusal, Request, RequestChange, RevokeEnrollToken, State,
 };
 use proto_types::{Code, Level, NodeId};
 
@@ -89,11 +89,12 @@ fn claimed_names_are_refused_without_changes() {
     world.ok(create(2, cluster_grant(4, false)));
     world.ok(create(3, EnrollGrant::Clusters { labels: labels(), auto_approve: false }));
     world.ok(redeem_shared_token(3, [5; 32], 5));
-    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
+    let what = PendingChange::DeleteCluster { cluster: cluster(1) };
     let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
-    let deletion = Request { sender, ..world.request(Command::RequestAct(RequestAct { what })) };
-    assert!(matches!(world.apply(&deletion).outcome, Outcome::ActRequested { .. }));
+    let deletion =
+        Request { sender, ..world.request(Command::RequestChange(RequestChange { what })) };
+    assert!(matches!(world.apply(&deletion).outcome, Outcome::ChangeRequested { .. }));
     let before = world.state.clone();
     // Being deleted, enrolled with this token, revoked, reserved, and waiting for approval.
     for n in 1..=5 {

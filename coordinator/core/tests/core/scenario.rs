@@ -167,12 +167,12 @@ impl CoreTestWorld {
 
     /// Returns the command that seals the current membership change.
     pub(crate) fn seal(&self) -> Command {
-        Command::SealChange(self.change())
+        Command::SealVoterChange(self.change())
     }
 
     /// Returns the command that ends the current membership change.
     pub(crate) fn end(&self) -> Command {
-        Command::EndChange(self.change())
+        Command::EndVoterChange(self.change())
     }
 
     pub(crate) fn head(&self, n: u8) -> Option<&PointRow> {

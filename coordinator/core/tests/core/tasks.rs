@@ -3,10 +3,10 @@
 use coordinator_core::limits::{OPEN_RUNS_PER_CLUSTER_MAX, TASKS_MAX};
 use coordinator_core::{
     AcquireEpoch, Actor, AgentSchedules, AgentVersion, ClockJump, Command, CommitOrigin,
-    CreateTask, CronSchedule, DelayedAct, EndReadLease, Field, FreezeTime, Limit, MANAGEMENT_LEVEL,
-    OpenReadLease, OperatorRole, Outcome, PolicySelectorTerm, RaiseLevel, ReadPurpose, RecordAgent,
-    RecordDrill, RecordSchedules, Refusal, RequestAct, RetentionRule, State, TaskKind, TaskRef,
-    TaskRunState, UpdateTask, codec,
+    CreateTask, CronSchedule, EndReadLease, Field, FreezeTime, Limit, MANAGEMENT_LEVEL,
+    OpenReadLease, OperatorRole, Outcome, PendingChange, PolicySelectorTerm, RaiseLevel,
+    ReadPurpose, RecordAgent, RecordDrill, RecordSchedules, Refusal, RequestChange, RetentionRule,
+    State, TaskKind, TaskRef, TaskRunState, UpdateTask, codec,
 };
 use proto_types::{Code, DrillDepth, Epoch, Level, LogIndex, LogTime};
 
@@ -317,10 +317,10 @@ fn cluster_deletion_removes_runs_and_history() {
     world.ok(register(2));
     let task = create(&mut world, backup_of(&[]));
     world.ok(Command::EndReadLease(EndReadLease { lease: lease(8) }));
-    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
-    let outcome = admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
-    let Outcome::ActRequested { act } = outcome else { panic!("{outcome:?}") };
-    approve_and_perform(&mut world, act);
+    let what = PendingChange::DeleteCluster { cluster: cluster(1) };
+    let outcome = admin(&mut world, "ann", Command::RequestChange(RequestChange { what }));
+    let Outcome::ChangeRequested { change_id } = outcome else { panic!("{outcome:?}") };
+    approve_and_perform(&mut world, change_id);
     assert_eq!(runs(&world, task), [(Pending, 0)]);
     assert_eq!(world.state.runs_of_cluster(cluster(1)).count(), 0);
     assert!(world.state.drills(&cluster(1)).0.is_empty());

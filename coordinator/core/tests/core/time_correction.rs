@@ -164,8 +164,8 @@ fn sabotage_by_setting_time_back_deletes_nothing() {
     let until = LogTime::from_millis(day(6));
     world.ok(Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(2), until }));
     let requested = admin(&mut world, "ann", set(everywhere(&[(Daily, 1)])));
-    assert!(matches!(requested, Outcome::RetentionSet { act: Some(_), .. }), "{requested:?}");
-    let due = |world: &CoreTestWorld| world.state.acts().next().unwrap().1.due;
+    assert!(matches!(requested, Outcome::RetentionSet { change_id: Some(_), .. }), "{requested:?}");
+    let due = |world: &CoreTestWorld| world.state.pending_changes().next().unwrap().1.due;
     let (due_before, times_before) = (due(&world), times(&world));
 
     jump_and_confirm(&mut world, FRIDAY + HOUR_MS);

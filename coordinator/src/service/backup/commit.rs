@@ -6,7 +6,7 @@ use coordinator_core::{
 };
 use proto::{ApiError, v1};
 use proto_types::{
-    BundleId, CARRIED_BYTES_MAX, ClusterId, Code, Epoch, LeaseId, LogIndex, LogTime, Sequence,
+    BundleId, ClusterId, Code, Epoch, INLINE_BYTES_MAX, LeaseId, LogIndex, LogTime, Sequence,
     SignedHeader, count,
 };
 
@@ -212,12 +212,12 @@ impl BackupService {
         changed: &v1::ChangedPoint,
     ) -> Result<Vec<AddedBundle>, ApiError> {
         let bytes: u64 = changed.carried.iter().map(|file| file.len() as u64).sum();
-        if bytes > CARRIED_BYTES_MAX {
+        if bytes > INLINE_BYTES_MAX {
             return Err(ApiError::new(
                 Code::TooLarge,
                 format!(
                     "cannot commit the backup: the request carries {bytes} bytes of backup data, \
-                     but the limit is {CARRIED_BYTES_MAX}. The agent must upload the data \
+                     but the limit is {INLINE_BYTES_MAX}. The agent must upload the data \
                      first"
                 ),
             ));

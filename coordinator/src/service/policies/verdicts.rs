@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Cluster, DelayedAct, Labels, Refusal, RetentionPlan, RetentionPolicies,
+    Cluster, Labels, PendingChange, Refusal, RetentionPlan, RetentionPolicies,
     RetentionPolicyDefinition, State,
 };
 use proto::{ApiError, v1};
@@ -25,17 +25,21 @@ pub(super) enum ProposedRetentionChange {
 }
 
 impl ProposedRetentionChange {
-    pub(super) fn of_act(state: &State, act: LogIndex) -> Result<Self, ApiError> {
-        match state.acts().find(|(number, _)| *number == act).map(|(_, row)| &row.what) {
-            Some(DelayedAct::SetPolicies { policies }) => Ok(Self::Policies(policies.clone())),
-            Some(DelayedAct::SetLabels { cluster, labels }) => {
+    pub(super) fn of_change(state: &State, change_id: LogIndex) -> Result<Self, ApiError> {
+        match state
+            .pending_changes()
+            .find(|(number, _)| *number == change_id)
+            .map(|(_, row)| &row.what)
+        {
+            Some(PendingChange::SetPolicies { policies }) => Ok(Self::Policies(policies.clone())),
+            Some(PendingChange::SetLabels { cluster, labels }) => {
                 Ok(Self::Labels(*cluster, labels.clone()))
             }
             Some(_) => Err(convert::invalid(format!(
-                "pending change {act} is not a policy or label change"
+                "pending change {change_id} is not a policy or label change"
             ))),
             None => {
-                let refusal = Refusal::ActUnknown { act };
+                let refusal = Refusal::ChangeUnknown { change_id };
                 Err(refusal_error(&refusal))
             }
         }
@@ -85,7 +89,9 @@ impl ProposedRetentionChange {
                 .collect(),
             bundles_freed,
             bytes_freed,
-            labels_act: state.pending_labels(&cluster.id).map_or(0, |(act, _)| act.get()),
+            labels_act: state
+                .pending_labels(&cluster.id)
+                .map_or(0, |(change_id, _)| change_id.get()),
         };
         let points = if with_points { verdicts.explanations() } else { Vec::new() };
         let points = points.into_iter().rev().map(|(point, stays, reasons)| v1::PointVerdict {

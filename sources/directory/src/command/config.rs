@@ -103,8 +103,8 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
     if command.first().is_none_or(String::is_empty) {
         table.problem("command", "must not be empty: list the program and its arguments");
     } else if is_line {
-        let words = "the command does not run in a shell: use [\"program\", \"argument\"] or [\"sh\", \"-c\", \"…\"]";
-        table.problem("command", format!("{:?}: {words}", command[0]));
+        let message = "the command does not run in a shell: use [\"program\", \"argument\"] or [\"sh\", \"-c\", \"…\"]";
+        table.problem("command", format!("{:?}: {message}", command[0]));
     }
     let parts = || file.split('/');
     if parts().any(|part| matches!(part, "" | "." | "..")) || file.contains('\0') {
@@ -114,8 +114,8 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         table.problem("file", format!("a file name must not exceed {NAME_BYTES_MAX} bytes"));
     }
     if !(1..=TIMEOUT_SECONDS_MAX).contains(&timeout_seconds) {
-        let words = format!("{timeout_seconds}: use 1 to {TIMEOUT_SECONDS_MAX} (one week)");
-        table.problem("timeout_seconds", words);
+        let message = format!("{timeout_seconds}: use 1 to {TIMEOUT_SECONDS_MAX} (one week)");
+        table.problem("timeout_seconds", message);
     }
     let directory = table.base.to_owned();
     let config =

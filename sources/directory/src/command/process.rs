@@ -82,8 +82,8 @@ struct CommandDeadline {
 impl CommandDeadline {
     fn wait<T>(&self, for_it: impl Future<Output = std::io::Result<T>>) -> std::io::Result<T> {
         let waited = self.runtime.block_on(async { timeout_at(self.end, for_it).await });
-        let words = "timed out (see timeout_seconds)";
-        waited.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, words)))
+        let message = "timed out (see timeout_seconds)";
+        waited.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, message)))
     }
 }
 

@@ -281,25 +281,26 @@ pub(crate) fn attribute_changes(
         let (from, to) = (shown(now.seconds, now.nanoseconds), shown(then.seconds, then.nanos));
         changes.push(format!("modified {from} -> {to}"));
     }
-    let there = match item.kind {
+    let existing = match item.kind {
         ItemKind::File | ItemKind::Object => {
             root.file(path).ok().and_then(|file| attributes_of(file).ok())
         }
         ItemKind::Directory => root.directory(path).ok().and_then(|fd| attributes_of(fd).ok()),
         ItemKind::Symlink | ItemKind::Record | ItemKind::Other(_) => None,
     };
-    changes.extend(there.iter().flat_map(|there| xattrs::changes(there, item, privileges)));
+    changes
+        .extend(existing.iter().flat_map(|existing| xattrs::changes(existing, item, privileges)));
     Ok((found, changes))
 }
 
 /// Compares the modification time of an entry that otherwise matches.
 fn compare_times(item: &Item, found: &FileStat, unapplied: &UnappliedAttributes) -> ObservedState {
-    let (there, wanted) = (found.modified, item.modified);
-    if (there.seconds, there.nanoseconds) == (wanted.seconds, wanted.nanos)
-        || unapplied.modified == Some(there)
+    let (existing, wanted) = (found.modified, item.modified);
+    if (existing.seconds, existing.nanoseconds) == (wanted.seconds, wanted.nanos)
+        || unapplied.modified == Some(existing)
     {
         ObservedState::Same
-    } else if is_rounded(item, there) {
+    } else if is_rounded(item, existing) {
         ObservedState::RoundedTime
     } else {
         ObservedState::Attributes

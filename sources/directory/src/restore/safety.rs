@@ -102,13 +102,13 @@ fn save_files(
         Err(error) => Err(unreadable(to, path, error)),
     };
     let entries = overwritten.iter().map(entry).collect::<Result<Vec<_>, _>>()?;
-    let output = file.seal(source.clone(), entries)?;
+    let output = file.encrypt(source.clone(), entries)?;
     // A file that cannot be saved must not be overwritten.
     let lost =
         output.source_issues.iter().flatten().find(|(t, _)| *t != SourceIssue::CHANGED_WHILE_READ);
     if let Some((_, path)) = lost {
-        let why = std::io::Error::other("cannot create a safety copy of an unreadable file");
-        return Err(unreadable(to, path, why).into());
+        let reason = std::io::Error::other("cannot create a safety copy of an unreadable file");
+        return Err(unreadable(to, path, reason).into());
     }
     let items = || output.collectors.iter().flat_map(|collector| &collector.items);
     // A file that vanished during the read may reappear before it is overwritten.

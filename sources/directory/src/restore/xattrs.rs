@@ -34,15 +34,15 @@ pub(super) fn are_equal(
     unapplied: &UnappliedAttributes,
     privileges: ProcessPrivileges,
 ) -> Result<bool, ObserveError> {
-    let there = attributes_of(&fd).map_err(|_| std::io::Error::other("attributes"))?;
-    let has = |name: &[u8]| there.iter().any(|found| found.name == name);
+    let existing = attributes_of(&fd).map_err(|_| std::io::Error::other("attributes"))?;
+    let has = |name: &[u8]| existing.iter().any(|found| found.name == name);
     // Not every file system supports ACLs.
     let is_possible = |name: &[u8]| {
         !is_acl(name) || has(name) || rustix::fs::fgetxattr_query(&fd, name) != Err(Errno::NOTSUP)
     };
     let wanted = item.xattrs.iter().map(|x| (&x.name[..], &x.value[..]));
     let wanted = wanted.filter(|(name, _)| is_possible(name));
-    let found = there.iter().map(|a: &Attribute| (&a.name[..], &a.value[..]));
+    let found = existing.iter().map(|a: &Attribute| (&a.name[..], &a.value[..]));
     let comparable = |(name, _): &(&[u8], &[u8])| {
         is_managed(name, privileges) && !unapplied.attributes.contains(*name)
     };
@@ -51,19 +51,19 @@ pub(super) fn are_equal(
 
 /// Describes the differences. Only names are shown, because values are content.
 pub(super) fn changes(
-    there: &[Attribute],
+    existing: &[Attribute],
     item: &Item,
     privileges: ProcessPrivileges,
 ) -> Vec<String> {
     let mut changes = Vec::new();
     for wanted in item.xattrs.iter().filter(|wanted| is_managed(&wanted.name, privileges)) {
-        let found = there.iter().find(|found| found.name == wanted.name[..]);
+        let found = existing.iter().find(|found| found.name == wanted.name[..]);
         if found.is_none_or(|found| found.value != wanted.value[..]) {
             let name = String::from_utf8_lossy(&wanted.name);
             changes.push(format!("set extended attribute {name}"));
         }
     }
-    for found in extra_attributes(there, item, privileges) {
+    for found in extra_attributes(existing, item, privileges) {
         let name = String::from_utf8_lossy(&found.name);
         changes.push(format!("remove extended attribute {name}"));
     }
@@ -72,11 +72,11 @@ pub(super) fn changes(
 
 /// Returns the existing attributes that the item does not have.
 fn extra_attributes<'t>(
-    there: &'t [Attribute],
+    existing: &'t [Attribute],
     item: &Item,
     privileges: ProcessPrivileges,
 ) -> impl Iterator<Item = &'t Attribute> {
-    let own = there.iter().filter(move |found| is_managed(&found.name, privileges));
+    let own = existing.iter().filter(move |found| is_managed(&found.name, privileges));
     own.filter(|found| item.xattrs.iter().all(|wanted| wanted.name[..] != found.name))
 }
 
@@ -87,8 +87,8 @@ pub(super) fn remove_extra(
     item: &Item,
     privileges: ProcessPrivileges,
 ) -> rustix::io::Result<()> {
-    let Ok(there) = attributes_of(&fd) else { return Ok(()) };
-    for attribute in extra_attributes(&there, item, privileges) {
+    let Ok(existing) = attributes_of(&fd) else { return Ok(()) };
+    for attribute in extra_attributes(&existing, item, privileges) {
         rustix::fs::fremovexattr(&fd, &attribute.name[..])?;
     }
     Ok(())

@@ -73,16 +73,16 @@ fn object_name(text: &str) -> Option<ObjectName> {
 }
 
 fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<MonitoredController> {
-    let mut problem = |key: &str, words: String| {
-        problems.push(format!("sources.controllers.{key}: {words}"));
+    let mut problem = |key: &str, message: String| {
+        problems.push(format!("sources.controllers.{key}: {message}"));
     };
     let workload = object_name(&raw.workload).filter(|name| {
         name.namespace.is_some()
             && (name.kind.is("apps", "Deployment") || name.kind.is("apps", "StatefulSet"))
     });
     let Some(workload) = workload else {
-        let words = "use apps/Deployment/NAMESPACE/NAME or apps/StatefulSet/NAMESPACE/NAME";
-        problem("workload", format!("{:?}: {words}", raw.workload));
+        let message = "use apps/Deployment/NAMESPACE/NAME or apps/StatefulSet/NAMESPACE/NAME";
+        problem("workload", format!("{:?}: {message}", raw.workload));
         return None;
     };
     let namespace = workload.namespace.as_deref().unwrap_or_default();

@@ -206,8 +206,9 @@ impl AutoRestoreJob {
         };
         if self.unfinished.is_none() {
             // Users may have created new objects while this restore was waiting.
-            let mut there = newest.manifest().items.iter().filter(|i| i.key.source == self.source);
-            if let Some(item) = there.find(|item| self.controller.owns(&item.key.path)) {
+            let mut existing =
+                newest.manifest().items.iter().filter(|i| i.key.source == self.source);
+            if let Some(item) = existing.find(|item| self.controller.owns(&item.key.path)) {
                 let example = String::from_utf8_lossy(&item.key.path).into_owned();
                 return Err(AutoRestoreError::NotEmpty { example });
             }
@@ -218,11 +219,11 @@ impl AutoRestoreJob {
         // Also check the live objects, because the watches may miss objects that the policy
         // excludes.
         let is_kept = |object: &&PlannedObject| {
-            let is_there =
+            let exists =
                 matches!(object.action, RestoreAction::Unchanged | RestoreAction::Overwrite);
             // Ignore PersistentVolumes, which are included with their PVCs and wait for them.
             let is_its_own = self.controller.objects.matches(object.path.as_bytes());
-            is_there && is_its_own && !self.controller.defaults.matches(object.path.as_bytes())
+            exists && is_its_own && !self.controller.defaults.matches(object.path.as_bytes())
         };
         if self.unfinished.is_none()
             && let Some(object) = plan.objects.iter().find(is_kept)

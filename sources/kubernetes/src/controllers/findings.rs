@@ -28,12 +28,12 @@ pub(crate) const KINDS: [&FindingKind; 10] = [
 /// Builds the finding for a controller that is down or empty. `option` is the `restore` flag for a
 /// controller with internal state.
 pub(crate) fn for_issue(
-    trouble: ControllerIssue,
+    issue: ControllerIssue,
     subject: &str,
     restores: bool,
     option: Option<&str>,
 ) -> v1::Finding {
-    match trouble {
+    match issue {
         ControllerIssue::Missing => raise(
             &kinds::CONTROLLER_MISSING,
             subject,
@@ -199,12 +199,12 @@ mod tests {
     #[test]
     fn kubernetes_findings_for_controllers_are_valid_and_registered() {
         let mut found = Vec::new();
-        for trouble in [
+        for issue in [
             ControllerIssue::Missing,
             ControllerIssue::Stopped,
             ControllerIssue::Empty(Sequence::new(7)),
         ] {
-            found.push(for_issue(trouble, "nv", false, None));
+            found.push(for_issue(issue, "nv", false, None));
         }
         found.push(not_restored("nv", Sequence::new(7), "PARTIAL", None));
         for weakness in [

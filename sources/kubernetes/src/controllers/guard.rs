@@ -48,7 +48,7 @@ struct ControllerGuard {
     memory: ControllerHealth,
     /// The controller's state in recent backups.
     record: Arc<CoverageTracker>,
-    trouble: Option<ControllerIssue>,
+    issue: Option<ControllerIssue>,
     /// A restore that was started and has not completed.
     unfinished: Option<UnfinishedRestore>,
     /// The backups that the latest restore skipped when it began.
@@ -150,20 +150,18 @@ impl SourceGuard for ControllerGuard {
         }
         // An unknown state must not be mistaken for a stopped workload.
         let Some(WorkloadObservation { workload, nodes }) = self.seen.get() else {
-            self.trouble = None;
+            self.issue = None;
             self.memory.record_unobserved(now);
             return Vec::new();
         };
         let objects = self.objects();
         let replicas = workload.as_ref().map(|workload| (workload.desired, workload.ready));
-        self.trouble =
-            self.memory.observe(now, health::ControllerObservation { replicas, objects });
+        self.issue = self.memory.observe(now, health::ControllerObservation { replicas, objects });
         let label = self.label();
         let restores = self.controller.auto_restore == AutoRestore::OnEmpty;
         let option = self.place.own().map(|own| own.restore_flag());
-        let trouble =
-            self.trouble.map(|trouble| findings::for_issue(trouble, &label, restores, option));
-        let mut findings: Vec<v1::Finding> = trouble.into_iter().collect();
+        let issue = self.issue.map(|issue| findings::for_issue(issue, &label, restores, option));
+        let mut findings: Vec<v1::Finding> = issue.into_iter().collect();
         if let Some((point, code)) = self.failures.last {
             findings.push(findings::not_restored(&label, point, code.as_str(), option));
         }
@@ -262,7 +260,7 @@ impl ControllerGuard {
                 kept.key_secret,
             )),
             place,
-            trouble: None,
+            issue: None,
             unfinished: begun.remove(&label),
             skipped: None,
             failures: RestoreBackoff::default(),
@@ -307,7 +305,7 @@ impl ControllerGuard {
         };
         self.recall_at = again.then(|| self.env.clock.elapsed_millis() + HISTORY_RETRY_MILLIS);
         // The next check reevaluates the earlier observation.
-        self.trouble = self.trouble.filter(|trouble| !matches!(trouble, ControllerIssue::Empty(_)));
+        self.issue = self.issue.filter(|issue| !matches!(issue, ControllerIssue::Empty(_)));
     }
 
     /// Searches the backup history and returns whether the search is complete.
@@ -356,7 +354,7 @@ impl ControllerGuard {
     /// resumes an unfinished restore.
     async fn restore_if_due(&mut self, service: &Arc<dyn GuardHost>) -> Result<(), GuardError> {
         let env = self.env.clone();
-        let empty = match self.trouble {
+        let empty = match self.issue {
             Some(ControllerIssue::Empty(point)) => Some(point),
             Some(ControllerIssue::Missing | ControllerIssue::Stopped) | None => None,
         };
@@ -414,9 +412,9 @@ impl ControllerGuard {
         let done = result.as_ref().map(|done| (done.objects, done.unlike, done.safety));
         service.record_restore(&label, point, done.map_err(AutoRestoreError::code));
         if let Err(error) = &result {
-            let (path, words) =
+            let (path, message) =
                 (self.state_dir.join(UNRESTORED_FILE), format!("{label}: {error}\n"));
-            let write = move || point::files::replace(&path, words.as_bytes());
+            let write = move || point::files::replace(&path, message.as_bytes());
             if !matches!(env.blocking("save restore errors", write).await, Ok(Ok(()))) {
                 tracing::warn!("cannot save the restore errors");
             }

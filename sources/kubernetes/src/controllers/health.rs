@@ -63,7 +63,7 @@ pub(crate) struct PersistedHealth {
 enum WorkloadState {
     Missing,
     /// Scaled to zero, for maintenance.
-    Resting,
+    ScaledToZero,
     Unready,
     Running,
 }
@@ -211,7 +211,7 @@ impl ControllerHealth {
     ) -> Option<ControllerIssue> {
         let workload = match seen.replicas {
             None => WorkloadState::Missing,
-            Some((0, _)) => WorkloadState::Resting,
+            Some((0, _)) => WorkloadState::ScaledToZero,
             Some((_, 0)) => WorkloadState::Unready,
             Some(_) => WorkloadState::Running,
         };
@@ -223,7 +223,7 @@ impl ControllerHealth {
         }
         match workload {
             WorkloadState::Missing | WorkloadState::Unready => _ = self.down.get_or_insert(now),
-            WorkloadState::Resting | WorkloadState::Running => self.down = None,
+            WorkloadState::ScaledToZero | WorkloadState::Running => self.down = None,
         }
         match workload {
             WorkloadState::Missing | WorkloadState::Unready if self.is_undecided(now) => None,
@@ -233,7 +233,7 @@ impl ControllerHealth {
                 let is_missing = workload == WorkloadState::Missing;
                 Some(if is_missing { ControllerIssue::Missing } else { ControllerIssue::Stopped })
             }
-            WorkloadState::Resting => {
+            WorkloadState::ScaledToZero => {
                 // Deleting the objects and then restarting the controller is intentional.
                 self.away |= !self.kept.taken_away;
                 None
@@ -348,14 +348,14 @@ mod tests {
         // The controller is stopped, scaled down or deleted, and returns without its objects.
         for away in [(20, DOWN), (1, OFF), (20, GONE)] {
             let (seconds, replicas) = away;
-            let trouble = match replicas {
+            let issue = match replicas {
                 GONE => Some(ControllerIssue::Missing),
                 OFF => None,
                 _ => Some(ControllerIssue::Stopped),
             };
             let scenario = [
                 (5, UP, Held, None),
-                (seconds, replicas, Empty, trouble),
+                (seconds, replicas, Empty, issue),
                 (4, UP, Empty, None),
                 (0, UP, Empty, back),
             ];

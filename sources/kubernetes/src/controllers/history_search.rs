@@ -45,9 +45,9 @@ pub(super) struct PreviousFindings {
 }
 
 impl PreviousFindings {
-    pub(super) fn of(standing: &[v1::Finding], label: &str) -> Self {
+    pub(super) fn of(open: &[v1::Finding], label: &str) -> Self {
         let find = |kind: &FindingKind| {
-            standing.iter().find(|finding| finding.kind == kind.name && finding.subject == label)
+            open.iter().find(|finding| finding.kind == kind.name && finding.subject == label)
         };
         let down = [&CONTROLLER_STOPPED, &CONTROLLER_MISSING].into_iter().filter_map(find);
         Self {

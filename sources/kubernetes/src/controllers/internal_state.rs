@@ -72,7 +72,10 @@ impl StateProbe {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let changes = seen.changes();
-            let runs = seen.get().and_then(|sight| sight.workload).is_some_and(|of| of.ready > 0);
+            let runs = seen
+                .get()
+                .and_then(|observation| observation.workload)
+                .is_some_and(|of| of.ready > 0);
             let last = asked.filter(|(after, _)| *after == changes);
             if !runs || last.is_some_and(|(_, at)| at.elapsed() < pause) {
                 continue;

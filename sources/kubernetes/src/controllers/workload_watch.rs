@@ -53,7 +53,7 @@ impl SharedObservation {
     fn record(&self, object: Option<&Value>) {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.with(|seen| {
-            let nodes = seen.take().and_then(|sight| sight.nodes);
+            let nodes = seen.take().and_then(|observation| observation.nodes);
             *seen =
                 Some(WorkloadObservation { workload: object.map(WorkloadSummary::read), nodes });
         });
@@ -106,14 +106,15 @@ async fn list_and_watch(
     let looking = async {
         loop {
             changed.notified().await;
-            let selector = seen.get().and_then(|sight| sight.workload).map(|found| found.selector);
+            let selector =
+                seen.get().and_then(|observation| observation.workload).map(|found| found.selector);
             let nodes = match (pods, selector.filter(|selector| !selector.is_empty())) {
                 (Some(pods), Some(labels)) => nodes(&api, pods, name, labels).await,
                 _ => None,
             };
             seen.with(|seen| {
-                if let Some(sight) = seen {
-                    sight.nodes = nodes;
+                if let Some(observation) = seen {
+                    observation.nodes = nodes;
                 }
             });
         }
@@ -134,7 +135,7 @@ async fn list_and_watch(
                 let watched = watch(&api, kind, &which, &mut version, |update| {
                     match update {
                         WatchUpdate::Something => return,
-                        WatchUpdate::There(object) => seen.record(Some(&object)),
+                        WatchUpdate::Present(object) => seen.record(Some(&object)),
                         WatchUpdate::Gone(_) => seen.record(None),
                     }
                     changed.notify_one();

@@ -59,9 +59,9 @@ pub(super) fn adds_admission_settings(object: &PlannedObject) -> bool {
     let wanted =
         admission_keys(kind).and_then(|_| serde_json::from_slice::<Value>(&object.bytes).ok());
     wanted.is_some_and(|wanted| {
-        let there = object.live.as_ref().map(LiveObject::value).unwrap_or_default();
-        let there = admission_settings(kind, &there);
-        admission_settings(kind, &wanted).iter().any(|mark| !there.contains(mark))
+        let live = object.live.as_ref().map(LiveObject::value).unwrap_or_default();
+        let live = admission_settings(kind, &live);
+        admission_settings(kind, &wanted).iter().any(|mark| !live.contains(mark))
     })
 }
 
@@ -99,15 +99,15 @@ fn remove_admission_settings(kind: &KindName, object: &mut Value) -> bool {
 }
 
 /// Returns whether the live object is the partial form of `wanted` that a restore creates first.
-pub(super) fn is_partial_form_of(kind: &KindName, there: &Value, wanted: &Value) -> bool {
-    let (mut there, mut wanted) = (there.clone(), wanted.clone());
+pub(super) fn is_partial_form_of(kind: &KindName, live: &Value, wanted: &Value) -> bool {
+    let (mut live, mut wanted) = (live.clone(), wanted.clone());
     if kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
         return crd_validation::remove_validation(&mut wanted)
-            && !crd_validation::remove_validation(&mut there)
-            && there == wanted;
+            && !crd_validation::remove_validation(&mut live)
+            && live == wanted;
     }
-    remove_admission_settings(kind, &mut there);
-    remove_admission_settings(kind, &mut wanted) && there == wanted
+    remove_admission_settings(kind, &mut live);
+    remove_admission_settings(kind, &mut wanted) && live == wanted
 }
 
 /// The objects that an admission control may reject or mutate.
@@ -243,14 +243,14 @@ async fn list_existing(
     kind: &KindName,
 ) -> Option<HashSet<ObjectName>> {
     let kind = kinds.get(kind)?;
-    let mut there = HashSet::new();
+    let mut live = HashSet::new();
     let listed = Lister::new(api, kind, ListSelector::default()).all(|listed| match listed {
-        ListEvent::Begin => there.clear(),
+        ListEvent::Begin => live.clear(),
         ListEvent::Object(object) if object["metadata"]["deletionTimestamp"].is_string() => {}
-        ListEvent::Object(object) => there.extend(name_of(kind, &object)),
+        ListEvent::Object(object) => live.extend(name_of(kind, &object)),
     });
     listed.await.ok()?;
-    Some(there)
+    Some(live)
 }
 
 fn is_admission_control(name: &ObjectName) -> bool {
@@ -315,15 +315,15 @@ impl<'a> MissingObjects<'a> {
             return;
         }
         let namespaces = KindName::new("", "Namespace");
-        let Some(there) = list_existing(api, kinds, &namespaces).await else { return };
-        let there_to_stay: HashSet<&str> = there.iter().map(|name| name.name.as_str()).collect();
+        let Some(live) = list_existing(api, kinds, &namespaces).await else { return };
+        let there_to_stay: HashSet<&str> = live.iter().map(|name| name.name.as_str()).collect();
         let mut left_out = Vec::new();
         for (kind, names) in asked {
-            let Some(there) = list_existing(api, kinds, kind).await else { continue };
-            let is_there = |name: &ObjectName| {
-                there.contains(name) && (name.namespace.is_none() || is_in(name, &there_to_stay))
+            let Some(live) = list_existing(api, kinds, kind).await else { continue };
+            let exists = |name: &ObjectName| {
+                live.contains(name) && (name.namespace.is_none() || is_in(name, &there_to_stay))
             };
-            left_out.extend(names.into_iter().filter(|name| !is_there(name)));
+            left_out.extend(names.into_iter().filter(|name| !exists(name)));
         }
         self.left_out = left_out;
     }
@@ -384,21 +384,21 @@ impl PlannedObject {
 
 impl ObjectResult {
     /// Creates the result for a selected admission control that was postponed.
-    pub(super) fn postponed(why: &str) -> Self {
+    pub(super) fn postponed(reason: &str) -> Self {
         let note = format!(
-            "postponed because {why}; run the restore again, or restore this object alone with --include"
+            "postponed because {reason}; run the restore again, or restore this object alone with --include"
         );
         Self { waits: true, ..Self::failed(note) }
     }
 
     /// Records that an object exists but its admission settings are postponed.
-    fn postpone_settings(&mut self, object: &PlannedObject, why: &str) {
+    fn postpone_settings(&mut self, object: &PlannedObject, reason: &str) {
         self.waits = true;
         if !object.for_others {
-            return self.mark_settings_missing(why);
+            return self.mark_settings_missing(reason);
         }
         // The object was created only for its contents, so omitting the settings is not a failure.
-        self.lacks.push(format!("its admission settings are postponed because {why}"));
+        self.lacks.push(format!("its admission settings are postponed because {reason}"));
         if let Some((kind, bytes)) = &mut self.expected {
             let mut first = serde_json::from_slice(bytes).unwrap_or_default();
             remove_admission_settings(&kind.name, &mut first);
@@ -406,10 +406,10 @@ impl ObjectResult {
         }
     }
 
-    fn mark_settings_missing(&mut self, why: &str) {
+    fn mark_settings_missing(&mut self, reason: &str) {
         self.outcome = ItemOutcome::NotEqual;
         self.lacks.push(format!(
-            "restored without its admission settings because {why}; restore it again"
+            "restored without its admission settings because {reason}; restore it again"
         ));
     }
 }
@@ -427,8 +427,8 @@ impl PlanExecutor<'_> {
         for place in places {
             let object = &self.plan.objects[place];
             let Some(first) = done.get_mut(&place) else { continue };
-            if let Some(why) = missing.postpone_reason(object) {
-                first.postpone_settings(object, &why);
+            if let Some(reason) = missing.postpone_reason(object) {
+                first.postpone_settings(object, &reason);
                 continue;
             }
             if self.dry_run {
@@ -440,7 +440,7 @@ impl PlanExecutor<'_> {
                     (whole.outcome, whole.note) = (first.outcome, std::mem::take(&mut first.note));
                     *first = whole;
                 }
-                Err(why) => first.mark_settings_missing(&why),
+                Err(reason) => first.mark_settings_missing(&reason),
             }
         }
     }
@@ -452,8 +452,9 @@ impl PlanExecutor<'_> {
         }
         let kind = served(&*self.kinds.read().await, object)
             .ok_or("the cluster does not serve its kind")?;
-        let there = kind.read(self.api, &object.name).await.map_err(|error| error.to_string())?;
-        let live = Some(LiveObject::of(&kind, there));
+        let existing =
+            kind.read(self.api, &object.name).await.map_err(|error| error.to_string())?;
+        let live = Some(LiveObject::of(&kind, existing));
         let again = PlannedObject { action: RestoreAction::Overwrite, live, ..object.clone() };
         let done = self.write(&again).await;
         if done.outcome == ItemOutcome::Failed { Err(done.note) } else { Ok(done) }

@@ -104,7 +104,7 @@ pub(super) async fn apply(
                 let waits = missing.and_then(|missing| missing.postpone_reason(object));
                 async move {
                     let done = match waits {
-                        Some(why) => ObjectResult::postponed(&why),
+                        Some(reason) => ObjectResult::postponed(&reason),
                         None => work.restore_object(object).await,
                     };
                     (place, done)
@@ -322,7 +322,7 @@ impl PlanExecutor<'_> {
                 if let (true, Some(kind)) = (object.lacks_status, &object.kind) {
                     self.write_status(object, kind, None, &mut done).await;
                 }
-                if let (true, Some(kind)) = (object.is_owed, &object.kind) {
+                if let (true, Some(kind)) = (object.is_owned_by_restore, &object.kind) {
                     self.restore_field_managers(object, kind, None, &mut done).await;
                 }
                 return done;
@@ -433,16 +433,17 @@ impl PlanExecutor<'_> {
                 let expected = Some((kind.clone(), bytes));
                 let done = ObjectResult::new(outcome, notes.join("; "));
                 let mut done = ObjectResult { expected, owners, lacks, is_unfinished, ..done };
-                let mut there = Some(written);
+                let mut existing = Some(written);
                 if outcome != ItemOutcome::Overwritten || object.lacks_status {
-                    let metadata = there.as_ref().and_then(|there| there.get("metadata")).cloned();
+                    let metadata =
+                        existing.as_ref().and_then(|existing| existing.get("metadata")).cloned();
                     if self.write_status(object, &kind, metadata, &mut done).await {
-                        there = None;
+                        existing = None;
                     }
                 }
                 // An unfinished object keeps the field manager that identifies it.
                 if !self.dry_run && !is_unfinished {
-                    self.restore_field_managers(object, &kind, there, &mut done).await;
+                    self.restore_field_managers(object, &kind, existing, &mut done).await;
                 }
                 done
             }
@@ -459,7 +460,7 @@ impl PlanExecutor<'_> {
         &self,
         object: &PlannedObject,
         kind: &ServedKind,
-        there: Option<Value>,
+        existing: Option<Value>,
         done: &mut ObjectResult,
     ) {
         if self.dry_run {
@@ -467,7 +468,7 @@ impl PlanExecutor<'_> {
         }
         let before = object.live.as_ref().and_then(|live| live.managers.as_ref());
         let wanted = object.managers.as_deref().or(before);
-        let given = self.sender.return_ownership(&object.name, kind, there, wanted).await;
+        let given = self.sender.return_ownership(&object.name, kind, existing, wanted).await;
         if let Err(failure) = given
             && failure != ApiFailure::NotFound
         {

@@ -67,12 +67,12 @@ impl LiveObject {
 
     /// Returns the paths of the fields that differ from the planned object.
     pub(super) fn differing_fields(&self, object: &PlannedObject) -> Vec<String> {
-        let there = self.value();
+        let live = self.value();
         let wanted = object.with_defaults.as_ref().unwrap_or(&object.bytes);
         let mut wanted = serde_json::from_slice(wanted).unwrap_or_default();
-        assigned_fields::fill(&object.name.kind, &there, &mut wanted);
-        let fields = differing_fields(&there, &wanted, FIELDS_MAX);
-        let is_status = fields.is_empty() && there.get("status").is_some();
+        assigned_fields::fill(&object.name.kind, &live, &mut wanted);
+        let fields = differing_fields(&live, &wanted, FIELDS_MAX);
+        let is_status = fields.is_empty() && live.get("status").is_some();
         if is_status { vec!["status".to_owned()] } else { fields }
     }
 
@@ -136,7 +136,7 @@ pub(super) struct ObjectObservation {
     /// Whether it has no status.
     pub(super) lacks_status: bool,
     /// See [`managed_fields::is_owned_by_restore`].
-    pub(super) is_owed: bool,
+    pub(super) is_owned_by_restore: bool,
     /// See [`managed_fields::is_unfinished`].
     pub(super) is_unfinished: bool,
     /// For a terminating object, the reasons why its deletion is blocked.
@@ -151,32 +151,35 @@ impl ObjectObservation {
         owner_uids: Vec::new(),
         is_released: false,
         lacks_status: false,
-        is_owed: false,
+        is_owned_by_restore: false,
         is_unfinished: false,
         waits_for: Vec::new(),
     };
 
-    pub(super) fn of(kind: &ServedKind, mut there: Value, wanted: &PlannedObject) -> Self {
+    pub(super) fn of(kind: &ServedKind, mut existing: Value, wanted: &PlannedObject) -> Self {
         if wanted.needs_new_token {
-            tokens::remove_generated_keys(&mut there);
+            tokens::remove_generated_keys(&mut existing);
         }
-        let is_ending = there["metadata"]["deletionTimestamp"].is_string();
-        let waits_for = if is_ending { deletion_blockers(&there) } else { Vec::new() };
-        let uid = there["metadata"]["uid"].as_str().map(str::to_owned);
-        let owner_uids = owner_uids(&there);
-        let is_released = assigned_fields::is_released(&kind.name, &there);
-        let lacks_status = status::is_missing(&there);
-        let (is_owed, is_unfinished) =
-            (managed_fields::is_owned_by_restore(&there), managed_fields::is_unfinished(&there));
-        let is_owed =
-            is_owed || wanted.managers.is_some() && managed_fields::has_no_managers(&there);
-        let keeps_status = wanted.is_with_status || run_detection::is_finished(&kind.name, &there);
-        let status = there.get("status").filter(|_| keeps_status).cloned();
+        let is_ending = existing["metadata"]["deletionTimestamp"].is_string();
+        let waits_for = if is_ending { deletion_blockers(&existing) } else { Vec::new() };
+        let uid = existing["metadata"]["uid"].as_str().map(str::to_owned);
+        let owner_uids = owner_uids(&existing);
+        let is_released = assigned_fields::is_released(&kind.name, &existing);
+        let lacks_status = status::is_missing(&existing);
+        let (is_owned_by_restore, is_unfinished) = (
+            managed_fields::is_owned_by_restore(&existing),
+            managed_fields::is_unfinished(&existing),
+        );
+        let is_owned_by_restore = is_owned_by_restore
+            || wanted.managers.is_some() && managed_fields::has_no_managers(&existing);
+        let keeps_status =
+            wanted.is_with_status || run_detection::is_finished(&kind.name, &existing);
+        let status = existing.get("status").filter(|_| keeps_status).cloned();
         let status = status.or_else(|| {
-            operator_rules::essential_status(&kind.name, &there).filter(|_| kind.has_status)
+            operator_rules::essential_status(&kind.name, &existing).filter(|_| kind.has_status)
         });
-        let managers = managed_fields::to_back_up(&there, keeps_status);
-        let mut live = LiveObject::of(kind, there);
+        let managers = managed_fields::to_back_up(&existing, keeps_status);
+        let mut live = LiveObject::of(kind, existing);
         let is_it = |bytes: &[u8]| live.matches(wanted, bytes);
         let is_same = || {
             is_it(&status::with_inline_status(kind, wanted))
@@ -204,7 +207,7 @@ impl ObjectObservation {
             owner_uids,
             is_released,
             lacks_status,
-            is_owed,
+            is_owned_by_restore,
             is_unfinished,
             waits_for,
         }
@@ -286,7 +289,7 @@ async fn observe_kind(
         let single = |place: usize| async move {
             let object = &objects[place];
             let look = match kind.read(api, &object.name).await {
-                Ok(there) => Ok(ObjectObservation::of(kind, there, object)),
+                Ok(live) => Ok(ObjectObservation::of(kind, live, object)),
                 Err(ApiFailure::NotFound) => Ok(ObjectObservation::ABSENT),
                 Err(failure) => Err(failure),
             };
@@ -328,10 +331,10 @@ async fn observe_by_listing(
     let read = Lister::new(api, kind, which)
         .all(|listed| match listed {
             ListEvent::Begin => found.clear(),
-            ListEvent::Object(there) => {
-                let place = name_of(kind, &there).and_then(|name| wanted.get(&name));
+            ListEvent::Object(live) => {
+                let place = name_of(kind, &live).and_then(|name| wanted.get(&name));
                 let Some(place) = place else { return };
-                found.push((*place, Ok(ObjectObservation::of(kind, *there, &objects[*place]))));
+                found.push((*place, Ok(ObjectObservation::of(kind, *live, &objects[*place]))));
             }
         })
         .await;

@@ -190,14 +190,14 @@ pub(super) async fn note_missing_permissions(
             let Ok(place) = objects.binary_search_by(|object| object.name.cmp(&name)) else {
                 continue;
             };
-            let why = match to {
+            let reason = match to {
                 Some(_) => "which refers only to the original ServiceAccount",
                 None if binding_exists(api, &binding.name).await => continue,
                 None => "which does not exist; restore it with --include",
             };
             objects[place]
                 .left_behind
-                .push(format!("it lacks the permissions from {binding}, {why}"));
+                .push(format!("it lacks the permissions from {binding}, {reason}"));
         }
     }
     Ok(())

@@ -78,14 +78,14 @@ impl PlanExecutor<'_> {
                 }
                 true => self.create_without_validation(&name, &kind, &places, done).await,
                 false => {
-                    let why = "it predates a validation rule of its CRD, and the CRD differs from the backup";
-                    Err(why.to_owned())
+                    let reason = "it predates a validation rule of its CRD, and the CRD differs from the backup";
+                    Err(reason.to_owned())
                 }
             };
-            if let Err(why) = tried {
+            if let Err(reason) = tried {
                 for place in places {
                     if let Some(result) = done.get_mut(&place) {
-                        result.lacks.push(why.clone());
+                        result.lacks.push(reason.clone());
                     }
                 }
             }
@@ -101,11 +101,11 @@ impl PlanExecutor<'_> {
     ) -> Result<(), String> {
         let definitions = self.kinds.read().await.get(&name.kind).cloned();
         let definitions = definitions.ok_or("the cluster does not serve CRDs")?;
-        let words = |failure: ApiFailure| format!("cannot access its CRD: {failure}");
-        let there = definitions.read(self.api, name).await.map_err(words)?;
-        let mut loose = there.clone();
+        let describe = |failure: ApiFailure| format!("cannot access its CRD: {failure}");
+        let live = definitions.read(self.api, name).await.map_err(describe)?;
+        let mut loose = live.clone();
         remove_validation(&mut loose);
-        self.replace_crd(&definitions, name, &loose).await.map_err(words)?;
+        self.replace_crd(&definitions, name, &loose).await.map_err(describe)?;
         let begun = Instant::now();
         for place in places {
             let object = &self.plan.objects[*place];
@@ -121,7 +121,7 @@ impl PlanExecutor<'_> {
             };
             done.insert(*place, result);
         }
-        let result = self.restore_validation(&definitions, name, &there).await;
+        let result = self.restore_validation(&definitions, name, &live).await;
         result.map_err(|failure| {
             format!("THE VALIDATION RULES of its CRD {name} WERE REMOVED and could not be put back: {failure}; \
              restore the CRD again")
@@ -177,8 +177,8 @@ impl PlanExecutor<'_> {
 }
 
 /// Returns whether a message reports a schema validation failure.
-fn is_schema_rejection(words: &str) -> bool {
-    words.contains(" is invalid: ") && !is_denied(words)
+fn is_schema_rejection(message: &str) -> bool {
+    message.contains(" is invalid: ") && !is_denied(message)
 }
 
 #[cfg(test)]
@@ -199,8 +199,9 @@ mod tests {
         assert!(is_schema_rejection(
             "Boat.example.com \"one\" is invalid: captain: Required value"
         ));
-        for words in ["admission webhook \"w\" denied the request: it is invalid: x", "not found"] {
-            assert!(!is_schema_rejection(words), "{words}");
+        for message in ["admission webhook \"w\" denied the request: it is invalid: x", "not found"]
+        {
+            assert!(!is_schema_rejection(message), "{message}");
         }
     }
 }

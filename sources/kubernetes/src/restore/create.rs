@@ -124,11 +124,12 @@ impl KubeObjectWriter<'_> {
         loop {
             match self.create(object, kind, &first, dry_run).await {
                 Ok(made) => return Ok((made, refusal.is_none())),
-                Err(ApiFailure::Invalid(words)) => {
-                    let is_less = remove_create_rejected_fields(&kind.name, first.to_mut(), &words);
+                Err(ApiFailure::Invalid(message)) => {
+                    let is_less =
+                        remove_create_rejected_fields(&kind.name, first.to_mut(), &message);
                     // Report the first rejection, because later ones may be caused by the removed
                     // fields.
-                    let refused = refusal.get_or_insert(words);
+                    let refused = refusal.get_or_insert(message);
                     if !is_less {
                         return Err(ApiFailure::Invalid(refused.clone()));
                     }
@@ -144,25 +145,25 @@ impl KubeObjectWriter<'_> {
         object: &PlannedObject,
         kind: &ServedKind,
         value: &Value,
-        mut there: Value,
+        mut live: Value,
     ) -> Result<Value, ApiFailure> {
         let debugged = &value["spec"][EPHEMERAL_CONTAINERS];
-        if kind.name.is("", "Pod") && there["spec"][EPHEMERAL_CONTAINERS] != *debugged {
-            there["spec"][EPHEMERAL_CONTAINERS] = debugged.clone();
+        if kind.name.is("", "Pod") && live["spec"][EPHEMERAL_CONTAINERS] != *debugged {
+            live["spec"][EPHEMERAL_CONTAINERS] = debugged.clone();
             let (url, asked) = (
                 kind.url(object.name.namespace.as_deref()),
                 kind.describe_request("update", object.name.namespace.as_deref()),
             );
-            let (parameters, body) = (self.parameters(), normalize::encode(&there));
+            let (parameters, body) = (self.parameters(), normalize::encode(&live));
             let request = || {
-                let (request, door) =
+                let (request, subresource) =
                     (Request::new(url.clone()), EPHEMERAL_CONTAINERS.to_lowercase());
                 let name = object.name.in_url();
-                request.replace_subresource(&door, &name, &parameters, body.to_vec())
+                request.replace_subresource(&subresource, &name, &parameters, body.to_vec())
             };
-            there = self.api.write(&object.name, &asked, request).await?;
+            live = self.api.write(&object.name, &asked, request).await?;
         }
-        self.replace(object, kind, value, there).await
+        self.replace(object, kind, value, live).await
     }
 
     /// Checks with a dry run whether an existing object could be recreated. The server validates
@@ -178,7 +179,7 @@ impl KubeObjectWriter<'_> {
         assigned_fields::clear_assigned(&kind.name, &mut value);
         match self.create_accepted_part(object, kind, &value, true).await {
             Ok(_) | Err(ApiFailure::Conflict(_)) => Ok(()),
-            Err(ApiFailure::Invalid(words)) if is_quota_held_by_predecessor(&words) => Ok(()),
+            Err(ApiFailure::Invalid(message)) if is_quota_held_by_predecessor(&message) => Ok(()),
             Err(failure) => Err(failure),
         }
     }
@@ -217,18 +218,18 @@ pub(super) fn needs_full_response(kind: &KindName) -> bool {
 
 /// Removes the fields that the error message shows to be rejected only on creation. Returns whether
 /// any were removed.
-fn remove_create_rejected_fields(kind: &KindName, object: &mut Value, words: &str) -> bool {
-    if is_denied(words) {
+fn remove_create_rejected_fields(kind: &KindName, object: &mut Value, message: &str) -> bool {
+    if is_denied(message) {
         return false;
     }
     let is_named = |key: &String| {
         let places = [format!("annotations.{key}: "), format!("annotations[{key}]: ")];
-        places.iter().any(|place| words.contains(place))
+        places.iter().any(|place| message.contains(place))
     };
     let mut is_less = false;
     // This occurs while the old PriorityClass still exists or is still cached by the server.
     let itself = object["metadata"]["name"].as_str().unwrap_or_default();
-    if words.contains(&format!("PriorityClass {itself} is already marked as default")) {
+    if message.contains(&format!("PriorityClass {itself} is already marked as default")) {
         is_less |= object.as_object_mut().is_some_and(|o| o.remove("globalDefault").is_some());
     }
     let annotations = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
@@ -237,7 +238,7 @@ fn remove_create_rejected_fields(kind: &KindName, object: &mut Value, words: &st
         annotations.retain(|key, _| !is_named(key));
         is_less |= annotations.len() < before;
     }
-    if kind.is("", "Pod") && words.contains("spec.ephemeralContainers: ") {
+    if kind.is("", "Pod") && message.contains("spec.ephemeralContainers: ") {
         let spec = object.get_mut("spec").and_then(Value::as_object_mut);
         is_less |= spec.is_some_and(|spec| spec.remove(EPHEMERAL_CONTAINERS).is_some());
     }
@@ -246,8 +247,8 @@ fn remove_create_rejected_fields(kind: &KindName, object: &mut Value, words: &st
 
 /// Returns whether an admission webhook or policy, rather than built-in validation, rejected the
 /// request.
-pub(super) fn is_denied(words: &str) -> bool {
-    ["denied the request", "denied request"].iter().any(|denied| words.contains(denied))
+pub(super) fn is_denied(message: &str) -> bool {
+    ["denied the request", "denied request"].iter().any(|denied| message.contains(denied))
 }
 
 #[cfg(test)]

@@ -314,7 +314,7 @@ impl ExtraSearch<'_> {
             };
             self.verdicts.keep(|_, name| release.needs(name).then(|| OWN_OBJECT.to_owned()));
             self.verdicts.0.retain(|name, verdict| {
-                !(matches!(verdict, ExtraVerdict::Kept(why) if why == AGENT_SECRET)
+                !(matches!(verdict, ExtraVerdict::Kept(reason) if reason == AGENT_SECRET)
                     && release.needs(name))
             });
         }

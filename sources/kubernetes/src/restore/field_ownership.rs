@@ -22,7 +22,7 @@ impl KubeObjectWriter<'_> {
         &self,
         name: &ObjectName,
         kind: &ServedKind,
-        mut there: Option<Value>,
+        mut live: Option<Value>,
         wanted: Option<&Value>,
     ) -> Result<(), ApiFailure> {
         let namespace = name.namespace.as_deref();
@@ -33,8 +33,8 @@ impl KubeObjectWriter<'_> {
         };
         let mut tries = 0;
         loop {
-            let now = match there.take() {
-                Some(there) => there,
+            let now = match live.take() {
+                Some(live) => live,
                 None => kind.read(self.api, name).await?,
             };
             let Some(managers) = managed_fields::restored_managers(&now, wanted) else {

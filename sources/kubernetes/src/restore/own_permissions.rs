@@ -136,13 +136,13 @@ impl CallerIdentity {
 
     /// Returns whether replacing the live role or binding with `wanted` would remove permissions
     /// from this identity.
-    fn loses_permissions(&self, there: &Value, wanted: &Value) -> bool {
-        if there["roleRef"].is_object() {
-            return !self.is_subject_of(wanted) || there["roleRef"] != wanted["roleRef"];
+    fn loses_permissions(&self, live: &Value, wanted: &Value) -> bool {
+        if live["roleRef"].is_object() {
+            return !self.is_subject_of(wanted) || live["roleRef"] != wanted["roleRef"];
         }
         let rules = |role: &Value| role["rules"].as_array().cloned().unwrap_or_default();
         let wanted = rules(wanted);
-        rules(there).iter().any(|rule| !wanted.contains(rule))
+        rules(live).iter().any(|rule| !wanted.contains(rule))
     }
 }
 

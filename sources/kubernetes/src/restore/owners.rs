@@ -39,16 +39,16 @@ impl PlanExecutor<'_> {
         };
         let mut again = object.clone();
         match kind.read(self.api, &object.name).await {
-            Ok(there) => {
+            Ok(existing) => {
                 let ObjectObservation { found, live, .. } =
-                    ObjectObservation::of(kind, there.clone(), object);
+                    ObjectObservation::of(kind, existing.clone(), object);
                 let is_alike = live.is_some_and(|live| live.equals_ignoring_owners(&object.bytes));
                 if found != LiveObjectState::Same && !is_alike {
                     return ObjectResult::failed(
                         "it changed after the restore was planned, and was not overwritten",
                     );
                 }
-                again.live = Some(LiveObject::of(kind, there));
+                again.live = Some(LiveObject::of(kind, existing));
                 again.action = RestoreAction::Overwrite;
             }
             Err(ApiFailure::NotFound) => (again.action, again.uid) = (RestoreAction::Create, None),
@@ -173,8 +173,8 @@ impl PlanExecutor<'_> {
         dropped
             .into_iter()
             .map(|owner| {
-                let why = uids.remove(&owner).and_then(Result::err);
-                (owner, why)
+                let reason = uids.remove(&owner).and_then(Result::err);
+                (owner, reason)
             })
             .collect()
     }

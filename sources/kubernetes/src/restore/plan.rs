@@ -36,7 +36,7 @@ pub struct PlannedObject {
     /// The backed-up `managedFields`, if any.
     pub(super) managers: Option<Arc<Value>>,
     /// Whether an earlier restore still owns fields of the live object.
-    pub(super) is_owed: bool,
+    pub(super) is_owned_by_restore: bool,
     /// Whether a restore created the object without its admission settings, which are added at the
     /// end.
     pub(super) is_unfinished: bool,
@@ -181,11 +181,11 @@ impl PlannedObject {
     }
 
     /// Skips the object although it could be restored.
-    pub(super) fn skip(&mut self, why: &str) {
+    pub(super) fn skip(&mut self, reason: &str) {
         self.action = RestoreAction::Skip;
         self.left_out = Some(OmissionReason::Unnamed);
         self.reason =
-            format!("{why}; to restore it anyway, name it as KIND/NAME or with --include");
+            format!("{reason}; to restore it anyway, name it as KIND/NAME or with --include");
     }
 
     pub(super) const fn is_copy(&self) -> bool {

@@ -141,7 +141,8 @@ pub(super) async fn plan(
         let ObjectObservation { found, live, uid, owner_uids, is_released, lacks_status, .. } =
             seen;
         (object.uid, object.owner_uids, object.is_released) = (uid, owner_uids, is_released);
-        (object.lacks_status, object.is_owed) = (lacks_status, seen.is_owed);
+        (object.lacks_status, object.is_owned_by_restore) =
+            (lacks_status, seen.is_owned_by_restore);
         let (action, reason) = decide(found, options.on_conflict);
         (object.action, object.reason) = (action, reason.to_owned());
         if !seen.waits_for.is_empty() {
@@ -186,7 +187,7 @@ pub(super) async fn plan(
         object.live = live;
         let is_wanted = matches!(object.action, RestoreAction::Create | RestoreAction::Overwrite)
             || object.action == RestoreAction::Conflict;
-        let why = match options.choice.include.is_empty() && is_wanted {
+        let cause = match options.choice.include.is_empty() && is_wanted {
             true if is_other && decide::is_cluster_specific(&object.name) => {
                 "it configures the original cluster"
             }
@@ -202,7 +203,7 @@ pub(super) async fn plan(
             }
             _ => continue,
         };
-        object.skip(why);
+        object.skip(cause);
     }
     volume_snapshots::skip_unrestorable(&mut objects, &left, !options.choice.include.is_empty());
     finished_runs::skip_finished(&mut objects, &as_content, &options.choice.include);
@@ -457,7 +458,7 @@ async fn read(
             lacks_status: false,
             is_with_status,
             managers,
-            is_owed: false,
+            is_owned_by_restore: false,
             is_unfinished: false,
             name,
             bytes: Arc::new(normalize::encode(&value)),

@@ -211,11 +211,11 @@ impl PlanExecutor<'_> {
         };
         let mut tries = 0;
         loop {
-            let there = match kind.read(self.api, name).await {
+            let live = match kind.read(self.api, name).await {
                 Err(ApiFailure::NotFound) => return Ok(()),
-                there => there?,
+                live => live?,
             };
-            let metadata = &there["metadata"];
+            let metadata = &live["metadata"];
             let mut owners = metadata["ownerReferences"].as_array().cloned().unwrap_or_default();
             if owners.iter().any(|known| known["uid"] == owner["uid"]) {
                 return Ok(());

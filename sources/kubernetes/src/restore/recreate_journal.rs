@@ -273,8 +273,8 @@ impl PlanExecutor<'_> {
         for (path, uid) in &noted.note.made {
             let Some(name) = ObjectName::parse(path.as_bytes()) else { continue };
             let Some(kind) = kinds.get(&name.kind) else { continue };
-            let there = kind.read(self.api, &name).await;
-            if there.is_ok_and(|there| is_orphaned(&there, &noted.note.uid)) {
+            let live = kind.read(self.api, &name).await;
+            if live.is_ok_and(|live| is_orphaned(&live, &noted.note.uid)) {
                 made.push((kind.clone(), name, uid.clone()));
             }
         }

@@ -43,20 +43,20 @@ impl PlanExecutor<'_> {
                 true => self.sender.create_or_apply(object, kind, value).await,
                 false => self.sender.send(object, kind, value).await,
             };
-            let Err(ApiFailure::Invalid(words)) = &result else { return result };
-            if self.dry_run && self.is_for_new_cidr(words) {
+            let Err(ApiFailure::Invalid(message)) = &result else { return result };
+            if self.dry_run && self.is_for_new_cidr(message) {
                 return result;
             }
-            let is_room_coming = is_gone && is_quota_held_by_predecessor(words);
-            let is_policy_coming = !self.dry_run && self.is_for_new_policy(words);
+            let is_room_coming = is_gone && is_quota_held_by_predecessor(message);
+            let is_policy_coming = !self.dry_run && self.is_for_new_policy(message);
             if is_room_coming && begun.elapsed() < QUOTA_DEADLINE
                 || is_policy_coming && begun.elapsed() < POLICY_DEADLINE
-                || self.is_waiting_for_cidr(words)
+                || self.is_waiting_for_cidr(message)
             {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            match clear_rejected_value(&kind.name, value, words) {
+            match clear_rejected_value(&kind.name, value, message) {
                 Some(note) => notes.push(note.to_owned()),
                 None => return result,
             }
@@ -65,26 +65,27 @@ impl PlanExecutor<'_> {
 
     /// Returns whether a binding was rejected only because the server does not see its new policy
     /// yet. The server needs the policy to check permissions on its parameters.
-    fn is_for_new_policy(&self, words: &str) -> bool {
+    fn is_for_new_policy(&self, message: &str) -> bool {
         let is_policy = |object: &PlannedObject| {
             let kind = &object.name.kind;
             kind.group == "admissionregistration.k8s.io" && kind.kind.ends_with("Policy")
         };
-        words.contains("unable to get policy")
+        message.contains("unable to get policy")
             && self.plan.objects.iter().any(|object| object.action.writes() && is_policy(object))
     }
 
     /// Returns whether a Service's address may be in a ServiceCIDR that this restore writes.
-    fn is_for_new_cidr(&self, words: &str) -> bool {
+    fn is_for_new_cidr(&self, message: &str) -> bool {
         let is_range = |object: &PlannedObject| {
             object.action.writes() && object.name.kind.is("networking.k8s.io", "ServiceCIDR")
         };
-        words.contains("does not match the current range") && self.plan.objects.iter().any(is_range)
+        message.contains("does not match the current range")
+            && self.plan.objects.iter().any(is_range)
     }
 
     /// Returns whether that ServiceCIDR may still take effect. All Services share one deadline.
-    fn is_waiting_for_cidr(&self, words: &str) -> bool {
-        self.is_for_new_cidr(words)
+    fn is_waiting_for_cidr(&self, message: &str) -> bool {
+        self.is_for_new_cidr(message)
             && self.ranges_since.get_or_init(Instant::now).elapsed() < RANGE_DEADLINE
     }
 }
@@ -120,24 +121,28 @@ pub(super) fn explain(object: &PlannedObject, failure: &ApiFailure) -> String {
 
 /// Removes a rejected value that the cluster can assign itself. Returns a note if anything was
 /// removed.
-fn clear_rejected_value(kind: &KindName, object: &mut Value, words: &str) -> Option<&'static str> {
-    if words.contains("clusterIP") && !is_immutable(words) {
+fn clear_rejected_value(
+    kind: &KindName,
+    object: &mut Value,
+    message: &str,
+) -> Option<&'static str> {
+    if message.contains("clusterIP") && !is_immutable(message) {
         return assigned_fields::clear_cluster_ips(kind, object)
             .then_some("it has a new cluster IP, because the original address is not available");
     }
-    (words.contains("priority admission controller computed")
+    (message.contains("priority admission controller computed")
         && assigned_fields::clear_priority(kind, object))
     .then_some("it has the current priority of its PriorityClass, which has changed")
 }
 
 /// Returns whether a quota rejected an object only because it still counts the object being
 /// replaced.
-pub(super) fn is_quota_held_by_predecessor(words: &str) -> bool {
+pub(super) fn is_quota_held_by_predecessor(message: &str) -> bool {
     let counts = |text: &str| -> Option<Vec<u64>> {
         text.split(',').map(|count| count.trim().split_once('=')?.1.parse().ok()).collect()
     };
     let parts = || {
-        let (_, numbers) = words.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;
+        let (_, numbers) = message.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;
         let (requested, numbers) = numbers.split_once(", used: ")?;
         let (used, limited) = numbers.split_once(", limited: ")?;
         Some((counts(requested)?, counts(used)?, counts(limited)?))
@@ -154,7 +159,7 @@ pub(super) fn is_immutable(message: &str) -> bool {
     !is_denied(message)
         && ["immutable", "may not change", "may not be changed", "cannot change", "are forbidden"]
             .iter()
-            .any(|words| message.contains(words))
+            .any(|phrase| message.contains(phrase))
 }
 
 /// Returns a rejection's message, with the cause and the next step if the server does not state them.
@@ -224,8 +229,8 @@ mod tests {
             ),
             ("", false),
         ] {
-            let words = format!("configmaps \"c\" is forbidden: exceeded quota: q, {numbers}");
-            assert_eq!(is_quota_held_by_predecessor(&words), expected, "{words}");
+            let message = format!("configmaps \"c\" is forbidden: exceeded quota: q, {numbers}");
+            assert_eq!(is_quota_held_by_predecessor(&message), expected, "{message}");
         }
     }
 
@@ -236,7 +241,7 @@ mod tests {
         let computed = "pods \"p\" is forbidden: the integer value of priority (100) must not be provided in pod \
                         spec; priority admission controller computed 200 from the given PriorityClass name";
         let pod = |spec: Value| ("Pod", json!({ "spec": spec }));
-        for ((kind, mut object), words, expected) in [
+        for ((kind, mut object), message, expected) in [
             (("Service", json!({"spec": {"clusterIP": "10.0.0.1"}})), taken, Some(json!({}))),
             (
                 pod(
@@ -250,7 +255,7 @@ mod tests {
             (pod(json!({"priorityClassName": "c", "priority": 100})), taken, None),
         ] {
             let before = object.clone();
-            let left = clear_rejected_value(&KindName::new("", kind), &mut object, words);
+            let left = clear_rejected_value(&KindName::new("", kind), &mut object, message);
             assert_eq!(left.is_some(), expected.is_some(), "{before}");
             assert_eq!(object["spec"], expected.unwrap_or_else(|| before["spec"].clone()));
         }

@@ -30,8 +30,8 @@ pub(super) fn objects_to_save(
 /// Returns whether a backup contains the current state of every object about to be overwritten or
 /// deleted.
 pub(super) fn contains_overwritten(point: &OpenedPoint, plan: &KubePlan) -> bool {
-    let there = PointObjects::of(point, None);
-    objects_to_save(plan).all(|(name, live, _)| there.contains(name, live))
+    let existing = PointObjects::of(point, None);
+    objects_to_save(plan).all(|(name, live, _)| existing.contains(name, live))
 }
 
 /// An index of a backup's objects by path and content.

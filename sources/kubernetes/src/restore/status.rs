@@ -59,9 +59,9 @@ pub(super) fn kinds_with_inline_status(objects: &[PlannedObject]) -> HashSet<Kin
 fn kind_without_subresource(definition: &Value) -> Option<KindName> {
     let spec = &definition["spec"];
     let mut versions = spec["versions"].as_array()?.iter().filter(|v| v["served"] != false);
-    let has_door = versions.all(|version| !version["subresources"]["status"].is_null());
+    let has_subresource = versions.all(|version| !version["subresources"]["status"].is_null());
     let kind = KindName::new(spec["group"].as_str()?, spec["names"]["kind"].as_str()?);
-    (!has_door).then_some(kind)
+    (!has_subresource).then_some(kind)
 }
 
 /// Returns the status to write over a live object's, or `None` if nothing is missing. A controller's
@@ -156,17 +156,17 @@ mod tests {
 
     #[test]
     fn kubernetes_definitions_without_status_subresource_are_detected() {
-        let door = json!({"status": {}});
+        let subresource = json!({"status": {}});
         let of = |subresources: &Value, is_served: bool| {
             kind_without_subresource(
                 &json!({"spec": {"group": "port.example", "names": {"kind": "Crane"},
-                "versions": [{"name": "v1", "subresources": door},
+                "versions": [{"name": "v1", "subresources": subresource},
                     {"name": "v2", "served": is_served, "subresources": subresources}]}}),
             )
         };
         let crane = Some(KindName::new("port.example", "Crane"));
         for (subresources, is_served, expected) in [
-            (&door, true, &None),
+            (&subresource, true, &None),
             (&json!({"scale": {}}), true, &crane),
             (&Value::Null, true, &crane),
             (&Value::Null, false, &None),

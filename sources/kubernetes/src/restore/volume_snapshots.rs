@@ -82,11 +82,11 @@ pub(super) async fn plan_snapshots(
     let names = values.keys().map(|place| (*place, objects[*place].name.clone()));
     let look = |(place, name): (usize, ObjectName)| async move {
         // The comparison reports read failures.
-        let there = kinds.get(&name.kind)?.read(api, &name).await.ok()?;
-        Some((place, SnapshotProvisioning::of(&there)))
+        let live = kinds.get(&name.kind)?.read(api, &name).await.ok()?;
+        Some((place, SnapshotProvisioning::of(&live)))
     };
     let looks = names.collect::<Vec<_>>();
-    let there: HashMap<usize, SnapshotProvisioning> = stream::iter(looks)
+    let live: HashMap<usize, SnapshotProvisioning> = stream::iter(looks)
         .map(look)
         .buffer_unordered(MAX_CONCURRENT_LOOKUPS)
         .filter_map(async |l| l)
@@ -109,9 +109,9 @@ pub(super) async fn plan_snapshots(
     let pairs: Vec<_> = pairs.chain(alone.map(|(_, place)| (None, Some(*place)))).collect();
     for (taken, content) in pairs {
         let of_content = content
-            .map(|place| (objects[place].snapshot_handle.is_some(), there.get(&place).copied()));
+            .map(|place| (objects[place].snapshot_handle.is_some(), live.get(&place).copied()));
         let ways = snapshot::restore_actions(
-            taken.and_then(|place| there.get(&place).copied()),
+            taken.and_then(|place| live.get(&place).copied()),
             of_content,
         );
         let content_name = content.map(|place| objects[place].name.clone());
@@ -120,8 +120,10 @@ pub(super) async fn plan_snapshots(
             let object = &mut objects[place];
             match way {
                 SnapshotRestoreAction::AsItWas => {}
-                SnapshotRestoreAction::Left(why) => drop(left.insert(object.name.clone(), why)),
-                SnapshotRestoreAction::Brought => {
+                SnapshotRestoreAction::Left(reason) => {
+                    drop(left.insert(object.name.clone(), reason))
+                }
+                SnapshotRestoreAction::Preprovisioned => {
                     let Some(mut value) = values.remove(&place) else { continue };
                     match (&object.snapshot_handle, &content_name) {
                         (Some(handle), _) => {
@@ -150,8 +152,8 @@ pub(super) fn skip_unrestorable(
 ) {
     for object in objects.iter_mut().filter(|object| object.action != RestoreAction::Unchanged) {
         match left.get(&object.name) {
-            Some(why) if are_named => object.remark = why,
-            Some(why) => object.skip(why),
+            Some(reason) if are_named => object.remark = reason,
+            Some(reason) => object.skip(reason),
             None => {}
         }
     }

@@ -81,10 +81,10 @@ pub(super) async fn free_claims(api: &KubeApi, kinds: &ServedKinds, objects: &mu
     });
     let looks = claims.map(|(place, claim, volume, is_restored)| async move {
         let is_lost = match volumes.read(api, &volume).await {
-            Ok(there) => {
+            Ok(live) => {
                 let its_own = json!({ "spec": { "claimRef":
                     { "namespace": claim.namespace, "name": claim.name } } });
-                assigned_fields::displaced_claim(&volume.kind, &there, &its_own).is_some()
+                assigned_fields::displaced_claim(&volume.kind, &live, &its_own).is_some()
             }
             Err(failure) => failure == ApiFailure::NotFound && !is_restored,
         };

@@ -79,8 +79,8 @@ impl<'a> KubeObjectWriter<'a> {
         kind: &ServedKind,
         value: &Value,
     ) -> Result<Value, ApiFailure> {
-        let there = object.live.as_ref().filter(|_| object.action == RestoreAction::Overwrite);
-        let Some(there) = there else {
+        let live = object.live.as_ref().filter(|_| object.action == RestoreAction::Overwrite);
+        let Some(live) = live else {
             return match &object.uid {
                 // The object was created earlier in this restore, so keep concurrent changes.
                 Some(_) => self.apply(&object.name, kind, value, None).await,
@@ -89,7 +89,7 @@ impl<'a> KubeObjectWriter<'a> {
         };
         let as_it_is = async || {
             let now = kind.read(self.api, &object.name).await?;
-            if !LiveObject::of(kind, now.clone()).may_replace(there, object) {
+            if !LiveObject::of(kind, now.clone()).may_replace(live, object) {
                 return Err(ApiFailure::Conflict("it changed during the restore".to_owned()));
             }
             Ok(now)
@@ -101,8 +101,8 @@ impl<'a> KubeObjectWriter<'a> {
             as_it_is().await?
         } else {
             let mut wanted = value.clone();
-            assigned_fields::fill(&kind.name, &there.value(), &mut wanted);
-            match self.apply(&object.name, kind, &wanted, Some(&there.version)).await {
+            assigned_fields::fill(&kind.name, &live.value(), &mut wanted);
+            match self.apply(&object.name, kind, &wanted, Some(&live.version)).await {
                 // An apply only adds fields, so the merged object may be invalid. The replace below
                 // decides the result.
                 Err(ApiFailure::Invalid(_)) => as_it_is().await?,
@@ -173,24 +173,25 @@ impl<'a> KubeObjectWriter<'a> {
         object: &PlannedObject,
         kind: &ServedKind,
         value: &Value,
-        mut there: Value,
+        mut existing: Value,
     ) -> Result<Value, ApiFailure> {
         let name = &object.name;
         let mut wanted = value.clone();
         normalize::normalize(&kind.name, &mut wanted, kind.has_status_as_content());
-        let live = LiveObject::of(kind, there.clone());
+        let live = LiveObject::of(kind, existing.clone());
         if assigned_fields::is_same(&kind.name, &live.bytes, &normalize::encode(&wanted))
-            && owner_uids(&there) == owner_uids(value)
-            && !assigned_fields::is_released(&kind.name, &there)
+            && owner_uids(&existing) == owner_uids(value)
+            && !assigned_fields::is_released(&kind.name, &existing)
         {
-            return Ok(there);
+            return Ok(existing);
         }
         let namespace = name.namespace.as_deref();
         let (url, asked) = (kind.url(namespace), kind.describe_request("update", namespace));
         let parameters = self.parameters();
         let mut tries = 0;
         loop {
-            let body = normalize::encode(&assigned_fields::replacement(&kind.name, &there, value));
+            let body =
+                normalize::encode(&assigned_fields::replacement(&kind.name, &existing, value));
             let request =
                 || Request::new(url.clone()).replace(&name.in_url(), &parameters, body.to_vec());
             let result = self.api.write(name, &asked, request).await;
@@ -200,8 +201,8 @@ impl<'a> KubeObjectWriter<'a> {
                 return result;
             }
             // The object's controller may have updated its status right after the apply.
-            there = kind.read(self.api, name).await?;
-            let now = LiveObject::of(kind, there.clone());
+            existing = kind.read(self.api, name).await?;
+            let now = LiveObject::of(kind, existing.clone());
             if now.reviewed_form(Some(object)) != live.reviewed_form(Some(object)) {
                 return Err(ApiFailure::Invalid(
                     "it was partly overwritten, and then changed by another client; restore it again"

@@ -90,8 +90,8 @@ pub(crate) fn changes_after(
         return found;
     }
     let [old, new] = texts.map(|text| {
-        let (mut value, shut) = opener.decrypt_value(key, text);
-        let names = shut.iter().map(|(field, _)| field.pointer.trim_start_matches('/'));
+        let (mut value, undecrypted) = opener.decrypt_value(key, text);
+        let names = undecrypted.iter().map(|(field, _)| field.pointer.trim_start_matches('/'));
         unopened.extend(names.map(|name| name.replace('/', ".")));
         remove_volatile_fields(key, &mut value);
         tidy(&mut value);

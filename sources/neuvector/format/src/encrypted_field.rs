@@ -226,8 +226,8 @@ impl FieldDecryptor {
             some.iter().map(|source| (*source, derive_pbkdf2_key(&source.0, &source.1))).collect()
         };
         std::thread::scope(|scope| {
-            let shares = new.chunks(new.len().div_ceil(threads).max(1));
-            let running: Vec<_> = shares.map(|some| scope.spawn(move || derive(some))).collect();
+            let batches = new.chunks(new.len().div_ceil(threads).max(1));
+            let running: Vec<_> = batches.map(|some| scope.spawn(move || derive(some))).collect();
             // Any missing keys are derived on demand.
             self.derived.extend(running.into_iter().filter_map(|one| one.join().ok()).flatten());
         });
@@ -264,8 +264,8 @@ impl FieldDecryptor {
                 .derived
                 .entry(*source)
                 .or_insert_with(|| derive_pbkdf2_key(&source.0, &source.1));
-            let sealed = Payload { msg: &parts.bytes, aad: &aad };
-            if let Ok(plain) = Aes256Gcm::new((&**key).into()).decrypt(&parts.nonce.into(), sealed)
+            let payload = Payload { msg: &parts.bytes, aad: &aad };
+            if let Ok(plain) = Aes256Gcm::new((&**key).into()).decrypt(&parts.nonce.into(), payload)
             {
                 return Ok(plain.into());
             }
@@ -283,14 +283,14 @@ impl FieldDecryptor {
         key: &str,
         value: &str,
     ) -> (Value, Vec<(EncryptedField, FieldDecryptError)>) {
-        let (mut opened, mut shut) = (parsed(value), Vec::new());
+        let (mut opened, mut undecrypted) = (parsed(value), Vec::new());
         for field in EncryptedField::within(key, value) {
             match (self.open(&field), opened.pointer_mut(&field.pointer)) {
                 (Ok(text), Some(place)) => *place = text.as_str().into(),
                 (Ok(_), None) => {}
-                (Err(why), _) => shut.push((field, why)),
+                (Err(reason), _) => undecrypted.push((field, reason)),
             }
         }
-        (opened, shut)
+        (opened, undecrypted)
     }
 }

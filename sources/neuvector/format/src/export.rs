@@ -111,8 +111,8 @@ impl Export {
             let text = text
                 .ok_or_else(|| NeuVectorFileError::Damaged(format!("{name} is not a text file")))?;
             export.add_lines(&text, 1).map_err(|flaw| match flaw {
-                NeuVectorFileError::Damaged(why) => {
-                    NeuVectorFileError::Damaged(format!("{name}: {why}"))
+                NeuVectorFileError::Damaged(reason) => {
+                    NeuVectorFileError::Damaged(format!("{name}: {reason}"))
                 }
                 flaw => flaw,
             })?;
@@ -173,9 +173,9 @@ impl Export {
         Ok(())
     }
 
-    fn remark(&mut self, words: &'static str) {
-        if !self.remarks.contains(&words) {
-            self.remarks.push(words);
+    fn remark(&mut self, message: &'static str) {
+        if !self.remarks.contains(&message) {
+            self.remarks.push(message);
         }
     }
 

@@ -92,18 +92,18 @@ pub(crate) fn text(heads: &[RuleListEntry]) -> String {
 /// in `past`.
 pub(crate) fn out_of_place(
     live: &[RuleListEntry],
-    past: &[RuleListEntry],
+    backup: &[RuleListEntry],
     chosen: &BTreeSet<u64>,
 ) -> BTreeSet<u64> {
     let places: HashMap<u64, usize> = live.iter().map(|head| head.id).zip(0..).collect();
     let mut next = usize::MAX;
-    let mut before: Vec<usize> = Vec::with_capacity(past.len());
-    for head in past.iter().rev() {
+    let mut before: Vec<usize> = Vec::with_capacity(backup.len());
+    for head in backup.iter().rev() {
         before.push(next);
         next = places.get(&head.id).filter(|_| !chosen.contains(&head.id)).map_or(next, |at| *at);
     }
     let (mut last, mut moved) = (None, BTreeSet::new());
-    for (head, before) in past.iter().zip(before.into_iter().rev()) {
+    for (head, before) in backup.iter().zip(before.into_iter().rev()) {
         let place = places.get(&head.id).copied();
         // If the neighbors swapped places, the preceding one decides.
         let fits = place > last && (place < Some(before) || Some(before) < last);
@@ -119,18 +119,18 @@ pub(crate) fn out_of_place(
 /// other rules keep their order.
 pub(crate) fn merged(
     live: &[RuleListEntry],
-    past: &[RuleListEntry],
+    backup: &[RuleListEntry],
     moved: &BTreeSet<u64>,
 ) -> Vec<RuleListEntry> {
     let retained: Vec<&RuleListEntry> =
         live.iter().filter(|head| !moved.contains(&head.id)).collect();
     let places: HashMap<u64, usize> = retained.iter().map(|head| head.id).zip(0..).collect();
     // Rules without a predecessor go before their first remaining successor.
-    let mut gap = past.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);
+    let mut gap = backup.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);
     let past_higher = [0, 1, 2]
         .map(|rank| retained.iter().rposition(|head| head.rank() < rank).map_or(0, |at| at + 1));
     let mut gaps: Vec<Vec<&RuleListEntry>> = vec![Vec::new(); retained.len() + 1];
-    for head in past {
+    for head in backup {
         match places.get(&head.id) {
             Some(place) => gap = place + 1,
             None if moved.contains(&head.id) => {

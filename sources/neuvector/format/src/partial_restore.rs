@@ -50,22 +50,22 @@ impl PartialRestore {
     /// Selects the keys that match `is_chosen`, with their related keys and dependencies, except
     /// those that match `is_excluded`.
     pub fn of(
-        past: &Export,
+        backup: &Export,
         live: &Export,
         [is_chosen, is_excluded]: [&dyn Fn(&str) -> bool; 2],
         opener: &mut FieldDecryptor,
     ) -> Self {
-        let reasons = reasons(past, live, is_chosen, is_excluded);
-        let targets = rule_ids::targets(past, live, reasons.keys());
+        let reasons = reasons(backup, live, is_chosen, is_excluded);
+        let targets = rule_ids::targets(backup, live, reasons.keys());
         let piece = |(key, reason): (String, InclusionReason)| PartialRestoreEntry {
             target: targets.get(&key).unwrap_or(&key).clone(),
-            obstacle: obstacle(&key, past, live),
+            obstacle: obstacle(&key, backup, live),
             likeness: KeyComparison::Equal,
             key,
             reason,
         };
         let pieces = reasons.into_iter().map(piece).collect();
-        let mut part = Self { pieces, wanted: rule_ids::renumbered(past, &targets) };
+        let mut part = Self { pieces, wanted: rule_ids::renumbered(backup, &targets) };
         let all = part.compare_entries(live, opener);
         part.pieces.iter_mut().zip(all).for_each(|(piece, likeness)| piece.likeness = likeness);
         part
@@ -79,8 +79,8 @@ impl PartialRestore {
     ) -> Vec<KeyComparison> {
         let mut misplaced = BTreeSet::new();
         for (list, ids) in by_list(self.pieces.iter()) {
-            let [live, past] = [found, &self.wanted].map(|of| order::heads(of, &list));
-            let moved = order::out_of_place(&live, &past, &ids);
+            let [live, backup] = [found, &self.wanted].map(|of| order::heads(of, &list));
+            let moved = order::out_of_place(&live, &backup, &ids);
             misplaced.extend(moved.into_iter().map(|id| (list.clone(), id)));
         }
         let of = |PartialRestoreEntry { target, .. }: &PartialRestoreEntry| {
@@ -108,10 +108,10 @@ impl PartialRestore {
         let mut pairs: BTreeMap<String, String> =
             pairs.map(|(key, value)| (key.clone(), value.clone())).collect();
         for (list, ids) in by_list(written.iter().copied()) {
-            let [now, past] = [live, &self.wanted].map(|of| order::heads(of, &list));
-            let moved = order::out_of_place(&now, &past, &ids);
+            let [now, backup] = [live, &self.wanted].map(|of| order::heads(of, &list));
+            let moved = order::out_of_place(&now, &backup, &ids);
             if !moved.is_empty() {
-                pairs.insert(list, order::text(&order::merged(&now, &past, &moved)));
+                pairs.insert(list, order::text(&order::merged(&now, &backup, &moved)));
             }
         }
         let mut holders = BTreeMap::new();
@@ -136,9 +136,9 @@ impl PartialRestore {
     ) -> HashMap<String, (usize, Option<u64>)> {
         let mut by_id = HashMap::new();
         for (list, ids) in by_list(written.iter().copied()) {
-            let [now, past] = [live, &self.wanted].map(|of| order::heads(of, &list));
+            let [now, backup] = [live, &self.wanted].map(|of| order::heads(of, &list));
             let mut last = None;
-            let merged = order::merged(&now, &past, &order::out_of_place(&now, &past, &ids));
+            let merged = order::merged(&now, &backup, &order::out_of_place(&now, &backup, &ids));
             for (place, head) in merged.into_iter().enumerate() {
                 by_id.insert((list.clone(), head.id), (place, last.replace(head.id)));
             }
@@ -172,8 +172,8 @@ fn by_list<'p>(
     lists
 }
 
-fn obstacle(key: &str, past: &Export, live: &Export) -> Option<&'static str> {
-    let makers = [past, live].map(|of| cfg_type_of(&of.value(key)));
+fn obstacle(key: &str, backup: &Export, live: &Export) -> Option<&'static str> {
+    let makers = [backup, live].map(|of| cfg_type_of(&of.value(key)));
     match endpoint::split(key).0 {
         "federation" => Some(
             "imports do not write federation settings; restore them through the controllers' \
@@ -200,21 +200,21 @@ fn groups_of(key: &str, value: &Value) -> Vec<String> {
 }
 
 fn reasons(
-    past: &Export,
+    backup: &Export,
     live: &Export,
     is_chosen: &dyn Fn(&str) -> bool,
     is_excluded: &dyn Fn(&str) -> bool,
 ) -> BTreeMap<String, InclusionReason> {
     // Order lists are merged instead, and unset values cannot be written.
     let can_be = |key: &str| {
-        past.pairs.get(key).is_some_and(|value| !value.is_empty())
+        backup.pairs.get(key).is_some_and(|value| !value.is_empty())
             && !order::is_list(key)
             && sensor::holder_of(key) != Some(key)
             && !is_excluded(key)
     };
-    let all = || past.pairs.keys().filter(|key| can_be(key));
+    let all = || backup.pairs.keys().filter(|key| can_be(key));
     let lists: BTreeSet<&String> =
-        past.pairs.keys().filter(|key| order::is_list(key) && is_chosen(key)).collect();
+        backup.pairs.keys().filter(|key| order::is_list(key) && is_chosen(key)).collect();
     let is_listed = |key: &str| order::list_of(key).is_some_and(|(list, _)| lists.contains(&list));
     let chosen = all().filter(|key| is_chosen(key) || is_listed(key));
     let mut reasons: BTreeMap<String, InclusionReason> =
@@ -224,14 +224,14 @@ fn reasons(
     for key in all().filter(|_| !groups.is_empty()) {
         let (endpoint, name) = endpoint::split(key);
         let is_its = PER_GROUP.contains(&endpoint) && groups.contains(name)
-            || groups_of(key, &past.value(key)).iter().any(|group| groups.contains(group));
-        if is_its && obstacle(key, past, live).is_none() {
+            || groups_of(key, &backup.value(key)).iter().any(|group| groups.contains(group));
+        if is_its && obstacle(key, backup, live).is_none() {
             reasons.entry(key.clone()).or_insert(InclusionReason::OfGroup);
         }
     }
     let mut left: Vec<String> = reasons.keys().cloned().collect();
     while let Some(key) = left.pop() {
-        let (value, (endpoint, name)) = (past.value(&key), endpoint::split(&key));
+        let (value, (endpoint, name)) = (backup.value(&key), endpoint::split(&key));
         let mut groups = groups_of(&key, &value);
         groups.extend(PER_GROUP.contains(&endpoint).then(|| name.to_owned()));
         groups.retain(|group| !live.pairs.contains_key(&format!("group/{group}")));

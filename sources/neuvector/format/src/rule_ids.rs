@@ -50,12 +50,12 @@ fn is_different_rule(key: &str, was: &Value, is: &Value) -> bool {
 
 /// Maps each key whose ID has been reused to its replacement key.
 pub(crate) fn targets<'k>(
-    past: &Export,
+    backup: &Export,
     live: &Export,
     keys: impl Iterator<Item = &'k String>,
 ) -> BTreeMap<String, String> {
     let is_given_away = |key: &&String| {
-        let (Some((_, id)), was) = (order::list_of(key), past.value(key)) else { return false };
+        let (Some((_, id)), was) = (order::list_of(key), backup.value(key)) else { return false };
         let has_it = |other: &String| {
             live.pairs.contains_key(other)
                 && (other != *key || is_different_rule(key, &was, &live.value(key)))
@@ -64,7 +64,7 @@ pub(crate) fn targets<'k>(
     };
     let given_away: Vec<&String> = keys.filter(is_given_away).collect();
     let newer = live.pairs.keys().filter(|key| {
-        !given_away.is_empty() && order::list_of(key).is_some() && !past.pairs.contains_key(*key)
+        !given_away.is_empty() && order::list_of(key).is_some() && !backup.pairs.contains_key(*key)
     });
     let mut newer: HashMap<String, String> =
         newer.map(|key| (content(key, &live.value(key)), key.clone())).collect();
@@ -73,27 +73,27 @@ pub(crate) fn targets<'k>(
         let is_free = |id: &u64| {
             keys_of(key, *id)
                 .iter()
-                .all(|key| !past.pairs.contains_key(key) && !live.pairs.contains_key(key))
+                .all(|key| !backup.pairs.contains_key(key) && !live.pairs.contains_key(key))
         };
         let free = || {
             let id =
                 left.entry(endpoint::split(key).0).or_insert_with(|| ids_of(key)).find(is_free)?;
             Some(format!("{}/{id}", key.rsplit_once('/')?.0))
         };
-        Some((key.clone(), newer.remove(&content(key, &past.value(key))).or_else(free)?))
+        Some((key.clone(), newer.remove(&content(key, &backup.value(key))).or_else(free)?))
     };
     given_away.into_iter().filter_map(target).collect()
 }
 
 /// Returns a copy of `past` with the rules moved to their target IDs, including in the order lists.
-pub(crate) fn renumbered(past: &Export, targets: &BTreeMap<String, String>) -> Export {
-    let (mut wanted, mut lists) = (past.clone(), HashMap::<String, HashMap<u64, u64>>::new());
+pub(crate) fn renumbered(backup: &Export, targets: &BTreeMap<String, String>) -> Export {
+    let (mut wanted, mut lists) = (backup.clone(), HashMap::<String, HashMap<u64, u64>>::new());
     for (key, target) in targets {
         let (Some((list, old)), Some((_, new))) = (order::list_of(key), order::list_of(target))
         else {
             continue;
         };
-        let mut rule = past.value(key);
+        let mut rule = backup.value(key);
         rule["id"] = new.into();
         wanted.pairs.remove(key);
         wanted.pairs.insert(target.clone(), rule.to_string());
@@ -102,7 +102,7 @@ pub(crate) fn renumbered(past: &Export, targets: &BTreeMap<String, String>) -> E
     for (list, ids) in lists {
         let head =
             |head: RuleListEntry| ids.get(&head.id).map_or(head.clone(), |id| head.renumbered(*id));
-        let heads: Vec<RuleListEntry> = order::heads(past, &list).into_iter().map(head).collect();
+        let heads: Vec<RuleListEntry> = order::heads(backup, &list).into_iter().map(head).collect();
         wanted.pairs.insert(list, order::text(&heads));
     }
     wanted

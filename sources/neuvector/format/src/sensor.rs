@@ -29,9 +29,9 @@ pub(crate) fn used_by(key: &str, value: &Value) -> Vec<String> {
 
 /// Copies a sensor's backed-up rules into `holder`, and returns whether it changed. Existing rules
 /// keep their current IDs, and a rule whose ID was reused gets the next free one.
-pub(crate) fn put_rules(holder: &mut Value, past: &Export, sensor: &str) -> bool {
-    let before = past.value(holder_of(sensor).unwrap_or_default());
-    let (names, mut is_changed) = (past.value(sensor)["rule_list_names"].take(), false);
+pub(crate) fn put_rules(holder: &mut Value, backup: &Export, sensor: &str) -> bool {
+    let before = backup.value(holder_of(sensor).unwrap_or_default());
+    let (names, mut is_changed) = (backup.value(sensor)["rule_list_names"].take(), false);
     for name in names.as_object().into_iter().flat_map(|names| names.keys()) {
         let mut rule = before["rule_list"][name].clone();
         if !rule.is_object() || !holder.is_object() {

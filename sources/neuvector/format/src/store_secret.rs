@@ -41,7 +41,7 @@ impl StoreSecret {
     ///
     /// Fails if there is no numbered key.
     pub fn read(bytes: &[u8]) -> Result<Self, NeuVectorFileError> {
-        let none = |why: &str| NeuVectorFileError::NoSecret(why.to_owned());
+        let none = |reason: &str| NeuVectorFileError::NoSecret(reason.to_owned());
         let text = proto_types::file_text(bytes).map(Zeroizing::new);
         let text = text.ok_or_else(|| none("the file is not text"))?;
         let documents = match serde_json::from_str::<Value>(&text) {

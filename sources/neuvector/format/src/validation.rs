@@ -37,8 +37,8 @@ impl ExportValidation {
         let fields = EncryptedField::all(export);
         opener.prepare(&fields);
         let tried = |field: EncryptedField| {
-            let shut = opener.open(&field).err();
-            (field, shut)
+            let failure = opener.open(&field).err();
+            (field, failure)
         };
         let fields = fields.into_iter().map(tried).collect();
         Self { lacking: export.missing_endpoints(), fields, has_keys: !opener.is_empty() }
@@ -48,18 +48,18 @@ impl ExportValidation {
     pub fn undecryptable_fields(
         &self,
     ) -> impl Iterator<Item = (&EncryptedField, FieldDecryptError)> {
-        self.fields.iter().filter_map(|(field, shut)| Some((field, (*shut)?)))
+        self.fields.iter().filter_map(|(field, failure)| Some((field, (*failure)?)))
     }
 
     /// Returns, for each store Secret key number, how many fields use the key and how many of them
     /// it decrypts.
     pub fn by_key(&self) -> BTreeMap<u32, (usize, usize)> {
         let mut counts = BTreeMap::<u32, (usize, usize)>::new();
-        for (field, shut) in &self.fields {
+        for (field, failure) in &self.fields {
             if let FieldEncryption::Key(number) = field.seal {
                 let (all, open) = counts.entry(number).or_default();
                 *all += 1;
-                *open += usize::from(matches!(shut, None | Some(FieldDecryptError::Wrapped)));
+                *open += usize::from(matches!(failure, None | Some(FieldDecryptError::Wrapped)));
             }
         }
         counts
@@ -74,7 +74,7 @@ impl ExportValidation {
     /// decrypts other fields.
     pub fn is_damaged(&self) -> bool {
         let by_key = self.by_key();
-        self.undecryptable_fields().any(|(_, shut)| match shut {
+        self.undecryptable_fields().any(|(_, failure)| match failure {
             FieldDecryptError::Wrapped | FieldDecryptError::Malformed => true,
             FieldDecryptError::WrongKey(number) => {
                 by_key.get(&number).is_some_and(|(_, open)| *open > 0)

@@ -37,8 +37,8 @@ impl<'p> NeuVectorRestoreInput<'p> {
             .collect();
         if roots.len() > 1 {
             let names: Vec<&str> = roots.iter().map(|(source, _)| *source).collect();
-            let words = format!("the backup has several matching sources: {}", names.join(", "));
-            return Err(refusal(Code::InvalidArgument, words, "choose one with --source"));
+            let message = format!("the backup has several matching sources: {}", names.join(", "));
+            return Err(refusal(Code::InvalidArgument, message, "choose one with --source"));
         }
         let (source, installation) = roots.pop().ok_or(RestoreError::NothingMatches)?;
         let places: Vec<usize> =
@@ -104,13 +104,13 @@ impl<'p> NeuVectorRestoreInput<'p> {
     pub(super) async fn write_safety_file(
         &self,
         export: Export,
-        reach: &NeuVectorConnection<'_>,
+        connection: &NeuVectorConnection<'_>,
         run: &RestoreRun<'_>,
     ) -> Result<Option<SafetyCopy>, RestoreError> {
-        let secret = reach.secret().await?.map(|live| live.secret);
+        let secret = connection.secret().await?.map(|live| live.secret);
         let installation = NeuVectorInstallation {
-            route: reach.cluster.route.clone(),
-            cluster: reach.uid.clone(),
+            route: connection.cluster.route.clone(),
+            cluster: connection.uid.clone(),
             marks: secret.as_ref().map(NeuVectorInstallation::marks_of).unwrap_or_default(),
             is_proved: false,
         };
@@ -120,7 +120,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
         let backup = NeuVectorBackup {
             export,
             secret,
-            api_key: reach.target.key.clone().or(api_key),
+            api_key: connection.target.key.clone().or(api_key),
             admin_key,
         };
         let taken = ExportSource::new(SafetyFile::SOURCE, &installation, backup);

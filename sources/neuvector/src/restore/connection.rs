@@ -54,11 +54,11 @@ pub(super) fn with_remedy(miss: impl Into<SnapshotAttemptError>) -> RestoreError
 /// Result of trying to authenticate with the controllers.
 pub(super) enum ControllerLoginState {
     /// No controller is ready.
-    Away,
+    Unavailable,
     /// The controllers are waiting for their first login, and know no API key from the backup.
     New(Controller),
     /// The controllers accept none of the available credentials.
-    Shut(Controller),
+    AccessDenied(Controller),
     Open(ControllerSession),
 }
 
@@ -103,13 +103,13 @@ pub(super) struct NeuVectorConnection<'t> {
 impl<'t> NeuVectorConnection<'t> {
     pub(super) async fn new(
         target: &'t NeuVectorTarget,
-        past: &NeuVectorRestoreInput<'_>,
+        input: &NeuVectorRestoreInput<'_>,
     ) -> Result<Self, RestoreError> {
         let api =
             KubeApi::connect_as(&target.connection, target.restorer == RestoreInitiator::Person)
                 .await?;
         let (uid, name) = (api.cluster_uid().await?, api.name());
-        let is_other = uid != past.installation.cluster;
+        let is_other = uid != input.installation.cluster;
         match &target.into_cluster {
             Some(named) if named != name => {
                 return Err(KubeRestoreError::OtherName {
@@ -119,21 +119,21 @@ impl<'t> NeuVectorConnection<'t> {
                 .into());
             }
             None if is_other => {
-                let words = format!(
+                let message = format!(
                     "the backup was not taken from cluster {name:?}; nothing was changed. \
                      NeuVector's vendor advises against this restore: \
                      {OTHER_CLUSTER_WARNING}. To restore anyway, pass --into-cluster {name}"
                 );
                 return Err(refusal(
                     Code::WrongCluster,
-                    words,
+                    message,
                     "a rebuilt cluster also counts as a different cluster",
                 )
                 .with_flags());
             }
             _ => {}
         }
-        let known = past.installation.route.clone();
+        let known = input.installation.route.clone();
         let ServerEndpoint { ca, server_name, .. } =
             target.tls.apply_to(ServerEndpoint::default()).map_err(with_remedy)?;
         let is_named = !target.addresses.is_empty() || target.restorer != RestoreInitiator::Person;
@@ -151,7 +151,8 @@ impl<'t> NeuVectorConnection<'t> {
             certificates: if is_other { Vec::new() } else { known.certificates },
         };
         let mut keys = Vec::new();
-        for key in [&target.key, &past.backup.admin_key, &past.backup.api_key].into_iter().flatten()
+        for key in
+            [&target.key, &input.backup.admin_key, &input.backup.api_key].into_iter().flatten()
         {
             keys.extend(Some(key.clone()).filter(|key| !keys.contains(key)));
         }
@@ -162,7 +163,7 @@ impl<'t> NeuVectorConnection<'t> {
             uid,
             is_other,
             keys,
-            release: past.backup.export.header.release(),
+            release: input.backup.export.header.release(),
             has_entered: Cell::default(),
             has_connected: Cell::default(),
             may_be_importing: Cell::default(),
@@ -209,12 +210,12 @@ impl<'t> NeuVectorConnection<'t> {
         }
         let is =
             release.map_or_else(|| "older than 5.4.7".to_owned(), |release| release.to_string());
-        let words = format!(
+        let message = format!(
             "the controllers are {is}, but this backup needs {least} or later; nothing was \
              restored. NeuVector imports exports from newer versions without warning, and \
              versions up to 5.4.6 encrypt with a publicly known key ({ADVISORY})"
         );
-        Err(refusal(Code::UnsupportedVersion, words, "upgrade NeuVector, then retry").unchanged())
+        Err(refusal(Code::UnsupportedVersion, message, "upgrade NeuVector, then retry").unchanged())
     }
 
     /// Tries each credential once on one controller.
@@ -267,7 +268,7 @@ impl<'t> NeuVectorConnection<'t> {
                 return Ok(ControllerLoginState::Open(ControllerSession { controller, by }));
             }
         }
-        Ok(ControllerLoginState::Shut(controller))
+        Ok(ControllerLoginState::AccessDenied(controller))
     }
 
     /// Returns whether this restore, or an interrupted one, performed the first login.
@@ -297,11 +298,11 @@ impl<'t> NeuVectorConnection<'t> {
                     None => None,
                 };
                 self.has_entered.set(true);
-                let words = "the newly installed controllers reject the password in neuvector-bootstrap-secret";
+                let message = "the newly installed controllers reject the password in neuvector-bootstrap-secret";
                 let remedy = "delete all controller pods at once so that they restart with that password, \
                  then retry";
                 Ok(ControllerSession {
-                    by: by.ok_or_else(|| refusal(Code::Unauthenticated, words, remedy))?,
+                    by: by.ok_or_else(|| refusal(Code::Unauthenticated, message, remedy))?,
                     controller,
                 })
             }
@@ -312,7 +313,7 @@ impl<'t> NeuVectorConnection<'t> {
     /// Returns the error for controllers that cannot be accessed.
     pub(super) fn access_error(&self, login_state: &ControllerLoginState) -> RestoreError {
         match login_state {
-            ControllerLoginState::Away => refusal(
+            ControllerLoginState::Unavailable => refusal(
                 Code::Unavailable,
                 self.cluster.no_ready_pod_message(),
                 "start the controllers, or set their namespace with --neuvector-namespace",
@@ -323,7 +324,7 @@ impl<'t> NeuVectorConnection<'t> {
                  configuration yet",
                 "omit --include to run a full restore",
             ),
-            ControllerLoginState::Shut(controller)
+            ControllerLoginState::AccessDenied(controller)
             | ControllerLoginState::Open(ControllerSession { controller, .. }) => refusal(
                 Code::PermissionDenied,
                 format!(
@@ -342,7 +343,7 @@ impl<'t> NeuVectorConnection<'t> {
 
 /// Returns the error for a key number that has different keys in the live Secret and the backup.
 pub(super) fn key_conflict(number: u32) -> RestoreError {
-    let words = format!(
+    let message = format!(
         "key {number} of the live store Secret differs from key {number} in the backup; nothing \
          was imported. Replacing the Secret while controllers are running breaks their \
          admission webhooks at the next restart"
@@ -350,5 +351,5 @@ pub(super) fn key_conflict(number: u32) -> RestoreError {
     let remedy = "if NeuVector recreated the Secret while the controllers were running, restore the old \
      Secret (see docs/neuvector.md). For a partial restore, pass --keep-sessions. For a full \
      restore, stop all controllers, empty their volume, delete the Secret, then retry";
-    refusal(Code::WrongKey, words, remedy)
+    refusal(Code::WrongKey, message, remedy)
 }

@@ -34,19 +34,19 @@ impl RestoreLock {
     /// Waits for a running restore to end. The agent does not wait, because a user's restore makes
     /// its own unnecessary.
     pub(super) async fn observe(
-        reach: &NeuVectorConnection<'_>,
+        connection: &NeuVectorConnection<'_>,
         env: &Env,
     ) -> Result<Self, RestoreError> {
-        let (api, namespace) = (&reach.cluster.api, &reach.cluster.route.namespace);
+        let (api, namespace) = (&connection.cluster.api, &connection.cluster.route.namespace);
         let mut lock = Self::default();
-        let wait = match reach.target.restorer {
-            RestoreInitiator::Person => reach.target.wait,
+        let wait = match connection.target.restorer {
+            RestoreInitiator::Person => connection.target.wait,
             _ if WorkloadLease::is_agent_lease(api, namespace) => return Ok(lock),
             RestoreInitiator::Agent(_) => Duration::ZERO,
         };
         match WorkloadLease::observe(api, namespace, wait, env).await {
             Ok(lease) => {
-                reach.may_be_importing.set(lease.was_abandoned());
+                connection.may_be_importing.set(lease.was_abandoned());
                 lock.lease = Some(lease);
             }
             Err(error) => lock.tolerate_forbidden(error).map_err(restore_error)?,

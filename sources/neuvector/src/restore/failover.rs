@@ -74,7 +74,8 @@ impl NeuVectorConnection<'_> {
     ) -> Result<(), RestoreError> {
         if controller.check_health().await.is_err() {
             let other = self.await_controller().await?;
-            *controller = other.ok_or_else(|| self.access_error(&ControllerLoginState::Away))?;
+            *controller =
+                other.ok_or_else(|| self.access_error(&ControllerLoginState::Unavailable))?;
         }
         Ok(())
     }
@@ -87,12 +88,12 @@ impl NeuVectorConnection<'_> {
         let began = Instant::now();
         loop {
             let Some(controller) = self.await_controller().await? else {
-                return Ok(ControllerLoginState::Away);
+                return Ok(ControllerLoginState::Unavailable);
             };
             let has_time = began.elapsed() < self.target.wait;
             let had_key = self.knows_a_key(&controller).await;
             match self.log_in_to(controller, need).await {
-                Ok(ControllerLoginState::Shut(_))
+                Ok(ControllerLoginState::AccessDenied(_))
                     if has_time && !had_key && self.await_api_keys().await? => {}
                 Ok(login_state) => {
                     self.may_be_importing.set(false);
@@ -170,7 +171,7 @@ impl NeuVectorConnection<'_> {
                 (left, is_last_round) =
                     (self.replicas().await?, began.elapsed() > self.target.wait);
                 if left.is_empty() && is_last_round {
-                    return Err(self.access_error(&ControllerLoginState::Away));
+                    return Err(self.access_error(&ControllerLoginState::Unavailable));
                 }
                 continue;
             };
@@ -188,7 +189,7 @@ impl NeuVectorConnection<'_> {
                 }
                 Err(error) => error,
             };
-            discarded += u32::from(matches!(error, SnapshotAttemptError::Spoilt(_)));
+            discarded += u32::from(matches!(error, SnapshotAttemptError::Discarded(_)));
             if error.code() == Code::PermissionDenied && std::mem::take(&mut is_importing) {
                 // The import has ended the session or purged the API key.
                 self.may_be_importing.set(true);

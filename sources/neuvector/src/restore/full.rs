@@ -33,7 +33,7 @@ const IMPORTS_MAX: u32 = 3;
 /// State of the target controllers.
 enum LiveControllerState {
     /// No controller is ready.
-    Away,
+    Unavailable,
     /// The controllers cannot be inspected until the first login.
     Unseen,
     /// The controllers have no user-created configuration.
@@ -42,8 +42,8 @@ enum LiveControllerState {
 }
 
 pub(in super::super) struct FullNeuVectorRestore<'p> {
-    past: NeuVectorRestoreInput<'p>,
-    reach: NeuVectorConnection<'p>,
+    input: NeuVectorRestoreInput<'p>,
+    connection: NeuVectorConnection<'p>,
     found: LiveControllerState,
     /// Plan lines for the Secret and the keys.
     lines: Vec<ServerPlanEntry>,
@@ -67,12 +67,12 @@ impl FullNeuVectorRestore<'_> {
     ) -> NeuVectorResources<'a> {
         NeuVectorResources {
             point,
-            reach: &self.reach,
-            installation: &self.past.installation,
+            connection: &self.connection,
+            installation: &self.input.installation,
             turn,
             on_conflict: self.resource_policy,
             is_resumed: self.pending.is_some(),
-            safety_directory: self.past.request.safety_directory.clone(),
+            safety_directory: self.input.request.safety_directory.clone(),
         }
     }
 
@@ -83,11 +83,11 @@ impl FullNeuVectorRestore<'_> {
 
     /// Inspects controllers that the plan could not inspect and assumed to be empty.
     async fn inspect_controllers(&mut self) -> Result<(), RestoreError> {
-        let login_state = self.reach.try_login(RequiredAccess::Write).await?;
+        let login_state = self.connection.try_login(RequiredAccess::Write).await?;
         let was_new = matches!(login_state, ControllerLoginState::New(_));
         let (live, export_gaps) =
-            self.reach.login_and_export(login_state, &self.past.backup.export).await?;
-        self.found = plan::classify_controllers(&self.past, &self.reach, live, &export_gaps)?;
+            self.connection.login_and_export(login_state, &self.input.backup.export).await?;
+        self.found = plan::classify_controllers(&self.input, &self.connection, live, &export_gaps)?;
         match &self.found {
             LiveControllerState::State(live) if !self.mismatches(live).await?.is_empty() => {
                 Err(plan::not_empty(was_new))
@@ -102,15 +102,16 @@ impl FullNeuVectorRestore<'_> {
     }
 
     async fn verify(&self, found: &Export) -> Result<TargetReport, RestoreError> {
-        self.past.add_live_keys(self.reach.secret().await?.map(|live| live.secret).as_ref());
-        let side = ExportPair { wanted: &self.past.backup.export, found };
+        self.input.add_live_keys(self.connection.secret().await?.map(|live| live.secret).as_ref());
+        let side = ExportPair { wanted: &self.input.backup.export, found };
         let line = |key: &str| {
             ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Create, "")
         };
         let (mut report, mut own) = (TargetReport::default(), 0);
         for key in side.wanted.pairs.keys() {
-            let likeness = side.compare_key(key, &mut self.past.opener.borrow_mut());
-            own += u64::from(matches!(likeness, KeyComparison::Own(why) if why != OF_RESOURCE));
+            let likeness = side.compare_key(key, &mut self.input.opener.borrow_mut());
+            own +=
+                u64::from(matches!(likeness, KeyComparison::Own(reason) if reason != OF_RESOURCE));
             report.compared +=
                 u64::from(!matches!(likeness, KeyComparison::Own(_) | KeyComparison::Unopened(_)));
             report.items.extend(lines::mismatch_report(&line(key), &likeness));
@@ -131,45 +132,46 @@ impl FullNeuVectorRestore<'_> {
 
     /// Imports, with retries, until a verification export matches the backup.
     async fn import(&self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
-        let (export, mut notes) = (&self.past.backup.export, Vec::new());
+        let (export, mut notes) = (&self.input.backup.export, Vec::new());
         let (was_empty, live) = match &self.found {
             LiveControllerState::State(live) => (false, live),
             LiveControllerState::Empty(live) => (true, live),
-            LiveControllerState::Away | LiveControllerState::Unseen => {
-                return Err(self.reach.access_error(&ControllerLoginState::Away));
+            LiveControllerState::Unavailable | LiveControllerState::Unseen => {
+                return Err(self.connection.access_error(&ControllerLoginState::Unavailable));
             }
         };
         let as_standalone = export.header.exported_from_role == "joint"
             && live.header.exported_from_role.is_empty();
         let mut attempt = 1;
         loop {
-            let mut login_state = self.reach.try_login(RequiredAccess::Write).await?;
+            let mut login_state = self.connection.try_login(RequiredAccess::Write).await?;
             if attempt > 1 && !matches!(login_state, ControllerLoginState::Open(_)) {
                 // The import purged the users and API keys, and failed before writing the new ones.
                 if !was_empty {
                     return Err(locked_out_error(&notes));
                 }
-                self.reach.replace_pods(run).await?;
-                login_state = self.reach.try_login(RequiredAccess::Write).await?;
+                self.connection.replace_pods(run).await?;
+                login_state = self.connection.try_login(RequiredAccess::Write).await?;
             }
-            let controller_session = self.reach.open_session(login_state).await?;
+            let controller_session = self.connection.open_session(login_state).await?;
             run.check_fence().await?;
             self.written_paths("key").for_each(|path| run.writes.begin(path));
             let ending = import(
                 &controller_session.controller,
                 &controller_session.by,
                 export,
-                &self.reach.keys,
+                &self.connection.keys,
                 as_standalone,
-                self.reach.target.wait,
+                self.connection.target.wait,
             )
             .await;
             controller_session.close().await;
-            let why = match (ending.map_err(with_remedy)?, attempt == IMPORTS_MAX) {
-                (ImportOutcome::Failed(why), false) => why,
-                (ending, is_last) => match self.reach.try_login(RequiredAccess::Read).await? {
+            let reason = match (ending.map_err(with_remedy)?, attempt == IMPORTS_MAX) {
+                (ImportOutcome::Failed(reason), false) => reason,
+                (ending, is_last) => match self.connection.try_login(RequiredAccess::Read).await? {
                     login_state @ ControllerLoginState::Open(_) => {
-                        let (found, _) = self.reach.login_and_export(login_state, export).await?;
+                        let (found, _) =
+                            self.connection.login_and_export(login_state, export).await?;
                         let mut report = self.verify(&found).await?;
                         // Another import cannot correct a key that a newer custom resource sets.
                         let side = ExportPair { wanted: export, found: &found };
@@ -179,10 +181,10 @@ impl FullNeuVectorRestore<'_> {
                                 && !(found.pairs.contains_key(&key) && side.is_taken_over(&key))
                         };
                         let unequal = report.items.iter().filter(may_be_corrected).count();
-                        if let ImportOutcome::Failed(why) = ending {
+                        if let ImportOutcome::Failed(reason) = ending {
                             report.items.push(
                                 ServerPlanEntry::new("", "key", RestoreAction::Create, "")
-                                    .report_with(ItemOutcome::Failed, why),
+                                    .report_with(ItemOutcome::Failed, reason),
                             );
                         }
                         if unequal == 0 || is_last {
@@ -199,7 +201,7 @@ impl FullNeuVectorRestore<'_> {
                     _ => "no API key from the backup was accepted afterward".to_owned(),
                 },
             };
-            notes.push(format!("import {attempt} was retried: {why}"));
+            notes.push(format!("import {attempt} was retried: {reason}"));
             attempt += 1;
         }
     }
@@ -208,20 +210,22 @@ impl FullNeuVectorRestore<'_> {
     /// learns of them through its webhook, which restarts after an import, but it also reads all of
     /// them at the end of every import.
     async fn reload_custom_resources(&self) -> Result<(), RestoreError> {
-        let controller_session =
-            self.reach.open_session(self.reach.try_login(RequiredAccess::Write).await?).await?;
+        let controller_session = self
+            .connection
+            .open_session(self.connection.try_login(RequiredAccess::Write).await?)
+            .await?;
         let ending = async {
             let (mut nothing, _) =
-                self.reach.export(&controller_session, &self.past.backup.export).await?;
+                self.connection.export(&controller_session, &self.input.backup.export).await?;
             nothing.pairs.clear();
             nothing.header.sections.clear();
             import(
                 &controller_session.controller,
                 &controller_session.by,
                 &nothing,
-                &self.reach.keys,
+                &self.connection.keys,
                 false,
-                self.reach.target.wait,
+                self.connection.target.wait,
             )
             .await
             .map_err(with_remedy)
@@ -229,31 +233,31 @@ impl FullNeuVectorRestore<'_> {
         let ending = ending.await;
         controller_session.close().await;
         match ending? {
-            ImportOutcome::Failed(why) => {
-                Err(refusal(Code::Partial, why, "restart the controllers one at a time"))
+            ImportOutcome::Failed(reason) => {
+                Err(refusal(Code::Partial, reason, "restart the controllers one at a time"))
             }
             ImportOutcome::Done | ImportOutcome::Unknown => Ok(()),
         }
     }
 
-    async fn carry_out(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
+    async fn execute(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
         run.check_fence().await?;
         let objects = self.begin_resources(run).await?;
-        let keys = self.past.backup.secret.clone();
+        let keys = self.input.backup.secret.clone();
         self.written_paths("secret").for_each(|path| run.writes.begin(path));
-        if matches!(self.found, LiveControllerState::Away) {
-            self.reach.await_start(keys.as_ref(), run).await?;
+        if matches!(self.found, LiveControllerState::Unavailable) {
+            self.connection.await_start(keys.as_ref(), run).await?;
             self.inspect_controllers().await?;
             if let LiveControllerState::Empty(live) = &self.found {
                 self.report.kept =
-                    self.past.write_safety_file(live.clone(), &self.reach, run).await?;
+                    self.input.write_safety_file(live.clone(), &self.connection, run).await?;
             }
         }
         let mut notes = Vec::new();
         match (&self.found, &keys) {
-            (LiveControllerState::State(_), Some(keys)) => self.reach.add_keys(keys).await?,
+            (LiveControllerState::State(_), Some(keys)) => self.connection.add_keys(keys).await?,
             (LiveControllerState::State(_), None) => {}
-            _ if self.reach.prepare_empty_controllers(keys.as_ref(), run).await? => {
+            _ if self.connection.prepare_empty_controllers(keys.as_ref(), run).await? => {
                 notes.push(
                     "all controller pods were replaced before the import, and their webhooks are \
                  reachable"
@@ -272,10 +276,10 @@ impl FullNeuVectorRestore<'_> {
         };
         let mut report = match equal {
             // Only another import ends an interrupted one, even if that wrote every key.
-            Some(report) if !self.reach.is_import_interrupted().await? => report,
+            Some(report) if !self.connection.is_import_interrupted().await? => report,
             _ => {
                 let bytes_written =
-                    self.past.backup.export.pairs.values().map(|value| value.len() as u64).sum();
+                    self.input.backup.export.pairs.values().map(|value| value.len() as u64).sum();
                 let report = self.import(run).await?;
                 if report.count(ItemOutcome::Failed) == 0 {
                     run.writes.finish_batch(self.written_paths("key"), &report);
@@ -293,13 +297,13 @@ impl FullNeuVectorRestore<'_> {
 }
 
 fn locked_out_error(notes: &[String]) -> RestoreError {
-    let words = format!(
+    let message = format!(
         "the import failed partway, and the controllers now reject all credentials ({})",
         notes.join("; ")
     );
     let remedy = "delete all controller pods at once so that they restart empty or from their volume, then \
      retry";
-    refusal(Code::Partial, words, remedy)
+    refusal(Code::Partial, message, remedy)
 }
 
 impl TargetRestore for FullNeuVectorRestore<'_> {
@@ -308,7 +312,7 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
     }
 
     fn destination(&self) -> String {
-        self.reach.name()
+        self.connection.name()
     }
 
     fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
@@ -320,11 +324,11 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
             LiveControllerState::Empty(live) | LiveControllerState::State(live) => {
                 lines::difference(
                     line,
-                    [live, &self.past.backup.export],
-                    &mut self.past.opener.borrow_mut(),
+                    [live, &self.input.backup.export],
+                    &mut self.input.opener.borrow_mut(),
                 )
             }
-            LiveControllerState::Away | LiveControllerState::Unseen => line.difference(),
+            LiveControllerState::Unavailable | LiveControllerState::Unseen => line.difference(),
         };
         let all = self.objects.iter().chain(&self.lines).filter_map(difference).collect();
         Box::pin(async { Ok(all) })
@@ -336,7 +340,7 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
 
     fn history_request(&self) -> Option<HistoryItemFilter> {
         let is_wanted = self.lacks_resources || self.pending.is_some();
-        (is_wanted && !self.reach.target.leaves_newer).then(resources::wanted_later)
+        (is_wanted && !self.connection.target.leaves_newer).then(resources::wanted_later)
     }
 
     fn chosen_later_point(&self) -> Option<Sequence> {
@@ -346,7 +350,7 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
     fn add_from_later_point(&mut self, later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {
         Box::pin(async move {
             let mut lines = self.resources(&later, ResourcePhase::Later).lines().await?;
-            let [then, since] = [self.past.point, &later].map(|point| &point.manifest().items);
+            let [then, since] = [self.input.point, &later].map(|point| &point.manifest().items);
             let is_as_then = |line: &ServerPlanEntry| {
                 let content = |items: &'_ [bundle::Item]| {
                     items
@@ -370,13 +374,13 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         Box::pin(async move {
             let mut state =
-                self.resources(self.past.point, ResourcePhase::Before).reviewed_state().await?;
+                self.resources(self.input.point, ResourcePhase::Before).reviewed_state().await?;
             if let Some(later) = &self.later {
                 state.merge(self.resources(later, ResourcePhase::Later).reviewed_state().await?);
             }
             if let LiveControllerState::Empty(live) | LiveControllerState::State(live) = &self.found
             {
-                let mut opener = self.past.opener.borrow_mut();
+                let mut opener = self.input.opener.borrow_mut();
                 state.merge(lines::reviewed_state(&self.lines, live, &mut opener));
             }
             Ok(state)
@@ -394,30 +398,36 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
                 LiveControllerState::State(live)
                     if self.lines.iter().any(|line| line.action.writes()) =>
                 {
-                    let login_state = self.reach.try_login(RequiredAccess::Write).await?;
-                    *live =
-                        self.reach.login_and_export(login_state, &self.past.backup.export).await?.0;
+                    let login_state = self.connection.try_login(RequiredAccess::Write).await?;
+                    *live = self
+                        .connection
+                        .login_and_export(login_state, &self.input.backup.export)
+                        .await?
+                        .0;
                 }
-                LiveControllerState::State(_) | LiveControllerState::Away => return Ok(None),
+                LiveControllerState::State(_) | LiveControllerState::Unavailable => {
+                    return Ok(None);
+                }
                 LiveControllerState::Empty(_) => {}
             }
             let (LiveControllerState::Empty(live) | LiveControllerState::State(live)) = &self.found
             else {
                 return Ok(None);
             };
-            self.past.write_safety_file(live.clone(), &self.reach, run).await
+            self.input.write_safety_file(live.clone(), &self.connection, run).await
         })
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
-        Box::pin(self.carry_out(run))
+        Box::pin(self.execute(run))
     }
 
     fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
             let mut report = std::mem::take(&mut self.report);
-            if let Some(keys) = &self.past.backup.secret {
-                let live = self.reach.secret().await?.map(|live| live.secret).unwrap_or_default();
+            if let Some(keys) = &self.input.backup.secret {
+                let live =
+                    self.connection.secret().await?.map(|live| live.secret).unwrap_or_default();
                 report.compared += 1;
                 if !live.union(keys).is_ok_and(|both| both == live) {
                     let line = lines::secret_line(RestoreAction::Create, "");

@@ -30,7 +30,7 @@ pub(super) fn key_line(
     };
     match likeness {
         KeyComparison::Equal => line(RestoreAction::Unchanged, "matches the backup"),
-        KeyComparison::Own(why) => line(RestoreAction::Unchanged, why),
+        KeyComparison::Own(cause) => line(RestoreAction::Unchanged, cause),
         KeyComparison::Missing => line(RestoreAction::Create, "missing"),
         KeyComparison::Differs(fields) => {
             ServerPlanEntry { changes: fields.clone(), ..line(in_the_way, "differs") }

@@ -27,8 +27,8 @@ use super::rest_api::RestApiRestore;
 const IMPORTS_MAX: u32 = 3;
 
 pub(super) struct PartialNeuVectorRestore<'p> {
-    past: NeuVectorRestoreInput<'p>,
-    reach: NeuVectorConnection<'p>,
+    input: NeuVectorRestoreInput<'p>,
+    connection: NeuVectorConnection<'p>,
     /// The live export at planning time.
     live: Export,
     part: neuvector_format::PartialRestore,
@@ -43,67 +43,67 @@ pub(super) struct PartialNeuVectorRestore<'p> {
 }
 
 async fn authenticate(
-    reach: &NeuVectorConnection<'_>,
+    connection: &NeuVectorConnection<'_>,
     need: RequiredAccess,
 ) -> Result<ControllerSession, RestoreError> {
-    match reach.try_login(need).await? {
+    match connection.try_login(need).await? {
         ControllerLoginState::Open(controller_session) => Ok(controller_session),
-        login_state => Err(reach.access_error(&login_state)),
+        login_state => Err(connection.access_error(&login_state)),
     }
 }
 
 /// Takes an export, and fails unless it is reliable. Lists are merged with it, so a rule that is
 /// wrongly missing from it would stop being enforced.
 pub(super) async fn reliable_export(
-    reach: &NeuVectorConnection<'_>,
+    connection: &NeuVectorConnection<'_>,
     controller_session: &ControllerSession,
     known: &Export,
 ) -> Result<Export, RestoreError> {
-    let (export, export_gaps) = reach.export(controller_session, known).await?;
+    let (export, export_gaps) = connection.export(controller_session, known).await?;
     match export_gaps.describe() {
         None => Ok(export),
-        Some(why) => Err(refusal(
+        Some(reason) => Err(refusal(
             Code::Unavailable,
-            format!("the export of NeuVector's current configuration is unreliable: {why}"),
+            format!("the export of NeuVector's current configuration is unreliable: {reason}"),
             "retry when the controllers are less busy. After a failed import, run a full restore",
         )),
     }
 }
 
 async fn fetch_live_export(
-    reach: &NeuVectorConnection<'_>,
+    connection: &NeuVectorConnection<'_>,
     need: RequiredAccess,
     known: &Export,
 ) -> Result<Export, RestoreError> {
-    let controller_session = authenticate(reach, need).await?;
-    let export = reliable_export(reach, &controller_session, known).await;
+    let controller_session = authenticate(connection, need).await?;
+    let export = reliable_export(connection, &controller_session, known).await;
     controller_session.close().await;
     export
 }
 
 pub(super) async fn plan<'p>(
-    past: NeuVectorRestoreInput<'p>,
-    reach: NeuVectorConnection<'p>,
+    input: NeuVectorRestoreInput<'p>,
+    connection: NeuVectorConnection<'p>,
 ) -> Result<PartialNeuVectorRestore<'p>, RestoreError> {
-    let live = fetch_live_export(&reach, RequiredAccess::Write, &past.backup.export).await?;
-    let live_secret = reach.secret().await?.map(|live| live.secret).unwrap_or_default();
-    past.add_live_keys(Some(&live_secret));
+    let live = fetch_live_export(&connection, RequiredAccess::Write, &input.backup.export).await?;
+    let live_secret = connection.secret().await?.map(|live| live.secret).unwrap_or_default();
+    input.add_live_keys(Some(&live_secret));
     let choice: [&dyn Fn(&str) -> bool; 2] =
-        [&|key| past.is_included(key), &|key| past.is_excluded(key)];
+        [&|key| input.is_included(key), &|key| input.is_excluded(key)];
     let part = neuvector_format::PartialRestore::of(
-        &past.backup.export,
+        &input.backup.export,
         &live,
         choice,
-        &mut past.opener.borrow_mut(),
+        &mut input.opener.borrow_mut(),
     );
     if part.pieces.is_empty() {
         return Err(RestoreError::NothingMatches);
     }
-    let lines = part.pieces.iter().map(|piece| line(piece, &part.wanted, &past)).collect();
-    let (others, warnings, report) = (Vec::new(), reach.warnings(), TargetReport::default());
+    let lines = part.pieces.iter().map(|piece| line(piece, &part.wanted, &input)).collect();
+    let (others, warnings, report) = (Vec::new(), connection.warnings(), TargetReport::default());
     let mut keys = PartialNeuVectorRestore {
-        past,
-        reach,
+        input,
+        connection,
         live,
         part,
         lines,
@@ -112,16 +112,16 @@ pub(super) async fn plan<'p>(
         adds_keys: false,
         report,
     };
-    if keys.reach.target.keeps_sessions {
-        let by_rest = RestApiRestore { past: &keys.past, part: &keys.part };
+    if keys.connection.target.keeps_sessions {
+        let by_rest = RestApiRestore { input: &keys.input, part: &keys.part };
         keys.warnings.extend(by_rest.plan(&keys.live, &mut keys.lines));
         return Ok(keys);
     }
     let reduced = keys.part.reduced(&keys.written(), &keys.live);
-    let is_sealed = EncryptedField::all(&reduced)
+    let is_encrypted = EncryptedField::all(&reduced)
         .iter()
         .any(|field| matches!(field.seal, FieldEncryption::Key(_)));
-    if let Some(secret) = keys.past.backup.secret.as_ref().filter(|_| is_sealed) {
+    if let Some(secret) = keys.input.backup.secret.as_ref().filter(|_| is_encrypted) {
         keys.adds_keys = live_secret.union(secret).map_err(key_conflict)? != live_secret;
         keys.others.extend(keys.adds_keys.then(|| {
             lines::secret_line(
@@ -152,20 +152,26 @@ pub(super) async fn plan<'p>(
 fn line(
     piece: &PartialRestoreEntry,
     wanted: &Export,
-    past: &NeuVectorRestoreInput<'_>,
+    input: &NeuVectorRestoreInput<'_>,
 ) -> ServerPlanEntry {
-    let in_the_way = ServerPlanEntry::by_policy(past.request.on_conflict);
+    let in_the_way = ServerPlanEntry::by_policy(input.request.on_conflict);
     let mut line = lines::key_line(&piece.target, wanted, &piece.likeness, in_the_way);
     line.is_companion = piece.reason == InclusionReason::Needed;
     let value = wanted.pairs.get(&piece.target).map_or("", String::as_str);
-    let (_, shut) = past.opener.borrow_mut().decrypt_value(&piece.target, value);
-    let shut = shut.into_iter().find(|(_, shut)| *shut != FieldDecryptError::OtherBuild);
-    match (piece.obstacle, shut) {
+    let (_, undecrypted) = input.opener.borrow_mut().decrypt_value(&piece.target, value);
+    let undecrypted = undecrypted
+        .into_iter()
+        .find(|(_, undecrypted)| *undecrypted != FieldDecryptError::OtherBuild);
+    match (piece.obstacle, undecrypted) {
         _ if piece.likeness == KeyComparison::Equal => {}
-        (Some(why), _) => (line.action, line.reason) = (RestoreAction::Refused, why.to_owned()),
-        (None, Some((field, shut))) => {
-            (line.action, line.reason) =
-                (RestoreAction::Refused, format!("field {} is unusable: {shut}", field.pointer));
+        (Some(reason), _) => {
+            (line.action, line.reason) = (RestoreAction::Refused, reason.to_owned())
+        }
+        (None, Some((field, undecrypted))) => {
+            (line.action, line.reason) = (
+                RestoreAction::Refused,
+                format!("field {} is unusable: {undecrypted}", field.pointer),
+            );
         }
         _ if piece.target != piece.key => {
             line.reason = format!("was {}, but another rule now has that ID", piece.key);
@@ -186,7 +192,7 @@ impl PartialNeuVectorRestore<'_> {
 
     /// Returns the outcome of each piece, verified against a second export.
     fn verify(&self, found: &Export) -> Vec<ItemReport> {
-        let all = self.part.compare_entries(found, &mut self.past.opener.borrow_mut());
+        let all = self.part.compare_entries(found, &mut self.input.opener.borrow_mut());
         let ended = |(line, likeness): (&ServerPlanEntry, KeyComparison)| {
             let should_verify = line.action.writes() || line.action == RestoreAction::Unchanged;
             lines::mismatch_report(line, &likeness)
@@ -201,38 +207,38 @@ impl PartialNeuVectorRestore<'_> {
         mut live: Export,
         run: &RestoreRun<'_>,
     ) -> Result<TargetReport, RestoreError> {
-        if let Some(secret) = self.past.backup.secret.as_ref().filter(|_| self.adds_keys) {
-            self.reach.add_keys(secret).await?;
+        if let Some(secret) = self.input.backup.secret.as_ref().filter(|_| self.adds_keys) {
+            self.connection.add_keys(secret).await?;
         }
         let mut report = TargetReport::default();
         for attempt in 1..=IMPORTS_MAX {
             let reduced = self.part.reduced(&self.written(), &live);
-            let controller_session = authenticate(&self.reach, RequiredAccess::Write).await?;
+            let controller_session = authenticate(&self.connection, RequiredAccess::Write).await?;
             run.check_fence().await?;
             let ending = import(
                 &controller_session.controller,
                 &controller_session.by,
                 &reduced,
-                &self.reach.keys,
+                &self.connection.keys,
                 false,
-                self.reach.target.wait,
+                self.connection.target.wait,
             )
             .await;
             controller_session.close().await;
             let ending = ending.map_err(with_remedy)?;
-            live = fetch_live_export(&self.reach, RequiredAccess::Read, &live).await?;
+            live = fetch_live_export(&self.connection, RequiredAccess::Read, &live).await?;
             report.items = self.verify(&live);
             report.details.insert("imports".to_owned(), attempt.into());
             match ending {
                 // The data may have been written even though the controllers cannot decrypt it.
-                ImportOutcome::Failed(why) if attempt == IMPORTS_MAX => {
+                ImportOutcome::Failed(reason) if attempt == IMPORTS_MAX => {
                     let written = report
                         .items
                         .iter_mut()
                         .zip(&self.lines)
                         .filter(|(_, line)| line.action.writes());
                     written.for_each(|(item, line)| {
-                        *item = line.report_with(ItemOutcome::Failed, &why)
+                        *item = line.report_with(ItemOutcome::Failed, &reason)
                     });
                 }
                 ImportOutcome::Failed(_) => {}
@@ -248,7 +254,7 @@ impl PartialNeuVectorRestore<'_> {
         Ok(report)
     }
 
-    async fn carry_out(&self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
+    async fn execute(&self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
         let written = self.written();
         if written.is_empty() {
             return Ok(TargetReport {
@@ -256,7 +262,7 @@ impl PartialNeuVectorRestore<'_> {
                 ..TargetReport::default()
             });
         }
-        let live = fetch_live_export(&self.reach, RequiredAccess::Write, &self.live).await?;
+        let live = fetch_live_export(&self.connection, RequiredAccess::Write, &self.live).await?;
         let values = |of: &'_ Export| -> BTreeMap<String, String> {
             let pair = |piece: &&PartialRestoreEntry| {
                 Some((piece.target.clone(), of.pairs.get(&piece.target)?.clone()))
@@ -266,21 +272,21 @@ impl PartialNeuVectorRestore<'_> {
         let (before, now) = (values(&self.live), values(&live));
         let is_changed = |(key, value): &(&String, &String)| {
             let old = before.get(*key).map_or("", String::as_str);
-            !neuvector_format::changes(key, old, value, &mut self.past.opener.borrow_mut())
+            !neuvector_format::changes(key, old, value, &mut self.input.opener.borrow_mut())
                 .is_empty()
         };
         if let Some((key, _)) = now.iter().find(is_changed) {
-            let words = format!(
+            let message = format!(
                 "{key} was modified after the restore was planned; NeuVector was not changed"
             );
-            return Err(refusal(Code::Conflict, words, "run the command again"));
+            return Err(refusal(Code::Conflict, message, "run the command again"));
         }
         let paths = || lines::written_paths(self.lines.iter().chain(&self.others));
         paths().for_each(|path| run.writes.begin(path));
-        let report = if self.reach.target.keeps_sessions {
-            let controller_session = authenticate(&self.reach, RequiredAccess::Write).await?;
-            let report = RestApiRestore { past: &self.past, part: &self.part }
-                .send(&self.reach, &controller_session, &live, &self.lines)
+        let report = if self.connection.target.keeps_sessions {
+            let controller_session = authenticate(&self.connection, RequiredAccess::Write).await?;
+            let report = RestApiRestore { input: &self.input, part: &self.part }
+                .send(&self.connection, &controller_session, &live, &self.lines)
                 .await;
             controller_session.close().await;
             report?
@@ -298,7 +304,7 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
     }
 
     fn destination(&self) -> String {
-        self.reach.name()
+        self.connection.name()
     }
 
     fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
@@ -306,7 +312,7 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
     }
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
-        let mut opener = self.past.opener.borrow_mut();
+        let mut opener = self.input.opener.borrow_mut();
         let all = self.lines.iter().chain(&self.others);
         let all = all
             .filter_map(|line| {
@@ -326,7 +332,7 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
 
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         let state =
-            lines::reviewed_state(&self.lines, &self.live, &mut self.past.opener.borrow_mut());
+            lines::reviewed_state(&self.lines, &self.live, &mut self.input.opener.borrow_mut());
         Box::pin(async { Ok(state) })
     }
 
@@ -337,22 +343,24 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
         Box::pin(async move {
             match self.written().is_empty() {
                 true => Ok(None),
-                false => self.past.write_safety_file(self.live.clone(), &self.reach, run).await,
+                false => {
+                    self.input.write_safety_file(self.live.clone(), &self.connection, run).await
+                }
             }
         })
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
-            self.report = self.carry_out(run).await?;
+            self.report = self.execute(run).await?;
             let all = self.part.pieces.iter().zip(&self.lines).zip(&mut self.report.items);
             for ((piece, line), item) in
                 all.filter(|((_, line), _)| line.action == RestoreAction::Unchanged)
             {
-                if let KeyComparison::Own(why) = piece.likeness {
+                if let KeyComparison::Own(reason) = piece.likeness {
                     *item = line.report_with(
                         ItemOutcome::Skipped,
-                        format!("differs from the backup: {why}"),
+                        format!("differs from the backup: {reason}"),
                     );
                 }
             }

@@ -55,7 +55,7 @@ pub(super) fn first_names(names: &[impl AsRef<str>]) -> String {
 /// The Kubernetes objects to restore from one backup.
 pub(super) struct NeuVectorResources<'a> {
     pub(super) point: &'a OpenedPoint,
-    pub(super) reach: &'a NeuVectorConnection<'a>,
+    pub(super) connection: &'a NeuVectorConnection<'a>,
     /// The installation that was backed up.
     pub(super) installation: &'a NeuVectorInstallation,
     pub(super) turn: ResourcePhase,
@@ -69,7 +69,8 @@ pub(super) struct NeuVectorResources<'a> {
 impl NeuVectorResources<'_> {
     /// Plans the restore. Returns `None` if the backup has no matching objects.
     async fn plan(&self) -> Result<Option<KubernetesRestore<'_>>, RestoreError> {
-        let (was, is) = (&*self.installation.route.namespace, &self.reach.cluster.route.namespace);
+        let (was, is) =
+            (&*self.installation.route.namespace, &self.connection.cluster.route.namespace);
         let globs = match self.turn {
             ResourcePhase::Namespace => vec![format!("core/Namespace/{was}")],
             ResourcePhase::After => {
@@ -97,10 +98,10 @@ impl NeuVectorResources<'_> {
         let moved =
             (was != is && chosen.iter().any(is_within)).then(|| (was.to_owned(), is.clone()));
         let cluster = KubernetesTarget {
-            connection: self.reach.target.connection.clone(),
+            connection: self.connection.target.connection.clone(),
             namespaces: moved.into_iter().collect(),
-            into_cluster: self.reach.target.into_cluster.clone(),
-            is_automatic: self.reach.target.restorer != RestoreInitiator::Person,
+            into_cluster: self.connection.target.into_cluster.clone(),
+            is_automatic: self.connection.target.restorer != RestoreInitiator::Person,
             ..KubernetesTarget::default()
         };
         let sources =

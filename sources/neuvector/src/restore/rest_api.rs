@@ -20,7 +20,7 @@ use super::partial::reliable_export;
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct RestApiRestore<'a> {
-    pub(super) past: &'a NeuVectorRestoreInput<'a>,
+    pub(super) input: &'a NeuVectorRestoreInput<'a>,
     pub(super) part: &'a PartialRestore,
 }
 
@@ -32,9 +32,9 @@ impl RestApiRestore<'_> {
     /// Returns a value with its fields decrypted, or `None` if it is missing or a field cannot be
     /// decrypted.
     fn decrypted(&self, export: &Export, key: &str) -> Option<Value> {
-        let (value, shut) =
-            self.past.opener.borrow_mut().decrypt_value(key, export.pairs.get(key)?);
-        shut.is_empty().then_some(value)
+        let (value, undecrypted) =
+            self.input.opener.borrow_mut().decrypt_value(key, export.pairs.get(key)?);
+        undecrypted.is_empty().then_some(value)
     }
 
     fn rest_requests(
@@ -50,7 +50,7 @@ impl RestApiRestore<'_> {
         let now = live
             .pairs
             .get(key)
-            .map(|value| self.past.opener.borrow_mut().decrypt_value(key, value).0);
+            .map(|value| self.input.opener.borrow_mut().decrypt_value(key, value).0);
         let file_rule = key
             .strip_prefix("file_monitor/")
             .map(|group| self.part.wanted.value(&format!("file_rule/{group}")));
@@ -84,10 +84,10 @@ impl RestApiRestore<'_> {
         {
             let way = match self.rest_requests(piece, live, None) {
                 Ok(way) => way,
-                Err(why) => {
+                Err(reason) => {
                     (line.action, line.reason) = (
                         RestoreAction::Refused,
-                        format!("{why} (restore it without --keep-sessions)"),
+                        format!("{reason} (restore it without --keep-sessions)"),
                     );
                     continue;
                 }
@@ -149,7 +149,7 @@ impl RestApiRestore<'_> {
     /// view lags behind.
     pub(super) async fn send(
         &self,
-        reach: &NeuVectorConnection<'_>,
+        connection: &NeuVectorConnection<'_>,
         controller_session: &ControllerSession,
         before: &Export,
         lines: &[ServerPlanEntry],
@@ -168,7 +168,7 @@ impl RestApiRestore<'_> {
         let (mut failures, mut renamed) = (HashMap::new(), HashMap::<String, String>::new());
         let controller_session = &mut controller_session.clone();
         for piece in written {
-            reach.replace_if_lost(&mut controller_session.controller).await?;
+            connection.replace_if_lost(&mut controller_session.controller).await?;
             let after = places.get(&piece.target).and_then(|(_, after)| *after);
             let folder = piece.target.rsplit_once('/').unwrap_or_default().0;
             let after = after.map(|id| {
@@ -176,10 +176,10 @@ impl RestApiRestore<'_> {
             });
             // A newly assigned ID may equal the old ID of a rule that is not restored yet.
             match send(controller_session, self.rest_requests(piece, before, after)).await {
-                Err(why) => _ = failures.insert(&piece.target, why),
+                Err(reason) => _ = failures.insert(&piece.target, reason),
                 Ok(false) => {}
                 Ok(true) => {
-                    let found = reliable_export(reach, controller_session, &live).await?;
+                    let found = reliable_export(connection, controller_session, &live).await?;
                     let mut new =
                         PartialRestore::new_keys_in_same_list(piece, &live, &found).into_iter();
                     let own = new.find(|key| self.check_restored(piece, &found, key).is_ok());
@@ -188,8 +188,8 @@ impl RestApiRestore<'_> {
                 }
             }
         }
-        let found = reliable_export(reach, controller_session, &live).await?;
-        let likeness = self.part.compare_entries(&found, &mut self.past.opener.borrow_mut());
+        let found = reliable_export(connection, controller_session, &live).await?;
+        let likeness = self.part.compare_entries(&found, &mut self.input.opener.borrow_mut());
         let ended = |((piece, line), likeness): (
             (&PartialRestoreEntry, &ServerPlanEntry),
             KeyComparison,
@@ -201,7 +201,7 @@ impl RestApiRestore<'_> {
                 self.check_restored(piece, &found, new.unwrap_or(&piece.target)),
             ) {
                 _ if !line.action.writes() => line.as_planned(),
-                (Some(why), _) => line.report_with(ItemOutcome::Failed, why),
+                (Some(reason), _) => line.report_with(ItemOutcome::Failed, reason),
                 (None, Err(fields)) => line
                     .report_with(ItemOutcome::NotEqual, format!("differs: {}", fields.join(", "))),
                 (None, Ok(())) if is_misplaced && new.is_none() => {

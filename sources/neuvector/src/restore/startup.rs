@@ -171,7 +171,9 @@ impl NeuVectorConnection<'_> {
                 Ok(Some(_)) => return Ok(()),
                 _ if began.elapsed() < self.target.wait => tokio::time::sleep(PAUSE).await,
                 Ok(None) => {
-                    return Err(self.access_error(&super::connection::ControllerLoginState::Away));
+                    return Err(
+                        self.access_error(&super::connection::ControllerLoginState::Unavailable)
+                    );
                 }
                 Err(SnapshotAttemptError::Server(error @ ServerError::Silent { .. })) => {
                     return Err(self.unreachable_error(error));

@@ -44,13 +44,13 @@ struct ConsulConnection {
     /// `None` if no token is required or available.
     token: Option<Token>,
     /// The tokens stored in the backup.
-    past: Vec<Token>,
+    backup_tokens: Vec<Token>,
     overrides: ConsulOverrides,
 }
 
 impl ConsulTarget {
-    async fn connect(&self, share: &BackedUpSource<'_>) -> Result<ConsulConnection, RestoreError> {
-        let known = &share.origin.consul;
+    async fn connect(&self, source: &BackedUpSource<'_>) -> Result<ConsulConnection, RestoreError> {
+        let known = &source.origin.consul;
         let endpoints = match &self.address {
             None => known.clone(),
             Some(address) => {
@@ -62,20 +62,21 @@ impl ConsulTarget {
         let endpoints: Result<Vec<_>, _> =
             endpoints.into_iter().map(|of| self.tls.apply_to(of)).collect();
         let server = snapshot::connect(&endpoints?).await?;
-        let file = share
+        let file = source
             .file(KEYS)
             .await?
             .and_then(|bytes| serde_json::from_slice::<ConsulKeyFile>(&bytes).ok());
         let bootstrap = file.and_then(|file| file.acl_bootstrap_token.clone().map(Token::new));
-        let past: Vec<Token> = bootstrap.into_iter().chain(share.token().await?).collect();
+        let backup_tokens: Vec<Token> =
+            bootstrap.into_iter().chain(source.token().await?).collect();
         let mut token = self.token.clone();
-        for candidate in past.iter().filter(|_| self.token.is_none()) {
+        for candidate in backup_tokens.iter().filter(|_| self.token.is_none()) {
             if server.get("acl/token/self", Some(candidate)).await?.status.is_success() {
                 token = Some(candidate.clone());
                 break;
             }
         }
-        Ok(ConsulConnection { server, token, past, overrides: self.overrides })
+        Ok(ConsulConnection { server, token, backup_tokens, overrides: self.overrides })
     }
 }
 
@@ -109,12 +110,13 @@ impl RestoreTarget for ConsulTarget {
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let share = BackedUpSource::of(point, request, is_consul_origin)?;
-            let (kept, reached) = (share.file(keys::KV_FILE).await?, self.connect(&share).await?);
-            Ok(match share.is_whole() && kept.is_none() {
-                true => Box::new(snapshot_restore::plan(share, reached).await?)
+            let source = BackedUpSource::of(point, request, is_consul_origin)?;
+            let (kept, connection) =
+                (source.file(keys::KV_FILE).await?, self.connect(&source).await?);
+            Ok(match source.is_whole() && kept.is_none() {
+                true => Box::new(snapshot_restore::plan(source, connection).await?)
                     as Box<dyn TargetRestore>,
-                false => Box::new(keys::plan(share, reached, kept).await?),
+                false => Box::new(keys::plan(source, connection, kept).await?),
             })
         })
     }

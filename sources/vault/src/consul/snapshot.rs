@@ -50,14 +50,14 @@ pub(crate) async fn take_consistent(
     let download = server.request(Method::GET, "snapshot", token).download(directory, stall).await;
     let (headers, bytes) = download.map_err(SnapshotAttemptError::of_download)?;
     if leader(server).await.ok() != Some(before) {
-        return Err(SnapshotAttemptError::Spoilt(
+        return Err(SnapshotAttemptError::Discarded(
             "the leader changed during the snapshot".to_owned(),
         ));
     }
     let snapshot = blocking(|| Snapshot::check(bytes)).await?;
     snapshot.require_exact(Product::Consul)?;
     match header_problem(&headers, snapshot.archive.meta.index) {
-        Some(why) => Err(SnapshotAttemptError::Spoilt(why.to_owned())),
+        Some(reason) => Err(SnapshotAttemptError::Discarded(reason.to_owned())),
         None => Ok(snapshot),
     }
 }

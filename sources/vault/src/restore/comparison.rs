@@ -18,19 +18,19 @@ pub(super) struct SnapshotComparison {
     pub(super) compared: u64,
 }
 
-/// Returns everything that restoring `past` changes in `now`, apart from sealed namespaces. Returns
+/// Returns everything that restoring `backup` changes in `now`, apart from sealed namespaces. Returns
 /// `None` if either could not be decrypted.
 ///
 /// Mounts come first and routine items last, because text output shows only the first changes.
 pub(super) fn changes<'s>(
-    past: &'s InspectedSnapshot,
+    backup: &'s InspectedSnapshot,
     now: &'s InspectedSnapshot,
 ) -> Option<Vec<InventoryChange<'s>>> {
-    let (past, now) = (past.opened.as_ref()?, now.opened.as_ref()?);
-    let mut changes = past.inventory.changes_to(&now.inventory);
+    let (backup, now) = (backup.opened.as_ref()?, now.opened.as_ref()?);
+    let mut changes = backup.inventory.changes_to(&now.inventory);
     // If only the live namespace is sealed, or only the backed-up one, its items seem to be missing.
     changes.retain(|change| match change.effect {
-        RestoreEffect::Delete => past.catalog.sealed_namespace_of(change.path).is_none(),
+        RestoreEffect::Delete => backup.catalog.sealed_namespace_of(change.path).is_none(),
         RestoreEffect::Create => now.catalog.sealed_namespace_of(change.path).is_none(),
         RestoreEffect::Overwrite => true,
     });
@@ -41,50 +41,51 @@ pub(super) fn changes<'s>(
 /// Verifies a restored Vault, to which clients may already be writing. Returns `None` if either
 /// snapshot could not be decrypted.
 pub(super) fn compare(
-    past: &InspectedSnapshot,
+    backup: &InspectedSnapshot,
     now: &InspectedSnapshot,
 ) -> Option<SnapshotComparison> {
-    let (past, now) = (past.opened.as_ref()?, now.opened.as_ref()?);
-    let (backed_up, live) = (&past.inventory, &now.inventory);
-    let (past, now) = (&past.catalog, &now.catalog);
-    let mut there: BTreeMap<_, _> = records::all(now).collect();
+    let (backup, now) = (backup.opened.as_ref()?, now.opened.as_ref()?);
+    let (backed_up, live) = (&backup.inventory, &now.inventory);
+    let (backup, now) = (&backup.catalog, &now.catalog);
+    let mut existing: BTreeMap<_, _> = records::all(now).collect();
     let mut verdict = SnapshotComparison::default();
     let is_kv =
-        |path: &str| past.mounts.iter().any(|of| of.path == path && of.kv_version.is_some());
-    for (path, record) in records::all(past) {
+        |path: &str| backup.mounts.iter().any(|of| of.path == path && of.kv_version.is_some());
+    for (path, record) in records::all(backup) {
         verdict.compared += 1;
-        match there.remove(path) {
+        match existing.remove(path) {
             None => verdict.differing.push((path.to_owned(), "only in the backup")),
             Some(other) if other.mark == record.mark => {}
             // Only the time of a scheduled deletion has passed.
             Some(_)
-                if past.secrets.contains_key(path) && backed_up.mark(path) == live.mark(path) => {}
-            Some(_) if past.secrets.contains_key(path) || is_kv(path) => {
+                if backup.secrets.contains_key(path) && backed_up.mark(path) == live.mark(path) => {
+            }
+            Some(_) if backup.secrets.contains_key(path) || is_kv(path) => {
                 verdict.differing.push((path.to_owned(), "differs"))
             }
             // Logins change entities, but not policies or roles.
-            Some(_) if past.config_items.get(path).is_some_and(|item| item.id.is_empty()) => {
+            Some(_) if backup.config_items.get(path).is_some_and(|item| item.id.is_empty()) => {
                 verdict.differing.push((path.to_owned(), "differs"))
             }
             Some(_) => verdict.moved.push(path.to_owned()),
         }
     }
     // Ignore extra mounts, because a newer Vault version adds its own.
-    let more = there.into_keys().filter(|path| now.secrets.contains_key(*path));
+    let more = existing.into_keys().filter(|path| now.secrets.contains_key(*path));
     verdict.differing.extend(more.map(|path| (path.to_owned(), "not in the backup")));
     verdict.differing.sort();
     Some(verdict)
 }
 
-/// Returns the data in `now` that restoring `past` replaces, except routine items. Without the
+/// Returns the data in `now` that restoring `backup` replaces, except routine items. Without the
 /// unseal keys, it has one entry for `snapshot_path`.
 pub(super) fn replaced_state(
-    past: &InspectedSnapshot,
+    backup: &InspectedSnapshot,
     now: &InspectedSnapshot,
     snapshot_path: &str,
 ) -> ReviewedState {
     let mut state = ReviewedState::default();
-    let Some(changes) = changes(past, now) else {
+    let Some(changes) = changes(backup, now) else {
         state.insert(snapshot_path.as_bytes(), &now.outline.versioned);
         return state;
     };
@@ -98,16 +99,16 @@ pub(super) fn replaced_state(
 
 /// Returns whether two snapshots have the same encrypted secret versions. Unlike other engines,
 /// these do not change unless a client writes to them.
-pub(super) fn is_same_ciphertext(past: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
-    past.outline.versioned == now.outline.versioned
+pub(super) fn is_same_ciphertext(backup: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
+    backup.outline.versioned == now.outline.versioned
 }
 
 /// Returns whether two snapshots have the same data, apart from tokens and leases. If any of it
 /// cannot be decrypted, the ciphertext must be identical.
-pub(super) fn is_same_data(past: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
+pub(super) fn is_same_data(backup: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
     let is_readable =
         |of: &InspectedSnapshot| of.opened.as_ref().is_some_and(|of| of.catalog.unopened == 0);
     let data = |of: &InspectedSnapshot| of.outline.snapshot().data_fingerprint();
-    (is_readable(past) && is_readable(now) || data(past) == data(now))
-        && changes(past, now).is_none_or(|changes| changes.is_empty())
+    (is_readable(backup) && is_readable(now) || data(backup) == data(now))
+        && changes(backup, now).is_none_or(|changes| changes.is_empty())
 }

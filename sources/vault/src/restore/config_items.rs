@@ -39,16 +39,16 @@ pub(super) struct PlannedConfigItem {
 
 /// Returns a predicate that tests whether an item is selected by a pattern that names its kind.
 pub(super) fn filter(
-    share: &mut BackedUpSource<'_>,
+    source: &mut BackedUpSource<'_>,
 ) -> impl Fn(&str, &ConfigItem) -> bool + Send + use<> {
-    let all = share.request.choice.include.clone();
+    let all = source.request.choice.include.clone();
     let filters = ConfigItemKind::ALL.map(|kind| {
         let naming = all.globs().iter().enumerate().filter(|(_, glob)| kind.is_named_by(glob));
         let naming: BTreeSet<usize> = naming.map(|(index, _)| index).collect();
-        share.request.choice.include = all.only(&naming);
-        (kind, (!naming.is_empty()).then(|| share.path_filter()))
+        source.request.choice.include = all.only(&naming);
+        (kind, (!naming.is_empty()).then(|| source.path_filter()))
     });
-    share.request.choice.include = all;
+    source.request.choice.include = all;
     move |path, item| {
         let mut of_kind = filters.iter().filter(|(kind, _)| *kind == item.kind);
         of_kind.any(|(_, filter)| filter.as_ref().is_some_and(|matches| matches(path.as_bytes())))
@@ -168,11 +168,11 @@ impl ConfigItemClient<'_> {
     /// Returns the reason that writing the item would not restore it, or would harm another item.
     async fn obstacle(&self, live: Option<&LiveConfigItem>) -> Result<Option<String>, ServerError> {
         let ConfigItem { kind, mount, engine, namespace, id, unsupported, .. } = self.item;
-        if let Some(why) = unsupported {
-            return Ok(Some(format!("{why}; it can only be restored with the full snapshot")));
+        if let Some(reason) = unsupported {
+            return Ok(Some(format!("{reason}; it can only be restored with the full snapshot")));
         }
-        if let Some(why) = self.vault.missing_namespace(namespace).await? {
-            return Ok(Some(why));
+        if let Some(reason) = self.vault.missing_namespace(namespace).await? {
+            return Ok(Some(reason));
         }
         if *kind == ConfigItemKind::Role && live.is_none() {
             let methods = self.auth_methods().await?;
@@ -304,8 +304,8 @@ impl PlannedConfigItem {
             }
             let action = ServerPlanEntry::by_policy(policy);
             let line = match (client.obstacle(live.as_ref()).await?, changes) {
-                (Some(why), changes) if changes.is_none() || action != RestoreAction::Skip => {
-                    line(RestoreAction::Refused, &why)
+                (Some(cause), changes) if changes.is_none() || action != RestoreAction::Skip => {
+                    line(RestoreAction::Refused, &cause)
                 }
                 (_, Some(changes)) => ServerPlanEntry { changes, ..line(action, "differs") },
                 (_, None) => {
@@ -317,8 +317,8 @@ impl PlannedConfigItem {
         };
         let (line, live) = match decide.await {
             Err(error) if error.is_forbidden() => {
-                let why = "the token lacks read permission on this item, sys/auth or identity/";
-                (line(RestoreAction::Refused, why), None)
+                let cause = "the token lacks read permission on this item, sys/auth or identity/";
+                (line(RestoreAction::Refused, cause), None)
             }
             decided => decided?,
         };

@@ -30,7 +30,7 @@ pub(super) struct VaultConnection {
     /// Tokens that may be valid for the target's current state.
     live: Vec<Token>,
     /// Tokens that are valid for the backed-up state.
-    past: Vec<Token>,
+    backup_tokens: Vec<Token>,
     is_token_given: bool,
     may_be_another: bool,
 }
@@ -46,10 +46,10 @@ impl VaultConnection {
     /// exist.
     pub(super) async fn of(
         vault: &VaultTarget,
-        share: &BackedUpSource<'_>,
+        source: &BackedUpSource<'_>,
         needs_cluster: bool,
     ) -> Result<Self, RestoreError> {
-        let of_origin = share.origin.app_binding.as_ref().filter(|_| vault.addresses.is_empty());
+        let of_origin = source.origin.app_binding.as_ref().filter(|_| vault.addresses.is_empty());
         let name = vault.app_binding.clone().or(of_origin.and_then(|name| name.parse().ok()));
         let mut cluster = None;
         if let Some(name) = &name {
@@ -68,8 +68,8 @@ impl VaultConnection {
                 Err(failure) => return Err(cluster_error(&failure)),
             }
         }
-        let nodes = nodes(vault, &share.origin, cluster.as_ref(), needs_cluster).await?;
-        let file = share.file(KEYS).await?;
+        let nodes = nodes(vault, &source.origin, cluster.as_ref(), needs_cluster).await?;
+        let file = source.file(KEYS).await?;
         let of_point: KeyFile =
             file.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let (mut of_unsealer, mut of_binding) = (None, None);
@@ -78,7 +78,8 @@ impl VaultConnection {
             of_binding = cluster.token().await.ok();
         }
         let mut keys = of_point.keys("the backup");
-        let past = [keys.root_token.clone(), share.token().await?].into_iter().flatten().collect();
+        let backup_tokens =
+            [keys.root_token.clone(), source.token().await?].into_iter().flatten().collect();
         let root_of = |keys: Option<&UnsealKeySet>| keys?.root_token.clone();
         let live = [
             vault.token.clone(),
@@ -87,7 +88,7 @@ impl VaultConnection {
             of_binding,
         ];
         // The session's seal key is for all backups, including those that have unseal keys.
-        let seal = share.point.external_keys().get::<std::sync::Arc<dyn SealKey>>();
+        let seal = source.point.external_keys().get::<std::sync::Arc<dyn SealKey>>();
         keys.seal = seal.filter(|_| keys.shares.is_empty()).cloned();
         keys.extend(vault.keys.clone());
         keys.extend(of_unsealer.clone().unwrap_or_default());
@@ -97,9 +98,9 @@ impl VaultConnection {
             of_unsealer,
             keys,
             of_point,
-            cluster_id: share.origin.cluster_id.clone(),
+            cluster_id: source.origin.cluster_id.clone(),
             live: live.into_iter().flatten().collect(),
-            past,
+            backup_tokens,
             is_token_given: vault.token.is_some(),
             may_be_another: vault.may_be_another,
         })
@@ -116,7 +117,7 @@ impl VaultConnection {
             return Ok(is_same == Some(true));
         }
         let address = plain(node.address());
-        let words = match is_same {
+        let message = match is_same {
             Some(_) => {
                 format!("{address} is not the Vault that was backed up; nothing was changed")
             }
@@ -127,7 +128,7 @@ impl VaultConnection {
         };
         Err(refusal(
             Code::WrongCluster,
-            words,
+            message,
             "to restore into this Vault anyway, pass --into-other-vault",
         )
         .unchanged())
@@ -145,11 +146,11 @@ impl VaultConnection {
         let Some(token) = self.given_token() else { return Ok(()) };
         match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
             Err(error) if error.is_forbidden() && error.to_string().contains("invalid token") => {
-                let words = "Vault does not recognize the token from VAULT_TOKEN or --vault-token-file; \
+                let message = "Vault does not recognize the token from VAULT_TOKEN or --vault-token-file; \
                  nothing was changed";
                 let remedy = "use a different token, or omit it to use the root token stored with the unseal \
                  keys";
-                Err(refusal(Code::PermissionDenied, words, remedy).unchanged().with_flags())
+                Err(refusal(Code::PermissionDenied, message, remedy).unchanged().with_flags())
             }
             _ => Ok(()),
         }
@@ -165,13 +166,15 @@ impl VaultConnection {
     pub(super) fn tokens(&self, is_same: bool) -> Vec<&Token> {
         match self.is_token_given {
             true => self.live.iter().take(1).collect(),
-            false => self.live.iter().chain(self.past.iter().filter(|_| is_same)).collect(),
+            false => {
+                self.live.iter().chain(self.backup_tokens.iter().filter(|_| is_same)).collect()
+            }
         }
     }
 
     /// Returns the tokens to try after the state is restored.
     pub(super) fn tokens_after(&self) -> impl Iterator<Item = &Token> {
-        self.past.iter().chain(&self.live)
+        self.backup_tokens.iter().chain(&self.live)
     }
 
     /// Returns the origin to record in a safety file.
@@ -188,12 +191,12 @@ impl VaultConnection {
 /// Returns whether a node belongs to the Vault with this cluster ID, or with this cluster name if
 /// the ID is unknown. Returns `None` if neither identifies the Vault.
 pub(super) fn is_same_vault(
-    standing: &VaultSealStatus,
+    seal_status: &VaultSealStatus,
     id: Option<&str>,
     name: Option<&str>,
 ) -> Option<bool> {
-    if let Some(id) = id.filter(|id| !id.is_empty() && !standing.cluster_id.is_empty()) {
-        return Some(standing.cluster_id == id);
+    if let Some(id) = id.filter(|id| !id.is_empty() && !seal_status.cluster_id.is_empty()) {
+        return Some(seal_status.cluster_id == id);
     }
     // Vault stores the name as JSON, and only if it generated the name. A name from the server's
     // configuration identifies nothing.
@@ -201,8 +204,8 @@ pub(super) fn is_same_vault(
     let stored: serde_json::Value = serde_json::from_str(name).unwrap_or_default();
     let name = stored["name"].as_str().unwrap_or(name);
     let is_generated = |name: &str| name.starts_with("vault-cluster-");
-    (is_generated(name) && is_generated(&standing.cluster_name))
-        .then(|| name == standing.cluster_name)
+    (is_generated(name) && is_generated(&seal_status.cluster_name))
+        .then(|| name == seal_status.cluster_name)
 }
 
 /// Resolves the node endpoints. `wants_each` is whether every node is needed, rather than any one.

@@ -124,7 +124,7 @@ impl KvSecretSettings {
 }
 
 fn mentions(error: &ServerError, text: &str) -> bool {
-    matches!(error, ServerError::Refused { words, .. } if words.contains(text))
+    matches!(error, ServerError::Refused { message, .. } if message.contains(text))
 }
 
 /// Returns whether a new mount is still being set up, or has not reached this node yet.
@@ -179,8 +179,8 @@ impl KvClient {
         // the same response as a denied request.
         let answer = self.get(&format!("{namespace}sys/internal/ui/mounts/{own}")).await?;
         if answer.status.is_client_error() {
-            if let Some(why) = self.missing_namespace(namespace).await? {
-                return Ok(LiveMountState::Unfit(why));
+            if let Some(reason) = self.missing_namespace(namespace).await? {
+                return Ok(LiveMountState::Unfit(reason));
             }
             let all =
                 self.get(&format!("{namespace}sys/mounts")).await?.json::<KvResponse<Value>>();

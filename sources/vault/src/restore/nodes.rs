@@ -65,12 +65,12 @@ pub(super) async fn submit_keys(
     keys: &[String],
     threshold: u8,
 ) -> Result<bool, ServerError> {
-    let mut standing: VaultSealStatus =
+    let mut seal_status: VaultSealStatus =
         node.server.post("sys/unseal", None, &json!({"reset": true})).await?.json()?;
     for key in keys.iter().take(usize::from(threshold.max(1))) {
-        standing = node.server.post("sys/unseal", None, &json!({"key": key})).await?.json()?;
+        seal_status = node.server.post("sys/unseal", None, &json!({"key": key})).await?.json()?;
     }
-    Ok(standing.progress == 0)
+    Ok(seal_status.progress == 0)
 }
 
 /// The active node, as other nodes reach it.
@@ -162,7 +162,9 @@ impl<'a> NodeWait<'a> {
         };
         self.progress.on_wait(&match deleted {
             Some(Ok(pod)) => format!("for the deleted pod {pod} to {instruction}"),
-            Some(Err(why)) => format!("for you to {instruction} (cannot delete its pod: {why})"),
+            Some(Err(cause)) => {
+                format!("for you to {instruction} (cannot delete its pod: {cause})")
+            }
             None => format!("for you to {instruction}"),
         });
     }
@@ -205,7 +207,7 @@ pub(super) async fn wait_until_serving(
             missing.extend(miss.map(|miss| miss.to_string()));
         }
         let states: Vec<NodeState<'_>> = (0..nodes.len())
-            .map(|at| NodeState { status: &nodes[at].standing, is_serving: serving[at] })
+            .map(|at| NodeState { status: &nodes[at].seal_status, is_serving: serving[at] })
             .collect();
         let reasons = stuck_nodes::restart_reasons(&states, wait.restored_id);
         let mut instructions = Vec::new();
@@ -231,11 +233,12 @@ pub(super) async fn wait_until_serving(
             return Ok(restarted);
         }
         if began.elapsed() > wait.limit {
-            let words = timeout_message(wait.limit, &missing, lacks_leader, wait.audit_files);
-            let words = instructions.iter().fold(words, |words, next| format!("{words}; {next}"));
+            let message = timeout_message(wait.limit, &missing, lacks_leader, wait.audit_files);
+            let message =
+                instructions.iter().fold(message, |message, next| format!("{message}; {next}"));
             let remedy = "check the Vault logs, then run the same command again. See \
              docs/operations/vault-lost.md for common causes";
-            return Err(refusal(Code::Unavailable, words, remedy));
+            return Err(refusal(Code::Unavailable, message, remedy));
         }
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();

@@ -32,9 +32,9 @@ impl InspectedSnapshot {
     /// decrypt with its own keys is.
     pub(super) async fn of(
         outline: VaultOutline,
-        reach: &VaultConnection,
+        connection: &VaultConnection,
     ) -> Result<Self, vault_format::ArchiveError> {
-        let keys = reach.keys.clone();
+        let keys = connection.keys.clone();
         blocking(move || match outline.open_with_inventory(&keys) {
             Err(vault_format::vault::VaultDecryptError::Flaw(flaw)) => Err(flaw),
             opened => Ok(Self { opened: opened.ok(), outline }),
@@ -43,10 +43,10 @@ impl InspectedSnapshot {
     }
 
     /// Returns whether a node belongs to the Vault of this backed-up snapshot, if that is known.
-    pub(super) fn is_from(&self, node: &VaultNode, reach: &VaultConnection) -> Option<bool> {
+    pub(super) fn is_from(&self, node: &VaultNode, connection: &VaultConnection) -> Option<bool> {
         let id = self.opened.as_ref().and_then(|opened| opened.catalog.cluster_id.as_deref());
-        let id = id.or(reach.cluster_id.as_deref());
-        is_same_vault(&node.standing, id, self.outline.cluster_name.as_deref())
+        let id = id.or(connection.cluster_id.as_deref());
+        is_same_vault(&node.seal_status, id, self.outline.cluster_name.as_deref())
     }
 
     /// Returns the log files of the file audit devices for display, if any are known.
@@ -58,11 +58,11 @@ impl InspectedSnapshot {
 
 /// Takes a snapshot from the leader, and returns it with the leader.
 pub(super) async fn snapshot(
-    reach: &VaultConnection,
+    connection: &VaultConnection,
     token: &Token,
 ) -> Result<(VaultOutline, ServerClient), SnapshotAttemptError> {
     let take = async |stall| {
-        let (active, directory) = (reach.nodes.active().await?, std::env::temp_dir());
+        let (active, directory) = (connection.nodes.active().await?, std::env::temp_dir());
         let snapshot = snapshot::take_verified(&active, token, &directory, stall, false).await?;
         Ok((snapshot.vault(None)?, active.server))
     };
@@ -83,26 +83,27 @@ pub(super) struct ServingVault {
 }
 
 /// Fails if a node's storage backend or seal type is incompatible with the snapshot.
-pub(super) fn require_seal(nodes: &[VaultNode], past: &VaultOutline) -> Result<(), RestoreError> {
-    for VaultNode { server, standing } in nodes {
-        let (address, storage, seal) = (server.address(), &standing.storage_type, &standing.seal);
+pub(super) fn require_seal(nodes: &[VaultNode], backup: &VaultOutline) -> Result<(), RestoreError> {
+    for VaultNode { server, seal_status } in nodes {
+        let (address, storage, seal) =
+            (server.address(), &seal_status.storage_type, &seal_status.seal);
         if !["raft", ""].contains(&storage.as_str()) {
-            let words = format!(
+            let message = format!(
                 "{address} uses {storage} storage, but a snapshot can only be restored to Raft \
                  storage"
             );
             return Err(refusal(
                 Code::InvalidArgument,
-                words,
+                message,
                 "restore individual secrets with --include, or restore to a Vault that uses Raft",
             ));
         }
-        if standing.is_shamir() != past.seal.is_shamir() {
-            let words =
-                format!("{address} has a {seal} seal, but the snapshot requires {}", past.seal);
+        if seal_status.is_shamir() != backup.seal.is_shamir() {
+            let message =
+                format!("{address} has a {seal} seal, but the snapshot requires {}", backup.seal);
             return Err(refusal(
                 Code::WrongKey,
-                words,
+                message,
                 "configure the servers with the `seal` stanza of the Vault that was backed up",
             ));
         }
@@ -111,62 +112,66 @@ pub(super) fn require_seal(nodes: &[VaultNode], past: &VaultOutline) -> Result<(
 }
 
 pub(super) async fn check_target(
-    reach: &VaultConnection,
+    connection: &VaultConnection,
     nodes: &[VaultNode],
-    past: &InspectedSnapshot,
+    backup: &InspectedSnapshot,
 ) -> Result<ServingVault, RestoreError> {
-    let open = || nodes.iter().filter(|node| node.standing.initialized && !node.standing.sealed);
+    let open =
+        || nodes.iter().filter(|node| node.seal_status.initialized && !node.seal_status.sealed);
     let Some(first) = open().next() else {
         return Err(SnapshotAttemptError::NotReady("all Vault nodes are sealed".to_owned()).into());
     };
-    if let Some(other) = open().find(|node| node.standing.cluster_id != first.standing.cluster_id) {
-        let words = format!(
+    if let Some(other) =
+        open().find(|node| node.seal_status.cluster_id != first.seal_status.cluster_id)
+    {
+        let message = format!(
             "{} and {} belong to different Vault clusters",
             first.server.address(),
             other.server.address()
         );
-        let is_restored = |node: &&VaultNode| past.is_from(node, reach) == Some(true);
+        let is_restored = |node: &&VaultNode| backup.is_from(node, connection) == Some(true);
         let stale: Vec<&str> =
             open().filter(|node| !is_restored(node)).map(|node| node.server.address()).collect();
         if open().any(|node| is_restored(&node)) {
             let instruction = RestartReason::MissedSnapshot.instruction(&stale.join(" and "));
-            let words = format!("{words}. If all addresses are correct, {instruction}");
+            let message = format!("{message}. If all addresses are correct, {instruction}");
             let remedy = "then repeat step 4 of docs/operations/vault-lost.md";
-            return Err(refusal(Code::InvalidArgument, words, remedy));
+            return Err(refusal(Code::InvalidArgument, message, remedy));
         }
         let remedy = "pass only the addresses of one Vault cluster";
-        return Err(refusal(Code::InvalidArgument, words, remedy));
+        return Err(refusal(Code::InvalidArgument, message, remedy));
     }
-    let identity = past.is_from(first, reach);
-    let is_same = reach.require_same(&first.server, identity)?;
-    let active = SnapshotRetryPolicy::retry_briefly(async |_| reach.nodes.active().await).await?;
-    reach.require_known_token(&active.server).await?;
-    let (token, may_update) = find_restore_token(reach, &active.server, is_same).await?;
+    let identity = backup.is_from(first, connection);
+    let is_same = connection.require_same(&first.server, identity)?;
+    let active =
+        SnapshotRetryPolicy::retry_briefly(async |_| connection.nodes.active().await).await?;
+    connection.require_known_token(&active.server).await?;
+    let (token, may_update) = find_restore_token(connection, &active.server, is_same).await?;
     let (outline, leader) =
-        snapshot(reach, &token).await.map_err(|error| safety_snapshot_error(error, first))?;
+        snapshot(connection, &token).await.map_err(|error| safety_snapshot_error(error, first))?;
     // The current state is saved as it is, even if it is damaged.
-    let now = InspectedSnapshot::of(outline.clone(), reach)
+    let now = InspectedSnapshot::of(outline.clone(), connection)
         .await
         .unwrap_or(InspectedSnapshot { outline, opened: None });
 
     let (seal, is_other_generation) =
-        (&past.outline.seal, now.outline.generation != past.outline.generation);
+        (&backup.outline.seal, now.outline.generation != backup.outline.generation);
     let shares = |seen: &InspectedSnapshot| Some(seen.opened.as_ref()?.shares.first()?.hex());
     let changes_keys = seal.is_shamir()
         && is_other_generation
-        && (shares(past).is_none() || shares(past) != shares(&now));
+        && (shares(backup).is_none() || shares(backup) != shares(&now));
     if changes_keys
         && !is_same
-        && (seal.shares, seal.threshold) != (first.standing.shares, first.standing.threshold)
+        && (seal.shares, seal.threshold) != (first.seal_status.shares, first.seal_status.threshold)
     {
-        let words = format!(
+        let message = format!(
             "Vault was initialized with {} of {} unseal keys, but the snapshot requires {seal}: \
              Vault would seal itself and reject the snapshot's keys",
-            first.standing.threshold, first.standing.shares
+            first.seal_status.threshold, first.seal_status.shares
         );
         return Err(refusal(
             Code::Conflict,
-            words,
+            message,
             "empty Vault's storage and restart it; the restore then initializes it",
         ));
     }
@@ -191,8 +196,8 @@ fn safety_snapshot_error(error: SnapshotAttemptError, node: &VaultNode) -> Resto
              and was not restored"
         )
     };
-    if let SnapshotAttemptError::Spoilt(detail) = &error
-        && !node.standing.is_shamir()
+    if let SnapshotAttemptError::Discarded(detail) = &error
+        && !node.seal_status.is_shamir()
     {
         let cause = format!(
             "Vault did not complete it, which happens when its auto-unseal key service is \
@@ -212,12 +217,12 @@ fn safety_snapshot_error(error: SnapshotAttemptError, node: &VaultNode) -> Resto
 }
 
 fn missing_permissions_error(path: &str) -> RestoreError {
-    let words = format!(
+    let message = format!(
         "no available token has `read` on {SNAPSHOT} and `update` on {path}; nothing was changed"
     );
     refusal(
         Code::PermissionDenied,
-        words,
+        message,
         "set VAULT_TOKEN or pass --vault-token-file; see docs/vault.md for the required policy",
     )
     .unchanged()
@@ -226,11 +231,11 @@ fn missing_permissions_error(path: &str) -> RestoreError {
 /// Returns the first token that can take and restore snapshots, and whether it can restore without
 /// and with force.
 async fn find_restore_token(
-    reach: &VaultConnection,
+    connection: &VaultConnection,
     server: &ServerClient,
     is_same: bool,
 ) -> Result<(Token, [bool; 2]), RestoreError> {
-    for token in reach.tokens(is_same) {
+    for token in connection.tokens(is_same) {
         match has_capabilities(
             server,
             token,
@@ -242,7 +247,7 @@ async fn find_restore_token(
                 return Ok((token.clone(), [gently, by_force]));
             }
             // Without the default policy, a token cannot query its capabilities. Try it anyway.
-            None if reach.given_token().is_some() => return Ok((token.clone(), [true; 2])),
+            None if connection.given_token().is_some() => return Ok((token.clone(), [true; 2])),
             Some(_) | None => {}
         }
     }
@@ -271,13 +276,13 @@ pub(super) fn check_size(
     limit: Option<Duration>,
 ) -> Result<Option<String>, RestoreError> {
     let seconds = limit.unwrap_or(READ_TIMEOUT).as_secs();
-    let words = format!(
+    let message = format!(
         "the snapshot ({}) must be uploaded within the listener's http_read_timeout of {seconds} s",
         ByteCount::new(bytes)
     );
     match RATES.map(|rate| bytes > rate.saturating_mul(seconds)) {
-        [_, true] if limit.is_some() => Err(refusal(Code::TooLarge, words, READ_TIMEOUT_REMEDY)),
-        [is_doubtful, _] => Ok(is_doubtful.then_some(words)),
+        [_, true] if limit.is_some() => Err(refusal(Code::TooLarge, message, READ_TIMEOUT_REMEDY)),
+        [is_doubtful, _] => Ok(is_doubtful.then_some(message)),
     }
 }
 

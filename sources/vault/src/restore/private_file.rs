@@ -18,8 +18,8 @@ pub(super) struct PendingKeyFile {
 
 fn write_error(path: &Path) -> impl Fn(io::Error) -> RestoreError {
     move |error| {
-        let words = format!("cannot write {}: {error}", escape::path(path));
-        refusal(Code::LocalIo, words, "pass a writable path with --safety-dir or --keys-to")
+        let message = format!("cannot write {}: {error}", escape::path(path));
+        refusal(Code::LocalIo, message, "pass a writable path with --safety-dir or --keys-to")
     }
 }
 

@@ -33,18 +33,20 @@ fn risk(root: &str, checksums: Option<&str>, live: Option<&str>) -> Option<RootK
     }
 }
 
-/// Returns a warning if the root key of `past` needs an older seal key version. If `writes` is set,
+/// Returns a warning if the root key of `backup` needs an older seal key version. If `writes` is set,
 /// fails if the restore could leave the `live` Vault unable to unseal.
 pub(super) fn check(
-    past: &VaultOutline,
+    backup: &VaultOutline,
     live: Option<&VaultOutline>,
     writes: bool,
 ) -> Result<Option<String>, RestoreError> {
-    let Some(root) = past.seal.key_id.as_deref().filter(|_| !past.seal.is_shamir()) else {
+    let Some(root) = backup.seal.key_id.as_deref().filter(|_| !backup.seal.is_shamir()) else {
         return Ok(None);
     };
     let live = live.and_then(|live| live.seal.key_id.as_deref());
-    let Some(risk) = risk(root, past.checksums_key_id().as_deref(), live) else { return Ok(None) };
+    let Some(risk) = risk(root, backup.checksums_key_id().as_deref(), live) else {
+        return Ok(None);
+    };
     let current = live.filter(|live| *live != root);
     let needs = format!(
         "the backup's root key is encrypted with seal key version {}{}",

@@ -51,8 +51,8 @@ struct PlannedSecret {
 }
 
 pub(super) struct VaultSecretsRestore<'p> {
-    share: BackedUpSource<'p>,
-    reach: VaultConnection,
+    source: BackedUpSource<'p>,
+    connection: VaultConnection,
     kv: KvClient,
     version: Option<u64>,
     cluster_id: String,
@@ -67,13 +67,16 @@ pub(super) struct VaultSecretsRestore<'p> {
 }
 
 async fn read_selected_secrets(
-    share: &BackedUpSource<'_>,
-    reach: &VaultConnection,
+    source: &BackedUpSource<'_>,
+    connection: &VaultConnection,
 ) -> Result<SelectedSecrets, RestoreError> {
-    let outline =
-        share.snapshot().await?.vault(share.origin.folder.as_deref()).map_err(unusable_snapshot)?;
-    let keys = reach.keys.clone();
-    let needs_unseal_keys = outline.seal.is_shamir() && share.origin.generation.is_some();
+    let outline = source
+        .snapshot()
+        .await?
+        .vault(source.origin.folder.as_deref())
+        .map_err(unusable_snapshot)?;
+    let keys = connection.keys.clone();
+    let needs_unseal_keys = outline.seal.is_shamir() && source.origin.generation.is_some();
     let open = move || outline.check_seal_key(&keys).and_then(|()| outline.open(&keys));
     let opened = blocking(open).await.map_err(|error| {
         let remedy = match error.code() {
@@ -85,15 +88,16 @@ async fn read_selected_secrets(
         };
         refusal(error.code(), format!("cannot decrypt the backup's snapshot: {error}"), remedy)
     })?;
-    let is_chosen = share.path_filter();
-    let globs = share.request.choice.include.globs();
+    let is_chosen = source.path_filter();
+    let globs = source.request.choice.include.globs();
     let is_selected = |namespace: &&String| {
         is_chosen(namespace.as_bytes()) || globs.iter().any(|glob| glob.starts_with(*namespace))
     };
     if let Some(namespace) = opened.catalog.sealed_namespaces.iter().find(is_selected) {
-        let words = format!("cannot restore from the namespace {namespace}, because it is sealed");
+        let message =
+            format!("cannot restore from the namespace {namespace}, because it is sealed");
         let remedy = "pass its unseal keys with --vault-keys, or select only other paths";
-        return Err(refusal(Code::KeyMissing, plain(&words), remedy));
+        return Err(refusal(Code::KeyMissing, plain(&message), remedy));
     }
     let paths = opened.catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
     let paths: Vec<String> = paths.cloned().collect();
@@ -110,22 +114,22 @@ async fn read_selected_secrets(
 /// Plans the restore. `kept` holds the secrets from a safety file.
 pub(super) async fn plan<'p>(
     vault: &VaultTarget,
-    mut share: BackedUpSource<'p>,
+    mut source: BackedUpSource<'p>,
     kept: Option<Zeroizing<Vec<u8>>>,
 ) -> Result<VaultSecretsRestore<'p>, RestoreError> {
     // Backups from older versions have no records of configuration items, and no backup has
     // records of a sealed namespace or of the entries of other engines.
     let names_kind = |glob: &String| ConfigItemKind::ALL.iter().any(|kind| kind.is_named_by(glob));
-    let globs = share.request.choice.include.globs();
-    if !share.origin.has_sealed_namespaces
+    let globs = source.request.choice.include.globs();
+    if !source.origin.has_sealed_namespaces
         && !globs.iter().any(names_kind)
-        && !unsupported::is_in_other_engine(&share)
+        && !unsupported::is_in_other_engine(&source)
     {
-        share.require_a_record()?;
+        source.require_a_record()?;
     }
-    let (is_safety_file, is_named) = (kept.is_some(), config_items::filter(&mut share));
-    let reach = VaultConnection::of(vault, &share, false).await?;
-    let node = reach.nodes.any_unsealed().await?;
+    let (is_safety_file, is_named) = (kept.is_some(), config_items::filter(&mut source));
+    let connection = VaultConnection::of(vault, &source, false).await?;
+    let node = connection.nodes.any_unsealed().await?;
     let mut chosen = match kept {
         Some(bytes) => serde_json::from_slice(&bytes).map_err(|_| {
             refusal(
@@ -134,31 +138,31 @@ pub(super) async fn plan<'p>(
                 "upgrade strongroom",
             )
         })?,
-        None => read_selected_secrets(&share, &reach).await?,
+        None => read_selected_secrets(&source, &connection).await?,
     };
-    let is_chosen = share.path_filter();
+    let is_chosen = source.path_filter();
     chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
     let items = chosen.config_items.into_iter().filter(|(path, _)| is_chosen(path.as_bytes()));
     let (items, unnamed): (Vec<_>, Vec<_>) =
         items.partition(|(path, item)| is_safety_file || is_named(path, item));
     if vault.version.is_some() && !items.is_empty() {
-        let words = "--secret-version does not apply to policies, roles, entities or groups";
-        return Err(refusal(Code::InvalidArgument, words, "restore them in a separate command")
+        let message = "--secret-version does not apply to policies, roles, entities or groups";
+        return Err(refusal(Code::InvalidArgument, message, "restore them in a separate command")
             .with_flags());
     }
-    let is_own = is_same_vault(&node.standing, chosen.cluster_id.as_deref(), None);
-    let is_own = reach.require_same(&node.server, is_own)?;
+    let is_own = is_same_vault(&node.seal_status, chosen.cluster_id.as_deref(), None);
+    let is_own = connection.require_same(&node.server, is_own)?;
     // An OpenBao standby answers from its own copy of the data, which lags behind the writes. A
     // standby is used only if the active node is unreachable and requests are forwarded to it.
-    let server = match reach.nodes.active().await {
+    let server = match connection.nodes.active().await {
         Ok(active) => active.server,
         Err(error) => match node.server.get("auth/token/lookup-self", None).await {
             Ok(answer) if !answer.status.is_redirection() => node.server,
             _ => return Err(error.into()),
         },
     };
-    reach.require_known_token(&server).await?;
-    let kv = KvClient { token: token(&reach, &server, is_own).await?, server };
+    connection.require_known_token(&server).await?;
+    let kv = KvClient { token: token(&connection, &server, is_own).await?, server };
 
     let used: BTreeSet<&str> =
         chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
@@ -177,10 +181,10 @@ pub(super) async fn plan<'p>(
             let line = ServerPlanEntry::new(path, "mount", RestoreAction::Skip, &reason);
             lines.push((ServerPlanEntry { left_out: Some(OmissionReason::Unnamed), ..line }, None));
         } else {
-            skipped.extend(unsupported::skipped_lines(&share, mount));
+            skipped.extend(unsupported::skipped_lines(&source, mount));
         }
     }
-    let (version, policy) = (vault.version, share.request.on_conflict);
+    let (version, policy) = (vault.version, source.request.on_conflict);
     let look = async |(path, secret): (String, KvSecret)| {
         let (mut live, mut unfit) = (LiveKvSecret::default(), None);
         let (mount, is_versioned) = match found.get(&secret.mount) {
@@ -196,13 +200,13 @@ pub(super) async fn plan<'p>(
                 }
                 Err(error) => return Err(error),
             },
-            Some(LiveMountState::Unfit(why)) => unfit = Some(why.clone()),
+            Some(LiveMountState::Unfit(cause)) => unfit = Some(cause.clone()),
             Some(LiveMountState::Nothing) | None => {}
         }
         let mut decision = decide((&path, &secret), version, &live, is_versioned, policy);
-        if let Some(why) = unfit.filter(|_| decision.line.left_out.is_none()) {
+        if let Some(cause) = unfit.filter(|_| decision.line.left_out.is_none()) {
             (decision.line, decision.writes) =
-                (ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, &why), Vec::new());
+                (ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, &cause), Vec::new());
         }
         Ok(PlannedSecret { secret, place, live, decision, failure: None })
     };
@@ -222,18 +226,18 @@ pub(super) async fn plan<'p>(
             return Err(unsupported::error(line));
         }
         let (path, item) = unnamed.first().ok_or(RestoreError::NothingMatches)?;
-        let words = format!("{path} is {}", config_items::selection_hint(path, item));
+        let message = format!("{path} is {}", config_items::selection_hint(path, item));
         return Err(refusal(
             Code::NothingMatches,
-            plain(&words),
+            plain(&message),
             "pass its full path to --include",
         ));
     }
     lines.extend(skipped.into_iter().map(|line| (line, None)));
-    let (cluster_id, mounts) = (node.standing.cluster_id, chosen.mounts);
+    let (cluster_id, mounts) = (node.seal_status.cluster_id, chosen.mounts);
     Ok(VaultSecretsRestore {
-        share,
-        reach,
+        source,
+        connection,
         kv,
         version,
         cluster_id,
@@ -247,14 +251,14 @@ pub(super) async fn plan<'p>(
 
 /// Returns the user's token, or else the first available root token for this Vault.
 async fn token(
-    reach: &VaultConnection,
+    connection: &VaultConnection,
     server: &source_http::ServerClient,
     is_own: bool,
 ) -> Result<source_http::Token, RestoreError> {
-    if let Some(given) = reach.given_token() {
+    if let Some(given) = connection.given_token() {
         return Ok(given.clone());
     }
-    for token in reach.tokens(is_own) {
+    for token in connection.tokens(is_own) {
         if super::super::api::has_capabilities(server, token, [("update", "sys/mounts/any")]).await
             == Some([true])
         {
@@ -436,7 +440,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         Box::pin(async move {
             let about = "secrets of Vault that a restore overwrote".to_owned();
             let mut taken =
-                SnapshotSource::new(SafetyFile::SOURCE, &self.reach.origin(None), about);
+                SnapshotSource::new(SafetyFile::SOURCE, &self.connection.origin(None), about);
             let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
             let mut kept = SelectedSecrets { cluster_id, mounts, ..SelectedSecrets::default() };
             for PlannedSecret { secret, place, live, decision, .. } in &self.secrets {
@@ -475,11 +479,11 @@ impl TargetRestore for VaultSecretsRestore<'_> {
             }
             taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
             if self.is_own {
-                taken.add_key(KEYS, self.reach.of_point.bytes());
+                taken.add_key(KEYS, self.connection.of_point.bytes());
             }
-            let directory = self.share.safety_directory();
+            let directory = self.source.safety_directory();
             source_http::write_safety_file(
-                self.share.point,
+                self.source.point,
                 &directory,
                 KIND.name,
                 taken,

@@ -50,10 +50,10 @@ enum InitialVaultState {
 
 pub(super) struct FullVaultRestore<'p> {
     vault: &'p VaultTarget,
-    share: BackedUpSource<'p>,
-    reach: VaultConnection,
+    source: BackedUpSource<'p>,
+    connection: VaultConnection,
     nodes: Vec<VaultNode>,
-    past: InspectedSnapshot,
+    backup: InspectedSnapshot,
     /// The keys that unseal the backed-up state.
     keys: KeyFile,
     start: InitialVaultState,
@@ -80,19 +80,19 @@ impl FullVaultRestore<'_> {
     /// another Vault's data, if the user allows it.
     fn restartable_pods<'r>(
         &self,
-        reach: &'r VaultConnection,
+        connection: &'r VaultConnection,
     ) -> Option<&'r VaultKubernetesAccess> {
         let is_allowed = self.vault.may_restart_pods && self.replaces_other_vault();
-        reach.cluster.as_ref().filter(|cluster| is_allowed && cluster.binding.server.is_some())
+        connection.cluster.as_ref().filter(|cluster| is_allowed && cluster.binding.server.is_some())
     }
 
     /// Returns the unsealer's keys from before the restore.
     fn keys_before(&self) -> Option<KeyFile> {
         let seal = match &self.start {
             InitialVaultState::Serving(serving) => &serving.now.outline.seal,
-            _ => &self.past.outline.seal,
+            _ => &self.backup.outline.seal,
         };
-        let (keys, prefix) = (self.reach.of_unsealer.as_ref()?, self.keys.key_prefix.clone());
+        let (keys, prefix) = (self.connection.of_unsealer.as_ref()?, self.keys.key_prefix.clone());
         Some(KeyFile::new(seal, &keys.shares, keys, prefix))
     }
 }
@@ -112,7 +112,7 @@ impl TargetRestore for FullVaultRestore<'_> {
 
     fn warnings(&self) -> Vec<String> {
         let pods = self
-            .restartable_pods(&self.reach)
+            .restartable_pods(&self.connection)
             .map(|_| "the restore deletes a Vault pod if its node needs a restart".to_owned());
         self.warnings.iter().cloned().chain(self.comparison_warning()).chain(pods).collect()
     }
@@ -139,7 +139,7 @@ impl TargetRestore for FullVaultRestore<'_> {
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         let mut state = match &self.start {
             InitialVaultState::Serving(serving) if self.line.action.writes() => {
-                comparison::replaced_state(&self.past, &serving.now, &self.line.path)
+                comparison::replaced_state(&self.backup, &serving.now, &self.line.path)
             }
             _ => ReviewedState::default(),
         };
@@ -168,8 +168,8 @@ impl TargetRestore for FullVaultRestore<'_> {
                 None
             };
             let about = now.map_or("unseal keys".to_owned(), |now| records::about(&now.outline));
-            let mut origin = self.reach.origin(now.map(|now| &now.outline));
-            let mut ids = self.nodes.iter().map(|node| &node.standing.cluster_id);
+            let mut origin = self.connection.origin(now.map(|now| &now.outline));
+            let mut ids = self.nodes.iter().map(|node| &node.seal_status.cluster_id);
             origin.cluster_id = ids.find(|id| !id.is_empty()).cloned();
             let mut taken = SnapshotSource::new(SafetyFile::SOURCE, &origin, about);
             let mut keys = self.keys_before();
@@ -181,15 +181,15 @@ impl TargetRestore for FullVaultRestore<'_> {
                     keys = keys.or(Some(KeyFile::new(
                         &outline.seal,
                         &opened.shares,
-                        &self.reach.keys,
+                        &self.connection.keys,
                         None,
                     )));
                 }
             }
             keys.iter().for_each(|keys| taken.add_key(KEYS, keys.bytes()));
-            let directory = self.share.safety_directory();
+            let directory = self.source.safety_directory();
             source_http::write_safety_file(
-                self.share.point,
+                self.source.point,
                 &directory,
                 KIND.name,
                 taken,
@@ -214,7 +214,7 @@ impl TargetRestore for FullVaultRestore<'_> {
                 self.wait_for_voters(&serving.token, progress).await;
             }
             self.is_untouched = false;
-            if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret)
+            if let (Some(cluster), Some(secret)) = (&self.connection.cluster, &self.secret)
                 && secret.action.writes()
             {
                 cluster.put_keys(&self.keys).await.map_err(|failure| cluster_error(&failure))?;
@@ -226,20 +226,22 @@ impl TargetRestore for FullVaultRestore<'_> {
                 }
                 _ => self.initialize_and_upload(progress).await?,
             }
-            let is_shamir = self.past.outline.seal.is_shamir();
+            let is_shamir = self.backup.outline.seal.is_shamir();
             let is_reloaded = !is_shamir && self.reload_raft_key(progress).await?;
             if !is_shamir && !is_reloaded && self.replaces_other_vault() {
-                let unsealed = self.nodes.iter().filter(|node| !node.standing.sealed);
+                let unsealed = self.nodes.iter().filter(|node| !node.seal_status.sealed);
                 self.needs_restart =
                     unsealed.map(|node| node.server.address().to_owned()).collect();
             }
-            let audit = self.past.audit_files();
-            let id = self.past.opened.as_ref().and_then(|it| it.catalog.cluster_id.as_deref());
+            let audit = self.backup.audit_files();
+            let id = self.backup.opened.as_ref().and_then(|it| it.catalog.cluster_id.as_deref());
             let wait = NodeWait {
                 audit_files: audit.as_deref(),
-                restored_id: id.or(self.reach.cluster_id.as_deref()).filter(|id| !id.is_empty()),
+                restored_id: id
+                    .or(self.connection.cluster_id.as_deref())
+                    .filter(|id| !id.is_empty()),
                 // Nodes that have the same key may only be slow to transfer the snapshot.
-                pods: self.restartable_pods(&self.reach).filter(|_| !is_reloaded),
+                pods: self.restartable_pods(&self.connection).filter(|_| !is_reloaded),
                 ..NodeWait::new(SETTLE_TIMEOUT, progress)
             };
             let restarted =

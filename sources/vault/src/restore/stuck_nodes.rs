@@ -25,7 +25,7 @@ pub(super) enum RestartReason {
 impl RestartReason {
     /// Returns the instruction for the user.
     pub(super) fn instruction(self, node: &str) -> String {
-        let why = match self {
+        let reason = match self {
             Self::MissedSnapshot => {
                 "it still has the data of the replaced Vault. If it does not serve after the \
                  restart, empty its storage and restart it again"
@@ -41,7 +41,7 @@ impl RestartReason {
                  can reach the Vault that was backed up"
             }
         };
-        format!("restart {node}: {why}")
+        format!("restart {node}: {reason}")
     }
 }
 

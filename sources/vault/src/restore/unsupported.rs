@@ -10,10 +10,10 @@ use vault_format::vault::VaultMount;
 use crate::records;
 
 /// Returns each `--include` pattern with its remainder below the mount at `mount`.
-fn patterns_below<'s>(share: &'s BackedUpSource<'_>, mount: &str) -> Vec<(&'s str, &'s str)> {
-    let sources = &share.point.manifest().proofs;
+fn patterns_below<'s>(source: &'s BackedUpSource<'_>, mount: &str) -> Vec<(&'s str, &'s str)> {
+    let sources = &source.point.manifest().proofs;
     let mut found = Vec::new();
-    for glob in share.request.choice.include.globs() {
+    for glob in source.request.choice.include.globs() {
         let path = glob.trim_start_matches("./").trim_start_matches('/');
         // With several sources, a pattern may start with the name of one.
         let in_source = path.split_once('/').filter(|(first, _)| {
@@ -26,18 +26,19 @@ fn patterns_below<'s>(share: &'s BackedUpSource<'_>, mount: &str) -> Vec<(&'s st
 }
 
 /// Returns whether a pattern points into a mount of the backup that is not a KV engine.
-pub(super) fn is_in_other_engine(share: &BackedUpSource<'_>) -> bool {
-    let mut mounts = share.point.manifest().items.iter().filter(|it| records::is_other_engine(it));
-    mounts.any(|mount| !patterns_below(share, &String::from_utf8_lossy(&mount.key.path)).is_empty())
+pub(super) fn is_in_other_engine(source: &BackedUpSource<'_>) -> bool {
+    let mut mounts = source.point.manifest().items.iter().filter(|it| records::is_other_engine(it));
+    mounts
+        .any(|mount| !patterns_below(source, &String::from_utf8_lossy(&mount.key.path)).is_empty())
 }
 
 /// Returns a skipped plan line for each pattern that needs a full restore.
 pub(super) fn skipped_lines(
-    share: &BackedUpSource<'_>,
+    source: &BackedUpSource<'_>,
     mount: &VaultMount,
 ) -> Vec<ServerPlanEntry> {
     let reason = format!("this {} data needs a full restore", mount.engine);
-    let patterns = patterns_below(share, &mount.path).into_iter();
+    let patterns = patterns_below(source, &mount.path).into_iter();
     patterns
         .filter(|(_, name)| mount.needs_full_restore(name))
         .map(|(path, _)| ServerPlanEntry {
@@ -50,8 +51,8 @@ pub(super) fn skipped_lines(
 /// Returns the error for a restore that selects only such data. Its code is not `NOTHING_MATCHES`,
 /// which would start a search that cannot find the data in any backup.
 pub(super) fn error(line: &ServerPlanEntry) -> RestoreError {
-    let words = format!("cannot restore {} individually: {}", line.path, line.reason);
+    let message = format!("cannot restore {} individually: {}", line.path, line.reason);
     let remedy = "omit --include to replace all of Vault's data, and preview that with --diff; or \
                   restore the backup into a spare Vault and copy the data from there";
-    refusal(Code::InvalidArgument, plain(&words), remedy)
+    refusal(Code::InvalidArgument, plain(&message), remedy)
 }

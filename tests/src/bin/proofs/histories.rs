@@ -27,8 +27,8 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
-    if let Err(why) = histories::available() {
-        eprintln!("cannot run on this machine: {why}");
+    if let Err(reason) = histories::available() {
+        eprintln!("cannot run on this machine: {reason}");
         return ExitCode::from(2);
     }
     let keep = arguments.keep.clone().unwrap_or_else(|| workspace().join("target/histories"));

@@ -7,8 +7,8 @@
 use proto_types::BundleId;
 
 use crate::command::{AddedBundle, CommitPoint};
-use crate::limits::CARRIED_BYTES_MAX;
-use crate::model::{BundleHome, Field, Limit, Refusal};
+use crate::limits::INLINE_BYTES_MAX;
+use crate::model::{BundleLocation, Field, Limit, Refusal};
 use crate::state::State;
 
 /// Checks that an inline bundle matches its ID and size, and claims no other copies.
@@ -19,18 +19,18 @@ pub(super) fn check(bundle: &AddedBundle) -> Result<(), Refusal> {
             && bundle.holders.is_empty()
             && !bundle.in_bucket
             && BundleId::of(carried) == bundle.id);
-    if is_right { Ok(()) } else { Err(Refusal::InvalidField { field: Field::Carried }) }
+    if is_right { Ok(()) } else { Err(Refusal::InvalidField { field: Field::Inline }) }
 }
 
 /// Checks that the commit may include inline bundles now. Otherwise the agent must upload them
 /// first, as it does for large backups.
 pub(super) fn require_inline_allowed(state: &State, command: &CommitPoint) -> Result<(), Refusal> {
     if command.lease.is_some() {
-        return Err(Refusal::InvalidField { field: Field::Carried });
+        return Err(Refusal::InvalidField { field: Field::Inline });
     }
     let have = command.inline_bytes();
-    if have > CARRIED_BYTES_MAX {
-        return Err(Refusal::LimitReached { limit: Limit::Carried, have, max: CARRIED_BYTES_MAX });
+    if have > INLINE_BYTES_MAX {
+        return Err(Refusal::LimitReached { limit: Limit::Inline, have, max: INLINE_BYTES_MAX });
     }
     if state.accepts_inline_bundles() { Ok(()) } else { Err(Refusal::UploadFirst) }
 }
@@ -41,6 +41,6 @@ impl State {
     /// They may not if bundles are stored in the bucket. They also may not during a voter change,
     /// because the log alone would not give them to the new voters.
     pub fn accepts_inline_bundles(&self) -> bool {
-        self.home().to == BundleHome::Disks && self.change().is_none()
+        self.location().to == BundleLocation::Disks && self.change().is_none()
     }
 }

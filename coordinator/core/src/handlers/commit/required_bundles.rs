@@ -147,7 +147,7 @@ impl RequiredBundleSet<'_> {
     /// blobs.
     fn check_keys_complete(&self, key_bundle: BundleId) -> Result<(), Refusal> {
         let held = self.facts(&key_bundle).map_or(&[][..], |facts| &facts.dek_ids);
-        let sealed_under: BTreeSet<DekId> = self
+        let encrypted_under: BTreeSet<DekId> = self
             .needs
             .iter()
             .filter_map(|bundle| self.facts(bundle))
@@ -155,7 +155,7 @@ impl RequiredBundleSet<'_> {
             .flat_map(|facts| facts.dek_ids.iter().copied())
             .collect();
         let missing: Vec<&DekId> =
-            sealed_under.iter().filter(|dek| held.binary_search(dek).is_err()).collect();
+            encrypted_under.iter().filter(|dek| held.binary_search(dek).is_err()).collect();
         match missing.first() {
             None => Ok(()),
             Some(first) => Err(Refusal::KeysMissing {

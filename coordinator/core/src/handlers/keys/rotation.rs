@@ -63,12 +63,12 @@ pub(super) fn begin(
     if state.keys.former.len() >= FORMER_KEYS_MAX {
         return Err(keys_refused(KeysProblem::TooMany));
     }
-    let sealed = &command.sealed_root_key;
+    let encrypted = &command.sealed_root_key;
     let authority = match state.authority() {
-        None if sealed.is_empty() => None,
-        Some(there) if (1..=AUTHORITY_KEY_BYTES_MAX).contains(&sealed.len()) => {
-            let root_certificate = there.root_certificate.clone();
-            Some(Arc::new(Authority { root_certificate, sealed_root_key: sealed.clone() }))
+        None if encrypted.is_empty() => None,
+        Some(existing) if (1..=AUTHORITY_KEY_BYTES_MAX).contains(&encrypted.len()) => {
+            let root_certificate = existing.root_certificate.clone();
+            Some(Arc::new(Authority { root_certificate, sealed_root_key: encrypted.clone() }))
         }
         Some(_) | None => return Err(Refusal::InvalidField { field: Field::Authority }),
     };
@@ -116,7 +116,7 @@ pub(super) fn replace(
         return Err(keys_refused(KeysProblem::WrapsUnknown));
     }
     if !command.wraps.carried.is_empty() {
-        return Err(Refusal::InvalidField { field: Field::Carried });
+        return Err(Refusal::InvalidField { field: Field::Inline });
     }
     let facts = commit::wraps_facts(state, fleet, cluster, command.key_bundle, &command.wraps)?;
     if state.bundle(&command.wraps.id).is_some() {

@@ -27,8 +27,8 @@ impl AutoRestoreJob {
         let fenced = async {
             loop {
                 tokio::time::sleep(RENEWAL_INTERVAL).await;
-                if let Err(why) = guarded.check().await {
-                    return RestoreError::Fenced(why);
+                if let Err(reason) = guarded.check().await {
+                    return RestoreError::Fenced(reason);
                 }
             }
         };

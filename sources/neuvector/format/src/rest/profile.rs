@@ -36,22 +36,22 @@ fn is_path_accepted(path: &str) -> bool {
 
 pub(super) fn processes(object: &RestObject<'_>, group: &str) -> Result<RestCallPlan, Refusal> {
     let (wanted, live) = (object.wanted, object.live.unwrap_or(&Value::Null));
-    let [(ours, fixed), (there, live_fixed)] = [wanted, live].map(|profile| {
+    let [(ours, fixed), (existing, live_fixed)] = [wanted, live].map(|profile| {
         list(profile, "process").iter().partition::<Vec<_>, _>(|entry| is_writable(entry))
     });
     if !fixed.into_iter().map(process).eq(live_fixed.into_iter().map(process)) {
         return Err(EXTERNALLY_MANAGED);
     }
     let is_alike = |a: &Value, b: &Value| a["name"] == b["name"] && a["path"] == b["path"];
-    let is_there = |entry: &Value| {
-        there.iter().any(|other| {
+    let exists = |entry: &Value| {
+        existing.iter().any(|other| {
             is_alike(entry, other)
                 && process(entry) == process(other)
                 && (origin(entry) != USER_MADE || origin(other) == USER_MADE)
         })
     };
-    let change: Vec<_> = ours.iter().copied().filter(|entry| !is_there(entry)).collect();
-    let delete: Vec<_> = there
+    let change: Vec<_> = ours.iter().copied().filter(|entry| !exists(entry)).collect();
+    let delete: Vec<_> = existing
         .iter()
         .filter(|other| !ours.iter().any(|entry| is_alike(entry, other)))
         .map(|other| process(other))

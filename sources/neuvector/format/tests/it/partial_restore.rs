@@ -7,8 +7,8 @@ use crate::{change, example};
 
 const ORDER: &str = "policy/default/ziprules";
 
-fn part(past: &Export, live: &Export, chosen: impl Fn(&str) -> bool) -> PartialRestore {
-    PartialRestore::of(past, live, [&chosen, &|_| false], &mut FieldDecryptor::default())
+fn part(backup: &Export, live: &Export, chosen: impl Fn(&str) -> bool) -> PartialRestore {
+    PartialRestore::of(backup, live, [&chosen, &|_| false], &mut FieldDecryptor::default())
 }
 
 /// Returns the configuration after an import that purges nothing.
@@ -44,17 +44,17 @@ fn order(export: &Export) -> Vec<u64> {
         .collect()
 }
 
-fn restored(past: &[u64], live: &[u64], chosen: &[u64]) -> Vec<u64> {
+fn restored(backup: &[u64], live: &[u64], chosen: &[u64]) -> Vec<u64> {
     let is_chosen = |key: &str| chosen.iter().any(|id| key == format!("policy/default/rule/{id}"));
-    let (past, live) = (with_rules(past), with_rules(live));
-    let part = part(&past, &live, is_chosen);
+    let (backup, live) = (with_rules(backup), with_rules(live));
+    let part = part(&backup, &live, is_chosen);
     let after = imported(&part, &live);
     let likeness = part.compare_entries(&after, &mut FieldDecryptor::default());
     assert!(
         likeness.iter().all(|of| *of == KeyComparison::Equal),
         "{:?} of {:?}, {:?}, {chosen:?}",
         order(&after),
-        order(&past),
+        order(&backup),
         order(&live)
     );
     order(&after)
@@ -62,7 +62,7 @@ fn restored(past: &[u64], live: &[u64], chosen: &[u64]) -> Vec<u64> {
 
 #[test]
 fn rules_are_restored_after_their_predecessors() {
-    for (past, live, chosen, expected) in [
+    for (backup, live, chosen, expected) in [
         (&[1, 2, 3][..], &[9, 1, 8, 3][..], &[2][..], &[9, 1, 2, 8, 3][..]),
         (&[1, 2, 3], &[9, 3], &[1, 2], &[9, 1, 2, 3]),
         (&[1, 2, 3], &[], &[3, 1], &[1, 3]),
@@ -72,7 +72,7 @@ fn rules_are_restored_after_their_predecessors() {
         (&[1000, 1], &[1000, 1001], &[1], &[1000, 1001, 1]),
         (&[1], &[1000, 9], &[1], &[1000, 1, 9]),
     ] {
-        assert_eq!(restored(past, live, chosen), expected, "{past:?} {live:?}");
+        assert_eq!(restored(backup, live, chosen), expected, "{backup:?} {live:?}");
     }
 }
 
@@ -80,31 +80,31 @@ fn rules_are_restored_after_their_predecessors() {
 fn no_merge_drops_duplicates_or_moves_unselected_rules() {
     let mut random = fastrand::Rng::with_seed(20_261_226);
     for _ in 0..3000 {
-        let [past, live, mut chosen] = [(); 3].map(|()| {
+        let [backup, live, mut chosen] = [(); 3].map(|()| {
             let mut ids: Vec<u64> = (1..=8).filter(|_| random.u8(..4) > 0).collect();
             if random.bool() {
                 random.shuffle(&mut ids);
             }
             ids
         });
-        chosen.retain(|id| past.contains(id) && random.bool());
-        let mut after = restored(&past, &live, &chosen);
+        chosen.retain(|id| backup.contains(id) && random.bool());
+        let mut after = restored(&backup, &live, &chosen);
         let others =
             |ids: &[u64]| ids.iter().copied().filter(|id| !chosen.contains(id)).collect::<Vec<_>>();
         assert_eq!(others(&after), others(&live));
         after.retain(|id| chosen.contains(id));
-        assert_eq!(after.len(), chosen.len(), "{past:?} {live:?} {chosen:?}");
+        assert_eq!(after.len(), chosen.len(), "{backup:?} {live:?} {chosen:?}");
     }
 }
 
 #[test]
 fn a_rule_restore_includes_missing_groups_and_sensors() {
-    let (mut past, mut live) = (example(), example());
-    change(&mut past, "dlp_group/quay-db", |group| group["sensors"] = json!([{"name": "cards"}]));
-    change(&mut past, "dlp_rule/cards", |sensor| {
+    let (mut backup, mut live) = (example(), example());
+    change(&mut backup, "dlp_group/quay-db", |group| group["sensors"] = json!([{"name": "cards"}]));
+    change(&mut backup, "dlp_rule/cards", |sensor| {
         *sensor = json!({"rule_list_names": {"cards.visa": ""}})
     });
-    change(&mut past, "dlp_rule/sensor.dlpdfltnv", |all| {
+    change(&mut backup, "dlp_rule/sensor.dlpdfltnv", |all| {
         all["rule_list"] = json!({"cards.visa": {"id": 7}, "gone": {"id": 8}})
     });
     change(&mut live, "dlp_rule/sensor.dlpdfltnv", |all| {
@@ -113,7 +113,7 @@ fn a_rule_restore_includes_missing_groups_and_sensors() {
     live.pairs.retain(|key, _| {
         !key.ends_with("/quay-db") && !key.ends_with("rule/1") && !key.ends_with("rule/3")
     });
-    let part = part(&past, &live, |key| key == "policy/default/rule/1");
+    let part = part(&backup, &live, |key| key == "policy/default/rule/1");
     let needed = part.pieces.iter().filter(|piece| piece.reason == InclusionReason::Needed);
     let needed: Vec<&str> = needed.map(|piece| piece.key.split('/').next().unwrap()).collect();
     assert_eq!(
@@ -171,28 +171,28 @@ fn a_rule_with_reused_id_is_renumbered_once() {
             format!("{network}4"),
         ),
     ] {
-        let (past, mut live) = (example(), example());
+        let (backup, mut live) = (example(), example());
         live.pairs.remove(&key);
         change(&mut live, &holder, |rule| *rule = newer.clone());
-        let after = imported(&part(&past, &live, |chosen| chosen == key), &live);
+        let after = imported(&part(&backup, &live, |chosen| chosen == key), &live);
         assert_eq!(
             (after.value(&holder), &after.value(&expected)["comment"]),
-            (newer, &past.value(&key)["comment"]),
+            (newer, &backup.value(&key)["comment"]),
             "{key}"
         );
-        let again = part(&past, &after, |chosen| chosen == key).pieces.remove(0);
+        let again = part(&backup, &after, |chosen| chosen == key).pieces.remove(0);
         assert_eq!((again.target, again.likeness), (expected, KeyComparison::Equal));
     }
 }
 
 #[test]
 fn a_user_restore_includes_namespace_roles() {
-    let mut past = example();
-    change(&mut past, "user/nina", |user| {
+    let mut backup = example();
+    change(&mut backup, "user/nina", |user| {
         *user = json!({"role": "", "role_domains": {"tills": ["shop"]}})
     });
-    change(&mut past, "user_role/tills", |role| *role = json!({}));
-    let pieces = part(&past, &example(), |key| key == "user/nina").pieces;
+    change(&mut backup, "user_role/tills", |role| *role = json!({}));
+    let pieces = part(&backup, &example(), |key| key == "user/nina").pieces;
     assert_eq!(
         pieces.iter().map(|piece| &*piece.key).collect::<Vec<_>>(),
         ["user/nina", "user_role/tills"]

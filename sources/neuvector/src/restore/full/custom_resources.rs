@@ -23,13 +23,14 @@ pub(super) struct RestoreProgress {
 }
 
 impl RestoreProgress {
-    pub(super) fn new(reach: &NeuVectorConnection<'_>, cluster: &str) -> Self {
+    pub(super) fn new(connection: &NeuVectorConnection<'_>, cluster: &str) -> Self {
         let location = SecretLocation {
-            connection: reach.target.connection.clone(),
-            namespace: reach.cluster.route.namespace.clone(),
+            connection: connection.target.connection.clone(),
+            namespace: connection.cluster.route.namespace.clone(),
             name: PROGRESS_SECRET.to_owned(),
         };
-        let secret = AgentSecret::at(reach.cluster.api.clone(), &location).excluded_from_backups();
+        let secret =
+            AgentSecret::at(connection.cluster.api.clone(), &location).excluded_from_backups();
         Self { secret, cluster: cluster.to_owned() }
     }
 
@@ -64,7 +65,7 @@ impl RestoreProgress {
 
 impl FullNeuVectorRestore<'_> {
     fn progress(&self) -> RestoreProgress {
-        RestoreProgress::new(&self.reach, &self.past.point.info().cluster_name)
+        RestoreProgress::new(&self.connection, &self.input.point.info().cluster_name)
     }
 
     /// Returns whether the plan needs an import to reset policy that custom resources manage.
@@ -77,7 +78,7 @@ impl FullNeuVectorRestore<'_> {
         &self,
         run: &RestoreRun<'_>,
     ) -> Result<TargetReport, RestoreError> {
-        let (mut report, point) = (TargetReport::default(), self.past.point);
+        let (mut report, point) = (TargetReport::default(), self.input.point);
         self.resources(point, ResourcePhase::Namespace).restore(run, &mut report).await?;
         if let Some(later) = &self.later
             && !self.progress().record(Some(later.info().sequence)).await?
@@ -97,7 +98,7 @@ impl FullNeuVectorRestore<'_> {
         run: &RestoreRun<'_>,
         report: &mut TargetReport,
     ) -> Result<(), RestoreError> {
-        self.resources(self.past.point, ResourcePhase::After).restore(run, report).await?;
+        self.resources(self.input.point, ResourcePhase::After).restore(run, report).await?;
         let before = report.items.len();
         if let Some(later) = &self.later {
             self.resources(later, ResourcePhase::Later).restore(run, report).await?;
@@ -108,13 +109,13 @@ impl FullNeuVectorRestore<'_> {
         // A restore from an export file cannot read the later backup, so it leaves the record.
         let is_finished = (self.later.is_some() || self.pending.is_none())
             && report.items[before..].iter().all(|item| !item.outcome.is_bad());
-        if is_finished && self.reach.target.restorer == RestoreInitiator::Person {
+        if is_finished && self.connection.target.restorer == RestoreInitiator::Person {
             self.progress().record(None).await?;
         }
         let had_resources = matches!(&self.found,
             LiveControllerState::Empty(live) | LiveControllerState::State(live)
                 if live.has_resources());
-        if had_resources || self.past.backup.export.has_resources() || !report.items.is_empty() {
+        if had_resources || self.input.backup.export.has_resources() || !report.items.is_empty() {
             self.verify_resource_policy(report).await?;
         }
         Ok(())
@@ -122,8 +123,8 @@ impl FullNeuVectorRestore<'_> {
 
     async fn resource_differences(&self) -> Result<Vec<ResourcePolicyDifference>, RestoreError> {
         let (wanted, login_state) =
-            (&self.past.backup.export, self.reach.try_login(RequiredAccess::Read).await?);
-        let (found, _) = self.reach.login_and_export(login_state, wanted).await?;
+            (&self.input.backup.export, self.connection.try_login(RequiredAccess::Read).await?);
+        let (found, _) = self.connection.login_and_export(login_state, wanted).await?;
         Ok(ExportPair { wanted, found: &found }.resource_differences())
     }
 
@@ -142,7 +143,7 @@ impl FullNeuVectorRestore<'_> {
             differences = self.resource_differences().await?;
         }
         let is_resource = resources::wanted_later();
-        let has_resources = self.past.point.manifest().items.iter().any(|item| is_resource(item));
+        let has_resources = self.input.point.manifest().items.iter().any(|item| is_resource(item));
         let mut kept = Vec::new();
         for ResourcePolicyDifference { key, fields, is_weaker, .. } in differences {
             let (outcome, cause) = match (is_weaker, has_resources) {

@@ -30,32 +30,34 @@ const FIRST_START_DEFAULTS: [&str; 5] =
     ["pwd_profile", "dlp_rule", "waf_rule", "compliance", "vulnerability"];
 
 pub(in super::super) async fn plan<'p>(
-    past: NeuVectorRestoreInput<'p>,
-    reach: NeuVectorConnection<'p>,
+    input: NeuVectorRestoreInput<'p>,
+    connection: NeuVectorConnection<'p>,
 ) -> Result<FullNeuVectorRestore<'p>, RestoreError> {
-    require_complete_backup(&past).await?;
-    let mut warnings = reach.warnings();
-    warnings.extend(check_access_after_import(&past, &reach)?);
-    let (pods, live_secret) = (reach.pods().await?, reach.secret().await?);
-    past.add_live_keys(live_secret.as_ref().map(|live| &live.secret));
-    let found = match reach.try_login(RequiredAccess::Write).await? {
-        ControllerLoginState::Away if reach.target.restorer == RestoreInitiator::Person => {
-            LiveControllerState::Away
+    require_complete_backup(&input).await?;
+    let mut warnings = connection.warnings();
+    warnings.extend(check_access_after_import(&input, &connection)?);
+    let (pods, live_secret) = (connection.pods().await?, connection.secret().await?);
+    input.add_live_keys(live_secret.as_ref().map(|live| &live.secret));
+    let found = match connection.try_login(RequiredAccess::Write).await? {
+        ControllerLoginState::Unavailable
+            if connection.target.restorer == RestoreInitiator::Person =>
+        {
+            LiveControllerState::Unavailable
         }
         ControllerLoginState::New(_) => LiveControllerState::Unseen,
         login_state => {
             let (live, export_gaps) =
-                reach.login_and_export(login_state, &past.backup.export).await?;
+                connection.login_and_export(login_state, &input.backup.export).await?;
             warnings.extend(
                 export_gaps
                     .describe()
-                    .map(|why| format!("the safety export may be incomplete: {why}")),
+                    .map(|reason| format!("the safety export may be incomplete: {reason}")),
             );
-            classify_controllers(&past, &reach, live, &export_gaps)?
+            classify_controllers(&input, &connection, live, &export_gaps)?
         }
     };
     let mut lines = Vec::new();
-    if let Some(keys) = &past.backup.secret {
+    if let Some(keys) = &input.backup.secret {
         let live = live_secret.as_ref().map(|live| &live.secret);
         lines.push(match (live.map(|live| live.union(keys).map(|both| both == *live)), &found) {
             (None, _) => lines::secret_line(RestoreAction::Create, "missing"),
@@ -82,45 +84,48 @@ pub(in super::super) async fn plan<'p>(
             );
         }
     }
-    let is_manual = reach.target.restorer == RestoreInitiator::Person;
-    let pending = match is_manual && !reach.target.leaves_newer {
-        true => RestoreProgress::new(&reach, &past.point.info().cluster_name).pending().await?,
+    let is_manual = connection.target.restorer == RestoreInitiator::Person;
+    let pending = match is_manual && !connection.target.leaves_newer {
+        true => {
+            RestoreProgress::new(&connection, &input.point.info().cluster_name).pending().await?
+        }
         false => None,
     };
-    let pending = pending.filter(|later| *later > past.point.info().sequence);
+    let pending = pending.filter(|later| *later > input.point.info().sequence);
     // Custom resources that survived the loss of the controllers' state are newer than the backup.
-    let resource_policy = match past.request.on_conflict {
+    let resource_policy = match input.request.on_conflict {
         _ if !is_manual || pending.is_some() => ConflictPolicy::Skip,
         ConflictPolicy::Fail if !matches!(found, LiveControllerState::State(_)) => {
             ConflictPolicy::Skip
         }
         policy => policy,
     };
-    let mut keys = key_lines(&past, &found, resource_policy);
+    let mut keys = key_lines(&input, &found, resource_policy);
     let imports = keys.iter().any(needs_import)
-        || matches!(found, LiveControllerState::State(_)) && reach.is_import_interrupted().await?;
+        || matches!(found, LiveControllerState::State(_))
+            && connection.is_import_interrupted().await?;
     if imports {
-        add_side_effects(&mut keys, &past, &found);
+        add_side_effects(&mut keys, &input, &found);
     }
-    warnings.extend(comparison_warnings(&past.backup.export, &found));
+    warnings.extend(comparison_warnings(&input.backup.export, &found));
     if keys
         .iter()
         .any(|line| line.action == RestoreAction::Skip && line.reason != lines::SET_BY_RESOURCE)
     {
-        let words = "a full import cannot skip existing keys: --on-conflict skip applies only to a partial \
+        let message = "a full import cannot skip existing keys: --on-conflict skip applies only to a partial \
          restore or to empty controllers";
         return Err(refusal(
             Code::InvalidArgument,
-            words,
+            message,
             "pass --include '**' to restore all missing keys without removing any",
         )
         .with_flags());
     }
     if imports {
-        warnings.extend(import_warnings(&past.backup.export, &found));
+        warnings.extend(import_warnings(&input.backup.export, &found));
     }
     lines.extend(keys);
-    if matches!(found, LiveControllerState::State(_)) && !reach.have_webhooks(&pods).await {
+    if matches!(found, LiveControllerState::State(_)) && !connection.have_webhooks(&pods).await {
         warnings.push(
             "controller ports 20443 and 30443 are unreachable from here. If they are also \
          unreachable inside the cluster, admission control is down, and this restore will not \
@@ -128,11 +133,11 @@ pub(in super::super) async fn plan<'p>(
                 .to_owned(),
         );
     }
-    let lacks_resources = is_manual && !reach.cluster.api.has_objects_of(GROUP).await?;
+    let lacks_resources = is_manual && !connection.cluster.api.has_objects_of(GROUP).await?;
     let (objects, report) = (Vec::new(), TargetReport::default());
     let mut whole = FullNeuVectorRestore {
-        past,
-        reach,
+        input,
+        connection,
         found,
         lines,
         objects,
@@ -144,7 +149,7 @@ pub(in super::super) async fn plan<'p>(
         report,
     };
     for turn in [ResourcePhase::Namespace, ResourcePhase::Before, ResourcePhase::After] {
-        let mut lines = whole.resources(whole.past.point, turn).lines().await?;
+        let mut lines = whole.resources(whole.input.point, turn).lines().await?;
         // The namespace is also a dependency of the objects in it.
         lines.retain(|line| whole.objects.iter().all(|known| known.path != line.path));
         whole.objects.extend(lines);
@@ -154,24 +159,27 @@ pub(in super::super) async fn plan<'p>(
 
 /// Refuses an incomplete or damaged backup. An import purges keys that its file lacks, and stores
 /// an undecryptable field as if it were the password.
-async fn require_complete_backup(past: &NeuVectorRestoreInput<'_>) -> Result<(), RestoreError> {
-    let verdict = past.verdict(&past.backup.export).await;
+async fn require_complete_backup(input: &NeuVectorRestoreInput<'_>) -> Result<(), RestoreError> {
+    let verdict = input.verdict(&input.backup.export).await;
     let remedy = "choose a complete backup from `strongroom backup list`, or restore part of this one with \
      --include";
     if !verdict.lacking.is_empty() {
-        let words = format!(
+        let message = format!(
             "the backup has no keys for {}, so an import would delete the live ones",
             verdict.lacking.join(", ")
         );
-        return Err(refusal(Code::Partial, words, remedy));
+        return Err(refusal(Code::Partial, message, remedy));
     }
-    match verdict.undecryptable_fields().find(|(_, shut)| *shut != FieldDecryptError::OtherBuild) {
-        Some((field, shut)) => {
-            let words = format!(
-                "field {} of {} in the backup is unusable: {shut}",
+    match verdict
+        .undecryptable_fields()
+        .find(|(_, failure)| *failure != FieldDecryptError::OtherBuild)
+    {
+        Some((field, failure)) => {
+            let message = format!(
+                "field {} of {} in the backup is unusable: {failure}",
                 field.pointer, field.key
             );
-            Err(refusal(Code::Damaged, words, remedy))
+            Err(refusal(Code::Damaged, message, remedy))
         }
         None => Ok(()),
     }
@@ -180,17 +188,18 @@ async fn require_complete_backup(past: &NeuVectorRestoreInput<'_>) -> Result<(),
 /// Refuses an import that no available credential could verify, and warns about one that could not
 /// be retried.
 fn check_access_after_import(
-    past: &NeuVectorRestoreInput<'_>,
-    reach: &NeuVectorConnection<'_>,
+    input: &NeuVectorRestoreInput<'_>,
+    connection: &NeuVectorConnection<'_>,
 ) -> Result<Option<String>, RestoreError> {
-    let export = &past.backup.export;
-    let now = past.point.env().clock.now().as_millis() / 1000;
-    let has_login = reach
+    let export = &input.backup.export;
+    let now = input.point.env().clock.now().as_millis() / 1000;
+    let has_login = connection
         .target
         .login
         .as_ref()
         .is_some_and(|(user, password)| has_password(export, user, password));
-    let all: Vec<ApiKeyStatus> = reach.keys.iter().map(|key| key.status_in(export, now)).collect();
+    let all: Vec<ApiKeyStatus> =
+        connection.keys.iter().map(|key| key.status_in(export, now)).collect();
     if !export.header.has("user")
         || has_login
         || all.iter().any(|of| matches!(of, ApiKeyStatus::Admin(_)))
@@ -218,28 +227,28 @@ fn check_access_after_import(
 
 /// Determines whether the controllers are empty, and refuses an import that is not allowed.
 pub(super) fn classify_controllers(
-    past: &NeuVectorRestoreInput<'_>,
-    reach: &NeuVectorConnection<'_>,
+    input: &NeuVectorRestoreInput<'_>,
+    connection: &NeuVectorConnection<'_>,
     live: Export,
     export_gaps: &ExportGaps,
 ) -> Result<LiveControllerState, RestoreError> {
-    let wanted = &past.backup.export;
+    let wanted = &input.backup.export;
     let [is, was] = [&live, wanted].map(|export| export.header.exported_from_role.as_str());
     if is != was && !is.is_empty() {
-        let words = format!(
+        let message = format!(
             "the target is {}, but the backup is from {}: NeuVector rejects this import",
             role(is),
             role(was)
         );
         return Err(refusal(
             Code::Conflict,
-            words,
+            message,
             "leave the federation first, or run a partial restore with --include",
         ));
     }
     // An API key created for this restore does not count as user configuration.
-    let own = reach.target.key.as_ref().map(neuvector_format::ApiKey::key);
-    let made = live.user_created_keys(reach.did_first_login());
+    let own = connection.target.key.as_ref().map(neuvector_format::ApiKey::key);
+    let made = live.user_created_keys(connection.did_first_login());
     let mut made = made.filter(|key| Some(*key) != own.as_ref()).peekable();
     let is_seen = export_gaps.took.is_none()
         && export_gaps.lost.is_empty()
@@ -248,9 +257,9 @@ pub(super) fn classify_controllers(
     let side = ExportPair { wanted, found: &live };
     let is_the_points = |key: &String| {
         wanted.pairs.contains_key(key)
-            && side.compare_key(key, &mut past.opener.borrow_mut()) == KeyComparison::Equal
+            && side.compare_key(key, &mut input.opener.borrow_mut()) == KeyComparison::Equal
     };
-    let may = match reach.target.restorer {
+    let may = match connection.target.restorer {
         RestoreInitiator::Person => true,
         RestoreInitiator::Agent(RestoreAttempt::AfterWriting) => made.all(is_the_points),
         RestoreInitiator::Agent(RestoreAttempt::First | RestoreAttempt::Again) => is_empty,
@@ -274,18 +283,18 @@ fn role(word: &str) -> &'static str {
 /// Returns the error for controllers that were assumed to be empty but are not. `was_new` is
 /// whether a first login may have been made to inspect them.
 pub(super) fn not_empty(was_new: bool) -> RestoreError {
-    let mut words =
+    let mut message =
         "the controllers have a configuration, or could not be confirmed to be empty; nothing was \
      imported"
             .to_owned();
     if was_new {
-        words += &format!(
+        message += &format!(
             ". If `admin` had the bootstrap password, the password now ends in `{BOOTSTRAP_PASSWORD_SUFFIX}`"
         );
     }
     refusal(
         Code::Conflict,
-        words,
+        message,
         "run the command again to see the differences, or pass --on-conflict overwrite to \
          replace the configuration",
     )
@@ -327,24 +336,24 @@ fn comparison_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<Stri
 }
 
 fn key_lines(
-    past: &NeuVectorRestoreInput<'_>,
+    input: &NeuVectorRestoreInput<'_>,
     found: &LiveControllerState,
     resource_policy: ConflictPolicy,
 ) -> Vec<ServerPlanEntry> {
-    let wanted = &past.backup.export;
+    let wanted = &input.backup.export;
     let (live, in_the_way) = match found {
         LiveControllerState::State(live) => {
-            (live, ServerPlanEntry::by_policy(past.request.on_conflict))
+            (live, ServerPlanEntry::by_policy(input.request.on_conflict))
         }
         LiveControllerState::Empty(live) => (live, RestoreAction::Overwrite),
-        LiveControllerState::Away | LiveControllerState::Unseen => {
+        LiveControllerState::Unavailable | LiveControllerState::Unseen => {
             let line = |key: &String| {
                 lines::key_line(key, wanted, &KeyComparison::Missing, RestoreAction::Create)
             };
             return wanted.pairs.keys().map(line).collect();
         }
     };
-    let (side, mut opener) = (ExportPair { wanted, found: live }, past.opener.borrow_mut());
+    let (side, mut opener) = (ExportPair { wanted, found: live }, input.opener.borrow_mut());
     let of_resources: BTreeMap<_, _> =
         side.resource_differences().into_iter().map(|of| (of.key.clone(), of)).collect();
     let resource_action = match found {
@@ -378,18 +387,18 @@ fn key_lines(
 /// Adds the changes that an import makes to keys that are no reason to import.
 fn add_side_effects(
     lines: &mut Vec<ServerPlanEntry>,
-    past: &NeuVectorRestoreInput<'_>,
+    input: &NeuVectorRestoreInput<'_>,
     found: &LiveControllerState,
 ) {
     let (live, action) = match found {
         LiveControllerState::State(live) => {
-            (live, ServerPlanEntry::by_policy(past.request.on_conflict))
+            (live, ServerPlanEntry::by_policy(input.request.on_conflict))
         }
         LiveControllerState::Empty(live) => (live, RestoreAction::Overwrite),
-        LiveControllerState::Away | LiveControllerState::Unseen => return,
+        LiveControllerState::Unavailable | LiveControllerState::Unseen => return,
     };
-    let side = ExportPair { wanted: &past.backup.export, found: live };
-    let effects = side.import_side_effects(&mut past.opener.borrow_mut());
+    let side = ExportPair { wanted: &input.backup.export, found: live };
+    let effects = side.import_side_effects(&mut input.opener.borrow_mut());
     let line = |(key, effect): (&String, ImportSideEffect)| {
         let (reason, changes) = match effect {
             ImportSideEffect::Reverted(fields) => {
@@ -419,9 +428,9 @@ fn add_side_effects(
 fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> {
     let stands_alone = match found {
         LiveControllerState::State(live) => live.header.exported_from_role.is_empty(),
-        LiveControllerState::Away | LiveControllerState::Unseen | LiveControllerState::Empty(_) => {
-            true
-        }
+        LiveControllerState::Unavailable
+        | LiveControllerState::Unseen
+        | LiveControllerState::Empty(_) => true,
     };
     let by_volume = "to keep the federation, restore through the controllers' persistent volume (see \
          docs/operations/neuvector-lost.md)";
@@ -438,7 +447,7 @@ fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> 
         (true, _) => {
             Some("users, passwords and API keys are replaced with those in the backup".to_owned())
         }
-        (false, LiveControllerState::Unseen | LiveControllerState::Away) => Some(format!(
+        (false, LiveControllerState::Unseen | LiveControllerState::Unavailable) => Some(format!(
             "the backup has no users, so the `admin` password becomes the bootstrap password \
              followed by `{BOOTSTRAP_PASSWORD_SUFFIX}`"
         )),

@@ -242,10 +242,12 @@ impl VaultInventory {
         let mut changes = Vec::new();
         for path in paths {
             let (effect, item) = match (self.items.get(path), live.items.get(path)) {
-                (Some(past), Some(now)) if past.mark != now.mark => (RestoreEffect::Overwrite, now),
+                (Some(backup), Some(now)) if backup.mark != now.mark => {
+                    (RestoreEffect::Overwrite, now)
+                }
                 (None, Some(now)) if !is_built_in(path) => (RestoreEffect::Delete, now),
-                (Some(past), None) if past.expires.is_none_or(|time| time > live.taken) => {
-                    (RestoreEffect::Create, past)
+                (Some(backup), None) if backup.expires.is_none_or(|time| time > live.taken) => {
+                    (RestoreEffect::Create, backup)
                 }
                 _ => continue,
             };
@@ -274,7 +276,7 @@ mod tests {
 
     #[test]
     fn vault_inventory_ignores_only_automatic_changes() {
-        let past = inventory(&[
+        let backup = inventory(&[
             (
                 "approle",
                 "secret_id/expired",
@@ -299,7 +301,7 @@ mod tests {
             ("transit", "archive/pay", "2"),
             ("transit", "policy/pay", "1"),
         ]);
-        let changes = past.changes_to(&live);
+        let changes = backup.changes_to(&live);
         assert_eq!(
             changes.iter().map(|change| (change.path, change.effect)).collect::<Vec<_>>(),
             [

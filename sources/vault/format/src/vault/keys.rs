@@ -53,8 +53,8 @@ pub struct UnsealKeySet {
 pub enum UnsealKeyParseError {
     #[error("no unseal keys found in {0}")]
     None(String),
-    #[error("{place} is not a valid unseal key: {why}")]
-    NoKey { place: String, why: &'static str },
+    #[error("{place} is not a valid unseal key: {reason}")]
+    NoKey { place: String, reason: &'static str },
 }
 
 impl UnsealKeyParseError {
@@ -138,14 +138,14 @@ impl UnsealKeySet {
         let mut readings = readings.into_iter().flatten().map(Zeroizing::new);
         // A single key has 32 bytes. Shamir shares have an extra byte that identifies the share.
         let Some(bytes) = readings.find(|bytes| matches!(bytes.len(), 32 | 33)) else {
-            let why = match bare.len() {
+            let reason = match bare.len() {
                 _ if is_token(bare) => "it is a token",
                 200.. => {
                     "it is too long; if you passed PGP keys to `vault operator init`, decrypt it first"
                 }
                 _ => "expected 66 hexadecimal digits or 44 base64 characters",
             };
-            return Err(UnsealKeyParseError::NoKey { place, why });
+            return Err(UnsealKeyParseError::NoKey { place, reason });
         };
         self.shares.push(UnsealKeyShare { place, bytes });
         Ok(())

@@ -100,7 +100,7 @@ fn archives_repacked_are_readable_but_not_restorable() {
 
 #[test]
 fn files_of_other_formats_are_identified_in_error() {
-    for (bytes, words) in [
+    for (bytes, expected) in [
         (Vec::new(), "empty"),
         (br#"{"errors":["permission denied"]}"#.to_vec(), "error response"),
         (b"\n<a href=\"https://leader\">Temporary Redirect</a>".to_vec(), "HTML"),
@@ -110,7 +110,7 @@ fn files_of_other_formats_are_identified_in_error() {
     ] {
         let error = refusal(&bytes);
         assert!(
-            matches!(error, ArchiveError::Other(content) if content.contains(words)),
+            matches!(error, ArchiveError::Other(content) if content.contains(expected)),
             "{error}"
         );
     }

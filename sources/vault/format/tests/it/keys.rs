@@ -100,7 +100,7 @@ fn keys_errors_give_cause_without_leaking_keys() {
     let [own, newer] = ["shares-1", "shares-2"].map(|name| list(&init(name), "unseal_keys_hex"));
     let slip = format!("{}{}", if own[2].starts_with('0') { "1" } else { "0" }, &own[2][1..]);
     let lines = |keys: &[&str]| keys.join("\n");
-    for (text, words) in [
+    for (text, expected) in [
         (lines(&[&own[0], &own[1]]), &["got 2 keys"][..]),
         (lines(&[&own[0], &own[1], &own[0]]), &["line 3 of keys", "line 1 of keys", "2 keys"]),
         (lines(&[&own[0], &own[1], &slip]), &["wrong"]),
@@ -112,7 +112,7 @@ fn keys_errors_give_cause_without_leaking_keys() {
         (String::new(), &["no unseal keys"]),
     ] {
         let message = count_matching_keys(text.as_bytes()).unwrap_err();
-        assert!(words.iter().all(|part| message.contains(part)), "{message}");
+        assert!(expected.iter().all(|part| message.contains(part)), "{message}");
         assert!(own.iter().all(|key| !message.contains(&key[8..24])), "{message}");
     }
     // A sufficient set of keys is found among unrelated ones.

@@ -75,7 +75,7 @@ struct PlannedConsulKey {
 }
 
 pub(super) struct ConsulKeysRestore<'p> {
-    share: BackedUpSource<'p>,
+    source: BackedUpSource<'p>,
     consul: ConsulConnection,
     keys: Vec<PlannedConsulKey>,
 }
@@ -124,11 +124,11 @@ async fn is_name_rejected(consul: &ConsulConnection, error: &ServerError) -> boo
 /// Plans the restore of the selected keys. `kept` holds the entries from a safety file, if one is
 /// being restored.
 pub(super) async fn plan<'p>(
-    share: BackedUpSource<'p>,
+    source: BackedUpSource<'p>,
     consul: ConsulConnection,
     kept: Option<Zeroizing<Vec<u8>>>,
 ) -> Result<ConsulKeysRestore<'p>, RestoreError> {
-    let chooser = share.path_filter();
+    let chooser = source.path_filter();
     let is_chosen = move |key: &ConsulSnapshotKvEntry| chooser(&path_of(key));
     let (chosen, vault_prefixes): (Vec<ConsulSnapshotKvEntry>, Vec<String>) = match kept {
         Some(bytes) => {
@@ -143,7 +143,7 @@ pub(super) async fn plan<'p>(
             (keys.filter(is_chosen).collect(), Vec::new())
         }
         None => {
-            let snapshot = share.snapshot().await?;
+            let snapshot = source.snapshot().await?;
             let (chosen, prefixes, catalog) = blocking(move || {
                 let (mut chosen, mut prefixes) = (Vec::new(), Vec::new());
                 snapshot.consul(&mut |key| {
@@ -194,7 +194,7 @@ pub(super) async fn plan<'p>(
                     .map(|(part, _)| (*part).to_owned());
                 ServerPlanEntry {
                     changes: changes.collect(),
-                    ..line(ServerPlanEntry::by_policy(share.request.on_conflict), "differs")
+                    ..line(ServerPlanEntry::by_policy(source.request.on_conflict), "differs")
                 }
             }
             Err(error) if error.is_forbidden() => {
@@ -209,7 +209,7 @@ pub(super) async fn plan<'p>(
     };
     let keys: Vec<Option<PlannedConsulKey>> =
         stream::iter(chosen).map(look).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
-    Ok(ConsulKeysRestore { share, consul, keys: keys.into_iter().flatten().collect() })
+    Ok(ConsulKeysRestore { source, consul, keys: keys.into_iter().flatten().collect() })
 }
 
 impl ConsulKeysRestore<'_> {
@@ -321,14 +321,15 @@ impl TargetRestore for ConsulKeysRestore<'_> {
             lost.iter().for_each(|key| taken.add_record(path_of(key), record_of(key)));
             let entries: Vec<ConsulKvEntry> = lost.into_iter().map(ConsulKvEntry::of).collect();
             taken.add_key(KV_FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
-            let acl_bootstrap_token = self.consul.past.first().map(|token| token.to_string());
+            let acl_bootstrap_token =
+                self.consul.backup_tokens.first().map(|token| token.to_string());
             taken.add_key(
                 KEYS,
                 ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes(),
             );
-            let directory = self.share.safety_directory();
+            let directory = self.source.safety_directory();
             source_http::write_safety_file(
-                self.share.point,
+                self.source.point,
                 &directory,
                 KIND.name,
                 taken,

@@ -73,9 +73,9 @@ impl IndexedConsulSnapshot {
 }
 
 pub(super) struct ConsulSnapshotRestore<'p> {
-    share: BackedUpSource<'p>,
+    source: BackedUpSource<'p>,
     consul: ConsulConnection,
-    past: IndexedConsulSnapshot,
+    backup: IndexedConsulSnapshot,
     before: IndexedConsulSnapshot,
     line: ServerPlanEntry,
     /// The objects that the snapshot creates or changes.
@@ -95,12 +95,12 @@ async fn take_live_snapshot(
 }
 
 pub(super) async fn plan(
-    share: BackedUpSource<'_>,
+    source: BackedUpSource<'_>,
     consul: ConsulConnection,
 ) -> Result<ConsulSnapshotRestore<'_>, RestoreError> {
-    let snapshot = share.snapshot().await?;
+    let snapshot = source.snapshot().await?;
     snapshot.require_exact(Product::Consul).map_err(unusable_snapshot)?;
-    let past = IndexedConsulSnapshot::of(snapshot).await.map_err(unusable_snapshot)?;
+    let backup = IndexedConsulSnapshot::of(snapshot).await.map_err(unusable_snapshot)?;
     // Taking and restoring a snapshot require the same permission.
     let before = match take_live_snapshot(&consul, consul.token.as_ref()).await {
         Err(miss) if miss.code() == Code::PermissionDenied => {
@@ -110,26 +110,26 @@ pub(super) async fn plan(
     };
     // New servers have other node IDs, but no data to lose.
     if before.keys > 0 || before.catalog.has_services {
-        let (backed_up, live) = (&past.catalog.node_ids, &before.catalog.node_ids);
+        let (backed_up, live) = (&backup.catalog.node_ids, &before.catalog.node_ids);
         consul.overrides.require_same_cluster(consul.server.address(), backed_up, live)?;
     }
     consul.overrides.require_no_vault(before.running_vault.as_deref())?;
-    let differing = past.differing(&before);
+    let differing = backup.differing(&before);
     let (action, reason) = match differing.is_empty() {
         true => (RestoreAction::Unchanged, ""),
         false => {
-            (ServerPlanEntry::by_policy(share.request.on_conflict), "Consul has existing data")
+            (ServerPlanEntry::by_policy(source.request.on_conflict), "Consul has existing data")
         }
     };
     let mut line = ServerPlanEntry::new(SNAPSHOT_FILE, "snapshot", action, reason);
-    line.bytes = past.snapshot.archive.meta.size;
+    line.bytes = backup.snapshot.archive.meta.size;
     let keys = differing.iter().filter(|(path, _)| path.starts_with(FOLDER)).count();
     for (number, noun) in [(keys, "keys"), (differing.len() - keys, "other objects")] {
         if number > 0 {
             line.changes.push(format!("{number} of the {noun}"));
         }
     }
-    if before.token != past.token {
+    if before.token != backup.token {
         line.changes.push("bootstrap token".to_owned());
     }
     let is_replaced = action != RestoreAction::Skip;
@@ -146,7 +146,7 @@ pub(super) async fn plan(
             _ => objects.push(ServerPlanEntry::new(&path, kind, action, how)),
         }
     }
-    Ok(ConsulSnapshotRestore { share, consul, past, before, line, objects, extras })
+    Ok(ConsulSnapshotRestore { source, consul, backup, before, line, objects, extras })
 }
 
 impl TargetRestore for ConsulSnapshotRestore<'_> {
@@ -170,7 +170,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
         Box::pin(async move {
             let mut difference = self.line.difference();
             let keys = self
-                .past
+                .backup
                 .differing(&self.before)
                 .into_iter()
                 .map(|(path, how)| format!("{path}: {how}"));
@@ -184,7 +184,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         let mut state = ReviewedState::default();
         for (path, mark) in &self.before.marks {
-            if self.line.action.writes() && self.past.marks.get(path) != Some(mark) {
+            if self.line.action.writes() && self.backup.marks.get(path) != Some(mark) {
                 state.insert(path, mark);
             }
         }
@@ -204,9 +204,9 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             let taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new())
                 .await
                 .map_err(unusable_snapshot)?;
-            let directory = self.share.safety_directory();
+            let directory = self.source.safety_directory();
             source_http::write_safety_file(
-                self.share.point,
+                self.source.point,
                 &directory,
                 KIND.name,
                 taken,
@@ -221,7 +221,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             if self.line.action.writes() {
                 let request =
                     self.consul.server.request(Method::PUT, "snapshot", self.consul.token.as_ref());
-                request.upload(&self.past.snapshot).await?.ok()?;
+                request.upload(&self.backup.snapshot).await?.ok()?;
             }
             Ok(())
         })
@@ -237,14 +237,14 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             report.bytes_written = self.line.bytes;
             // Consul now accepts the tokens from the backup.
             let token = self
-                .past
+                .backup
                 .token
                 .as_ref()
-                .or(self.consul.past.first())
+                .or(self.consul.backup.first())
                 .or(self.consul.token.as_ref());
             match take_live_snapshot(&self.consul, token).await {
                 Ok(now) => {
-                    report.compared = self.past.keys;
+                    report.compared = self.backup.keys;
                     let extras = self.extras.iter().map(|extra| extra.path.clone());
                     let deleted: Vec<String> =
                         extras.filter(|path| !now.marks.contains_key(path.as_bytes())).collect();
@@ -252,7 +252,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                         report.details.insert("deleted".to_owned(), deleted.into());
                     }
                     // Consul's agents and its leader update the other objects at any time.
-                    let differing = self.past.differing(&now).into_iter();
+                    let differing = self.backup.differing(&now).into_iter();
                     for (path, how) in differing.filter(|(path, _)| path.starts_with(FOLDER)) {
                         report.items.push(
                             ServerPlanEntry::new(&path, "key", RestoreAction::Overwrite, "")
@@ -267,7 +267,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             let note = "only KV data was compared. The catalog and ACL tokens were also restored, and \
              Consul agents will update the catalog";
             report.notes.push(note.to_owned());
-            if self.share.origin.folder.is_some() {
+            if self.source.origin.folder.is_some() {
                 let note = "the Vault stored in this Consul now requires the backup's unseal keys. To get \
                  them, run `strongroom restore --to DIR --include keys.json`";
                 report.notes.push(note.to_owned());

@@ -17,9 +17,9 @@ use crate::restore::{VaultTarget, comparison, seal_version};
 
 pub(in super::super) async fn plan<'p>(
     vault: &'p VaultTarget,
-    share: BackedUpSource<'p>,
+    source: BackedUpSource<'p>,
 ) -> Result<FullVaultRestore<'p>, RestoreError> {
-    if share.origin.folder.is_some() {
+    if source.origin.folder.is_some() {
         let remedy =
             "stop Vault and restore with --to-consul, or restore individual secrets with --include";
         return Err(refusal(
@@ -29,57 +29,58 @@ pub(in super::super) async fn plan<'p>(
             remedy,
         ));
     }
-    let reach = VaultConnection::of(vault, &share, true).await?;
-    let nodes = reachable_nodes(vault, &reach).await?;
-    let snapshot = share.snapshot().await?;
+    let connection = VaultConnection::of(vault, &source, true).await?;
+    let nodes = reachable_nodes(vault, &connection).await?;
+    let snapshot = source.snapshot().await?;
     snapshot.require_exact(vault_format::Product::Vault).map_err(unusable_snapshot)?;
-    let past = InspectedSnapshot::of(snapshot.vault(None).map_err(unusable_snapshot)?, &reach)
-        .await
-        .map_err(unusable_snapshot)?;
-    let (outline, keys) = (past.outline.clone(), reach.keys.clone());
+    let backup =
+        InspectedSnapshot::of(snapshot.vault(None).map_err(unusable_snapshot)?, &connection)
+            .await
+            .map_err(unusable_snapshot)?;
+    let (outline, keys) = (backup.outline.clone(), connection.keys.clone());
     source_http::blocking(move || outline.check_seal_key(&keys))
         .await
         .map_err(|error| refusal(error.code(), &error, error.remedy()))?;
-    preflight::require_seal(&nodes, &past.outline)?;
-    let shares = past.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
+    preflight::require_seal(&nodes, &backup.outline)?;
+    let shares = backup.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
     let mut keys = KeyFile::new(
-        &past.outline.seal,
+        &backup.outline.seal,
         shares,
-        &reach.of_point.keys(""),
-        reach.of_point.key_prefix.clone(),
+        &connection.of_point.keys(""),
+        connection.of_point.key_prefix.clone(),
     );
-    keys.namespace_keys_hex.clone_from(&reach.of_point.namespace_keys_hex);
+    keys.namespace_keys_hex.clone_from(&connection.of_point.namespace_keys_hex);
     keys.root_token =
         keys.root_token.take().or(vault.keys.root_token.as_ref().map(|token| token.to_string()));
 
     let of_address = hex::encode(&Sha256::digest(nodes[0].server.address())[..6]);
-    let first_keys = share.safety_directory().join(format!("vault-first-keys-{of_address}.json"));
+    let first_keys = source.safety_directory().join(format!("vault-first-keys-{of_address}.json"));
     let begun = std::fs::read(&first_keys)
         .ok()
         .and_then(|bytes| serde_json::from_slice::<KeyFile>(&bytes).ok());
-    let open = nodes.iter().find(|node| node.standing.initialized && !node.standing.sealed);
+    let open = nodes.iter().find(|node| node.seal_status.initialized && !node.seal_status.sealed);
     let start = match (begun, open) {
-        _ if nodes.iter().all(|node| !node.standing.initialized) => InitialVaultState::Fresh,
+        _ if nodes.iter().all(|node| !node.seal_status.initialized) => InitialVaultState::Fresh,
         (Some(first), None) => InitialVaultState::Begun(first),
         // This cannot be checked without a leader. Nothing is uploaded until a leader has confirmed
         // it.
         (Some(first), Some(_))
-            if accepts_root_token(&reach.nodes, &first).await.unwrap_or(true) =>
+            if accepts_root_token(&connection.nodes, &first).await.unwrap_or(true) =>
         {
             InitialVaultState::Begun(first)
         }
         (None, None) => InitialVaultState::Sealed,
         (_, Some(_)) => InitialVaultState::Serving(Box::new(
-            preflight::check_target(&reach, &nodes, &past).await?,
+            preflight::check_target(&connection, &nodes, &backup).await?,
         )),
     };
     let line = ServerPlanEntry::new("vault.snap", "snapshot", RestoreAction::Create, "");
     let mut state = FullVaultRestore {
         vault,
-        share,
-        reach,
+        source,
+        connection,
         nodes,
-        past,
+        backup,
         keys,
         start,
         first_keys,
@@ -98,15 +99,15 @@ pub(in super::super) async fn plan<'p>(
 /// backup or the cluster, one is enough.
 async fn reachable_nodes(
     vault: &VaultTarget,
-    reach: &VaultConnection,
+    connection: &VaultConnection,
 ) -> Result<Vec<VaultNode>, RestoreError> {
     let (mut nodes, mut silent) = (Vec::new(), None);
-    for endpoint in &reach.nodes.endpoints {
+    for endpoint in &connection.nodes.endpoints {
         // Use the Service only if no individual node is reachable.
-        if reach.is_service(endpoint) && !nodes.is_empty() {
+        if connection.is_service(endpoint) && !nodes.is_empty() {
             continue;
         }
-        match reach.nodes.connect(endpoint).await {
+        match connection.nodes.connect(endpoint).await {
             Ok(node) => nodes.push(node),
             Err(error) if vault.addresses.is_empty() => silent = Some(error),
             Err(error) => return Err(error.into()),
@@ -125,25 +126,25 @@ async fn reachable_nodes(
 impl FullVaultRestore<'_> {
     /// Builds the plan lines, and refuses a restore that would leave Vault impossible to unseal.
     pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
-        let (outline, policy) = (&self.past.outline, self.share.request.on_conflict);
+        let (outline, policy) = (&self.backup.outline, self.source.request.on_conflict);
         let serving = if let InitialVaultState::Serving(serving) = &self.start {
             Some(&**serving)
         } else {
             None
         };
         let changes_keys = serving.map_or(outline.seal.is_shamir(), |serving| serving.changes_keys);
-        if changes_keys && let Err(error) = outline.matching_shares(&self.reach.keys) {
-            let words = format!("no available keys can unseal the backup's snapshot: {error}");
+        if changes_keys && let Err(error) = outline.matching_shares(&self.connection.keys) {
+            let message = format!("no available keys can unseal the backup's snapshot: {error}");
             return Err(refusal(
                 error.code(),
-                words,
+                message,
                 "pass the unseal keys with --vault-keys, or choose a complete backup",
             ));
         }
-        let place = self.reach.cluster.as_ref().and_then(|cluster| cluster.keys_location());
-        let has_unseal_keys = outline.seal.is_shamir() && self.past.opened.is_some();
+        let place = self.connection.cluster.as_ref().and_then(|cluster| cluster.keys_location());
+        let has_unseal_keys = outline.seal.is_shamir() && self.backup.opened.is_some();
         self.secret = place.filter(|_| has_unseal_keys).map(|place| {
-            let (action, reason) = match &self.reach.of_unsealer {
+            let (action, reason) = match &self.connection.of_unsealer {
                 None => (RestoreAction::Create, "has no unseal keys"),
                 Some(keys) if outline.matching_shares(keys).is_ok() => {
                     (RestoreAction::Unchanged, "its unseal keys match the snapshot")
@@ -161,7 +162,7 @@ impl FullVaultRestore<'_> {
         let is_quiet =
             serving.is_some_and(|serving| serving.changes_keys && serving.is_same == Some(true));
         if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
-            let words = format!(
+            let message = format!(
                 "the backup uses different unseal keys (generation {}) than this Vault. After a \
                  restore, Vault would keep running, but would require those keys at its next \
                  restart; nothing was changed",
@@ -169,7 +170,7 @@ impl FullVaultRestore<'_> {
             );
             let remedy = "choose where to save the backup's unseal keys: in a new file with --keys-to, or in \
              the unsealer's Secret with --app-binding";
-            return Err(refusal(Code::KeyMissing, words, remedy).unchanged());
+            return Err(refusal(Code::KeyMissing, message, remedy).unchanged());
         }
         if let Some(path) = &self.vault.keys_to {
             let is_other =
@@ -197,7 +198,7 @@ impl FullVaultRestore<'_> {
             policy != ConflictPolicy::Overwrite
                 && !serving.changes_keys
                 && self.secret.as_ref().is_none_or(|of| of.action == RestoreAction::Unchanged)
-                && comparison::is_same_data(&self.past, &serving.now)
+                && comparison::is_same_data(&self.backup, &serving.now)
         };
         let (action, reason) = match (&self.start, serving) {
             (InitialVaultState::Fresh, _) => (RestoreAction::Create, "no node is initialized"),
@@ -242,11 +243,11 @@ impl FullVaultRestore<'_> {
         let is_same = serving.is_some_and(|serving| serving.is_same == Some(true));
         let seal = (!outline.seal.is_shamir() && !is_same)
             .then(|| format!("Vault will reject the snapshot unless it uses {}", outline.seal));
-        let audit = self.past.audit_files().filter(|_| !is_same).map(|files| {
+        let audit = self.backup.audit_files().filter(|_| !is_same).map(|files| {
             format!("Vault will not start unless its nodes can write audit logs to {files}")
         });
         // A seal key that the user passed has already decrypted the root key.
-        let version = match self.reach.keys.seal {
+        let version = match self.connection.keys.seal {
             Some(_) => None,
             None => {
                 let live = serving.map(|serving| &serving.now.outline);

@@ -27,7 +27,7 @@ impl FullVaultRestore<'_> {
     }
 
     fn changes(&self) -> Vec<InventoryChange<'_>> {
-        self.live().and_then(|now| comparison::changes(&self.past, now)).unwrap_or_default()
+        self.live().and_then(|now| comparison::changes(&self.backup, now)).unwrap_or_default()
     }
 
     /// Returns whether a change has its own line in the plan. A confirmation fails if such a line
@@ -64,7 +64,7 @@ impl FullVaultRestore<'_> {
     pub(super) fn change_summary(&self) -> Option<String> {
         let now = self.live()?;
         Some(match self.changes().len() {
-            0 if comparison::is_same_data(&self.past, now) => {
+            0 if comparison::is_same_data(&self.backup, now) => {
                 "only tokens and leases are replaced".to_owned()
             }
             0 => "the differences cannot be listed".to_owned(),
@@ -79,12 +79,14 @@ impl FullVaultRestore<'_> {
         }
         let (cause, remedy) = match self.live() {
             None => ("Vault is sealed".to_owned(), "unseal it"),
-            Some(now) if comparison::is_same_data(&self.past, now) => return None,
-            Some(now) => match (&self.past.opened, &now.opened) {
-                (None, _) => ("the backup cannot be decrypted".to_owned(), key_remedy(&self.past)),
+            Some(now) if comparison::is_same_data(&self.backup, now) => return None,
+            Some(now) => match (&self.backup.opened, &now.opened) {
+                (None, _) => {
+                    ("the backup cannot be decrypted".to_owned(), key_remedy(&self.backup))
+                }
                 (_, None) => ("its current data cannot be decrypted".to_owned(), key_remedy(now)),
-                (Some(past), Some(now)) => {
-                    let mut sealed = past.catalog.sealed_namespaces.clone();
+                (Some(backup), Some(now)) => {
+                    let mut sealed = backup.catalog.sealed_namespaces.clone();
                     sealed.extend_from_slice(&now.catalog.sealed_namespaces);
                     sealed.sort();
                     sealed.dedup();

@@ -26,7 +26,7 @@ impl FullVaultRestore<'_> {
     /// waiting for the others, which then never receive the snapshot.
     pub(super) async fn wait_for_voters(&self, token: &Token, progress: &dyn Progress) {
         let has_nonvoter = async || {
-            let server = self.reach.nodes.active().await.ok()?.server;
+            let server = self.connection.nodes.active().await.ok()?.server;
             let answer = server.get("sys/storage/raft/configuration", Some(token)).await.ok()?;
             let found: Value = answer.json().ok()?;
             Some(
@@ -54,23 +54,23 @@ impl FullVaultRestore<'_> {
         &mut self,
         progress: &dyn Progress,
     ) -> Result<bool, RestoreError> {
-        let has_data = |at: &usize| !stuck_nodes::is_empty(&self.nodes[*at].standing);
+        let has_data = |at: &usize| !stuck_nodes::is_empty(&self.nodes[*at].seal_status);
         let with_data: Vec<usize> = (0..self.nodes.len()).filter(has_data).collect();
         let (&[at], 2..) = (&with_data[..], self.nodes.len()) else { return Ok(false) };
         let wait = NodeWait::new(SETTLE_TIMEOUT, progress);
         nodes::wait_until_serving(&mut self.nodes[at..=at], &[], &wait).await?;
         let (node, keys) = (&mut self.nodes[at], &self.keys.recovery_keys_hex);
-        if keys.len() < usize::from(node.standing.threshold.max(1)) {
+        if keys.len() < usize::from(node.seal_status.threshold.max(1)) {
             return Ok(false);
         }
         let began = Instant::now();
         while began.elapsed() < RESEAL_TIMEOUT {
             if node.refresh().await.is_ok_and(|status| status.sealed) {
-                let submitted = nodes::submit_keys(node, keys, node.standing.threshold).await;
+                let submitted = nodes::submit_keys(node, keys, node.seal_status.threshold).await;
                 return Ok(submitted.unwrap_or(false));
             }
             let mut is_forbidden = true;
-            for token in self.reach.tokens_after() {
+            for token in self.connection.tokens_after() {
                 let answer = node.server.post("sys/seal", Some(token), &json!({})).await;
                 is_forbidden = answer.and_then(|it| it.ok()).is_err_and(|it| it.is_forbidden());
                 if !is_forbidden {

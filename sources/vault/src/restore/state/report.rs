@@ -23,10 +23,10 @@ impl FullVaultRestore<'_> {
             }
             return report;
         }
-        if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret) {
+        if let (Some(cluster), Some(secret)) = (&self.connection.cluster, &self.secret) {
             report.compared += 1;
             report.items.push(match cluster.keys_now().await {
-                Ok(Some(keys)) if self.past.outline.matching_shares(&keys).is_ok() => {
+                Ok(Some(keys)) if self.backup.outline.matching_shares(&keys).is_ok() => {
                     secret.as_planned()
                 }
                 Ok(_) => secret.report_with(
@@ -38,9 +38,11 @@ impl FullVaultRestore<'_> {
         }
         match self.state_now().await {
             Ok(now) => self.verify(&now, &mut report),
-            Err(why) => report.items.push(self.line.report_with(ItemOutcome::NotCompared, why)),
+            Err(reason) => {
+                report.items.push(self.line.report_with(ItemOutcome::NotCompared, reason))
+            }
         }
-        let outline = &self.past.outline;
+        let outline = &self.backup.outline;
         let keys = match &self.vault.keys_to {
             Some(path) => format!("the keys are in {}", escape::path(path)),
             None if self.secret.is_some() => "the unsealer has the keys".to_owned(),
@@ -89,38 +91,38 @@ impl FullVaultRestore<'_> {
     /// Returns whether the unsealer's key prefix, which has the Kubernetes cluster's UID by default,
     /// differs from the one in the backup.
     fn is_in_new_cluster(&self) -> bool {
-        let prefix = self.reach.cluster.as_ref().and_then(|of| of.binding.key_prefix.as_ref());
+        let prefix = self.connection.cluster.as_ref().and_then(|of| of.binding.key_prefix.as_ref());
         prefix.is_some() && prefix != self.keys.key_prefix.as_ref()
     }
 
     /// Takes a snapshot of the restored state with any token that works.
     async fn state_now(&self) -> Result<InspectedSnapshot, String> {
-        let mut why = "the restored Vault accepts none of the available tokens".to_owned();
-        for token in self.reach.tokens_after() {
-            match preflight::snapshot(&self.reach, token).await {
+        let mut reason = "the restored Vault accepts none of the available tokens".to_owned();
+        for token in self.connection.tokens_after() {
+            match preflight::snapshot(&self.connection, token).await {
                 Ok((outline, _)) => {
-                    return InspectedSnapshot::of(outline, &self.reach)
+                    return InspectedSnapshot::of(outline, &self.connection)
                         .await
                         .map_err(|flaw| flaw.to_string());
                 }
                 Err(miss) if miss.code() == Code::PermissionDenied => {}
-                Err(miss) => why = miss.to_string(),
+                Err(miss) => reason = miss.to_string(),
             }
         }
-        Err(why)
+        Err(reason)
     }
 
     fn verify(&self, now: &InspectedSnapshot, report: &mut TargetReport) {
         let unequal = |note: &str| self.line.report_with(ItemOutcome::NotEqual, note);
-        let id = &self.nodes[0].standing.cluster_id;
+        let id = &self.nodes[0].seal_status.cluster_id;
         // With auto-unseal, Vault encrypts its root key again if the seal key has been rotated.
         let may_be_rewrapped = !now.outline.seal.is_shamir()
-            && self.past.is_from(&self.nodes[0], &self.reach) == Some(true);
-        if now.outline.generation != self.past.outline.generation && !may_be_rewrapped {
+            && self.backup.is_from(&self.nodes[0], &self.connection) == Some(true);
+        if now.outline.generation != self.backup.outline.generation && !may_be_rewrapped {
             report.items.push(unequal("Vault's unseal keys differ from the backup's"));
-        } else if self.nodes.iter().any(|node| node.standing.cluster_id != *id) {
+        } else if self.nodes.iter().any(|node| node.seal_status.cluster_id != *id) {
             report.items.push(unequal("the nodes belong to different Vault clusters"));
-        } else if let Some(verdict) = comparison::compare(&self.past, now) {
+        } else if let Some(verdict) = comparison::compare(&self.backup, now) {
             report.compared += verdict.compared;
             report.items.push(self.line.as_planned());
             for (path, how) in &verdict.differing {
@@ -137,7 +139,7 @@ impl FullVaultRestore<'_> {
                 ));
                 report.compared -= verdict.moved.len() as u64;
             }
-        } else if comparison::is_same_ciphertext(&self.past, now) {
+        } else if comparison::is_same_ciphertext(&self.backup, now) {
             report.compared += 1;
             report.items.push(self.line.as_planned());
             report.notes.push(

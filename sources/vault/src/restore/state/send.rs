@@ -46,8 +46,9 @@ fn status_of(error: &ServerError) -> Option<u16> {
 impl FullVaultRestore<'_> {
     /// Unseals Vault with the available keys, and plans again.
     pub(super) async fn unseal(&mut self, progress: &dyn Progress) -> Result<(), RestoreError> {
-        let mut seal = self.past.outline.seal.clone();
-        seal.threshold = self.nodes.iter().map(|node| node.standing.threshold).max().unwrap_or(1);
+        let mut seal = self.backup.outline.seal.clone();
+        seal.threshold =
+            self.nodes.iter().map(|node| node.seal_status.threshold).max().unwrap_or(1);
         let given = KeyFile::new(&seal, &self.vault.keys.shares, &self.vault.keys, None);
         let mut before = self.keys_before().unwrap_or_default();
         before.unseal_threshold = seal.threshold;
@@ -58,7 +59,7 @@ impl FullVaultRestore<'_> {
             refusal(Code::KeyMissing, format!("cannot save Vault's current data: {error}"), remedy)
         })?;
         self.start = InitialVaultState::Serving(Box::new(
-            preflight::check_target(&self.reach, &self.nodes, &self.past).await?,
+            preflight::check_target(&self.connection, &self.nodes, &self.backup).await?,
         ));
         self.decide()
     }
@@ -71,7 +72,8 @@ impl FullVaultRestore<'_> {
         paths: &[&'static str],
     ) -> Result<(), RestoreError> {
         let active =
-            SnapshotRetryPolicy::retry_briefly(async |_| self.reach.nodes.active().await).await;
+            SnapshotRetryPolicy::retry_briefly(async |_| self.connection.nodes.active().await)
+                .await;
         let active = match active {
             Ok(active) => active,
             Err(error) => return Err(self.fail_before_upload(error.into()).await),
@@ -84,7 +86,7 @@ impl FullVaultRestore<'_> {
         for path in paths {
             let request = active.server.request(Method::POST, path, Some(token));
             sent = request
-                .upload(self.past.outline.snapshot())
+                .upload(self.backup.outline.snapshot())
                 .await
                 .and_then(|answer| answer.ok())
                 .map(|_| *path);
@@ -112,7 +114,7 @@ impl FullVaultRestore<'_> {
     /// succeeded, or `None` if the keys were not replaced.
     async fn revert_unsealer_keys(&self, is_as_before: bool) -> Option<bool> {
         self.secret.as_ref().filter(|secret| secret.action == RestoreAction::Overwrite)?;
-        let (cluster, before) = (self.reach.cluster.as_ref()?, self.keys_before()?);
+        let (cluster, before) = (self.connection.cluster.as_ref()?, self.keys_before()?);
         Some(
             is_as_before
                 && matches!(self.start, InitialVaultState::Serving(_))
@@ -145,7 +147,7 @@ impl FullVaultRestore<'_> {
         }
         let reverted = self.revert_unsealer_keys(is_as_before).await;
         self.is_untouched = status.is_some_and(|status| status < 500) && reverted != Some(false);
-        let seal = &self.past.outline.seal;
+        let seal = &self.backup.outline.seal;
         if status == Some(400) && !seal.is_shamir() && error.to_string().contains("verify hash") {
             let message = format!(
                 "Vault rejected the snapshot, because its seal cannot decrypt it: the snapshot \
@@ -155,18 +157,18 @@ impl FullVaultRestore<'_> {
                  up, and restore to them";
             return refusal(Code::WrongKey, message, remedy);
         }
-        let mut words = format!("cannot restore the snapshot to Vault: {error}");
-        words += match reverted {
+        let mut text = format!("cannot restore the snapshot to Vault: {error}");
+        text += match reverted {
             Some(true) => "; the unsealer's previous keys were restored",
             Some(false) => "; the unsealer now has the backup's keys",
             None => "",
         };
         let remedy = match status {
             Some(300..400) => "pass the address of each Vault node with --vault-address",
-            _ if !is_refused || words.contains("timeout") => READ_TIMEOUT_REMEDY,
+            _ if !is_refused || text.contains("timeout") => READ_TIMEOUT_REMEDY,
             _ => "check the Vault log, then run the same command again",
         };
-        refusal(error.code(), words, remedy)
+        refusal(error.code(), text, remedy)
     }
 
     /// Initializes the first node and uploads the snapshot, skipping steps that an earlier run
@@ -180,7 +182,7 @@ impl FullVaultRestore<'_> {
             InitialVaultState::Begun(first) => first.clone(),
             _ => {
                 let file = PendingKeyFile::begin(&self.first_keys)?;
-                let first = nodes::initialize(&self.nodes[0], &self.past.outline.seal).await?;
+                let first = nodes::initialize(&self.nodes[0], &self.backup.outline.seal).await?;
                 file.finish(&first.bytes())?;
                 first
             }
@@ -188,13 +190,13 @@ impl FullVaultRestore<'_> {
         let wait = NodeWait::new(SETTLE_TIMEOUT, progress);
         nodes::wait_until_serving(&mut self.nodes[..1], &[&first, &self.keys], &wait).await?;
         if SnapshotRetryPolicy::retry_briefly(async |_| {
-            accepts_root_token(&self.reach.nodes, &first).await
+            accepts_root_token(&self.connection.nodes, &first).await
         })
         .await?
         {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
             // With auto-unseal and `retry_join`, the others join the temporary Vault unasked.
-            if !self.past.outline.seal.is_shamir() && self.nodes.len() > 1 {
+            if !self.backup.outline.seal.is_shamir() && self.nodes.len() > 1 {
                 tokio::time::sleep(RETRY_JOIN_DELAY).await;
                 let mut has_joined = false;
                 for node in &mut self.nodes[1..] {
@@ -206,7 +208,7 @@ impl FullVaultRestore<'_> {
                 }
             }
             // With auto-unseal, Vault must confirm that its seal key decrypts the snapshot.
-            let path = if self.past.outline.seal.is_shamir() { FORCE } else { SNAPSHOT };
+            let path = if self.backup.outline.seal.is_shamir() { FORCE } else { SNAPSHOT };
             self.send(&token, &[path]).await?;
         }
         Ok(())
