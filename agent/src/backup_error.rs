@@ -3,7 +3,7 @@
 use bundle::{ManifestError, OpenError, SealError};
 use point::encrypt::EncryptError;
 use point::files::HomeError;
-use point::pin_store::HeadsError;
+use point::keys::pin_store::HeadsError;
 use point::point_store::StoreError;
 use point::source::{GuardError, SourceError};
 use proto::ApiError;

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use crate::assignment::Assignment;
 use crate::backup_error::BackupError;
 use crate::config::Config;
-use crate::readiness::SessionHealth;
+use crate::health::readiness::SessionHealth;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay of the heartbeat that reports new schedules.

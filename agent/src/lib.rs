@@ -4,37 +4,24 @@
 //! This crate depends on the protocol and the encrypted bundle format, but never on coordinator
 //! internals (invariant L1).
 
-mod access;
 mod assignment;
 pub mod backup;
 mod backup_error;
-mod backup_notifier;
-mod certificate_reload;
-mod cluster_key;
 pub mod config;
-mod config_reload;
-mod disk_monitor;
-mod drill;
 pub mod finding_kinds;
-pub mod findings;
 mod guards;
+pub mod health;
 mod heartbeat;
-pub mod home;
-pub mod identity_secret;
-mod key_notices;
-mod key_polling;
-mod local;
-mod on_change;
-mod readiness;
+pub mod keys;
+mod local_api;
 mod recent_bundles;
-mod requests;
 mod run;
-mod scheduled;
-mod telemetry;
+pub mod state_dir;
+mod triggers;
 mod upload;
 
-pub use config_reload::ConfigFile;
-pub use home::init;
-pub use local::SocketError;
+pub use config::reload::ConfigFile;
+pub use health::telemetry::METRICS;
+pub use local_api::SocketError;
 pub use run::{AgentError, run, run_in_pod, run_with_reload};
-pub use telemetry::METRICS;
+pub use state_dir::init;

@@ -10,8 +10,8 @@ use anyhow::{Context, Result};
 use proto::identity::coordinator_server_name;
 use proto::tls::TlsFiles;
 use serde_json::Value;
+use tests::host::ports::Port;
 use tests::pki::Pki;
-use tests::ports::Port;
 
 use crate::process::{self, ServerProcess};
 use crate::strongroom::{ELECTION_TIMEOUT_MAX_MS, FLEET_ID, HEARTBEAT_MS, NODES};

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use crate::etcd::{self, EtcdBinaries};
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
-use crate::interrupt;
 use crate::memory::MemoryPeaks;
+use crate::process::interrupt;
 use crate::process::{self, POLL_INTERVAL, ServerProcess};
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, StrongroomBinary};
 
 const RUNS: usize = 7;

@@ -6,22 +6,16 @@
 //! startup. With `--check`, a missed target is an error.
 
 mod backups;
-mod chart;
 mod data;
 mod etcd;
 mod failover;
-mod figure;
 mod files;
 mod fleet;
-mod interrupt;
 mod kubernetes;
-mod large_file;
-mod machine;
 mod memory;
 mod process;
 mod progress;
-mod restic;
-mod small_files;
+mod report;
 mod strongroom;
 mod ui;
 mod vault;
@@ -31,8 +25,8 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::figure::BenchmarkReport;
 use crate::memory::MemoryPeaks;
+use crate::report::figure::BenchmarkReport;
 use crate::strongroom::StrongroomBinary;
 
 /// Uses the same allocator as the strongroom binary, because some benchmarks run agents in this
@@ -120,7 +114,7 @@ enum BenchmarkGroup {
 
 fn main() -> Result<()> {
     let Cli { command: Command::Peers(arguments) } = Cli::parse();
-    interrupt::watch()?;
+    process::interrupt::watch()?;
     peers(&arguments)
 }
 
@@ -157,16 +151,22 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     work.disable_cleanup(arguments.keep);
     let work = work.path().canonicalize().context("cannot resolve the working directory")?;
 
-    let mut report = BenchmarkReport::new(arguments.json, machine::describe(&work)?);
+    let mut report = BenchmarkReport::new(arguments.json, report::machine::describe(&work)?);
     let mut memory = MemoryPeaks::default();
     if wanted(BenchmarkGroup::Failover) {
         failover::measure(&program, &work, &mut report, &mut memory)?;
     }
     if wanted(BenchmarkGroup::SmallFiles) {
-        small_files::measure(&program, &work, arguments.tenfold, &mut report, &mut memory)?;
+        backups::small_files::measure(
+            &program,
+            &work,
+            arguments.tenfold,
+            &mut report,
+            &mut memory,
+        )?;
     }
     if wanted(BenchmarkGroup::LargeFile) {
-        large_file::measure(&program, &work, &mut report, &mut memory)?;
+        backups::large_file::measure(&program, &work, &mut report, &mut memory)?;
     }
     memory.report(&mut report)?;
     if wanted(BenchmarkGroup::Rates) {
@@ -180,7 +180,7 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     }
     // The remaining groups are not in the chart.
     if let Some(path) = &arguments.chart {
-        std::fs::write(path, chart::render(&report.ratios))
+        std::fs::write(path, report::chart::render(&report.ratios))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     if wanted(BenchmarkGroup::Changes) {

@@ -3,8 +3,8 @@
 
 use anyhow::Result;
 
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::process::ServerProcess;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 
 const AGENT: Figure = Figure {
     name: "agent_peak_resident",

@@ -17,8 +17,8 @@ use proto::identity::{Principal, Role};
 use proto::tls::TlsFiles;
 use proto_types::{FleetId, NodeId};
 use serde_json::Value;
+use tests::host::ports::Port;
 use tests::pki::Pki;
-use tests::ports::Port;
 
 use crate::files;
 use crate::memory::MemoryPeaks;

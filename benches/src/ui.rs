@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use tokio::runtime::Runtime;
 
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::process::{self, ServerProcess};
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::BenchFleet;
 
 const RUNS: usize = 5;

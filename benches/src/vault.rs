@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
-use tests::ports::Port;
+use tests::host::ports::Port;
 
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::process::{self, ServerProcess};
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::StrongroomBinary;
 
 const SECRET_BYTES: usize = 500_000;

@@ -13,11 +13,11 @@ use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::SealError;
-use crate::key_file::FieldReader;
+use crate::keys::key_file::FieldReader;
+use crate::keys::recovery_public::RecoveryPublic;
+use crate::keys::secret::RngAdapter;
 use crate::keys::{RecoveryKem, RecoverySecret, hpke_suite};
 use crate::record::{TAG_BYTES, associated_data};
-use crate::recovery_public::RecoveryPublic;
-use crate::secret::RngAdapter;
 
 /// Maximum size of the private key. A PKCS#8 document for any common curve is much smaller.
 pub const MAX_AUTHORITY_KEY_BYTES: usize = 512;

@@ -6,7 +6,7 @@ use proto_types::{Generation, LogTime};
 use super::*;
 use crate::keyring::Dek;
 use crate::keys::SigningKey;
-use crate::secret::Secret32;
+use crate::keys::secret::Secret32;
 
 const FLEET: FleetId = FleetId::from_bytes([1; 16]);
 const CLUSTER: ClusterId = ClusterId::from_bytes([2; 16]);

@@ -4,10 +4,11 @@
 use proto_types::env::Random;
 use proto_types::{ClusterId, FleetId, LogTime, SignedHeader, SigningPublicKey};
 
-use crate::manifest_wire::ManifestReader;
+use crate::key_bundle::keyring_wire;
+use crate::manifest::wire::ManifestReader;
 use crate::{
     BundleExpectation, Kek, Keyring, PersonalKeyFile, RecoveryPublicFile, RecoverySecret,
-    RecoveryShare, SigningKey, keyring_wire, packing, read_key,
+    RecoveryShare, SigningKey, packing, read_key,
 };
 
 /// A deterministic source of "random" bytes.

@@ -11,10 +11,11 @@ use proto_types::access::LogPosition;
 use proto_types::{AccessHash, BundleId, DekId};
 
 use crate::fuzz::{self, FixedRandom, keyring};
-use crate::manifest_wire::ManifestWriter;
+use crate::key_bundle::keyring_wire;
+use crate::manifest::wire::ManifestWriter;
 use crate::{
     BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm, ManifestTotals, Piece,
-    Proof, ProofState, RecoveryShare, keyring_wire, read_key,
+    Proof, ProofState, RecoveryShare, read_key,
 };
 
 #[derive(Debug, Clone)]

@@ -14,9 +14,9 @@ use subtle::ConstantTimeEq;
 
 use crate::SealError;
 use crate::blob::{BlobId, PlainBlob};
+use crate::keys::secret::{Secret32, expand};
 use crate::keys::{Kek, SigningKey};
 use crate::read_key::ReadKey;
-use crate::secret::{Secret32, expand};
 
 /// Age at which a DEK is replaced: 30 days.
 pub const DEK_LIFETIME_MILLIS: u64 = 30 * 24 * 60 * 60 * 1000;

@@ -18,10 +18,9 @@
 //! [`RecoverySecret::from_shares`], [`RecoveryShare`]). Their public information is in
 //! `recovery.pub` ([`RecoveryPublicFile`]).
 
-mod admission;
 mod authority;
 mod blob;
-mod config;
+mod config_bundle;
 mod dictionary;
 mod encoding;
 mod error;
@@ -32,26 +31,14 @@ pub mod fuzz;
 mod fuzz_tests;
 mod identity;
 mod key_bundle;
-mod key_file;
 mod keyring;
-mod keyring_wire;
 mod keys;
 mod manifest;
-mod manifest_file;
-mod manifest_merge;
-mod manifest_wire;
 mod packing;
 mod personal_key;
 mod read_key;
-mod reader_record;
 mod record;
-mod recovery_public;
-mod secret;
-mod share;
-mod share_set;
-mod succession;
 mod verify;
-mod wraps;
 
 pub use authority::{
     AuthorityError, AuthorityKeyOwner, MAX_AUTHORITY_KEY_BYTES, encrypt_authority, open_authority,
@@ -60,38 +47,38 @@ pub use authority::{
 pub use blob::{
     BlobEncryptor, BlobId, BlobOpener, BlobRef, EncryptedBlob, EncryptedGroup, PlainBlob,
 };
-pub use config::ConfigEncryptor;
+pub use config_bundle::ConfigEncryptor;
 pub use dictionary::{Dictionary, DictionaryRef};
 pub use encoding::Encoding;
 pub use error::{ManifestError, OpenError, SealError};
 pub use file::EncryptedBundle;
 pub use identity::{BundleExpectation, BundleIdentity, BundleOrigin, Freshness, check_freshness};
+pub use key_bundle::reader_record::{READER_SECRETS_MAX, ReaderRecord};
+pub use key_bundle::wraps::{
+    OpenedWraps, WrappedKeysInfo, add_reader_record, encrypt_wraps, open_wraps_with_kek,
+    open_wraps_with_recovery, read_reader_record, read_wrapped_keys_info,
+};
 pub use key_bundle::{
     KeyBundle, KeyBundleSecrets, KeyRequirements, check_key_bundle, encrypt_key_bundle,
     open_key_bundle,
 };
-pub use key_file::{KeyFileError, MAX_KEY_FILE_BYTES};
 pub use keyring::{DEK_LIFETIME_MILLIS, Keyring};
+pub use keys::key_file::{KeyFileError, MAX_KEY_FILE_BYTES};
+pub use keys::recovery_public::{RecoveryPublic, RecoveryPublicFile};
+pub use keys::share::{MAX_SHARES, MIN_THRESHOLD, RecoveryShare, ShareError, ShareSet};
+pub use keys::share_set::{AttestError, CombineError, ShareDigests, SplitError, check_next};
+pub use keys::succession::PreviousRecoveryKey;
 pub use keys::{ContentKey, Kek, RecoverySecret, SigningKey};
+pub use manifest::file::{OpenedManifest, encrypt_list, encrypt_manifest, open_manifest};
+pub use manifest::merge::{ManifestDiff, ManifestItemChange, delta, diff, merge};
 pub use manifest::{
     BlobLocation, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest, ManifestForm,
     ManifestTotals, Piece, Proof, ProofState, SourceMetadata, Xattr,
 };
-pub use manifest_file::{OpenedManifest, encrypt_list, encrypt_manifest, open_manifest};
-pub use manifest_merge::{ManifestDiff, ManifestItemChange, delta, diff, merge};
 pub use personal_key::{EncryptedPersonalKey, PersonalKey, PersonalKeyFile};
 pub use read_key::{KeyPackage, ReadKey, ReadKeyId};
-pub use reader_record::{READER_SECRETS_MAX, ReaderRecord};
 pub use record::MAX_BLOB_BYTES;
-pub use recovery_public::{RecoveryPublic, RecoveryPublicFile};
-pub use share::{MAX_SHARES, MIN_THRESHOLD, RecoveryShare, ShareError, ShareSet};
-pub use share_set::{AttestError, CombineError, ShareDigests, SplitError, check_next};
-pub use succession::PreviousRecoveryKey;
 pub use verify::{VerifiedBundle, read_header, verify_bytes, verify_file};
-pub use wraps::{
-    OpenedWraps, WrappedKeysInfo, add_reader_record, encrypt_wraps, open_wraps_with_kek,
-    open_wraps_with_recovery, read_reader_record, read_wrapped_keys_info,
-};
 
 /// Checks that a bundle is encrypted with the keyring of its own lineage.
 fn check_lineage(keyring: &Keyring, identity: &BundleIdentity) -> Result<(), SealError> {

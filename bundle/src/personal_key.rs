@@ -10,12 +10,12 @@ use proto_types::access::PersonalPublicKey;
 use proto_types::env::Random;
 use zeroize::Zeroizing;
 
-use crate::key_file::{
+use crate::keys::key_file::{
     KeyFileError, KeyFileKind, KeyFileReader, KeyFileWriter, PERSONAL_ENCRYPTED_KIND, PERSONAL_KIND,
 };
+use crate::keys::secret::Secret32;
 use crate::keys::{Kek, RecoveryKem, SigningKey};
 use crate::record::{NONCE_BYTES, TAG_BYTES, cipher};
-use crate::secret::Secret32;
 
 const HPKE_INFO: &[u8] = b"strongroom personal hpke v1";
 const SIGNING_INFO: &[u8] = b"strongroom personal signing v1";

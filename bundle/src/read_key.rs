@@ -11,10 +11,10 @@ use zeroize::Zeroizing;
 
 use crate::SealError;
 use crate::encoding::{Decoder, Encoder, Encoding};
+use crate::keys::secret::{RngAdapter, Secret32};
 use crate::keys::{ContentKey, RecoveryKem, hpke_suite};
 use crate::personal_key::PersonalKey;
 use crate::record::{self, MAX_BLOB_BYTES, associated_data};
-use crate::secret::{RngAdapter, Secret32};
 
 const ID_INFO: &[u8] = b"strongroom read key id v1";
 const DERIVED_INFO: &[u8] = b"strongroom derived read key v1";

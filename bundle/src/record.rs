@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::SealError;
 use crate::encoding::{self, Decoder, Encoder, Encoding, MAX_EXPANSION};
-use crate::secret::Secret32;
+use crate::keys::secret::Secret32;
 
 /// Maximum plaintext size of one blob.
 pub const MAX_BLOB_BYTES: usize = 16 << 20;

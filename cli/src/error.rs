@@ -1,7 +1,7 @@
 //! Converts errors to text and exit codes.
 
 use client::Error;
-use point::escape::{plain, plain_json, plain_lines};
+use point::text::escape::{plain, plain_json, plain_lines};
 use serde_json::json;
 
 use crate::global_args::Format;
@@ -157,7 +157,7 @@ mod tests {
         let path = || std::path::PathBuf::from("x");
         let foreign = || point::export::ExportError::NotAnExport { path: path(), what: "empty" };
         let pins = serde_json::from_str::<u8>("").unwrap_err();
-        let pins = point::pin_store::HeadsError::Damaged { path: path(), source: pins };
+        let pins = point::keys::pin_store::HeadsError::Damaged { path: path(), source: pins };
         let contradiction = || PointError::Contradiction { what: "sequence" };
         for (error, is_theirs) in [
             (Error::from(ApiError::new(Code::Damaged, "no good copy")), true),

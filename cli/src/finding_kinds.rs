@@ -45,7 +45,7 @@ impl FindingReporter {
 /// Returns all finding kinds. Each table lists the most urgent first.
 pub fn all() -> impl Iterator<Item = (FindingReporter, &'static FindingKind)> {
     let coordinators = coordinator::finding_kinds::ALL.iter();
-    let agents = agent::findings::tables().flatten();
+    let agents = agent::health::findings::tables().flatten();
     coordinators
         .map(|kind| (FindingReporter::Coordinator, kind))
         .chain(agents.map(|kind| (FindingReporter::Agent, kind)))

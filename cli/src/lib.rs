@@ -2,36 +2,20 @@
 //! crate is only the user interface to the other crates. See `docs/commands.md` for output and exit
 //! codes, and `docs/configuration.md` for files.
 
-mod arg_kinds;
 pub mod args;
 pub mod commands;
 pub mod completion;
-mod completion_script;
 pub mod context;
 pub mod dev;
 pub mod embedded;
 pub mod environment;
 pub mod error;
-mod error_hints;
 pub mod exit_codes;
-mod file_kind;
-pub mod file_ownership;
 pub mod finding_kinds;
 pub mod global_args;
-mod help;
-pub mod log_file;
-mod observer;
-pub mod open_file_limit;
-pub mod out_file;
 pub mod output;
-mod prompt;
-pub mod reload;
-mod selector;
-mod share_entry;
-pub mod signals;
-pub mod size;
-pub mod systemd;
-pub mod telemetry;
+pub mod process;
+mod terminal;
 pub mod views;
 
 use args::{Cli, Command};
@@ -47,10 +31,10 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
         client::restore::remove_expired_journals(&context.session);
         let given = std::mem::take(&mut cli.given);
         let done = match dispatch(cli, context).await {
-            Err(error) => Err(error_hints::refine_error(error, &given, context).await),
+            Err(error) => Err(args::error_hints::refine_error(error, &given, context).await),
             done => done,
         };
-        observer::release_leases(context.session.read_leases()).await;
+        terminal::observer::release_leases(context.session.read_leases()).await;
         // Renew the user's certificate after use, unless the fleet is unavailable.
         if !done.as_ref().is_err_and(|error| error.code() == proto_types::Code::Unavailable) {
             context.session.renew_if_due(done.is_ok()).await;
@@ -61,34 +45,36 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
 
 async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
     match cli.command {
-        Command::Coordinator(verb) => commands::coordinator::run(verb, context).await,
-        Command::Fleet(verb) => commands::fleet::run(verb, context).await,
+        Command::Coordinator(verb) => {
+            commands::control_plane::coordinator::run(verb, context).await
+        }
+        Command::Fleet(verb) => commands::control_plane::fleet::run(verb, context).await,
         Command::Agent(verb) => commands::agent::run(verb, context).await,
         Command::Key(verb) => commands::key::run(verb, context).await,
         Command::Cluster(verb) => commands::cluster::run(verb, context).await,
-        Command::Login(arguments) => commands::login::run(arguments, context).await,
-        Command::Operator(verb) => commands::operator::run(verb, context).await,
-        Command::Access(command) => commands::access::run(command, context).await,
-        Command::Pending(verb) => commands::pending::run(verb, context).await,
+        Command::Login(arguments) => commands::users::login::run(arguments, context).await,
+        Command::Operator(verb) => commands::users::operator::run(verb, context).await,
+        Command::Access(command) => commands::users::access::run(command, context).await,
+        Command::Pending(verb) => commands::fleet_tasks::pending::run(verb, context).await,
         Command::Policy(verb) => commands::policy::run(verb, context).await,
         Command::Status(arguments) => commands::status::run(arguments, context).await,
         Command::Ui(arguments) => commands::ui::run(arguments, context).await,
-        Command::Report(arguments) => commands::report::run(&arguments, context).await,
+        Command::Report(arguments) => commands::fleet_tasks::report::run(&arguments, context).await,
         Command::Backup(verb) => commands::backup::run(verb, context).await,
-        Command::Drill(arguments) => commands::drill::run(*arguments, context).await,
-        Command::Task(command) => commands::task::run(command, context).await,
+        Command::Drill(arguments) => commands::fleet_tasks::drill::run(*arguments, context).await,
+        Command::Task(command) => commands::fleet_tasks::task::run(command, context).await,
         Command::Changes(arguments) => commands::changes::run(&arguments, context).await,
         Command::Restore(arguments) => commands::restore::run(*arguments, context).await,
         Command::Undo(arguments) => commands::undo::run(&arguments, context).await,
-        Command::Source(verb) => commands::source::run(verb, context).await,
-        Command::Vault(verb) => commands::vault::run(verb, context),
-        Command::Consul(verb) => commands::consul::run(verb, context),
-        Command::Neuvector(verb) => commands::neuvector::run(verb, context),
-        Command::Snapshot(verb) => commands::snapshot::run(verb, context).await,
+        Command::Source(verb) => commands::backup_sources::source::run(verb, context).await,
+        Command::Vault(verb) => commands::backup_sources::vault::run(verb, context),
+        Command::Consul(verb) => commands::backup_sources::consul::run(verb, context),
+        Command::Neuvector(verb) => commands::backup_sources::neuvector::run(verb, context),
+        Command::Snapshot(verb) => commands::control_plane::snapshot::run(verb, context).await,
         Command::Finding(verb) => commands::finding::run(verb, context).await,
         Command::Explain(arguments) => commands::explain::run(&arguments, context),
-        Command::Audit(verb) => commands::audit::run(verb, context).await,
-        Command::Node(verb) => commands::node::run(verb, context).await,
+        Command::Audit(verb) => commands::users::audit::run(verb, context).await,
+        Command::Node(verb) => commands::control_plane::node::run(verb, context).await,
         Command::Dev(arguments) => dev::run(arguments, context).await,
         Command::Completion(arguments) => commands::about::completion(&arguments, context),
         Command::Manual(arguments) => commands::about::manual(&arguments, context),

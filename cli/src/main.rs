@@ -12,9 +12,9 @@ use cli::args::{self, Cli, ParseOutcome};
 use cli::context::Context;
 use cli::error::ErrorExt;
 use cli::global_args::Format;
-use cli::log_file::LogWriter;
 use cli::output::Screen;
-use cli::telemetry;
+use cli::process::log_file::LogWriter;
+use cli::process::telemetry;
 use client::{Error, Result};
 use proto::env::Env;
 use proto_types::Code;
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: Cli, screen: Screen) -> Result<()> {
-    cli::signals::emulate_default_actions_as_init()?;
+    cli::process::signals::emulate_default_actions_as_init()?;
     let usual = if cli::is_server(&cli) { "info" } else { "error" };
     telemetry::start(cli.global.log, cli.global.log_level.as_deref(), usual)?;
     proto::tls::install_crypto_provider();

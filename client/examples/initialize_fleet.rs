@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::fleet_init::{InitOptions, initialize_fleet};
+use client::server::init::{InitOptions, initialize_fleet};
 use client::{Error, Result, Session};
 use proto::env::Env;
 

@@ -1,6 +1,6 @@
 // Invites a read-only user, and prints the token for `strongroom user enroll`.
 
-use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec};
+use client::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec};
 use client::{Client, Result};
 
 #[tokio::main]

@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::{fmt, io};
 
-use point::escape;
 use point::export::ExportError;
 use point::opened::PointError;
 use point::point_store::StoreError;
 use point::restore::{RestoreError, RestoreWrites};
+use point::text::escape;
 use proto::{ApiError, cli_flags, detail, input_file};
 use proto_types::Code;
 use source_neuvector::FileError;
@@ -310,7 +310,7 @@ macro_rules! from_errors {
 
 #[cfg(feature = "server")]
 from_errors!(agent::config::ConfigError);
-from_errors!(point::pin_store::HeadsError, point::files::HomeError,);
+from_errors!(point::keys::pin_store::HeadsError, point::files::HomeError,);
 
 #[cfg(feature = "server")]
 impl From<agent::AgentError> for Error {

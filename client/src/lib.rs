@@ -27,108 +27,36 @@
 mod rpc;
 
 pub mod access;
-mod access_catalog;
-mod access_log;
-#[cfg(feature = "server")]
-pub mod admin_recovery;
-#[cfg(feature = "server")]
-pub mod agent_enrollment;
-#[cfg(feature = "server")]
-pub mod agent_pod;
-#[cfg(feature = "server")]
-pub mod agent_rbac;
-pub mod agent_reinstall;
-pub mod archive;
-pub mod audit;
-pub mod authority;
 pub mod backup;
-#[cfg(feature = "server")]
-pub mod bootstrap_from_snapshot;
-mod bucket_env;
-pub mod bucket_reader;
-pub mod bulk_enrollment;
-mod client;
-pub mod cluster_detail;
-pub mod cluster_tokens;
-pub mod clusters;
-pub mod config;
-pub mod config_file;
-#[cfg(feature = "server")]
-pub mod coordinator_files;
-#[cfg(feature = "server")]
-pub mod coordinator_pod;
+#[doc(hidden)]
+pub mod connection;
 #[doc(hidden)]
 pub mod datetime;
-pub mod discovery;
-pub mod drill;
-pub mod enroll_token;
-pub mod enroll_token_issuer;
-pub mod enrollment;
-pub mod erasure;
 mod error;
-pub mod findings;
+#[doc(hidden)]
+pub mod files;
 pub mod fleet;
-#[cfg(feature = "server")]
-pub mod fleet_bootstrap;
-#[cfg(feature = "server")]
-pub mod fleet_init;
-#[cfg(feature = "server")]
-pub mod fleet_recovery;
-mod helm_chart;
-pub mod join_token;
-#[cfg(feature = "server")]
-pub mod joining;
-pub mod key_files;
-pub mod keys;
-pub mod listing;
-pub mod login;
-pub mod lookup;
+#[doc(hidden)]
+pub mod keyring;
 #[doc(hidden)]
 pub mod name_list;
-pub mod neuvector;
-pub mod nodes;
-mod observer;
-#[cfg(feature = "server")]
-pub mod offline_renewal;
-pub mod operator_files;
-pub mod pending;
-mod personal_key;
-pub mod policies;
-pub mod port_forward;
-pub mod private_file;
-pub mod protection;
-#[cfg(feature = "server")]
-pub mod quorum_recovery;
-mod read_leases;
-pub mod recovery;
-mod recovery_chain;
-#[cfg(feature = "server")]
-pub mod relocation;
-pub mod report;
+mod released;
 pub mod restore;
 #[doc(hidden)]
 pub mod selector;
 #[cfg(feature = "server")]
 pub mod server;
-mod session;
 #[doc(hidden)]
 pub mod shell;
-#[cfg(feature = "server")]
-pub mod snapshots;
-pub mod staging;
-pub mod status;
-pub mod tasks;
-mod token_codec;
-pub mod users;
-pub mod vault;
-pub mod verdict;
 
 pub use proto::detail;
 
-pub use self::client::Client;
-pub use self::config::Config;
+pub use self::connection::client::Client;
+pub use self::connection::config::Config;
+pub use self::connection::observer::{Observer, ProgressIndicator, ProgressUnit};
+pub use self::connection::read_leases::ReadLeases;
+pub use self::connection::session::Session;
 pub use self::error::{Error, Result};
-pub use self::observer::{Observer, ProgressIndicator, ProgressUnit};
-pub use self::read_leases::ReadLeases;
+#[doc(hidden)]
+pub use self::released::*;
 pub use self::selector::Selector;
-pub use self::session::Session;

@@ -9,9 +9,9 @@ use coordinator_core::State;
 use proto::ApiError;
 use proto_types::{Code, NodeId};
 
-use crate::applied_state::AppliedStateView;
-use crate::authority::Authority;
+use crate::auth::authority::Authority;
 use crate::raft::RaftNode;
+use crate::state::applied::AppliedStateView;
 
 /// The ID of a new fleet's first coordinator. A fleet that is recreated from a snapshot continues
 /// after the last ID.

@@ -15,7 +15,7 @@ use proto_types::{
     BundleId, ClusterId, Code, LeaseId, Level, LogIndex, LogTime, NodeId, Sequence, Severity,
 };
 
-use crate::node_status::{LeaderStats, RaftStatus};
+use crate::state::node_status::{LeaderStats, RaftStatus};
 use coordinator_config::Member;
 
 pub use proto::metric::{Metric, MetricKind};

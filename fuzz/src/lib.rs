@@ -8,8 +8,8 @@
 use std::io::Write;
 use std::sync::LazyLock;
 
-use client::enroll_token::EnrollToken;
-use client::join_token::JoinToken;
+use client::access::tokens::enroll::EnrollToken;
+use client::access::tokens::join::JoinToken;
 use coordinator::snapshot_file;
 use coordinator_core::codec;
 use point::export::ExportPointStore;

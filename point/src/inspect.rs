@@ -11,8 +11,8 @@ use proto_types::{BundleId, BundleKind, KeyFingerprint, SigningPublicKey};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
+use crate::keys::pin_store::KnownHeads;
 use crate::opened::{OpenedPoint, PointError, opening};
-use crate::pin_store::KnownHeads;
 use crate::point_store::{ChannelReader, SharedStore, coalesce, pump};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
@@ -243,7 +243,7 @@ impl ItemListing {
                 .saturating_mul(1000)
                 .saturating_add(i64::from(item.modified.nanos / 1_000_000)),
             link_target: link.then(|| String::from_utf8_lossy(&item.link_target).into_owned()),
-            about: crate::records::record_summary(item),
+            about: crate::items::records::record_summary(item),
             secret: item
                 .content
                 .iter()

@@ -20,15 +20,15 @@ use proto_types::{
 };
 use zeroize::Zeroizing;
 
-use crate::external_keys::ExternalKeys;
+use crate::export::safety_marker::is_safety_manifest;
 use crate::files::{HomeError, load_kek, load_recovery_secret};
-use crate::personal_access::PersonalAccess;
-use crate::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
+use crate::keys::external_keys::ExternalKeys;
+use crate::keys::personal_access::PersonalAccess;
+use crate::keys::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
 use crate::point_store::{
     COPIES_TRIED_MAX, EncryptedRange, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError,
     read_all, read_small,
 };
-use crate::safety_marker::is_safety_manifest;
 
 /// Number of ranges fetched and decrypted concurrently.
 const RANGES_AT_ONCE: usize = 2;

@@ -12,7 +12,7 @@ use bundle::ItemKind;
 use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 use proto_types::Code;
 
-use crate::escape;
+use crate::text::escape;
 
 /// A set of patterns.
 #[derive(Debug, Clone)]

@@ -10,7 +10,7 @@ use rustls::server::danger::ClientCertVerifier;
 use super::*;
 use crate::authority::{CertificateTerms, PrivateKey, RootCa, certificates_of};
 use crate::identity::{Identity, Principal};
-use crate::trust::ReloadableVerifier;
+use crate::tls::trust::ReloadableVerifier;
 
 const FLEET: FleetId = FleetId::from_bytes([7; 16]);
 /// 2026-11-21.

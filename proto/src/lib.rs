@@ -6,34 +6,23 @@
 
 pub mod atomic_file;
 pub mod authority;
-pub mod backup_use;
 pub mod ca_rotation;
 pub mod certificate_time;
-pub mod channel;
 pub mod cli_flags;
-pub mod drill;
 pub mod env;
 pub mod error;
 pub mod fleet_client;
-pub mod generation;
 pub mod identity;
 pub mod input_file;
-pub mod local_socket;
 pub mod log_throttle;
+pub mod messages;
 pub mod metric;
-pub mod pagination;
-pub mod proxy;
-mod proxy_tunnel;
-pub mod record_signature;
-pub mod reload;
 pub mod renewal;
 pub mod schedule;
 pub mod serving;
 pub mod tls;
-mod tls_pinning;
-mod tls_server_name;
-mod trust;
-mod verdict;
+#[doc(hidden)]
+pub use crate::fleet_client::generation;
 
 pub use error::{ApiError, detail, os_error_number};
 

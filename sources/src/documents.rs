@@ -2,12 +2,14 @@
 
 use bundle::{Item, ItemKey, ItemKind};
 use point::diff::DiffContext;
-use point::document::{DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay};
 use point::history::HistoryReader;
+use point::history::item_comparison::is_key;
 use point::history::items::find;
-use point::history::pair::is_key;
+use point::items::document::{
+    DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay,
+};
+use point::items::records::record_summary;
 use point::opened::{OpenedPoint, PointError};
-use point::records::record_summary;
 use proto_types::ByteCount;
 
 use crate::KINDS;

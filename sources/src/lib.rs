@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
     use point::source::IssueScope;
-    use point::stored_text;
+    use point::text::stored_text;
 
     #[test]
     fn every_counted_reason_has_a_displayed_form() {

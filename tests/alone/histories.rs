@@ -1,11 +1,11 @@
 //! Linearizability tests on real fleets, and tests of the checker itself. For more runs, use
 //! `cargo run --release -p tests -- histories`.
 
-use tests::binary::workspace;
-use tests::histories::{
+use tests::host::binary::workspace;
+use tests::skip::skip;
+use tests::suites::histories::{
     self, HistoryCall, HistoryCallKind, HistoryCallOutcome, LinearizabilityVerdict, ReadConsistency,
 };
-use tests::skip::skip;
 
 /// One call: kind, response, epoch, new backup, parent backup, start time, and end time (0 if there
 /// was no response).
@@ -40,7 +40,7 @@ fn verdict(rows: &[CallRow]) -> LinearizabilityVerdict {
 fn histories_checker_detects_violations() {
     use HistoryCallKind::{Commit, Open, Read, Start};
     use HistoryCallOutcome::{Done, StaleEpoch, StaleHead, Unknown};
-    if let Err(reason) = tests::peers::checker() {
+    if let Err(reason) = tests::servers::peers::checker() {
         skip("histories_checker_detects_violations", &reason);
         return;
     }

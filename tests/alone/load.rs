@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tests::load::{self, LoadTestOptions, MEMORY_MAX};
-use tests::netns::NamespaceNetwork;
+use tests::faults::netns::NamespaceNetwork;
 use tests::skip::skip;
+use tests::suites::load::{self, LoadTestOptions, MEMORY_MAX};
 
 #[test]
 fn load_from_hostile_clients_spares_commits_and_memory() {

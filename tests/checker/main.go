@@ -1,6 +1,6 @@
 // Linearizability checker. Reads a history of client calls, one JSON object per line, and uses
 // porcupine to check it against a model with one register per cluster.
-// Called by the harness (tests/src/histories). Exit codes: 0 linearizable, 1 not linearizable,
+// Called by the harness (tests/src/suites/histories). Exit codes: 0 linearizable, 1 not linearizable,
 // 2 timeout, 3 unreadable history.
 package main
 

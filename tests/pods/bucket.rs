@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use serde_json::json;
-use tests::binary::workspace;
-use tests::runbook::blocks;
+use tests::cli::runbook::blocks;
+use tests::host::binary::workspace;
 
 use crate::fleet::CLUSTER;
 use crate::scenario::{BackgroundScript, Scenario, or_skip};
@@ -25,7 +25,7 @@ impl Minio {
     /// Reports a skip and returns `None` if the pods could not reach a server on this machine.
     pub(crate) fn start(scenario: &Scenario) -> Option<Self> {
         or_skip(scenario.require_node_network())?;
-        let minio = or_skip(tests::s3::minio_program())?;
+        let minio = or_skip(tests::servers::s3::minio_program())?;
         let address =
             SocketAddr::new(scenario.node_address().parse().expect("an IP address"), 9000);
         let server = scenario.spawn(&format!(

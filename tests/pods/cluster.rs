@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tests::binary::{strongroom, workspace};
 use tests::cli::clear_inherited_env;
+use tests::host::binary::{strongroom, workspace};
 
 const REPOSITORY: &str = "localhost/strongroom-test";
 
@@ -75,12 +75,12 @@ impl Cluster {
         });
         let tools = match kubeconfig {
             Some(_) if ip_family != "ipv4" => return Err("needs a cluster of its own".to_owned()),
-            Some(_) => tests::peers::pods_path()
+            Some(_) => tests::servers::peers::pods_path()
                 .or_else(|_| var("PATH").map_err(|error| error.to_string()))?,
             None if !rustix::process::geteuid().is_root() => {
                 return Err("starting pods is not permitted to this user".to_owned());
             }
-            None => tests::peers::pods_path()?,
+            None => tests::servers::peers::pods_path()?,
         };
         // `TMPDIR` may be below /dev or /var, which the node cannot see.
         let directory = tempfile::Builder::new().prefix("strongroom-pods-").tempdir_in("/tmp");

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tests::binary::workspace;
 use tests::cli::CliOutput;
+use tests::host::binary::workspace;
 use tests::skip::{print_uncaptured, skip};
 
 use crate::cluster::{Cluster, ClusterLease};

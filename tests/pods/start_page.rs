@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use serde_json::json;
-use tests::binary::workspace;
-use tests::runbook::blocks;
+use tests::cli::runbook::blocks;
+use tests::host::binary::workspace;
 
 use crate::bucket::{BUCKET_URL, Minio};
 use crate::fleet::text;

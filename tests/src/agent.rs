@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::cli::{Cli, CliOutput, clear_inherited_env};
 use crate::fleet::Fleet;
-use crate::logs::ServerLog;
-use crate::process::Process;
+use crate::fleet::logs::ServerLog;
+use crate::host::process::Process;
 use crate::wait::until;
 
 /// An agent process under test, for one cluster.
@@ -184,7 +184,7 @@ impl Agent {
     /// started.
     pub fn copied(&self) -> Self {
         let directory = self.directory.with_extension("twin");
-        crate::crash_points::copy_tree(&self.directory, &directory);
+        crate::faults::crash_points::copy_tree(&self.directory, &directory);
         Self {
             cluster: self.cluster.clone(),
             id: self.id,

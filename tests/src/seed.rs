@@ -5,7 +5,7 @@
 
 use std::process::Command;
 
-use crate::binary::workspace;
+use crate::host::binary::workspace;
 
 /// Returns `STRONGROOM_SEED`, or else the first 48 bits of the commit ID, or 1 outside a checkout.
 ///

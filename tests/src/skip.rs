@@ -8,7 +8,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::binary::workspace;
+use crate::host::binary::workspace;
 
 /// Returns the directory of real kube-prometheus manifests, which is kept next to the repository.
 pub fn kube_prometheus() -> Option<PathBuf> {

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use reqwest::{Method, RequestBuilder};
 
-use crate::process::Process;
-use crate::{Cli, until, web};
+use crate::host::process::Process;
+use crate::servers::http_helpers;
+use crate::{Cli, until};
 
 /// A session with a running UI.
 pub struct UiSession {
@@ -37,7 +38,8 @@ impl UiSession {
     pub async fn sign_in(output: &str) -> Self {
         let (origin, token) =
             output.split_whitespace().find_map(|it| it.split_once("/#token=")).expect("a link");
-        let request = web::client(None).post(format!("{origin}/session")).header("origin", origin);
+        let request =
+            http_helpers::client(None).post(format!("{origin}/session")).header("origin", origin);
         let (status, secret) = send(request.body(token.to_owned())).await;
         assert_eq!(status, 200);
         Self { origin: origin.to_owned(), token: token.to_owned(), secret, _process: None }
@@ -45,7 +47,7 @@ impl UiSession {
 
     /// Builds a request without the session and the origin.
     pub fn anonymous(&self, method: Method, path: &str) -> RequestBuilder {
-        web::client(None).request(method, format!("{}{path}", self.origin))
+        http_helpers::client(None).request(method, format!("{}{path}", self.origin))
     }
 
     /// Builds a request with the session and the origin.

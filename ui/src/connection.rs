@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::backup::{BackupBrowser, BackupRef, PointKey};
-use client::config::UserIdentity;
+use client::connection::config::UserIdentity;
 use client::{Client, Config, Error, Result, Session, datetime};
 use proto_types::Code;
 use tokio::time::{Instant, sleep};

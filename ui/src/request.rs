@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::Method;
 use axum::http::request::Parts;
 use client::backup::{BackupBrowser, PointKey};
-use client::config::UserIdentity;
+use client::connection::config::UserIdentity;
 use client::datetime::{self, TimeArgument, TimeArgumentUsage};
 use client::selector::Selector;
 use client::{Client, Error, Result};

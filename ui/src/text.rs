@@ -4,12 +4,12 @@ use std::borrow::Borrow;
 use std::fmt;
 
 use askama::filters::{Escaper, Html};
-use client::status::cluster_health::ClusterHealth;
-use client::verdict::Verdict;
+use client::fleet::status::cluster_health::ClusterHealth;
+use client::fleet::verdict::Verdict;
 use client::{Error, datetime};
-use point::escape::plain_lines;
 use point::history::ItemChangeKind;
 use point::restore::RestoreError;
+use point::text::escape::plain_lines;
 use proto_types::{ByteCount, Code, LogTime};
 
 /// Escapes every value in a template. In addition to markup, it escapes control characters and

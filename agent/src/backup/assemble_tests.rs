@@ -8,7 +8,7 @@ use proto_types::env::SystemRandom;
 use proto_types::{DekId, LogTime, Sequence};
 
 use super::*;
-use crate::backup::base::BaseManifest;
+use crate::backup::base_manifest::BaseManifest;
 use crate::backup::previous::BackupHead;
 
 const HINT: EntryVersion = EntryVersion::new([4; EntryVersion::BYTES]);

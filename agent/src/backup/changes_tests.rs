@@ -4,7 +4,7 @@ use bundle::{FileTime, ItemKind, Manifest, ManifestForm, ManifestTotals};
 use proto_types::Sequence;
 
 use super::*;
-use crate::backup::base::BaseManifest;
+use crate::backup::base_manifest::BaseManifest;
 
 fn item(path: u8, mode: u32) -> Item {
     Item {

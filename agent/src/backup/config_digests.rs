@@ -41,7 +41,7 @@ impl SourceConfigDigests {
     /// Loads the persisted digests. If they are missing or unreadable, the newest backup is assumed
     /// to match the current settings, so that an upgrade triggers no backups.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
-        let path = point::state_files::versioned_path(directory, FILE, VERSION);
+        let path = point::files::state_files::versioned_path(directory, FILE, VERSION);
         let noted = std::fs::read(&path).ok();
         let noted =
             noted.and_then(|bytes| serde_json::from_slice::<SavedConfigDigests>(&bytes).ok());

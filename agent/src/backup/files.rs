@@ -18,7 +18,7 @@ use proto::v1;
 use proto_types::{BundleId, BundleKind};
 
 use super::assemble::{SourceSurvey, items_of};
-use super::base::BaseManifest;
+use super::base_manifest::BaseManifest;
 use super::changes::ItemListChanges;
 use super::findings::{self, SourceIssueCounts};
 use super::previous::{BackupHead, BundleLoader, PreviousBackup, needs_of};

@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bundle::ProofState;
-use point::findings::{clear, raise};
+use point::source::findings::{clear, raise};
+use point::source::source_finding_kinds;
 use point::source::{IssueScope, SourceError, SourceIssue};
-use point::{source_finding_kinds, stored_text};
+use point::text::stored_text;
 use proto::v1;
 use proto_types::{FindingEnd, Sequence, Severity};
 

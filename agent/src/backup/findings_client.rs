@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use point::findings::send_batch;
 use point::point_store;
+use point::source::findings::send_batch;
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bundle::{BundleExpectation, Keyring, Manifest, OpenedManifest};
-use point::pin_store::SeenHead;
+use point::keys::pin_store::SeenHead;
 use point::point_store::{FleetPointStore, PointSelector, read_small};
 use point::source::EntryVersion;
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequence};
 
-use super::base::BaseManifest;
+use super::base_manifest::BaseManifest;
 use super::{BackupError, opening};
-use crate::home::StateDir;
+use crate::state_dir::StateDir;
 
 /// Identifies the newest acknowledged backup.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use proto::env::Env;
 use proto_types::Sequence;
 
-use crate::local::LocalAgentService;
+use crate::local_api::LocalAgentService;
 
 /// Retry delay after a hold could not be placed.
 const HOLD_RETRY_MILLIS: u64 = 10_000;

@@ -42,7 +42,7 @@ pub(super) struct GuardStateFile {
 
 impl GuardStateFile {
     pub(super) async fn load(env: &Env, directory: &Path) -> Self {
-        let path = point::state_files::versioned_path(directory, FILE, VERSION);
+        let path = point::files::state_files::versioned_path(directory, FILE, VERSION);
         let file = path.clone();
         let read = env.blocking("read controller watch state", move || std::fs::read(file)).await;
         let known = match read

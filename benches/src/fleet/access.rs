@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 
 use super::agents::{self, BackupWriter};
 use super::simulated_agent::{HEARTBEAT_INTERVAL, send_heartbeats};
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
+use crate::process::{self, interrupt};
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, json};
-use crate::{interrupt, process};
 
 const USERS: usize = 50;
 const LIMIT_SECONDS: f64 = 60.0;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use agent::backup::{AccessWork, BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::StateDir;
+use agent::state_dir::StateDir;
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use point::progress::NoProgress;
@@ -16,7 +16,7 @@ use proto_types::env::SystemRandom;
 use proto_types::{AccessHash, ClusterId};
 
 use super::rates::DurableWriter;
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::progress::print_progress;
 use crate::strongroom::{BenchFleet, directory_source};
 
@@ -134,7 +134,7 @@ impl BackupWriter {
         self.client.clone()
     }
 
-    /// Applies the access log that ends with `head`, as `agent/src/access.rs` does.
+    /// Applies the access log that ends with `head`, as `agent/src/run/access.rs` does.
     pub(super) async fn apply_access_log(&mut self, head: AccessHash) -> Result<()> {
         loop {
             match self.engine.apply_access_log(head).await? {

@@ -2,15 +2,15 @@
 
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use point::pin_store::KnownHeads;
+use point::keys::pin_store::KnownHeads;
 use proto::v1::{self, fleet_client::FleetClient};
 use proto_types::{ClusterId, SigningPublicKey};
 use tokio::runtime::Runtime;
 
 use super::agents::{self, BackupWriter, CONCURRENT_SETUPS};
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::process;
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, json};
 
 /// The usual number of clusters.

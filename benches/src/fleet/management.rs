@@ -15,10 +15,10 @@ use tokio::task::JoinSet;
 
 use super::agents;
 use super::simulated_agent::{HEARTBEAT_INTERVAL, SimulatedAgent};
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
+use crate::process::{self, interrupt};
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, json};
-use crate::{interrupt, process};
 
 const RUNS: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::home::StateDir;
+use agent::state_dir::StateDir;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use proto::fleet_client::FleetClient;
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use super::agents::{self, BenchAgentParts};
 use super::{CLUSTER_COUNT, simulated_agent};
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::strongroom::BenchFleet;
 
 /// Commits unchanged backups for one cluster.

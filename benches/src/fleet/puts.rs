@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use proto::channel::{ChannelTimeouts, lazy_channel};
 use proto::env::Env;
+use proto::fleet_client::channel::{ChannelTimeouts, lazy_channel};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;

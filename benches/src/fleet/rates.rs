@@ -10,9 +10,9 @@ use super::CLUSTER_COUNT;
 use super::agents::{BackupWriter, ITEM_BYTES};
 use super::puts::EtcdPutWriter;
 use crate::etcd::{self, EtcdCluster};
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::BenchFleet;
 
 const RUNS: usize = 3;

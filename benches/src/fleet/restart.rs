@@ -7,9 +7,9 @@ use proto::v1;
 use tokio::runtime::Runtime;
 
 use super::snapshot_save::BenchmarkSize;
-use crate::figure::{BenchmarkReport, RunSamples};
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, RunSamples};
 use crate::strongroom::{BenchFleet, NODES};
 
 const RUNS: usize = 5;

@@ -16,10 +16,10 @@ use super::rates::DurableWriter;
 use super::{CLUSTER_COUNT, POINTS};
 use crate::backups::bytes;
 use crate::etcd::{self, EtcdBinaries, EtcdCluster};
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::process::{self, CommandResult};
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, json};
 
 const RUNS: usize = 5;

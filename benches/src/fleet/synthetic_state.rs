@@ -22,14 +22,14 @@ use storage::audit::AuditFiles;
 use storage::data_dir::DataDir;
 use storage::disk::RealDisk;
 use storage::log::LogOptions;
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::{SnapshotMeta, log_id};
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::{SnapshotMeta, log_id};
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
 use super::agents;
 use super::{CLUSTER_COUNT, snapshot_save};
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::strongroom::{BenchFleet, NODES};
 
 /// Index offset that exceeds any growth of the log since the snapshot was saved.
@@ -146,7 +146,7 @@ fn statement(
     state: &State,
     fleet: proto_types::FleetId,
     cluster: ClusterId,
-    state_dir: &agent::home::StateDir,
+    state_dir: &agent::state_dir::StateDir,
 ) -> Result<CommitPoint> {
     let row = state.cluster(&cluster).context("cluster not found")?;
     let head = state.newest_point(&cluster).context("the cluster has no backup")?;

@@ -9,9 +9,9 @@ use proto_types::Code;
 use tokio::runtime::Runtime;
 
 use super::points::UnchangedPointWriter;
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, NODES};
 
 const RUNS: usize = 15;

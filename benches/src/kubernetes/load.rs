@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::server::{BenchApiServer, find_binary};
 use crate::data::small_text;
-use crate::{interrupt, process};
+use crate::process::{self, interrupt};
 
 const NAMESPACE: &str = "load";
 /// Request concurrency, equal to strongroom's.

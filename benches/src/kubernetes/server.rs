@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 
 /// Returns the path of a binary that `tests/peers/install kubernetes` installs.
 pub(super) fn find_binary(name: &'static str) -> Result<PathBuf> {
-    tests::peers::program(name).map_err(Error::msg)
+    tests::servers::peers::program(name).map_err(Error::msg)
 }
 
 /// A running Kubernetes control plane without nodes or controllers.

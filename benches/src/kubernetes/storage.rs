@@ -13,9 +13,9 @@ use super::load::KubernetesLoad;
 use super::server::{BenchApiServer, find_binary};
 use super::{OBJECTS, figure, source};
 use crate::backups::bytes;
-use crate::figure::{BenchmarkReport, Figure, RunSamples};
 use crate::memory::MemoryPeaks;
 use crate::process;
+use crate::report::figure::{BenchmarkReport, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, StrongroomBinary};
 
 /// Measures the generated objects, and the kube-prometheus `manifests` if they are given.

@@ -15,7 +15,7 @@ use hpke::{Deserializable, Kem, OpModeR};
 use sha2::{Digest, Sha256};
 
 use crate::frozen::directory;
-use crate::frozen_newer::FILES;
+use crate::frozen::newer::FILES;
 
 /// A little-endian byte cursor.
 struct Cursor<'a>(&'a [u8]);

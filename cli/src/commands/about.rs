@@ -7,11 +7,11 @@ use clap::{Args, Command};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 use client::{Error, Result};
-use point::escape;
+use point::text::escape;
 use proto_types::Level;
 use serde::Serialize;
 
-use crate::completion_script::{self, Shell};
+use crate::commands::completion_script::{self, Shell};
 use crate::context::Context;
 use crate::output::count;
 

@@ -9,16 +9,16 @@ use client::backup::{
 };
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
-use point::escape::plain;
 use point::history::ItemChangeKind;
+use point::text::escape::plain;
 
-use super::bucket_args::BucketArgs;
-use super::item_args::{DiffOutputArgs, ItemArgs};
-use super::key_args::SeveralKeyArgs;
-use super::vault::SealArgs;
+use super::backup_sources::vault::SealArgs;
+use super::flags::bucket_args::BucketArgs;
+use super::flags::item_args::{DiffOutputArgs, ItemArgs};
+use super::flags::key_args::SeveralKeyArgs;
+use crate::commands::flags::selector::SelectorArgs;
 use crate::context::Context;
 use crate::output::count;
-use crate::selector::SelectorArgs;
 use crate::views::diff::indented_diff;
 
 /// Maximum number of changes or clusters listed per group, and of names per sentence, without

@@ -3,12 +3,12 @@
 
 use clap::{Args, Subcommand};
 use client::Result;
-use client::findings::{FindingKey, FindingView};
-use point::escape::plain;
+use client::fleet::findings::{FindingKey, FindingView};
+use point::text::escape::plain;
 use serde::Serialize;
 
+use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
-use crate::selector::ClusterArgs;
 use crate::views::finding_rows;
 
 /// Commands for findings.

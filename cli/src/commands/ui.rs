@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use clap::Args;
 use client::{Config, Error, Observer, Result};
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::Code;
 use tempfile::NamedTempFile;
 use tokio_util::sync::CancellationToken;
 use ui::{UiOptions, UiServer};
 
-use super::key_args::{SeveralKeyArgs, personal_key};
-use super::vault::SealArgs;
+use super::backup_sources::vault::SealArgs;
+use super::flags::key_args::{SeveralKeyArgs, personal_key};
 use crate::context::Context;
-use crate::signals;
+use crate::process::signals;
 
 /// Arguments of `ui`.
 #[derive(Debug, Args)]

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use client::agent_reinstall::RepeatedArgs;
+use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{ConflictPolicy, UndoObserver, UndoReport, UndoRequest, journaled_restores};
 use client::{Error, Result};
 
-use super::key_args::KeyArgs;
+use super::flags::key_args::KeyArgs;
 use crate::context::Context;
-use crate::prompt;
+use crate::terminal::prompt;
 use crate::views::undo::{journal_rows, plan_lines, result_lines};
 
 /// Arguments of `undo`.

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap_complete::engine::CompletionCandidate;
-use client::{Config, datetime, lookup, port_forward};
+use client::connection::port_forward;
+use client::fleet::lookup;
+use client::{Config, datetime};
 use futures::FutureExt;
 use futures::future::select_ok;
 use proto::ApiError;

@@ -90,7 +90,7 @@ impl<'a> Demo<'a> {
         result.map_err(|error| {
             let remedy = format!(
                 "the logs of all processes are in {}",
-                point::escape::path(self.state.path("logs"))
+                point::text::escape::path(self.state.path("logs"))
             );
             error.during(self.reporter.step()).and_remedy(&remedy)
         })

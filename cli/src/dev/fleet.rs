@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::coordinator_files::CONFIG;
+use client::server::coordinator_files::CONFIG;
 use client::{Error, Result};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::v1;
@@ -170,5 +170,5 @@ impl DemoFleet {
 }
 
 async fn status(client: &FleetClient) -> Result<v1::GetStatusResponse> {
-    client::listing::full_status(client, false).await
+    client::fleet::listing::full_status(client, false).await
 }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 
-use super::compare::TreeSnapshot;
-use super::copy;
 use super::demo::Demo;
+use super::files::compare::TreeSnapshot;
+use super::files::copy;
 use super::steps::{DemoPoint, DemoRestoreKey, require_equal};
 use crate::output::count;
 
@@ -36,7 +36,7 @@ impl OnceJob {
         if !source.is_dir() {
             return Err(Error::usage(format!(
                 "{} is not a directory",
-                point::escape::path(source)
+                point::text::escape::path(source)
             ))
             .with_remedy("pass the directory to back up to --source"));
         }
@@ -47,7 +47,7 @@ impl OnceJob {
             if path.starts_with(&source) {
                 return Err(Error::usage(format!(
                     "{name} {} is inside --source, which must stay unchanged",
-                    point::escape::path(path)
+                    point::text::escape::path(path)
                 ))
                 .with_remedy("choose a different directory"));
             }
@@ -56,7 +56,7 @@ impl OnceJob {
             if *path == data || (name == "--source" && path.starts_with(&data)) {
                 return Err(Error::usage(format!(
                     "{name} {} is inside --data, which the demo manages",
-                    point::escape::path(path)
+                    point::text::escape::path(path)
                 ))
                 .with_remedy("choose a different directory"));
             }
@@ -64,7 +64,7 @@ impl OnceJob {
         if std::fs::read_dir(&source).is_ok_and(|mut entries| entries.next().is_none()) {
             let message = format!(
                 "{} is empty, so there is nothing to back up and restore",
-                point::escape::path(&source)
+                point::text::escape::path(&source)
             );
             return Err(Error::new(Code::NothingMatches, message)
                 .with_remedy("pass a directory that contains files to --source"));
@@ -73,7 +73,7 @@ impl OnceJob {
         if !is_empty || (out.exists() && !out.is_dir()) {
             return Err(Error::new(
                 Code::Conflict,
-                format!("{} is not an empty directory", point::escape::path(&out)),
+                format!("{} is not an empty directory", point::text::escape::path(&out)),
             )
             .with_remedy("pass an empty or new directory to --restore-to"));
         }
@@ -171,7 +171,7 @@ impl Demo<'_> {
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path).map_err(change)?;
         file.write_all(b"\nchanged by the story\n").map_err(change)?;
-        self.reporter.report(&format!("Changed one file: {}", point::escape::path(&name)))
+        self.reporter.report(&format!("Changed one file: {}", point::text::escape::path(&name)))
     }
 
     /// Takes the second backup, and checks that it is incremental if the source is large enough.
@@ -206,7 +206,7 @@ impl Demo<'_> {
         self.reporter.report(&format!(
             "Restored the state at {} to {}. It matches the original byte for byte.",
             first.committed,
-            point::escape::path(out)
+            point::text::escape::path(out)
         ))
     }
 
@@ -231,8 +231,8 @@ impl Demo<'_> {
         require_equal(original, &job.out)?;
         self.reporter.report(&format!(
             "{} is unchanged, and {} matches it.",
-            point::escape::path(&job.source),
-            point::escape::path(&job.out)
+            point::text::escape::path(&job.source),
+            point::text::escape::path(&job.out)
         ))
     }
 }

@@ -6,10 +6,11 @@
 
 use std::path::{Path, PathBuf};
 
-use client::coordinator_files::{CONFIG, CoordinatorFiles, TLS};
-use client::fleet_bootstrap::FleetSeed;
-use client::operator_files::{OperatorFiles, RECOVERY_PUB};
-use client::{Error, Result, key_files, private_file};
+use client::connection::operator_files::{OperatorFiles, RECOVERY_PUB};
+use client::files::{keys, private};
+use client::server::bootstrap::FleetSeed;
+use client::server::coordinator_files::{CONFIG, CoordinatorFiles, TLS};
+use client::{Error, Result};
 use coordinator::config::SharedFleetSettings;
 use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey};
 use proto::env::Env;
@@ -26,7 +27,7 @@ const TERMS: CertificateTerms = CertificateTerms { generation: 0, life_ms: 3650 
 
 /// Creates a fleet for the recovery key in the operator directory.
 pub(super) fn create_fleet(state: &mut DemoStateDir, env: &Env) -> Result<()> {
-    let recovery = key_files::recovery_public(&state.path("operator").join(RECOVERY_PUB))?;
+    let recovery = keys::recovery_public(&state.path("operator").join(RECOVERY_PUB))?;
     let fleet = FleetSeed::generate("dev", recovery, env)?.handoff(env)?;
     state.saved.fleet = fleet.id;
     state.save()?;
@@ -43,7 +44,9 @@ pub(super) fn resume_fleet(state: &DemoStateDir, env: &Env) -> Result<()> {
     }
     // These configs were written with absolute paths.
     let coordinators = COORDINATORS.map(|name| (name, CONFIG));
-    for (name, config) in coordinators.into_iter().chain([("operator", client::config::FILE)]) {
+    for (name, config) in
+        coordinators.into_iter().chain([("operator", client::connection::config::FILE)])
+    {
         let path = state.path(name).join(config);
         let mut config: Value = toml::from_str(&read(&path)?).map_err(|error| {
             Error::new(Code::InvalidConfig, format!("cannot parse the config of {name}: {error}"))
@@ -69,7 +72,7 @@ fn write_missing(
 ) -> Result<()> {
     let (fleet, operator) = (state.saved.fleet, state.path("operator"));
     let public = operator.join(RECOVERY_PUB);
-    let recovery = key_files::recovery_public(&public)?;
+    let recovery = keys::recovery_public(&public)?;
     let members: Vec<(u64, String, String)> = (1..)
         .zip(COORDINATORS)
         .zip(state.addresses())
@@ -105,7 +108,7 @@ fn write_missing(
         }
         .write(&state.path(name))?;
     }
-    if operator.join(client::config::FILE).exists() {
+    if operator.join(client::connection::config::FILE).exists() {
         return Ok(());
     }
     let admin = Principal::Operator { name: "dev".to_owned(), role: Role::Admin };
@@ -138,9 +141,9 @@ pub(super) fn certify_agent(
     let (roots, ca) = load_ca(state)?;
     let (certificate, key) = issue(&ca, state.saved.fleet, Principal::Agent(cluster), env)?;
     let files = agent_tls(root);
-    private_file::create(&files.ca, roots.as_bytes())?;
-    private_file::create(&files.certificate, certificate.as_bytes())?;
-    private_file::create(&files.key, key.as_bytes())
+    private::create(&files.ca, roots.as_bytes())?;
+    private::create(&files.certificate, certificate.as_bytes())?;
+    private::create(&files.key, key.as_bytes())
 }
 
 /// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`

@@ -12,8 +12,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use client::{Error, Result, private_file};
-use point::git_ignore;
+use client::files::private;
+use client::{Error, Result};
+use point::files::git_ignore;
 use proto_types::{Code, FleetId};
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +83,7 @@ impl DemoStateDir {
         if !saved_path.exists() {
             reject_unrelated_files(&root)?;
         }
-        private_file::make_directory(&root)?;
+        private::make_directory(&root)?;
         // The directory has no unrelated files yet, but the user may add some.
         for name in MANAGED_ENTRIES.into_iter().chain([STATE_FILE]) {
             git_ignore::ignore(&root.join(name))?;
@@ -105,7 +106,7 @@ impl DemoStateDir {
         ports::require_free(&saved.ports)?;
         let state = Self { root, saved, is_used_again, _lock: lock };
         for name in ["logs", "exports", "restored"] {
-            private_file::make_directory(&state.path(name))?;
+            private::make_directory(&state.path(name))?;
         }
         state.save()?;
         Ok(state)
@@ -179,7 +180,7 @@ fn read(path: &Path) -> Result<Option<PersistedDemoState>> {
     let unusable = |reason: String| {
         Error::new(
             Code::InvalidConfig,
-            format!("{} cannot be used: {reason}", point::escape::path(path)),
+            format!("{} cannot be used: {reason}", point::text::escape::path(path)),
         )
         .with_remedy("use another --data directory, or remove this one")
     };
@@ -208,7 +209,7 @@ fn reject_unrelated_files(root: &Path) -> Result<()> {
             Code::AlreadyExists,
             format!(
                 "{} contains {} and is not a demo directory; nothing was changed",
-                point::escape::path(root),
+                point::text::escape::path(root),
                 name.to_string_lossy()
             ),
         )
@@ -228,7 +229,7 @@ fn lock(root: &Path) -> Result<File> {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(Error::new(
             Code::Busy,
-            format!("another `strongroom dev` is running in {}", point::escape::path(root)),
+            format!("another `strongroom dev` is running in {}", point::text::escape::path(root)),
         )
         .with_remedy("stop it, or use another --data directory")),
         Err(std::fs::TryLockError::Error(error)) => Err(Error::io("lock", &path, &error)),

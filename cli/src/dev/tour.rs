@@ -10,11 +10,11 @@ use client::{Error, Observer, Result};
 use proto_types::Code;
 use tokio_util::sync::CancellationToken;
 
-use super::compare::TreeSnapshot;
 use super::demo::Demo;
+use super::files::compare::TreeSnapshot;
+use super::files::{copy, examples};
 use super::state::{COORDINATORS, RECOVERY_KEY};
 use super::steps::{DemoPoint, DemoRestoreKey};
-use super::{copy, examples};
 use crate::commands::ui::TerminalMessages;
 use crate::output::count;
 

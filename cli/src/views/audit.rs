@@ -3,7 +3,7 @@
 //! Exports are verified from these fields, so every exported field must be part of the entry's hash
 //! or derived from hashed data.
 
-use client::audit::entry::EntryView;
+use client::access::audit::entry::EntryView;
 use client::datetime;
 use jiff::tz::TimeZone;
 use proto_types::LogTime;

@@ -3,10 +3,10 @@
 use std::cmp::Ordering;
 
 use client::datetime;
-use client::findings::FindingView;
-use client::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
+use client::fleet::findings::FindingView;
+use client::fleet::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
 use jiff::tz::TimeZone;
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::LogTime;
 
 use super::cluster::NO_CLUSTERS;

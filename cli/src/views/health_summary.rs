@@ -1,7 +1,7 @@
 //! Renders the fleet's problems and the summary of its backup health.
 
-use client::status::health_summary::{HealthProblem, HealthSummary};
-use point::escape::plain;
+use client::fleet::status::health_summary::{HealthProblem, HealthSummary};
+use point::text::escape::plain;
 use proto_types::count;
 
 /// Maximum number of problems shown by default, so that they fit on screen with the summary.
@@ -34,7 +34,7 @@ pub fn describe_problems(needs: &[HealthProblem], all: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use client::status::StatusView;
+    use client::fleet::status::StatusView;
     use jiff::tz::TimeZone;
     use proto::v1;
     use proto_types::LogTime;

@@ -3,7 +3,7 @@
 use client::backup::{BundleView, HoldView, PointView, status_word};
 use client::datetime;
 use jiff::tz::TimeZone;
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::LogTime;
 
 use super::size;

@@ -1,13 +1,13 @@
 //! Text output for schedules, RPOs and drills: where they are set, and whether they are met.
 
 use client::datetime;
-use client::name_list::first_names;
-use client::policies::setting_changes::SettingChangeView;
-use client::protection::{
+use client::fleet::policies::setting_changes::SettingChangeView;
+use client::fleet::protection::{
     AgentPolicyStatus, LastDrillView, PolicyRolloutView, PolicySettingView, ProtectionView,
 };
+use client::name_list::first_names;
 use jiff::tz::TimeZone;
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::{LogTime, count};
 
 use super::local;

@@ -1,13 +1,13 @@
 //! Text output for the plan and the result of each restore target.
 
-use client::agent_reinstall::AgentInstallView;
 use client::restore::RestoreOutputOptions;
-use point::escape::{self, plain};
+use client::restore::agent_reinstall::AgentInstallView;
 use point::restore::{
     ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlanTotals, PlanValidation,
     PlannedItemView, RestoreAction, RestorePlan, RestoreTargetOutput, RestoreWrites, SafetyCopy,
     TargetReport, TargetRestore, collapse_skipped,
 };
+use point::text::escape::{self, plain};
 use proto_types::ByteCount;
 
 use super::diff::diff_text;

@@ -2,7 +2,7 @@
 
 use client::restore::{JournalState, JournaledRestore, UndoAction, UndoReport, UndoTargetView};
 use jiff::tz::TimeZone;
-use point::escape::plain;
+use point::text::escape::plain;
 
 use super::local;
 use crate::output::{TextTable, count};

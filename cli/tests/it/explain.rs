@@ -96,7 +96,7 @@ fn sources() -> Vec<(String, String)> {
 fn findings_are_raised_only_through_table_entries() {
     // These files define the rows and messages, or convert findings received from other components.
     let by_hand = [
-        "point/src/findings.rs",
+        "point/src/source/findings.rs",
         "coordinator/core/src/codec/commands.rs",
         "coordinator/core/src/command/findings.rs",
         "coordinator/core/src/state/query.rs",
@@ -104,8 +104,8 @@ fn findings_are_raised_only_through_table_entries() {
         "coordinator/core/src/command/finding_handle.rs",
         "coordinator/messages/src/lib.rs",
         "coordinator/src/service/backup/findings.rs",
-        "coordinator/src/service/fleet.rs",
-        "coordinator/src/service/lists.rs",
+        "coordinator/src/service/fleet/mod.rs",
+        "coordinator/src/service/fleet/lists.rs",
     ];
     let sources = sources();
     for (path, text) in &sources {

@@ -101,7 +101,7 @@ vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys 
 ";
 
 /// Flags that are read only once a backup has such a source, a bucket has a fleet, or a journal has a cluster. They share their readers with the `ca`
-/// key of a source, which `tests/it/agent/source_errors.rs` covers, and with `fleet renew`.
+/// key of a source, which `tests/it/agent/sources/source_errors.rs` covers, and with `fleet renew`.
 const READ_LATER: [&str; 6] = [
     "undo: kubeconfig",
     "restore: vault_ca",

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::access::api_error;
-use point::pin_store::KnownHeads;
+use point::keys::access::api_error;
+use point::keys::pin_store::KnownHeads;
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto_types::access::{Acknowledgement, ClusterLeaf, ClusterSet};
 use proto_types::{AccessHash, ClusterId, Code, FleetId, KeyFingerprint, SigningPublicKey};
 use serde::Serialize;
 
-use crate::access_log::AccessLog;
-use crate::recovery_chain::invalid_response;
+use crate::keyring::access_log::AccessLog;
+use crate::keyring::recovery_chain::invalid_response;
 use crate::{Client, Result};
 
 /// An agent's progress in applying the access log.
@@ -203,7 +203,7 @@ impl Client {
         let mut proofs = Vec::new();
         for cluster in clusters {
             let fetched =
-                point::access::FetchedLog::fetch(self, log.state.head, &cluster.leaf.name);
+                point::keys::access::FetchedLog::fetch(self, log.state.head, &cluster.leaf.name);
             proofs.extend(fetched.await?.proofs);
         }
         let leaves = |root| proofs.iter().filter(move |it| it.0 == root).map(|it| it.1.clone());

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bundle::SigningKey;
-use point::escape::plain;
-use point::pin_store::KnownHeads;
+use point::keys::pin_store::KnownHeads;
+use point::text::escape::plain;
 use proto::v1;
 use proto_types::access::{
     AccessChange, ClusterLeaf, ClusterPrefix, ClusterSet, Grantee, LEAVES_MAX,
@@ -17,7 +17,7 @@ use super::agents::{ClusterStatus, PendingCluster, leaf_of, pinned_key};
 use super::list::{matches_any, unsigned};
 use super::wait::AccessWait;
 use super::{AccessKeys, UserKey, lockout};
-use crate::access_log::{AccessLog, Tolerance};
+use crate::keyring::access_log::{AccessLog, Tolerance};
 use crate::selector::{Selector, unknown_cluster};
 use crate::{Client, Error, Result};
 
@@ -328,7 +328,7 @@ impl Client {
         let clusters = named.select(self.clusters(false).await?)?;
         let leaf = leaf_of(clusters.first().ok_or_else(|| unknown_cluster(cluster))?)?;
         // This only decides whether there is work. The plan verifies the log.
-        let fetched = match point::access::FetchedLog::fetch(self, None, cluster).await {
+        let fetched = match point::keys::access::FetchedLog::fetch(self, None, cluster).await {
             Err(error) if error.code() == Code::UnsupportedVersion => Default::default(),
             fetched => fetched?,
         };

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 
 use bundle::{KeyPackage, PersonalKey, READER_SECRETS_MAX, ReadKey};
-use point::access::package_to_wire;
-use point::escape::plain;
+use point::keys::access::package_to_wire;
+use point::keys::rewrap::StoredKeys;
 use point::point_store::{PointInfo, PointSelector};
-use point::rewrap::StoredKeys;
+use point::text::escape::plain;
 use proto::v1::access_client::AccessClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::Code;
 use proto_types::access::{AccessError, ClusterLeaf, PersonalPublicKey};
 
 use super::AccessKeys;
-use crate::access_log::{AccessLog, Tolerance};
 use crate::backup::lease_point;
-use crate::recovery::LoadedRecoveryKey;
+use crate::keyring::access_log::{AccessLog, Tolerance};
+use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::{Client, Error, Result};
 
 impl Client {

@@ -10,7 +10,7 @@ use super::UserKeyView;
 use super::agents::{AgentState, ClusterStatus, PendingCluster};
 use super::review::AccessReviewView;
 use super::signers::SignersView;
-use crate::access_log::Tolerance;
+use crate::keyring::access_log::Tolerance;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
 

@@ -1,7 +1,7 @@
 //! Shows and confirms the review of access that is due after the coordinators have lost changes.
 
 use coordinator_core::finding_kinds::ACCESS_UNREVIEWED;
-use point::escape::plain;
+use point::text::escape::plain;
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto::v1::fleet_client::FleetClient;
@@ -9,7 +9,7 @@ use proto_types::Code;
 use serde::Serialize;
 
 use super::agents::ClusterStatus;
-use crate::users::OperatorView;
+use crate::access::users::OperatorView;
 use crate::{Client, Error, Result};
 
 /// The users and clusters that an admin must review together with the grants.

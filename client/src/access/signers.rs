@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use bundle::SigningKey;
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::Code;
 use proto_types::access::{AccessChange, PersonalPublicKey};
 use serde::Serialize;
 
 use super::{AccessKeys, UserKey, UserKeyView};
-use crate::access_log::{AccessLog, Tolerance};
-use crate::recovery::LoadedRecoveryKey;
+use crate::keyring::access_log::{AccessLog, Tolerance};
+use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::{Client, Error, Result};
 
 /// The signers after a change.

@@ -1,7 +1,7 @@
 //! Warns that a revocation or rotation has not reached the fleet record.
 
 use coordinator_core::finding_kinds::{FLEET_RECORD_OUTDATED, FLEET_SUPERSEDED};
-use point::escape::plain;
+use point::text::escape::plain;
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 

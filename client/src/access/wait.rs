@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::ClusterId;
 use proto_types::access::ClusterLeaf;
 
 use super::AccessKeys;
 use super::agents::{AgentState, ClusterStatus, PendingCluster};
 use super::grant::PlannedGrant;
-use crate::access_log::Tolerance;
+use crate::keyring::access_log::Tolerance;
 use crate::{Client, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

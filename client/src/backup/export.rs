@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use point::export::write_export;
 use point::point_store::{PointSelector, ProofInfo};
-use point::stored_text;
+use point::text::stored_text;
 use proto::v1::ReadPurpose;
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! The serializable summary of one backup: its ID, times, size and the status of each source.
 
 use point::point_store::{PointInfo, ProofInfo};
-use point::stored_text;
+use point::text::stored_text;
 use proto::v1;
 use proto_types::LogTime;
 use serde::Serialize;

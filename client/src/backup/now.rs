@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use point::escape::plain;
+use point::text::escape::plain;
 use proto::v1::local_agent_client::LocalAgentClient;
 use proto::{ApiError, v1};
 use proto_types::Code;
@@ -42,7 +42,7 @@ pub async fn request_backup(
     };
     // The local agent is unreachable, so the default remedy about coordinators does not apply.
     let net = session.env().net.clone();
-    let channel = proto::channel::local_channel(net, socket).await.map_err(|error| {
+    let channel = proto::fleet_client::channel::local_channel(net, socket).await.map_err(|error| {
         Error::from(error).with_remedy(
             "check that the agent is running and that --config is its agent.toml. The agent listens on the \
              path in `socket`, by default `agent.sock` in its `state_dir`",

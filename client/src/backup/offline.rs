@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coordinator::offline::{
+use coordinator::maintenance::offline::{
     OfflineDataDir, OfflineDataDirSummary, OfflinePoint, OfflinePointSelection,
     OfflinePointSelector,
 };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coordinator::offline::OfflineDataDir;
+use coordinator::maintenance::offline::OfflineDataDir;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use point::export::ExportError;

@@ -7,7 +7,7 @@ use proto::v1::catalog_client::CatalogClient;
 use proto::v1::get_point_request::Which;
 use serde::Serialize;
 
-use super::filter::ObjectSelection;
+use super::items::filter::ObjectSelection;
 use super::{BackupLocation, ItemFilter, PointKey, PointView, TrustView, require_intact};
 use crate::selector::Selector;
 use crate::{Client, Error, Result, Session};

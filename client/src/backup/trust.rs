@@ -73,7 +73,7 @@ impl TrustView {
         if !self.withheld.is_empty() {
             observer.warn(&format!(
                 "omitting items that contain a strongroom key, which need --kek or the shares: {}",
-                point::escape::plain(&crate::name_list::first_names(&self.withheld))
+                point::text::escape::plain(&crate::name_list::first_names(&self.withheld))
             ));
         }
         if self.signer_replaced {

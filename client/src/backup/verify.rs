@@ -11,7 +11,7 @@ use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
 
-use super::reader::backup_id;
+use super::store::reader::backup_id;
 use super::{
     BackupLocation, LocatedPoint, PointKey, PointView, Repository, open_export_file, require_intact,
 };

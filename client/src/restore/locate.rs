@@ -2,8 +2,8 @@
 
 use jiff::tz::TimeZone;
 use point::OpenedPoint;
-use point::escape::plain;
 use point::point_store::RecencyClaim;
+use point::text::escape::plain;
 use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime};
 

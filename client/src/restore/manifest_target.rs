@@ -12,7 +12,7 @@ use point::restore::{
 use source_directory::restore::DirectoryTarget;
 use source_kubernetes::{KubectlStep, ManifestFiles};
 
-use crate::backup::targets::object_name;
+use crate::backup::items::targets::object_name;
 use crate::shell;
 
 /// A directory of manifests. A value can plan only one restore.

@@ -4,12 +4,12 @@
 
 use bundle::BundleOrigin;
 use point::OpenedPoint;
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::Code;
 
 use super::{RestoreContext, RestoreMode};
-use crate::backup::reader::backup_id;
-use crate::backup::targets::has_server;
+use crate::backup::items::targets::has_server;
+use crate::backup::store::reader::backup_id;
 use crate::{Error, Result};
 
 /// Compares the backup's signer with the fingerprint that the user confirms. Fails if they differ, or

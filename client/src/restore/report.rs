@@ -12,15 +12,16 @@ use point::restore::{
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::caveats::PlanCaveats;
-use super::held_backups::BackupBeforeLoss;
-use super::last_complete::EarlierCompleteBackup;
-use super::{CompleteBackup, HeldBackup, RestoreContext, UndoCommand, locate, terminating};
-use crate::agent_reinstall::AgentInstallView;
+use super::advice::caveats::PlanCaveats;
+use super::advice::last_complete::EarlierCompleteBackup;
+use super::selection::held_backups::BackupBeforeLoss;
+use super::selection::terminating;
+use super::{CompleteBackup, HeldBackup, RestoreContext, UndoCommand, locate};
 use crate::backup::TrustView;
-use crate::backup::reader::backup_id;
-use crate::backup::targets::has_directory;
+use crate::backup::items::targets::has_directory;
+use crate::backup::store::reader::backup_id;
 use crate::datetime;
+use crate::restore::agent_reinstall::AgentInstallView;
 
 /// The result of a restore or of its preview.
 #[derive(Debug, Serialize)]

@@ -9,8 +9,8 @@ use point::restore::{
 };
 
 use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest};
-use crate::agent_reinstall::RepeatedArgs;
 use crate::backup::{BackupLocation, PointKey, status_word};
+use crate::restore::agent_reinstall::RepeatedArgs;
 use crate::{Error, Result, Session, shell};
 
 /// The plan and the result of a preview or a restore, as far as it got.

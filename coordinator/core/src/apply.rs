@@ -4,13 +4,16 @@
 //! handlers.
 
 use crate::command::{Command, LogContext, Request};
+use crate::handlers::access::{cluster_limits, enrollment, grants};
+use crate::handlers::bundles::{bucket, holders, leases, uploads};
+use crate::handlers::clusters::{agents, drills, registration, tasks};
 use crate::handlers::context::ApplyContext;
-use crate::handlers::{
-    access, agents, audit, authority, bucket, cluster_limits, clusters, commit, drills, enrollment,
-    findings, fleet, forced_recovery, holders, holds, join_tokens, keys, leases, levels, members,
-    node_address, pending_changes, policies, pruning, sessions, snapshot_restore, snapshots, tasks,
-    time, uploads,
-};
+use crate::handlers::fleet::{init, levels, time};
+use crate::handlers::keys::{self, authority};
+use crate::handlers::members::{self, join_tokens, node_address};
+use crate::handlers::recovery::{forced_recovery, snapshot_restore, snapshots};
+use crate::handlers::retention::{holds, pending_changes, policies, pruning};
+use crate::handlers::{audit, commit, findings, sessions};
 use crate::model::{ApplyResult, Outcome, Refusal};
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -46,9 +49,9 @@ fn execute(
     levels::require(state, &request.command)?;
     let sender = request.sender.as_ref();
     match &request.command {
-        Command::InitFleet(command) => fleet::init(state, context, command),
-        Command::RegisterCluster(command) => clusters::register(state, context, command),
-        Command::AcquireEpoch(command) => clusters::acquire_epoch(state, context, command),
+        Command::InitFleet(command) => init::init(state, context, command),
+        Command::RegisterCluster(command) => registration::register(state, context, command),
+        Command::AcquireEpoch(command) => registration::acquire_epoch(state, context, command),
         Command::OpenUpload(command) => uploads::open(state, context, command),
         Command::RenewLease(command) => leases::renew(state, context, command),
         Command::EndUpload(command) => uploads::end(state, context, command),
@@ -113,17 +116,17 @@ fn execute(
         Command::SetLabels(command) => policies::set_labels(state, context, sender, command),
         Command::RemovePoints(command) => pruning::remove(state, context, command),
         Command::RecordAgent(command) => agents::record(state, command),
-        Command::RecordClusterUids(command) => clusters::record_uids(state, command),
+        Command::RecordClusterUids(command) => registration::record_uids(state, command),
         Command::RecordSchedules(command) => agents::record_schedules(state, command),
         Command::CreateTask(command) => tasks::create(state, context, sender, command),
         Command::UpdateTask(command) => tasks::update(state, context, command),
         Command::CancelTask(command) => tasks::cancel(state, context, *command),
         Command::ExpireTask(command) => tasks::expire(state, context, *command),
         Command::RecordDrill(command) => drills::record(state, context, sender, command),
-        Command::RegisterPersonalKey(command) => access::register_key(state, sender, command),
-        Command::AppendAccessEntry(command) => access::append(state, context, command),
-        Command::PublishReadKeys(command) => access::publish(state, command),
-        Command::ShareReadKeys(command) => access::share(state, sender, command),
+        Command::RegisterPersonalKey(command) => grants::register_key(state, sender, command),
+        Command::AppendAccessEntry(command) => grants::append(state, context, command),
+        Command::PublishReadKeys(command) => grants::publish(state, command),
+        Command::ShareReadKeys(command) => grants::share(state, sender, command),
         Command::SetClusterLimit(command) => cluster_limits::set(state, context, sender, command),
     }
 }

@@ -9,14 +9,10 @@ mod audit;
 mod catalog;
 mod damage_scan;
 mod fleet_record;
-mod frames;
 mod header;
 mod new_fleet;
-mod parity;
 mod partial_recovery;
-mod pipe;
 mod reader;
-mod unpack;
 mod verifying_writer;
 mod writer;
 
@@ -304,5 +300,6 @@ impl ChecksumList {
 
 #[cfg(test)]
 mod audit_tests;
+mod container;
 #[cfg(test)]
 mod tests;

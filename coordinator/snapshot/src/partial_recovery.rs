@@ -7,8 +7,8 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use coordinator_core::{State, codec};
 use proto_types::{BundleId, Sha256};
 
+use super::container::parity::ParityCorrectingReader;
 use super::damage_scan;
-use super::parity::ParityCorrectingReader;
 use super::reader::{
     Sha256Reader, SnapshotFileEntry, SnapshotInspection, SnapshotRowCounts, TEXT_BYTES_MAX,
     damaged, inspect, read_meta,

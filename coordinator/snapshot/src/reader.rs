@@ -10,8 +10,8 @@ use proto_types::{BundleId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
 use super::audit::{SEGMENT_BYTES_MAX, SnapshotAuditSummary, SnapshotAuditVerifier};
-use super::pipe::{CHUNK_BYTES, pipe};
-use super::unpack::ZstdFrameReader;
+use super::container::pipe::{CHUNK_BYTES, pipe};
+use super::container::unpack::ZstdFrameReader;
 use super::{
     AUDIT, BUNDLES, ChecksumList, FORMAT, META, SEAL, STATE, SUMS, SnapshotFileError,
     SnapshotFileMeta, SnapshotFileSeal, VERSION, VERSION_WITH_ALL_BUNDLES, VERSION_WITHOUT_AUDIT,

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
 
 use crc32c::crc32c_append;
 
-use super::pipe::{CHUNK_BYTES, pipe};
+use super::container::pipe::{CHUNK_BYTES, pipe};
 use super::reader::{SnapshotFileSummary, SnapshotInspection, inspect_with_checksums};
 use super::{ChecksumList, SnapshotArchiveWriter, SnapshotFileError, SnapshotFileSeal};
 

@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use super::frames::ZstdFrameWriter;
+use super::container::frames::ZstdFrameWriter;
 use super::{ChecksumList, SEAL, STATE, SUMS, SnapshotFileError, SnapshotFileSeal};
 
 const BLOCK: u64 = 512;

@@ -13,12 +13,12 @@ use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId, Severity};
 
-use crate::audit_store::{
+use crate::peers::Peers;
+use crate::raft::{RaftNode, core_request};
+use crate::state::audit_store::{
     AuditSegmentError, AuditSegmentFault, AuditStore, QuarantinedSegment, first_entry_number,
     last_entry_number,
 };
-use crate::peers::Peers;
-use crate::raft::{RaftNode, core_request};
 use crate::telemetry;
 
 /// Interval between checks for missing segments.

@@ -14,7 +14,8 @@ use proto::ApiError;
 use proto_types::{BundleId, ClusterId, Code, LogIndex};
 use storage::bundles::{BundleError, BundleStore};
 
-use super::{BundleManager, BundleManagerInner, access_catalog, lock, store_error};
+use super::bucket::access_catalog;
+use super::{BundleManager, BundleManagerInner, lock, store_error};
 use crate::raft::{LogPurgeTarget, core_request};
 
 /// Retry delay after a failed attempt, for example during a network partition.

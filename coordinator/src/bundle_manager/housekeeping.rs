@@ -16,7 +16,7 @@ use storage::bundles::BundleStore;
 use storage::ledger::UploadClaim;
 
 use super::{BundleManager, BundleManagerInner, lock, store_error};
-use crate::missing_bundles::is_accepted_loss;
+use crate::bundle_manager::missing_bundles::is_accepted_loss;
 use crate::raft::core_request;
 use crate::telemetry;
 
@@ -318,7 +318,7 @@ mod tests {
     use coordinator_core::{AddNode, FindingHandle, RemoveNode};
 
     use super::*;
-    use crate::authority::tests::{initialized_state, run_at};
+    use crate::auth::authority::tests::{initialized_state, run_at};
 
     #[test]
     fn findings_of_removed_node_are_all_cleared() {

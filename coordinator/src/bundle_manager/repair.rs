@@ -11,7 +11,7 @@ use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId};
 
 use super::{BundleManager, BundleWriteGuard, IncomingBundle, lock, store_error};
-use crate::missing_bundles::is_accepted_loss;
+use crate::bundle_manager::missing_bundles::is_accepted_loss;
 use crate::peers::Peer;
 use crate::raft::core_request;
 use crate::telemetry;

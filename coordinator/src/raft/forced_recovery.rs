@@ -1,5 +1,5 @@
 //! Builds the log entries that make a stopped node the only voter: a single-node membership, the
-//! bundles on its disk, and the command that removes all other nodes. `crate::recover` writes them.
+//! bundles on its disk, and the command that removes all other nodes. `crate::maintenance::recover` writes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use bytes::Bytes;
 use coordinator_core::{Actor, AuditSender, Command, Request, codec};
 use proto::ApiError;
 use proto_types::{Code, Level, LogTime, NodeId};
-use storage::raft_log::LogContents;
-use storage::raft_types::{
+use storage::raft::log_store::LogContents;
+use storage::raft::types::{
     Command as CommandBytes, Entry, EntryPayload, LeaderId, LogId, Member as RaftMember,
     Membership, Vote, log_id,
 };

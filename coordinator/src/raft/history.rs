@@ -5,7 +5,7 @@
 
 use prost::Message;
 use proto_types::BundleId;
-use storage::raft_types::{Entry, EntryPayload, LogId, log_id};
+use storage::raft::types::{Entry, EntryPayload, LogId, log_id};
 
 /// Maximum number of milestones, of which each election adds two. Older differences are not
 /// detected.

@@ -12,13 +12,13 @@ use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, NodeId};
 use storage::data_dir::DataDir;
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::{Entry, LeaderId, LogId, Vote};
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::{Entry, LeaderId, LogId, Vote};
 use tokio::sync::watch;
 
 use super::history::{Conflict, History, LogPrefix, Milestone, order_conflict};
 use super::wire::Handshake;
-use crate::divergence;
+use crate::state::divergence;
 
 /// The result of checking a leader's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl HistoryGuard {
     pub(super) fn new(env: Env, data_dir: DataDir, log: RaftLogStore) -> Self {
         // Without the summary, only entries after the newest snapshot can be compared.
-        let saved = storage::history::read_summary(&data_dir).ok().flatten();
+        let saved = storage::raft::history::read_summary(&data_dir).ok().flatten();
         let saved = saved.filter(|_| log.bounds().last.is_some());
         let applied = saved.and_then(|bytes| History::decode(&*bytes).ok()).unwrap_or_default();
         Self(Arc::new(Inner {
@@ -99,7 +99,7 @@ impl HistoryGuard {
     pub(super) fn save(&self) -> io::Result<()> {
         let _saving = lock(&self.0.saving);
         let bytes = lock(&self.0.applied).encode_to_vec();
-        storage::history::write_summary(&self.0.data_dir, &bytes)
+        storage::raft::history::write_summary(&self.0.data_dir, &bytes)
     }
 
     /// Returns the leader's part of an append request, with the answer to a pending challenge.

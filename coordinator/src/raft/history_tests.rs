@@ -1,6 +1,6 @@
 //! Tests for detecting diverged Raft histories (invariant R5).
 
-use storage::raft_types::Command;
+use storage::raft::types::Command;
 
 use super::*;
 

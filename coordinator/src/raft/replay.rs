@@ -7,8 +7,8 @@ use std::io::BufReader;
 use coordinator_core::{Command, LogContext, Outcome, State, Voters, apply, codec};
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex, NodeId};
-use storage::raft_log::LogContents;
-use storage::raft_types::{EntryPayload, LogId, StoredMembership};
+use storage::raft::log_store::LogContents;
+use storage::raft::types::{EntryPayload, LogId, StoredMembership};
 use storage::snapshots::StoredSnapshot;
 
 use super::state_machine::{members, voters};

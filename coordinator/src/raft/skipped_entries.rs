@@ -14,12 +14,12 @@ use openraft::raft::SnapshotResponse;
 use openraft::{EntryPayload, Raft};
 use proto::env::Env;
 use proto_types::BundleId;
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::{LogId, SnapshotMeta, TypeConfig as C, Vote};
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::{LogId, SnapshotMeta, TypeConfig as C, Vote};
 
 use super::snapshot_data::SnapshotData;
 use super::state_machine::{StateMachine, unreadable};
-use crate::inline_bundles::{InlineBundleGuard, InlineBundleWriter};
+use crate::state::inline_bundles::{InlineBundleGuard, InlineBundleWriter};
 
 /// Copies inline bundles from the log to files. Cheap to clone, and never writes to the log.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ impl SkippedEntrySaver {
                 if sync {
                     inline.sync()?;
                 }
-                Ok::<_, crate::inline_bundles::InlineBundleError>(arriving)
+                Ok::<_, crate::state::inline_bundles::InlineBundleError>(arriving)
             })
             .await
             .map_err(io::Error::other)?

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::Code;
-use storage::raft_types::SnapshotMeta;
+use storage::raft::types::SnapshotMeta;
 use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use tokio::sync::mpsc;
 

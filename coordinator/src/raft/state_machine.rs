@@ -17,8 +17,8 @@ use openraft::{EntryPayload, OptionalSend};
 use proto::env::Env;
 use proto_types::{BundleId, Level, LogIndex, NodeId};
 use storage::data_dir::DataDir;
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::{
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::{
     LogId, Outcome as OutcomeBytes, SnapshotMeta, StoredMembership, TypeConfig as C,
 };
 use storage::snapshots::SnapshotStore;
@@ -28,11 +28,11 @@ use tokio::time::Instant;
 use super::history_guard::HistoryGuard;
 use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
-use crate::applied_state::{AppliedStateObserver, AppliedStateView};
-use crate::audit_store::AuditStore;
-use crate::inline_bundles::InlineBundleWriter;
+use crate::state::applied::{AppliedStateObserver, AppliedStateView};
+use crate::state::audit_store::AuditStore;
+use crate::state::inline_bundles::InlineBundleWriter;
+use crate::state::update_feed::{FeedEntry, UpdateFeed};
 use crate::telemetry;
-use crate::update_feed::{FeedEntry, UpdateFeed};
 use coordinator_config::Member;
 
 /// Side effects to perform after applying a batch of entries.

@@ -15,7 +15,7 @@ use proto_types::{ClusterId, Epoch, FleetId, LogTime, Sequence};
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
 use storage::data_dir::DataDirIdentity;
 use storage::log::LogOptions;
-use storage::raft_types::{Command as EntryBytes, Entry, Member, Vote, log_id};
+use storage::raft::types::{Command as EntryBytes, Entry, Member, Vote, log_id};
 use storage::spawn::Driver;
 use storage_testing::bundles::{BundleFault, BundleOperation, FaultyBundleStore};
 use storage_testing::disk::{CrashLoss, SimDisk};

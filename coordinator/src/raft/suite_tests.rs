@@ -10,15 +10,15 @@ use storage::bundles::{BundleOptions, FileBundleStore};
 use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::disk::RealDisk;
 use storage::log::LogOptions;
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::TypeConfig as C;
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::TypeConfig as C;
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 use storage_testing::ledger::MemoryLedger;
 use tempfile::TempDir;
 
 use super::StateMachine;
-use crate::inline_bundles::InlineBundleWriter;
+use crate::state::inline_bundles::InlineBundleWriter;
 
 struct SuiteStoreBuilder;
 

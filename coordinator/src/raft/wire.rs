@@ -1,6 +1,6 @@
 //! Wire format of Raft messages: a version byte followed by protobuf.
 //!
-//! The fields are encoded by `storage::raft_codec`, so the disk and wire formats cannot diverge.
+//! The fields are encoded by `storage::raft::codec`, so the disk and wire formats cannot diverge.
 
 use openraft::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::raft::{
@@ -10,8 +10,8 @@ use openraft::raft::{
 use prost::Message;
 use proto::ApiError;
 use proto_types::Code;
-use storage::raft_codec as codec;
-use storage::raft_types::TypeConfig as C;
+use storage::raft::codec;
+use storage::raft::types::TypeConfig as C;
 use storage::snapshots::SnapshotDigest;
 
 use super::history::{History, LogPrefix};

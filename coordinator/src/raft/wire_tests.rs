@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use storage::raft_types::{
+use storage::raft::types::{
     Command, Entry, EntryPayload, LeaderId, Member, Membership, SnapshotMeta, StoredMembership,
     Vote, log_id as id,
 };

@@ -6,7 +6,7 @@ use std::ops::Range;
 use coordinator_core::State;
 use proto_types::{FleetId, LogTime};
 
-use crate::generation;
+use crate::state::generation;
 use coordinator_snapshot::SnapshotHeader;
 
 /// Identifies a fleet across snapshot restores, which keep its ID and creation time.

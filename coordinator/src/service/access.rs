@@ -15,12 +15,13 @@ use proto_types::access::{PersonalPublicKey, SignedEntry};
 use proto_types::{AccessHash, Code, Epoch, KeyFingerprint};
 use tonic::Request;
 
-use super::adapter::grpc_service;
-use super::convert::{self, bytes_of, invalid};
-use super::pagination::{PageSortKey, Paginator};
-use super::selection::{self, ClusterFilter};
-use super::{ServiceContext, cluster_limit, unexpected, unknown_cluster_error};
-use crate::access_review;
+use super::request::adapter::grpc_service;
+use super::request::cluster_limit;
+use super::request::convert::{self, bytes_of, invalid};
+use super::request::pagination::{PageSortKey, Paginator};
+use super::request::selection::{self, ClusterFilter};
+use super::{ServiceContext, unexpected, unknown_cluster_error};
+use crate::auth::access_review;
 use crate::errors::refusal_error;
 
 /// A response ends with the entry that takes the size of its entries over this limit.

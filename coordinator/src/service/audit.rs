@@ -18,9 +18,10 @@ use proto_types::{ClusterId, Code, LogIndex, NodeId, Sequence};
 use tokio::sync::mpsc;
 use tonic::{Request, Status};
 
-use super::adapter::grpc_service;
-use super::{ServiceContext, cluster_limit, convert, members, selection};
-use crate::audit_store::{
+use super::request::adapter::grpc_service;
+use super::request::{cluster_limit, convert, selection};
+use super::{ServiceContext, members};
+use crate::state::audit_store::{
     AuditSegmentError, ENTRIES_PER_SEGMENT, HashedAuditEntry, last_entry_number, with_chain_hashes,
 };
 use crate::streams::ReceiverStreamOf;
@@ -416,7 +417,7 @@ impl AuditService {
         if self.0.view(false).await?.state.cluster(&cluster).is_none() {
             return Err(selection::unknown_cluster(&cluster.to_string()));
         }
-        let (action, text) = proto::backup_use::describe(message)?;
+        let (action, text) = proto::messages::backup_use::describe(message)?;
         let sequence = Some(Sequence::new(message.sequence));
         let subject = AuditSubject { sequence, ..AuditSubject::cluster(cluster) }.with_text(&text);
         let event =

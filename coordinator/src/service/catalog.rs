@@ -11,11 +11,12 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LeaseId, LogIndex, LogTime, Sequence};
 use tonic::{Request, Status};
 
-use super::adapter::grpc_service;
-use super::selection::{self, ClusterFilter};
-use super::{ServiceContext, cluster_limit, convert};
-use crate::applied_state::AppliedStateView;
+use super::ServiceContext;
+use super::request::adapter::grpc_service;
+use super::request::selection::{self, ClusterFilter};
+use super::request::{cluster_limit, convert};
 use crate::auth::Caller;
+use crate::state::applied::AppliedStateView;
 
 pub(crate) struct CatalogService(pub(crate) ServiceContext);
 
@@ -219,7 +220,7 @@ impl CatalogService {
         let message = format!(
             "the bucket has a newer backup of cluster {name:?} than the coordinators know, because \
              they were rolled back (finding catalog-ahead); recover it as described in {}{instead}",
-            crate::divergence::RUNBOOK
+            crate::state::divergence::RUNBOOK
         );
         Err(ApiError::new(code, message))
     }

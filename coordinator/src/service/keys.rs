@@ -15,10 +15,11 @@ use proto::{ApiError, v1};
 use proto_types::{BundleId, ClusterId, Epoch, KeyFingerprint, LeaseId, SigningPublicKey};
 use tonic::Request;
 
-use super::adapter::grpc_service;
-use super::pagination::{PageSortKey, Paginator};
-use super::selection::{self, ClusterFilter};
-use super::{ServiceContext, cluster_limit, convert};
+use super::ServiceContext;
+use super::request::adapter::grpc_service;
+use super::request::pagination::{PageSortKey, Paginator};
+use super::request::selection::{self, ClusterFilter};
+use super::request::{cluster_limit, convert};
 use crate::auth::Caller;
 use crate::bundle_manager::IncomingBundle;
 use crate::raft::core_request;
@@ -256,9 +257,13 @@ impl KeysService {
         let _admitted = self.0.uploads.admit(&state, cluster, upload.bundle, upload.bytes)?;
         let piece = futures::stream::iter([Ok(message.wraps.clone())]);
         self.0.bundle_manager.upload(upload, Box::pin(piece)).await?;
-        let added =
-            super::upload_lease::describe_added_bundles(&self.0, lease, index, &[upload.bundle])
-                .await?;
+        let added = super::request::upload_lease::describe_added_bundles(
+            &self.0,
+            lease,
+            index,
+            &[upload.bundle],
+        )
+        .await?;
         let [wraps] =
             <[_; 1]>::try_from(added).map_err(|_| super::missing_after_write_error("wraps"))?;
         let command =

@@ -1,5 +1,5 @@
 //! Handlers for admin requests that change the coordinator membership. The leader carries out the
-//! changes (`crate::membership`).
+//! changes (`crate::leader::membership`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
 use super::ServiceContext;
-use crate::applied_state::AppliedStateView;
+use crate::state::applied::AppliedStateView;
 use coordinator_config::Member;
 
 fn require_settled_voters(view: &AppliedStateView) -> Result<&BTreeSet<NodeId>, ApiError> {

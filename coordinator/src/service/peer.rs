@@ -8,11 +8,12 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::adapter::grpc_service;
-use super::{ServiceContext, convert};
+use super::ServiceContext;
+use super::request::adapter::grpc_service;
+use super::request::convert;
 use crate::audit::AuditContext;
+use crate::auth::ca_rotation;
 use crate::bundle_manager::IncomingBundle;
-use crate::ca_rotation;
 use crate::peers::{check_peer_identity, levels_of};
 use crate::raft::SnapshotData;
 use crate::streams::ReceiverStreamOf;

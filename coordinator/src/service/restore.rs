@@ -20,12 +20,13 @@ use proto_types::{Code, FleetId, LeaseId, LogIndex, NodeId};
 use tokio::sync::mpsc;
 use tonic::{Request, Status, Streaming};
 
-use super::adapter::grpc_service;
-use super::{ServiceContext, convert};
+use super::ServiceContext;
+use super::request::adapter::grpc_service;
+use super::request::convert;
 use crate::bundle_manager::{BundleManager, IncomingBundle};
 use crate::errors::lease_gone;
-use crate::generation;
 use crate::raft::core_request;
+use crate::state::generation;
 use crate::streams::ReceiverStreamOf;
 
 /// Maximum number of state chunks proposed concurrently. Raft preserves their submission order.

@@ -11,10 +11,12 @@ use proto::{ApiError, v1};
 use proto_types::{Code, DrillResult, Epoch, LogIndex, LogTime, Sequence};
 use tonic::Request;
 
-use super::adapter::grpc_service;
-use super::pagination::{PageSortKey, Paginator};
-use super::selection::{self, ClusterFilter};
-use super::{ServiceContext, cluster_limit, convert, protection, unexpected};
+use super::policies::protection;
+use super::request::adapter::grpc_service;
+use super::request::pagination::{PageSortKey, Paginator};
+use super::request::selection::{self, ClusterFilter};
+use super::request::{cluster_limit, convert};
+use super::{ServiceContext, unexpected};
 use crate::errors::refusal_error;
 
 pub(crate) struct TasksService(pub(crate) ServiceContext);
@@ -211,7 +213,12 @@ impl TasksService {
         let certificate = leaf.map(|leaf| leaf.to_vec()).unwrap_or_default();
         let (signed, signature) =
             (result.signing_input(self.0.config.fleet.id, cluster), message.signature.to_vec());
-        if !is_agent && !proto::drill::is_signed_with_certificate(&certificate, &signed, &signature)
+        if !is_agent
+            && !proto::messages::drill::is_signed_with_certificate(
+                &certificate,
+                &signed,
+                &signature,
+            )
         {
             let text = "the drill result is not signed with the key of your client certificate";
             return Err(ApiError::new(Code::BadSignature, text));

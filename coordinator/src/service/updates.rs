@@ -15,12 +15,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use super::adapter::grpc_service;
-use super::selection::{self, ClusterFilter};
-use super::{ServiceContext, cluster_limit, convert};
-use crate::applied_state::AppliedStateView;
+use super::ServiceContext;
+use super::request::adapter::grpc_service;
+use super::request::selection::{self, ClusterFilter};
+use super::request::{cluster_limit, convert};
 use crate::auth::Caller;
-use crate::update_feed::{FeedEntry, UpdatesExpired};
+use crate::state::applied::AppliedStateView;
+use crate::state::update_feed::{FeedEntry, UpdatesExpired};
 
 /// Interval between quorum reads that confirm that this node is up to date. The API promises a
 /// response every five seconds.

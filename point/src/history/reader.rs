@@ -15,10 +15,10 @@ use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
 
 use super::{HistoryItemFilter, LayeredItems};
 use crate::diff::ItemPlaintext;
+use crate::keys::pin_store::KnownHeads;
 use crate::opened::{
     DecryptionKey, OpenedPoint, PointError, SignedManifestClaims, opening, unlock,
 };
-use crate::pin_store::KnownHeads;
 use crate::point_store::{PointInfo, RangeRead, coalesce, read_all, read_unlisted};
 
 /// Number of ranges fetched concurrently. Most hold one small object.

@@ -9,10 +9,10 @@ use proto_types::Code;
 use super::plan::ConflictPolicy;
 use super::report::SafetyCopy;
 use crate::encrypt::EncryptError;
-use crate::escape;
 use crate::export::ExportError;
 use crate::opened::PointError;
 use crate::source::ValidationError;
+use crate::text::escape;
 
 /// An error that prevented or interrupted a restore.
 #[derive(Debug, thiserror::Error)]

@@ -20,12 +20,12 @@ use proto_types::{BundleFormat, BundleId, BundleKind, LogTime};
 
 use super::{JournalRecord, RestoreError};
 use crate::encrypt::{self, EncryptError, EncryptInput, EncryptOutput};
+use crate::export::safety_marker::{self, REASON};
 use crate::export::{ExportKind, ExportWriter};
+use crate::keys::personal_access::PersonalAccess;
 use crate::opened::{OpenedPoint, PointError};
-use crate::personal_access::PersonalAccess;
 use crate::point_store::{BundleEntry, PointInfo, ProofInfo, read_small};
 use crate::progress::{NoProgress, Progress};
-use crate::safety_marker::{self, REASON};
 use crate::source::{Entry, MemorySource, Source, list_all};
 
 /// Duration of the hold. Users who need overwritten data notice within days.

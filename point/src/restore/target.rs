@@ -17,10 +17,10 @@ use super::{
     ExtraItem, MissingAgent, RestoreError, RestoreItemSelection, ReviewedState, TerminatingItem,
     WriteLog,
 };
-use crate::escape;
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
+use crate::text::escape;
 
 /// The future of one restore step. It is not `Send`, so it can borrow from the calling thread.
 pub type RestoreStep<'a, T> = LocalBoxFuture<'a, Result<T, RestoreError>>;

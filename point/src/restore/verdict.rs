@@ -8,7 +8,7 @@ use super::{
 };
 use crate::opened::OpenedPoint;
 use crate::point_store::ProofInfo;
-use crate::stored_text;
+use crate::text::stored_text;
 
 /// Whether a restore succeeded, or the first reason why it did not.
 #[derive(Debug, Clone, PartialEq, Eq)]

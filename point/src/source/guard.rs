@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{ChangeWatcher, SourceConfig};
 use crate::files::HomeError;
-use crate::pin_store::KnownHeads;
+use crate::keys::pin_store::KnownHeads;
 
 /// A backup that was acknowledged by, or found on, the coordinators.
 #[derive(Clone)]

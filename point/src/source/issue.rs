@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 
 use proto_types::FindingKind;
 
-use crate::source_finding_kinds as finding;
+use crate::source::source_finding_kinds as finding;
 
 /// A problem with a source, identified by its finding kind.
 #[derive(Debug, Clone, Copy)]

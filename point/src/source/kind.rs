@@ -24,7 +24,7 @@ use super::{
     SourceValidator,
 };
 use crate::diff::DiffRenderer;
-use crate::document::DocumentRenderer;
+use crate::items::document::DocumentRenderer;
 use crate::patterns::{PatternError, Patterns};
 use crate::progress::Progress;
 

@@ -5,19 +5,16 @@
 
 pub mod access;
 mod address;
-mod admin_admission;
 mod code;
-mod drill;
 pub mod env;
 mod file_text;
 mod finding;
 mod header;
 mod ids;
-mod key_rotation;
 mod point;
 mod sha256;
 pub mod shared_finding_kinds;
-mod statement;
+mod statements;
 mod token_hash;
 mod units;
 pub mod verdict;
@@ -27,9 +24,7 @@ pub mod verdict;
 pub const INLINE_BYTES_MAX: u64 = 11 << 10;
 
 pub use address::{AddressError, check_address, check_advertised, split_address};
-pub use admin_admission::AdminAdmission;
 pub use code::Code;
-pub use drill::{DrillDepth, DrillResult};
 pub use file_text::file_text;
 pub use finding::{FindingEnd, FindingKind, Severity};
 pub use header::{
@@ -41,9 +36,11 @@ pub use ids::{
     AccessHash, BundleId, ClusterId, DekId, Epoch, FleetId, Generation, KeyFingerprint, LeaseId,
     LogIndex, NodeId, ParseIdError, Sequence, SessionId, SigningPublicKey,
 };
-pub use key_rotation::{LineageStatement, RecoverySuccession};
 pub use point::{PointName, PointNameError, check_cluster_name};
 pub use sha256::Sha256;
-pub use statement::PointStatement;
+pub use statements::admin_admission::AdminAdmission;
+pub use statements::drill::{DrillDepth, DrillResult};
+pub use statements::key_rotation::{LineageStatement, RecoverySuccession};
+pub use statements::unchanged_backup::PointStatement;
 pub use token_hash::{enroll_token_hash, join_token_hash};
 pub use units::{ByteCount, Level, LogTime, count};

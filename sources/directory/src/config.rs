@@ -74,7 +74,7 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         table.problems.push(format!(
             "state_dir: same directory as source {}, and state_dir is never backed up: use \
              separate directories",
-            point::escape::path(&path)
+            point::text::escape::path(&path)
         ));
     }
     let base = table.base;

@@ -3,7 +3,6 @@
 //! It does not follow symbolic links and treats names as bytes. Entries that are unreadable or
 //! unsupported are reported as issues, never silently omitted.
 
-mod beneath;
 pub mod command;
 mod config;
 mod content;
@@ -13,6 +12,7 @@ mod links;
 mod ordered_walk;
 mod rename_tracker;
 pub mod restore;
+mod safe_open;
 
 use std::collections::HashMap;
 use std::ffi::CStr;
@@ -30,7 +30,7 @@ use point::source::{
 use proto_types::{LogTime, Sha256};
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 
-use crate::beneath::{ConfinedRoot, split};
+use crate::safe_open::{ConfinedRoot, split};
 pub use config::{DirectoryConfig, KIND};
 use content::FileReader;
 use issues::{ATTRIBUTES_UNREADABLE, SPECIAL};
@@ -513,7 +513,7 @@ impl DirectorySource {
 }
 
 fn open_error(name: &str, path: &Path, error: std::io::Error) -> SourceError {
-    let path = point::escape::path(path);
+    let path = point::text::escape::path(path);
     let message = format!("cannot open the source {name} at {path}: {error}");
     SourceError::new(name, io_code(&error), message)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::Code;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Client, Identity, RequestBuilder, Response, Url};

@@ -2,7 +2,7 @@
 //! explicit address targets that server.
 
 use bundle::{Item, ItemKind};
-use point::records::attribute;
+use point::items::records::attribute;
 use serde::{Deserialize, Serialize};
 
 use super::ServerEndpoint;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bundle::{FileTime, Item, ItemKind, Xattr};
-use point::records::{ABOUT, attribute};
+use point::items::records::{ABOUT, attribute};
 use point::source::{
     Entry, EntryAttributes, EntryMetadata, EntryReader, EntryVersion, InMemoryContent,
     ItemNameQuery, PieceData, ReadError, Source, SourceError, SourceIssue, SourceIssues,

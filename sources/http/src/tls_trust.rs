@@ -79,7 +79,10 @@ pub(super) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<Strin
                  address or as the TLS server name",
                 expected.to_str()
             ),
-            _ => format!("{SUBJECT} is invalid: {}", point::escape::plain(&invalid.to_string())),
+            _ => format!(
+                "{SUBJECT} is invalid: {}",
+                point::text::escape::plain(&invalid.to_string())
+            ),
         })
     })
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::controllers::lease;
-use super::decide;
-use super::kinds::ServedKind;
-use super::monitored_controller::{AutoRestore, MonitoredController};
-use super::select::{KubeSelectionPolicy, may_match};
+use super::api::kinds::ServedKind;
+use super::auto_restore::lease;
+use super::config::monitored_controller::{AutoRestore, MonitoredController};
+use super::config::select::{KubeSelectionPolicy, may_match};
+use super::restore::rules::decide;
 use crate::SecretLocation;
 
 /// A ServiceAccount and the tasks that it must be allowed to perform.
@@ -53,7 +53,7 @@ pub fn rbac<'a>(
         // Built-in kinds recompute their own status.
         let is_kept = kind.has_status
             && (globs.any(|glob| may_match(glob, &kind.name))
-                || crate::operator_rules::BUILT_IN.keeps_status_of(&kind.name));
+                || crate::objects::operator_rules::BUILT_IN.keeps_status_of(&kind.name));
         kind.name.is_extension() && (is_kept || kind.is_mixed)
     };
     let is_restored = |kind: &ServedKind| {
@@ -221,7 +221,7 @@ impl RbacAccount {
 mod tests {
     use point::patterns::{Patterns, Selection};
 
-    use super::super::name::KindName;
+    use super::super::objects::name::KindName;
     use super::*;
     use crate::KubeConnection;
     use crate::vendor::vendor;

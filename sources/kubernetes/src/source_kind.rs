@@ -11,14 +11,14 @@ use point::source::{
 };
 use proto::env::Env;
 
-use super::change_watcher::{KubernetesChangeWatcher, mirror_of};
+use super::backup::change_watcher::{KubernetesChangeWatcher, mirror_of};
+use super::backup::inventory::namespaces;
+use super::backup::issues;
+use super::backup::source::{KubernetesSource, kinds_of};
 use super::config::{KubernetesConfig, read};
-use super::inventory::namespaces;
-use super::name_matching::has_name;
-use super::source::{KubernetesSource, kinds_of};
+use super::objects::catalog::name_matching::has_name;
 use super::{
-    CLUSTER_ITEM, KindCatalog, KubeConnection, KubeSelectionPolicy, controllers, finding_kinds,
-    issues,
+    CLUSTER_ITEM, KindCatalog, KubeConnection, KubeSelectionPolicy, auto_restore, finding_kinds,
 };
 
 /// The registry entry for Kubernetes sources.
@@ -27,13 +27,13 @@ pub const KIND: SourceKind = SourceKind {
     read,
     source_issues: &issues::ALL,
     items: Some(SourceItemType { kind: ItemKind::Object, is_called: has_name }),
-    document_renderer: Some(&super::document::RENDERER),
-    diff_renderer: Some(&super::object_diff::DIFF_RENDERER),
+    document_renderer: Some(&super::objects::document::RENDERER),
+    diff_renderer: Some(&super::objects::object_diff::DIFF_RENDERER),
     parts: Some(namespaces),
     identity: Some(CLUSTER_ITEM),
-    loss: super::loss::RULES,
+    loss: super::backup::loss::RULES,
     findings: finding_kinds::ALL,
-    validator: Some(|input| Box::pin(super::validation::validate(input))),
+    validator: Some(|input| Box::pin(super::backup::validation::validate(input))),
 };
 
 impl SourceSettings for KubernetesConfig {
@@ -98,6 +98,6 @@ impl SourceSettings for KubernetesConfig {
     }
 
     fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
-        controllers::guard::guards(self, watch)
+        auto_restore::monitor::guards(self, watch)
     }
 }

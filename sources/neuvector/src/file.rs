@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use neuvector_format::{ApiKey, BYTES_MAX, Export, NeuVectorFileError, StoreSecret, VERSION_FILE};
-use point::escape;
+use point::text::escape;
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use zeroize::Zeroizing;

@@ -8,7 +8,7 @@ use neuvector_format::{
     ApiKey, EncryptedField, Export, FieldEncryption, Header, NeuVectorVersion, StoreSecret,
     endpoint, is_volatile_key,
 };
-use point::records::{ABOUT, attribute};
+use point::items::records::{ABOUT, attribute};
 use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
 use point::source::{
     Entry, EntryMetadata, EntryReader, EntryVersion, FixedKeyDetector, InMemoryContent, ReadError,

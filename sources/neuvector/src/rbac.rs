@@ -2,7 +2,7 @@
 
 use neuvector_format::SECRET_NAME;
 use serde_json::{Value, json};
-use source_kubernetes::controllers::lease;
+use source_kubernetes::auto_restore::lease;
 use source_kubernetes::vendor::NEUVECTOR_WORKLOAD;
 use source_kubernetes::{AutoRestore, RbacAccount};
 

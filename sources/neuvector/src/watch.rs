@@ -10,10 +10,10 @@ use point::restore::RestoreTarget;
 use point::source::{GuardContext, SourceGuard};
 use proto::env::BoxFuture;
 use source_http::{ServerError, SnapshotAttemptError};
-use source_kubernetes::controllers::guard;
-use source_kubernetes::controllers::internal_state::{
+use source_kubernetes::auto_restore::internal_state::{
     BackedUpState, InternalState, RestoreAttempt,
 };
+use source_kubernetes::auto_restore::monitor;
 use source_kubernetes::{
     KindName, KubeConnection, MonitoredController, ObjectName, ObjectPresence, vendor,
 };
@@ -50,7 +50,7 @@ pub(super) fn guard(config: &NeuVectorConfig, watch: &GuardContext<'_>) -> Box<d
         config: config.clone(),
         connection: connection.clone(),
     };
-    guard::for_internal_state(&controller, &connection, Arc::new(state), watch)
+    monitor::for_internal_state(&controller, &connection, Arc::new(state), watch)
 }
 
 impl NeuVectorStateProbe {

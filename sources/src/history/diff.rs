@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bundle::Item;
 use point::diff::{ContentComparison, RenderedChange};
+use point::history::item_comparison::have_same_keys;
 use point::history::items::find;
-use point::history::pair::have_same_keys;
 use point::history::{HistoryItemFilter, HistoryReader, ItemPair};
 use point::inspect::ItemListing;
 use point::opened::{OpenedPoint, PointError};

@@ -10,8 +10,8 @@ use point::diff::{
     ContentComparison, DiffContext, DiffRenderer, DifferingItem, FILE_RENDERER, HIDDEN,
     ItemPlaintext, RenderedChange, sizes,
 };
+use point::history::item_comparison::is_key;
 use point::history::items::find;
-use point::history::pair::is_key;
 use point::history::{HistoryReader, ItemChangeKind, ItemPair};
 use point::opened::PointError;
 use point::point_store::PointInfo;

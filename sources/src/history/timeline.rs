@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bundle::{Item, ItemKey, Proof, ProofState};
-use point::history::pair::have_same_keys;
+use point::history::item_comparison::have_same_keys;
 use point::history::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
 use point::point_store::PointInfo;
 use proto_types::{BundleId, LogTime};

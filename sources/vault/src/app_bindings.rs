@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use source_kubernetes::list::{ListEvent, ListSelector, Lister};
+use source_kubernetes::api::list::{ListEvent, ListSelector, Lister};
 use source_kubernetes::{ApiFailure, KindName, KubeApi, ServedKinds};
 
 use crate::{KIND, obstacle};

@@ -140,7 +140,7 @@ impl VaultAppBinding {
                 "the AppBinding is a RemoteRelay to a Vault in another cluster".to_owned(),
             ));
         }
-        let backend = point::escape::plain(&self.backend);
+        let backend = point::text::escape::plain(&self.backend);
         let message =
             format!("Vault's storage backend is {backend}, which does not support snapshots");
         (!["raft", "consul", ""].contains(&&*self.backend)).then_some((issues::BACKEND, message))
@@ -219,7 +219,11 @@ impl VaultServer {
     /// Returns a message if the VaultServer reports a phase other than `Ready`.
     pub(super) fn unready(&self) -> Option<String> {
         let phase = self.phase.as_ref().filter(|phase| *phase != "Ready")?;
-        Some(format!("VaultServer {} is {}, not Ready", self.name, point::escape::plain(phase)))
+        Some(format!(
+            "VaultServer {} is {}, not Ready",
+            self.name,
+            point::text::escape::plain(phase)
+        ))
     }
 }
 

@@ -13,8 +13,8 @@ use source_kubernetes::{KubeApi, KubeConnection, SecretLocation, connection_of};
 use tokio::runtime::Handle;
 use toml::de::Error;
 
+use super::api::login::VaultLogin;
 use super::binding::{BindingName, Unsealer};
-use super::login::VaultLogin;
 use super::seal::SealAccess;
 use super::{cluster, finding_kinds, issues, source};
 
@@ -24,8 +24,8 @@ pub const KIND: SourceKind = SourceKind {
     read,
     source_issues: &issues::ALL,
     items: Some(ITEMS),
-    document_renderer: Some(&super::document::RENDERER),
-    diff_renderer: Some(&super::diff::DIFF_RENDERER),
+    document_renderer: Some(&super::records::document::RENDERER),
+    diff_renderer: Some(&super::records::diff::DIFF_RENDERER),
     parts: None,
     identity: None,
     loss: super::records::LOSS_RULES,

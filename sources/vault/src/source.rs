@@ -11,12 +11,13 @@ use source_http::{
 use source_kubernetes::{ApiFailure, KubeApi};
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
 
+use super::api::login::{self, VaultLogin};
+use super::api::snapshot;
 use super::api::{ActiveVaultNode, FORCE, SNAPSHOT, VaultEndpoints, has_capabilities};
 use super::binding::{ConsulBackend, Unsealer, VaultServer};
 use super::cluster::VaultKubernetesAccess;
 use super::key_file::{KeyFile, read_keys, read_keys_or_root_token};
-use super::login::{self, VaultLogin};
-use super::{VaultConfig, issues, records, snapshot};
+use super::{VaultConfig, issues, records};
 use crate::consul;
 
 /// The storage backend that provides the snapshot.

@@ -7,8 +7,8 @@ use proto_types::{FleetId, Sha256};
 
 use super::{SNAPSHOT_VERSION, SnapshotDigest, SnapshotError};
 use crate::disk::{self, DiskFile};
-use crate::raft_codec;
-use crate::raft_types::SnapshotMeta;
+use crate::raft::codec;
+use crate::raft::types::SnapshotMeta;
 
 const HEADER_MAGIC: [u8; 8] = *b"SRSNAPSH";
 const TRAILER_MAGIC: [u8; 8] = *b"SRSNAPEN";
@@ -29,7 +29,7 @@ pub(super) struct ParsedSnapshot {
 
 // magic[8] version:u16 0:u16 meta_bytes:u32 fleet[16] meta crc32c:u32
 pub(super) fn header(meta: &SnapshotMeta, fleet: FleetId) -> Vec<u8> {
-    let meta = raft_codec::encode_snapshot_meta(meta);
+    let meta = codec::encode_snapshot_meta(meta);
     let mut bytes = Vec::with_capacity(HEADER_FIXED_BYTES + meta.len() + CHECKSUM_BYTES);
     bytes.extend_from_slice(&HEADER_MAGIC);
     bytes.extend_from_slice(&SNAPSHOT_VERSION.to_le_bytes());
@@ -95,9 +95,9 @@ pub(super) fn verify(
     if found != fleet {
         return Err(SnapshotError::WrongFleet { path: path.to_owned(), found });
     }
-    let meta = raft_codec::decode_snapshot_meta(meta).map_err(|source| match source {
+    let meta = codec::decode_snapshot_meta(meta).map_err(|source| match source {
         // The checksum is valid, so the file is not damaged and must not be quarantined.
-        raft_codec::CodecError::UnsupportedVersion { found, .. } => {
+        codec::CodecError::UnsupportedVersion { found, .. } => {
             SnapshotError::UnsupportedVersion { path: path.to_owned(), found: found.into() }
         }
         source => SnapshotError::Meta { path: path.to_owned(), source },

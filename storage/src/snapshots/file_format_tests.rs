@@ -1,7 +1,7 @@
 //! Tests for the file format of Raft snapshots.
 
 use super::*;
-use crate::raft_types::log_id;
+use crate::raft::types::log_id;
 
 #[test]
 fn snapshots_bytes_of_version_1_are_frozen() {

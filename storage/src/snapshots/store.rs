@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{DamagedSnapshot, SnapshotError, SnapshotWriter, StoredSnapshot};
 use crate::data_dir::DataDir;
 use crate::disk::{Disk, EntryKind, TEMPORARY_SUFFIX};
-use crate::raft_log::LogBounds;
-use crate::raft_types::SnapshotMeta;
+use crate::raft::log_store::LogBounds;
+use crate::raft::types::SnapshotMeta;
 
 /// Number of snapshots to keep: the newest, and one fallback in case it is damaged.
 const SNAPSHOTS_KEPT: usize = 2;

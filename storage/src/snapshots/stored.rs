@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::file_format::{self, ParsedSnapshot};
 use super::{SnapshotDigest, SnapshotError};
 use crate::disk::{Disk, DiskFile};
-use crate::raft_types::SnapshotMeta;
+use crate::raft::types::SnapshotMeta;
 use proto_types::FleetId;
 
 /// A verified snapshot. Clones share the same file, which stays readable after a newer snapshot

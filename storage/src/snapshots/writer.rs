@@ -9,7 +9,7 @@ use proto_types::{FleetId, Sha256};
 
 use super::{SnapshotDigest, SnapshotError, StoredSnapshot, file_format};
 use crate::disk::{Disk, DiskFile};
-use crate::raft_types::SnapshotMeta;
+use crate::raft::types::SnapshotMeta;
 
 /// Size of the buffer that batches small writes.
 const BUFFER_BYTES: usize = 256 << 10;

@@ -7,7 +7,7 @@ use proto_types::{Code, FleetId, NodeId};
 use storage::data_dir::{DataDir, DataDirError, DataDirIdentity};
 use storage::disk::Disk;
 use storage::log::LogError;
-use storage::raft_log::RaftLogStore;
+use storage::raft::log_store::RaftLogStore;
 use storage_testing::disk::SimDisk;
 
 use crate::fixtures::{

@@ -9,8 +9,8 @@ use proto_types::{FleetId, NodeId};
 use storage::data_dir::{DataDir, DataDirError, DataDirIdentity};
 use storage::disk::Disk;
 use storage::log::{LogError, LogOptions};
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::{Command, Entry, EntryPayload, LogId, Vote, log_id};
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::{Command, Entry, EntryPayload, LogId, Vote, log_id};
 use storage::spawn::Driver;
 use storage_testing::disk::{DiskOperation, SimDisk};
 

@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use openraft::storage::RaftLogStorage;
-use storage::history::{
+use storage::raft::history::{
     clear_divergence, mark_diverged, read_divergence, read_summary, write_summary,
 };
-use storage::raft_types::log_id;
+use storage::raft::types::log_id;
 use storage_testing::disk::SimDisk;
 
 use crate::crash::{Scenario, crash_at_every_operation};

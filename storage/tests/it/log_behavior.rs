@@ -13,8 +13,8 @@ use proto_types::Code;
 use storage::data_dir::DataDir;
 use storage::disk::{Disk, RealDisk};
 use storage::log::{LogError, LogOptions};
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::{Command, Entry, EntryPayload, TypeConfig, Vote, log_id};
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::{Command, Entry, EntryPayload, TypeConfig, Vote, log_id};
 use storage::spawn::{Driver, Spawn, Task, ThreadSpawn};
 use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 

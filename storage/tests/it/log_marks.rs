@@ -5,7 +5,7 @@ use std::path::Path;
 
 use proto_types::NodeId;
 use storage::disk::{self, Disk};
-use storage::log_marks::{AcknowledgedMark, AcknowledgedMarks, read_marks, write_marks};
+use storage::raft::log_marks::{AcknowledgedMark, AcknowledgedMarks, read_marks, write_marks};
 use storage_testing::disk::SimDisk;
 
 const FILE: &str = "ACKNOWLEDGED";

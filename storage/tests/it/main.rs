@@ -4,13 +4,6 @@
 mod bucket;
 mod bundle_files;
 mod crash;
-mod crash_bundles;
-mod crash_home;
-mod crash_log;
-mod crash_node;
-mod crash_points;
-mod crash_repair;
-mod crash_snapshots;
 mod damage;
 mod fixtures;
 mod history;

@@ -12,8 +12,8 @@ use proto_types::{FleetId, NodeId};
 use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::disk::{Disk, RealDisk};
 use storage::log::LogOptions;
-use storage::raft_log::RaftLogStore;
-use storage::raft_types::{
+use storage::raft::log_store::RaftLogStore;
+use storage::raft::types::{
     EntryPayload, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use storage::snapshots::{SnapshotStore, StoredSnapshot};

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use proto_types::Code;
 use storage::disk::Disk;
-use storage::raft_log::LogBounds;
-use storage::raft_types::log_id;
+use storage::raft::log_store::LogBounds;
+use storage::raft::types::log_id;
 use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use storage_testing::disk::SimDisk;
 
-use crate::crash_snapshots::{build, content, meta, purged};
+use crate::crash::snapshots::{build, content, meta, purged};
 use crate::fixtures::data_dir;
 
 fn bounds(purged: u64, last: u64) -> LogBounds {

@@ -8,10 +8,10 @@ use proto::v1;
 use proto::v1::audit_client::AuditClient;
 use proto_types::Code;
 use serde_json::Value;
-use tests::client::assert_refused;
-use tests::metrics::scrape;
-use tests::raw::read_bundle;
-use tests::test_bundles::TestFileContent;
+use tests::fleet::metrics::scrape;
+use tests::protocol::client::assert_refused;
+use tests::protocol::raw_cluster::read_bundle;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings, TestPrincipal};
 

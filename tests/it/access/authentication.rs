@@ -7,10 +7,10 @@ use proto::v1::tasks_client::TasksClient;
 use proto::{ApiError, v1};
 use proto_types::env::SystemRandom;
 use proto_types::{BundleId, Code, FleetId, NodeId};
-use tests::client::assert_refused;
 use tests::pki::Pki;
-use tests::raw::read_bundle;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::client::assert_refused;
+use tests::protocol::raw_cluster::read_bundle;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until;
 use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestPrincipal};
 
@@ -179,7 +179,7 @@ async fn assert_roles_enforced(fleet: &Fleet) {
         assert_refused("registering", refused, Code::PermissionDenied, &parts);
     }
     let viewer = fleet.operator(Role::Viewer);
-    let refused = tests::raw::scrub(&viewer, &address).await;
+    let refused = tests::protocol::raw_cluster::scrub(&viewer, &address).await;
     assert_refused("scrubbing", refused, Code::PermissionDenied, &["scrub", "role operator"]);
     let admin = fleet.operator(Role::Admin);
     assert_peer_calls_denied(fleet, &admin, "an admin").await;

@@ -3,7 +3,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use proto_types::Code;
-use tests::process::Process;
+use tests::host::process::Process;
 use tests::skip::{clock_ahead, clock_behind, faketime, skip};
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli};

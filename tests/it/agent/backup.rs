@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use agent::backup::BackupRequest;
 use point::export::{ExportPointStore, write_export};
+use point::keys::pin_store::KnownHeads;
 use point::opened::OpenedPoint;
-use point::pin_store::KnownHeads;
 use point::point_store::PointSelector;
 use point::progress::{NoProgress, Phase, Progress, ProgressEvent};
 use prost::Message;
 use proto::v1;
 use proto_types::{BundleId, Code, SignedHeader};
-use tests::crash_points::copy_tree;
-use tests::malicious_coordinator::CallFault;
+use tests::faults::crash_points::copy_tree;
+use tests::faults::malicious_coordinator::CallFault;
 
 use super::fixture::AgentFixture;
 use super::tree;

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use agent::backup::{BackupError, BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::StateDir;
+use agent::state_dir::StateDir;
 use bytes::Bytes;
+use point::keys::pin_store::KnownHeads;
 use point::patterns::Patterns;
-use point::pin_store::KnownHeads;
 use point::point_store::{FleetPointStore, PointSelector, SharedStore};
 use point::progress::NoProgress;
 use point::restore::{
@@ -30,7 +30,7 @@ use proto::v1::{self, ReadPurpose};
 use proto_types::env::{Clock, SystemClock};
 use proto_types::{BundleId, ClusterId, LogTime, NodeId};
 use source_directory::restore::DirectoryTarget;
-use tests::malicious_coordinator::MaliciousCoordinator;
+use tests::faults::malicious_coordinator::MaliciousCoordinator;
 use tests::{Fleet, TestPrincipal};
 
 pub(crate) const CLUSTER_NAME: &str = "prod-eu";
@@ -190,7 +190,9 @@ impl AgentFixture {
     /// Returns the real content of a bundle.
     pub(crate) async fn bundle_file(&self, id: &[u8]) -> Vec<u8> {
         let id = BundleId::from_slice(id).unwrap();
-        tests::raw::read_bundle(&self.admin, &self.fleet.address(1), id).await.unwrap()
+        tests::protocol::raw_cluster::read_bundle(&self.admin, &self.fleet.address(1), id)
+            .await
+            .unwrap()
     }
 
     /// Returns the cluster's epoch and key rotation requests.

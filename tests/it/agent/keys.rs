@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::backup::{BackupError, BackupRequest, Engine};
 use bundle::Kek;
-use point::pin_store::KnownHeads;
+use point::keys::pin_store::KnownHeads;
 use point::point_store::PointSelector;
 use point::progress::{Phase, Progress, ProgressEvent};
 use point::{DecryptionKey, OpenedPoint};
 use proto::v1;
 use proto_types::Code;
 use proto_types::env::SystemRandom;
-use tests::malicious_coordinator::CallFault;
+use tests::faults::malicious_coordinator::CallFault;
 use tokio::sync::Notify;
 
 use super::fixture::{AgentFixture, CLUSTER_NAME, options, restore};

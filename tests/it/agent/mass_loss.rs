@@ -6,10 +6,10 @@ use std::path::Path;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::consul::Consul;
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 use tests::fleet::NODES;
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::servers::consul::Consul;
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, SharedFleet, TestFleetSettings};
 

@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-pub(crate) use tests::crash_points::noise;
+pub(crate) use tests::faults::crash_points::noise;
 
 /// Creates a tree with unusual names, symlinks, hard links, sparse files, modes, timestamps,
 /// extended attributes and secrets.

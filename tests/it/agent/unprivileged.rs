@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use point::export::{ExportPointStore, write_export};
-use point::pin_store::KnownHeads;
+use point::keys::pin_store::KnownHeads;
 use point::point_store::PointSelector;
 use point::progress::NoProgress;
 use point::restore::{ConflictPolicy, RestoreAction};
@@ -142,7 +142,7 @@ async fn restores_as_somebody_else() {
 fn state_directory_opens_under_another_uid() {
     use proto_types::env::SystemRandom;
     if let Some(state) = std::env::var_os(WORK_DIR_ENV) {
-        agent::home::StateDir::open(Path::new(&state), &SystemRandom).unwrap();
+        agent::state_dir::StateDir::open(Path::new(&state), &SystemRandom).unwrap();
         return;
     }
     if !rustix::process::geteuid().is_root() {
@@ -150,7 +150,7 @@ fn state_directory_opens_under_another_uid() {
     }
     let state = tempfile::tempdir().unwrap();
     agent::init(state.path(), &SystemRandom).unwrap();
-    let state_dir = agent::home::StateDir::open(state.path(), &SystemRandom).unwrap();
+    let state_dir = agent::state_dir::StateDir::open(state.path(), &SystemRandom).unwrap();
     std::fs::write(state_dir.bundles().join("cached"), "").unwrap();
     drop(state_dir);
     // Apply `fsGroup` as the kubelet does.

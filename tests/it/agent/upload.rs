@@ -1,7 +1,7 @@
 //! Integration tests for interrupted and rejected uploads and commits.
 
 use proto_types::Code;
-use tests::malicious_coordinator::CallFault;
+use tests::faults::malicious_coordinator::CallFault;
 use tests::{Agent, Fleet};
 
 use super::fixture::AgentFixture;

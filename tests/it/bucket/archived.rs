@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto_types::Code;
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 use tests::wait::until_with_timeout;
 use tests::{Agent, S3, until};
 

@@ -8,10 +8,11 @@ use proto_types::LogIndex;
 use storage::bucket::{Bucket, BucketSettings, PART_BYTES, PutOutcome};
 use storage::bundles::BucketBundleStore;
 use storage_testing::bundle_conformance;
-use tests::crash_points::noise;
-use tests::ports::Port;
+use tests::faults::crash_points::noise;
+use tests::host::ports::Port;
+use tests::servers::peers;
 use tests::wait::until_with_timeout;
-use tests::{Agent, Fleet, TestFleetSettings, peers};
+use tests::{Agent, Fleet, TestFleetSettings};
 
 use crate::bucket::store::{is_settled, wait_for_bundle_status};
 
@@ -30,7 +31,7 @@ async fn create_container(endpoint: &str) -> Option<()> {
     );
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, KEY);
     let signature = BASE64_STANDARD.encode(ring::hmac::sign(&key, signed.as_bytes()));
-    let request = tests::web::client(None)
+    let request = tests::servers::http_helpers::client(None)
         .put(format!("{endpoint}/fleet?restype=container"))
         .header("x-ms-date", date)
         .header("authorization", format!("SharedKey {ACCOUNT}:{signature}"));

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::bootstrapped_fleet::{BootstrappedFleet, CoordinatorHost};
 use tests::cli::CliOutput;
+use tests::fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
 use tests::wait::until_true;
 use tests::{Cli, Fleet, TestFleetSettings, until};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use proto_types::Code;
 use storage::bucket::{Bucket, BucketSettings};
-use tests::bootstrapped_fleet::{BootstrappedFleet, CoordinatorHost};
-use tests::s3::{S3Operation, S3RequestFault};
+use tests::fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
+use tests::servers::s3::{S3Operation, S3RequestFault};
 use tests::skip::skip;
 use tests::{Cli, S3, until};
 use tokio::runtime::Runtime;
@@ -109,7 +109,10 @@ async fn bucket_is_listed_again_after_one_slow_listing() {
     wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = tests::RawCluster::register(&fleet, "harbour").await;
     harbour
-        .backup(&fleet.address(1), &[tests::test_bundles::TestFileContent::file("a", b"1")])
+        .backup(
+            &fleet.address(1),
+            &[tests::protocol::test_bundles::TestFileContent::file("a", b"1")],
+        )
         .await;
     let is_fresh = async || {
         let asked = jiff::Timestamp::now();

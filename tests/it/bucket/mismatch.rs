@@ -7,8 +7,8 @@ use std::time::Duration;
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
-use tests::client::GrpcResultExt;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::client::GrpcResultExt;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_with_timeout;
 use tests::{Fleet, RawCluster, S3, TestFleetSettings, until};
 

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::crash_points::noise;
-use tests::released::LEVEL_0_2_0;
-use tests::s3::S3Operation;
-use tests::tree::{Tree, assert_same};
+use tests::faults::crash_points::noise;
+use tests::host::released;
+use tests::host::released::LEVEL_0_2_0;
+use tests::host::tree::{Tree, assert_same};
+use tests::servers::s3::S3Operation;
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, KubeServer, S3, TestFleetSettings, released};
+use tests::{Agent, Cli, Fleet, KubeServer, S3, TestFleetSettings};
 
 use crate::bucket::recovery::{files, move_to_bucket};
 use crate::retention::pruning::{agent_of, change_and_back_up, text};

@@ -8,7 +8,7 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::fleet::NODES;
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
 use tests::{Agent, Fleet};
 

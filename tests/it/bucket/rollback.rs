@@ -1,13 +1,13 @@
 //! Tests a bucket catalog that is ahead of the coordinators' state, after all disks were rolled back
-//! or a snapshot was restored without it. `tests/src/sim/total_rollback.rs` covers more timings.
+//! or a snapshot was restored without it. `tests/src/sim/faults/total_rollback.rs` covers more timings.
 
 use std::path::Path;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::crash_points::{copy_tree, noise};
-use tests::released::{self, LEVEL_0_2_0};
-use tests::tree::Tree;
+use tests::faults::crash_points::{copy_tree, noise};
+use tests::host::released::{self, LEVEL_0_2_0};
+use tests::host::tree::Tree;
 use tests::wait::until_true;
 use tests::{Agent, Fleet, TestFleetSettings};
 
@@ -129,7 +129,7 @@ async fn rolled_back_fleet_reports_and_recovers_both_histories() {
     cli.json(&["backup", "export", "harbour@5", "--out", text(&export)]).await;
     let (kek, out) = (agent.kek(), fleet.scratch("from-export"));
     cli.json(&["restore", "--from", text(&export), "--kek", text(&kek), "--to", text(&out)]).await;
-    tests::tree::assert_same(&trees[1], &Tree::read(&out));
+    tests::host::tree::assert_same(&trees[1], &Tree::read(&out));
     until_bucket_is_released(&fleet).await;
 
     // A second recovery from the same snapshot keeps the numbers.
@@ -213,7 +213,7 @@ async fn histories_of_release_0_2_0_are_merged_and_its_agent_continues() {
     let newest = back_up(&agent, 5).await;
     let snapshot = save_snapshot(&fleet, "rolled-back").await;
 
-    fleet.node_mut(1).set_program(&tests::binary::strongroom());
+    fleet.node_mut(1).set_program(&tests::host::binary::strongroom());
     let catalog = recover(&mut fleet, &snapshot, &[]).await;
     assert_eq!(catalog["forked_clusters"], json!(["harbour"]), "{catalog}");
     let (cli, kek) = (fleet.admin_cli(), agent.kek());
@@ -221,7 +221,7 @@ async fn histories_of_release_0_2_0_are_merged_and_its_agent_continues() {
     for (number, tree) in numbers.iter().rev().zip([newest, lost]) {
         let (id, to) = (format!("harbour@{number}"), fleet.scratch(&number.to_string()));
         cli.json(&["restore", "--point", &id, "--kek", text(&kek), "--to", text(&to)]).await;
-        tests::tree::assert_same(&tree, &Tree::read(&to));
+        tests::host::tree::assert_same(&tree, &Tree::read(&to));
     }
     let next = back_up(&agent, 6).await;
     assert_newest(&fleet, &agent, &next).await;

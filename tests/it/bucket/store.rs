@@ -14,13 +14,13 @@ use serde_json::Value;
 use storage::bucket::{Bucket, BucketSettings, PART_BYTES};
 use storage::bundles::{BucketBundleStore, BundleStore};
 use storage_testing::bundle_conformance;
-use tests::raw::read_bundle;
-use tests::s3::S3Availability;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::raw_cluster::read_bundle;
+use tests::protocol::test_bundles::TestFileContent;
+use tests::servers::s3::S3Availability;
 use tests::wait::{until_true, until_with_timeout};
 use tests::{Agent, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 use crate::raft::restart::bundles_of;
 

@@ -1,13 +1,13 @@
 //! Tests a fleet whose bucket another one has claimed, and the writer of the fleet record.
-//! `tests/src/sim/old_fleet.rs` covers delayed deletes.
+//! `tests/src/sim/faults/old_fleet.rs` covers delayed deletes.
 
 use std::path::Path;
 
 use coordinator_core::{FLEET_RECORD_DIRECTORY, FleetRecord, PrincipalId, claim_name};
 use proto::identity::Role;
-use proto::record_signature::SignedRecord;
+use proto::messages::record_signature::SignedRecord;
 use proto_types::Code;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Fleet, RawCluster};
 

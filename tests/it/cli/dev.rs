@@ -4,8 +4,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tests::binary;
 use tests::cli::clear_inherited_env;
+use tests::host::binary;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 
@@ -73,7 +73,7 @@ async fn dev_prints_commands_that_work_verbatim() {
 
 #[tokio::test]
 async fn dev_reuses_a_moved_directory_of_a_release() {
-    let releases = tests::released::all("dev_reuses_a_moved_directory_of_a_release");
+    let releases = tests::host::released::all("dev_reuses_a_moved_directory_of_a_release");
     let Some(release) = releases.last() else { return };
     move_and_resume(release.program.clone()).await;
 }

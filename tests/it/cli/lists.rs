@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto_types::{BundleId, Code};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tests::test_bundles::TestFileContent;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, RawCluster};
 use tokio::io::{AsyncBufReadExt, BufReader};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use point::pin_store::KnownHeads;
+use point::keys::pin_store::KnownHeads;
 use proto::identity::Role;
 use proto_types::Code;
 use serde_json::{Value, json};

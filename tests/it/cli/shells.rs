@@ -15,7 +15,7 @@ use crate::access::enroll::text;
 /// Builds a command that uses `home` as its home and working directory, with `strongroom` on its
 /// `PATH`.
 fn command_in_home(program: &str, home: &Path) -> Command {
-    let ours = tests::binary::strongroom();
+    let ours = tests::host::binary::strongroom();
     let path = format!("{}:/usr/bin:/bin", text(ours.parent().expect("a directory")));
     let mut command = Command::new(program);
     command.env_clear().env("PATH", path).env("HOME", home).env("TERM", "dumb").current_dir(home);

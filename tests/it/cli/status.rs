@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use proto_types::Code;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::{Cli, Fleet, RawCluster};
 use tokio::time::Instant;
 

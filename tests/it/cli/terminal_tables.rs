@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::json;
-use tests::binary::workspace;
 use tests::cli::TableTestFailures;
-use tests::ports::Port;
+use tests::cli::terminal;
+use tests::host::binary::workspace;
+use tests::host::ports::Port;
+use tests::servers::http_helpers;
 use tests::wait::until_true;
-use tests::{BootstrappedFleet, Cli, terminal, web};
+use tests::{BootstrappedFleet, Cli};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, loopback, text};
@@ -92,7 +94,7 @@ async fn serve_app_binding(port: &Port, kubeconfig: &Path) -> AbortOnDropHandle<
     let config = json!({"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
         "clusters": [{"name": "c", "cluster": {"server": format!("http://{}", port.address())}}]});
     std::fs::write(kubeconfig, config.to_string()).expect("written");
-    web::serve(port, async |request| {
+    http_helpers::serve(port, async |request| {
         let group = "appcatalog.appscode.com";
         let answer = match request.uri().path() {
             "/api" => json!({"kind": "APIGroupDiscoveryList", "items": []}),
@@ -106,7 +108,7 @@ async fn serve_app_binding(port: &Port, kubeconfig: &Path) -> AbortOnDropHandle<
                 "spec": {"type": "kubevault.com/vault", "clientConfig":
                     {"service": {"name": "vault", "scheme": "https", "port": 8200}}}}]}),
         };
-        Some(web::complete_response(200, answer.to_string()))
+        Some(http_helpers::complete_response(200, answer.to_string()))
     })
     .await
 }

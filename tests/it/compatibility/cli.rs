@@ -7,11 +7,13 @@ use std::process::Command;
 
 use futures::future::{OptionFuture, join, join_all};
 use serde_json::{Value, json};
-use tests::binary::{strongroom, workspace};
 use tests::cli::{CliOutput, TableTestFailures, clear_inherited_env};
-use tests::ports::Port;
-use tests::process::Process;
-use tests::{Cli, metrics, released, until};
+use tests::fleet::metrics;
+use tests::host::binary::{strongroom, workspace};
+use tests::host::ports::Port;
+use tests::host::process::Process;
+use tests::host::released;
+use tests::{Cli, until};
 
 /// Results that were changed on purpose: the release, the start of the call, this build's exit code, and
 /// the reason. Each is also listed in `docs/operations/upgrade.md`.

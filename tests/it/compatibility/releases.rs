@@ -6,14 +6,15 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
-use tests::binary::strongroom;
 use tests::cli::clear_inherited_env;
 use tests::fleet::NODES;
-use tests::released::{LEVEL_0_2_0, ReleasedVersion};
+use tests::host::binary::strongroom;
+use tests::host::released;
+use tests::host::released::{LEVEL_0_2_0, ReleasedVersion};
+use tests::host::tree::{Tree, assert_same};
 use tests::skip::{faketime, skip};
-use tests::tree::{Tree, assert_same};
 use tests::wait::until;
-use tests::{Agent, Cli, Fleet, TestFleetSettings, released};
+use tests::{Agent, Cli, Fleet, TestFleetSettings};
 
 use crate::compatibility::upgrade::BackgroundWriter;
 use crate::retention::policy::first_policy_after;

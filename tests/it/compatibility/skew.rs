@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use proto_types::{Code, Level};
-use tests::released::{LEVEL_0_2_0, ReleasedVersion};
-use tests::tree::{Tree, assert_same};
+use tests::host::released;
+use tests::host::released::{LEVEL_0_2_0, ReleasedVersion};
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, Fleet, TestFleetSettings, released};
+use tests::{Agent, Fleet, TestFleetSettings};
 
 use crate::retention::pruning::text;
 

@@ -2,7 +2,7 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::consul::{Consul, GOSSIP_KEY};
+use tests::servers::consul::{Consul, GOSSIP_KEY};
 use tests::{Agent, Cli};
 
 use crate::vault::backup::{

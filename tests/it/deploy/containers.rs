@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use proto_types::Code;
-use tests::metrics::scrape;
-use tests::ports::Port;
+use tests::fleet::metrics::scrape;
+use tests::host::ports::Port;
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli, CoordinatorHost};
 

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use client::enroll_token::EnrollToken;
+use client::access::tokens::enroll::EnrollToken;
 use serde_json::Value;
 use tests::BootstrappedFleet;
 use tests::cli::Cli;
-use tests::ports::Port;
+use tests::host::ports::Port;
 use tests::wait::until_true;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -35,7 +35,8 @@ async fn operations_the_start_page_works_verbatim() {
     assert!(history.contains("deleted") && history.contains("strongroom restore "), "{history}");
     site.page.finish();
     for port in &site.ports[3..] {
-        let metrics = tests::metrics::get(&port.address(), "/metrics").await.expect("metrics");
+        let metrics =
+            tests::fleet::metrics::get(&port.address(), "/metrics").await.expect("metrics");
         assert!(metrics.contains("strongroom_"), "{metrics}");
     }
 }

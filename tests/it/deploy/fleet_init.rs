@@ -12,7 +12,7 @@ use proto::v1;
 use proto::v1::join_client::JoinClient;
 use proto_types::env::{Random, SystemRandom};
 use proto_types::{Code, FleetId, join_token_hash};
-use tests::client::assert_refused;
+use tests::protocol::client::assert_refused;
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli, CoordinatorHost, Fleet, GrpcResultExt, TestPrincipal};
 

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use client::agent_pod::AgentPodConfig;
-use client::coordinator_pod::PodConfig;
-use client::enroll_token::{EnrollToken, TokenKind};
+use client::access::tokens::enroll::{EnrollToken, TokenKind};
+use client::server::agent_pod::AgentPodConfig;
+use client::server::coordinator_pod::PodConfig;
 use serde_json::{Value, json};
-use tests::binary::workspace;
+use tests::host::binary::workspace;
 
 const COORDINATOR: &str = "strongroom";
 const AGENT: &str = "strongroom-agent";
@@ -40,7 +40,7 @@ impl Helm {
     /// Returns Helm 3 and 4. Reports the test as skipped for each one that is missing.
     fn all(test: &str) -> Vec<Self> {
         let find = |version| {
-            let program = tests::peers::server("helm", version);
+            let program = tests::servers::peers::server("helm", version);
             program.inspect_err(|reason| tests::skip::skip(test, reason)).ok().map(Self)
         };
         ["3", "4"].into_iter().filter_map(find).collect()

@@ -6,15 +6,15 @@ use std::path::Path;
 use proto::identity::Principal as Who;
 use tests::agent::{SCHEDULE_NEVER, text};
 use tests::cli::{Cli, CliOutput};
+use tests::faults::netns::NamespaceNetwork;
 use tests::fleet::SLOW_ELECTIONS;
-use tests::netns::NamespaceNetwork;
-use tests::process::Process;
+use tests::host::process::Process;
 use tests::skip::skip;
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, CoordinatorHost, until};
 
 use crate::recovery::snapshot::wait_for_partial_snapshot;
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 const AGENT: u8 = 4;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tests::binary::{strongroom, workspace};
+use tests::host::binary::{strongroom, workspace};
 use tests::skip::{programs, shells, skip};
 
 /// Runs a command, asserts that it succeeds, and returns its stdout and stderr.

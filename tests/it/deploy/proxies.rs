@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use proto::identity::Role;
 use proto_types::Code;
 use tests::cli::CliOutput;
-use tests::ports::Port;
+use tests::host::ports::Port;
 use tests::{Agent, Cli, Fleet};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

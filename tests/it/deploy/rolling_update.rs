@@ -2,11 +2,11 @@
 
 use std::cell::Cell;
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
+use tests::faults::proxy::BlackholeProxy;
 use tests::fleet::NODES;
-use tests::metrics::raw_response;
-use tests::ports::Port;
-use tests::proxy::BlackholeProxy;
+use tests::fleet::metrics::raw_response;
+use tests::host::ports::Port;
 use tests::wait::until_true;
 use tests::{Agent, Fleet, TestFleetSettings};
 

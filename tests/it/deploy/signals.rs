@@ -5,14 +5,14 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use client::enroll_token::{EnrollToken, TokenKind};
+use client::access::tokens::enroll::{EnrollToken, TokenKind};
 use proto_types::env::SystemRandom;
 use proto_types::{FleetId, KeyFingerprint};
 use rustix::process::{Pid, Signal, kill_process};
-use tests::binary::strongroom;
-use tests::process::Process;
+use tests::host::binary::strongroom;
+use tests::host::process::Process;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::skip::skip;
-use tests::test_bundles::TestFileContent;
 use tests::wait::{until, until_true};
 use tests::{Agent, Fleet, RawCluster};
 

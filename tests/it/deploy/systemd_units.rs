@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use tests::binary::{strongroom, workspace};
+use tests::host::binary::{strongroom, workspace};
 use tests::skip::{skip, systemd_analyze};
 
 /// Maximum exposure score from `systemd-analyze security` for each unit, in tenths: 0 is fully

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use proto_types::env::{Clock, SystemClock};
-use tests::binary::workspace;
-use tests::peers::{client, clients_available, tied_to_stdin};
+use tests::host::binary::workspace;
+use tests::servers::peers::{client, clients_available, tied_to_stdin};
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli};
 
@@ -52,7 +52,7 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     let dashboard = enroll_operator(&fleet, "dashboard", "viewer", &[]).await;
     let ends = SystemClock.now().plus_millis(48_000);
     // Nothing listens on the first address.
-    let nobody = tests::ports::Port::reserve();
+    let nobody = tests::host::ports::Port::reserve();
     let nobody = nobody.address();
     let (id, address) = (status["fleet_id"].as_str().expect("an id"), fleet.hosts[0].address());
     let address = address.to_owned();
@@ -132,7 +132,7 @@ async fn grpc_python_backup_waits_and_names_failed_clusters() {
     let user = enroll_operator(&fleet, "pipeline", "operator", &[]).await;
     let status = fleet.json(0, &["status"]).await;
     // Nothing listens on the first address.
-    let nobody = tests::ports::Port::reserve();
+    let nobody = tests::host::ports::Port::reserve();
     let back_up = async |target: &[&str]| {
         let mut command = Command::new(&python);
         command.arg(workspace().join("deploy/examples/python/backup.py"));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use proto::identity::Role;
-use tests::binary::workspace;
-use tests::peers::{client, clients_available};
-use tests::process::Process;
+use tests::host::binary::workspace;
+use tests::host::process::Process;
+use tests::servers::peers::{client, clients_available};
 use tests::wait::{until_true, until_with_timeout};
 use tests::{Agent, Fleet};
 
@@ -29,10 +29,10 @@ async fn grpc_clients_leave_a_frozen_coordinator() {
         std::fs::copy(from, directory.join(to)).expect("copied");
     }
     let [frozen, other] = Fleet::others(fleet.leader().await);
-    let mut in_python = tests::peers::tied_to_stdin(&python);
+    let mut in_python = tests::servers::peers::tied_to_stdin(&python);
     in_python.arg(workspace().join("deploy/examples/python/client.py"));
     in_python.env("PYTHONPATH", workspace().join("proto"));
-    let clients = [("python", in_python), ("go", tests::peers::tied_to_stdin(&go))].map(
+    let clients = [("python", in_python), ("go", tests::servers::peers::tied_to_stdin(&go))].map(
         |(name, mut command)| {
             command.arg(fleet.id.to_string()).arg(&directory);
             command.args([fleet.address(frozen), fleet.address(other)]);

@@ -10,8 +10,8 @@ use proto::v1::acts_client::ActsClient;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::keys_client::KeysClient;
 use proto_types::Code;
-use tests::client::assert_refused;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::client::assert_refused;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::{BootstrappedFleet, Cli, Fleet, GrpcResultExt, RawCluster, TestPrincipal};
 
 use crate::access::enroll::loopback;
@@ -90,8 +90,11 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
         .answer()
         .expect("no write id is needed");
     cli.json(&["cluster", "label", &quay.id.to_string(), "env=prod"]).await;
-    quay.backup(&address, &[TestFileContent::file("a", &tests::crash_points::noise(50_000, 1))])
-        .await;
+    quay.backup(
+        &address,
+        &[TestFileContent::file("a", &tests::faults::crash_points::noise(50_000, 1))],
+    )
+    .await;
     harbour.backup(&address, &[TestFileContent::file("a", b"1")]).await;
     let last = harbour.backup(&address, &[TestFileContent::file("a", b"2")]).await;
 

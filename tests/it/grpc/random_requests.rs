@@ -155,6 +155,9 @@ async fn bad_input_random_requests_cause_no_internal_errors() {
     cluster.new_instance();
     cluster.open_session(&fleet.address(1)).await.expect("a session");
     cluster
-        .backup(&fleet.address(1), &[tests::test_bundles::TestFileContent::file("a", b"kept")])
+        .backup(
+            &fleet.address(1),
+            &[tests::protocol::test_bundles::TestFileContent::file("a", b"kept")],
+        )
         .await;
 }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use tests::binary::strongroom;
+use tests::host::binary::strongroom;
 use tests::{BootstrappedFleet, Cli};
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, loopback, text};

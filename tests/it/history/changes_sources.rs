@@ -3,9 +3,9 @@
 
 use counterpart::InitialState;
 use serde_json::{Value, json};
-use tests::consul::Consul;
-use tests::neuvector::NeuVector;
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::servers::consul::Consul;
+use tests::servers::neuvector::NeuVector;
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::{Agent, KubeServer, SharedFleet};
 
 use crate::history::changes::{entry, point, run_human_output, run_json_output};

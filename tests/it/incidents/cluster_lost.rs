@@ -7,9 +7,9 @@ use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use tests::binary::{strongroom, workspace};
 use tests::cli::{Cli, CliOutput, clear_inherited_env};
-use tests::process::Process;
+use tests::host::binary::{strongroom, workspace};
+use tests::host::process::Process;
 use tests::wait::until;
 use tests::{BootstrappedFleet, KubeServer};
 
@@ -36,8 +36,8 @@ struct Site {
 impl Site {
     /// Installs the agent, grants the admin access, and waits until the cluster is protected.
     async fn install(test: &'static str) -> Option<Self> {
-        let helm =
-            tests::peers::server("helm", "4").map_err(|reason| tests::skip::skip(test, &reason));
+        let helm = tests::servers::peers::server("helm", "4")
+            .map_err(|reason| tests::skip::skip(test, &reason));
         let helm = helm.ok()?;
         let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
         let server = KubeServer::start(test, &fleet.directory().join("old")).await?;

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tests::cli::CliOutput;
-use tests::machines::SimulatedMachines;
-use tests::ports::Port;
-use tests::test_directory::TestDirectory;
+use tests::cli::machines::SimulatedMachines;
+use tests::host::ports::Port;
+use tests::host::test_directory::TestDirectory;
+use tests::servers::peers;
 use tests::wait::{until, until_true, until_with_timeout};
-use tests::{KubeServer, peers, skip};
+use tests::{KubeServer, skip};
 
 /// The user's machine.
 const WORKSTATION: &str = "home";

@@ -1,6 +1,6 @@
 //! Ransomware on the agent's host.
 
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 
 use super::installation::{Installation, recommended};
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use tests::cli::CliOutput;
-use tests::tree::Tree;
+use tests::host::tree::Tree;
 
 use super::installation::{Installation, recommended};
 

@@ -5,7 +5,7 @@ use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto_types::Code;
 use serde_json::json;
-use tests::crash_points::copy_tree;
+use tests::faults::crash_points::copy_tree;
 use tests::wait::until_true;
 use tests::{Fleet, GrpcResultExt};
 

@@ -9,7 +9,7 @@ use proto::v1::acts_client::ActsClient;
 use proto_types::{BundleId, Code};
 use tests::cli::Cli;
 use tests::fleet::NODES;
-use tests::raw::read_bundle;
+use tests::protocol::raw_cluster::read_bundle;
 use tests::wait::{until, until_with_timeout};
 use tests::{Agent, Fleet, GrpcResultExt, RawCluster};
 
@@ -200,6 +200,7 @@ async fn erasure_waits_three_days_on_real_clocks() {
             assert_eq!(clusters().await, Some(left), "after {hours} hours");
         }
     }
-    let table = async |width| tests::terminal::output(&second, &["cluster", "erased"], width).await;
-    tests::terminal::same_rows(table).await.unwrap_or_else(|reason| panic!("{reason}"));
+    let table =
+        async |width| tests::cli::terminal::output(&second, &["cluster", "erased"], width).await;
+    tests::cli::terminal::same_rows(table).await.unwrap_or_else(|reason| panic!("{reason}"));
 }

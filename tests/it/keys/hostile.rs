@@ -10,9 +10,9 @@ use proto_types::env::SystemRandom;
 use proto_types::{Code, Epoch, NodeId, Sequence};
 use tests::agent::text;
 use tests::cli::Cli;
-use tests::malicious_coordinator::MaliciousCoordinator;
-use tests::process::Process;
-use tests::test_bundles::{ParentBundles, PointFiles, TestFileContent};
+use tests::faults::malicious_coordinator::MaliciousCoordinator;
+use tests::host::process::Process;
+use tests::protocol::test_bundles::{ParentBundles, PointFiles, TestFileContent};
 use tests::wait::until_true;
 use tests::{Agent, Fleet, GrpcResultExt, TestPrincipal};
 
@@ -309,7 +309,7 @@ async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
     let liar = insert_proxy(&fleet, &agent).await;
     liar.swallow_commits();
     // Test an inline backup, an uploaded one, and an unchanged one.
-    let large = tests::crash_points::noise(50_000, 1);
+    let large = tests::faults::crash_points::noise(50_000, 1);
     for (round, content) in [&b"second\n"[..], &large, &large].into_iter().enumerate() {
         if round < 2 {
             std::fs::write(source.join("conf"), content).expect("a file");
@@ -336,7 +336,7 @@ async fn invariant_k3_failed_confirmation_never_blocks_backups() {
 
     // If the other configured coordinators do not respond, the backup is reported as unconfirmed.
     agent.kill();
-    let nobody = tests::ports::Port::reserve();
+    let nobody = tests::host::ports::Port::reserve();
     start_with(&mut agent, &[fleet.address(1), nobody.address()]).await;
     let done = agent.try_backup().await.success();
     assert_eq!(done.json()["unconfirmed"], true);

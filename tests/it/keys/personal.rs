@@ -8,8 +8,9 @@ use proto::identity::{Principal, Role};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::{CliOutput, clear_inherited_env};
+use tests::host::released;
 use tests::wait::{until, until_true};
-use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestPrincipal, released};
+use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestPrincipal};
 use tokio::io::AsyncWriteExt;
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, text};

@@ -2,7 +2,7 @@
 //! decryption keys only (invariant K4). A proxy tampers with the responses of an honest fleet.
 
 use bundle::{PersonalKey, PersonalKeyFile};
-use point::access::FetchedLog;
+use point::keys::access::FetchedLog;
 use prost::Message;
 use proto::identity::{Principal, Role};
 use proto::v1;
@@ -11,7 +11,7 @@ use proto_types::access::{AccessChange, AccessEntry, SignedEntry};
 use proto_types::env::SystemRandom;
 use proto_types::{Code, NodeId};
 use serde_json::json;
-use tests::malicious_coordinator::MaliciousCoordinator;
+use tests::faults::malicious_coordinator::MaliciousCoordinator;
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet};
 

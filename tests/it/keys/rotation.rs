@@ -9,7 +9,7 @@ use proto_types::Code;
 use serde_json::Value;
 use tests::agent::{KEY_CHECK_NEVER, text};
 use tests::cli::CliOutput;
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until;
 use tests::{Agent, Fleet};
 
@@ -180,7 +180,8 @@ async fn invariant_b4_kek_changed_before_commit_decrypts_backup() {
     let between = crate::keys::hostile::insert_proxy(&fleet, &agent).await;
     agent.start().await;
     // Too large to be sent inline with the commit.
-    std::fs::write(source.join("big"), tests::crash_points::noise(100_000, 7)).expect("a file");
+    std::fs::write(source.join("big"), tests::faults::crash_points::noise(100_000, 7))
+        .expect("a file");
     change(&source, "raced\n");
     let (kek, third) = (agent.kek(), kek_text());
     let (written, is_done) = (third.clone(), AtomicBool::new(false));

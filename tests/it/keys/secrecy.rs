@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use tests::BootstrappedFleet;
-use tests::metrics::scrape;
-use tests::ports::Port;
+use tests::fleet::metrics::scrape;
+use tests::host::ports::Port;
 use tests::wait::until_true;
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, text};

@@ -8,10 +8,10 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
 use proto_types::env::SystemRandom;
-use tests::client::assert_refused;
-use tests::metrics::scrape;
-use tests::raw::{RawUploadLease, read_bundle};
-use tests::test_bundles::{PointFiles, TestBundle, TestFileContent};
+use tests::fleet::metrics::scrape;
+use tests::protocol::client::assert_refused;
+use tests::protocol::raw_cluster::{RawUploadLease, read_bundle};
+use tests::protocol::test_bundles::{PointFiles, TestBundle, TestFileContent};
 use tests::{Agent, Fleet, GrpcResultExt, RawCluster, Runbook};
 
 use crate::raft::restart::bundles_of;
@@ -312,7 +312,9 @@ async fn invariant_k1_logs_and_metrics_hold_no_plaintext() {
     let mut arguments = vec!["restore", "--cluster", "harbour", "--to", text(&out)];
     arguments.extend(shares.iter().flat_map(|share| ["--share", text(share)]));
     agent.cli.json(&arguments).await;
-    tests::raw::scrub(&fleet.operator(Role::Operator), &fleet.address(1)).await.expect("a report");
+    tests::protocol::raw_cluster::scrub(&fleet.operator(Role::Operator), &fleet.address(1))
+        .await
+        .expect("a report");
 
     let mut needles: Vec<(String, Vec<u8>)> =
         words.iter().map(|word| ((*word).to_owned(), word.as_bytes().to_vec())).collect();

@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use tests::cli::Cli;
-use tests::logs::ServerLog;
-use tests::process::Process;
+use tests::fleet::logs::ServerLog;
+use tests::host::process::Process;
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, KubeServer};
 

@@ -129,7 +129,7 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     // is running. If objects are stored in two versions, the kind is reported as skipped and
     // everything else is backed up.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let mut definition = crate::kubernetes::change::boat_crd();
+    let mut definition = crate::kubernetes::backup::change::boat_crd();
     server.create(definitions, &definition).await;
     let boat = |version: &str, name: &str| {
         json!({"apiVersion": format!("example.com/{version}"), "kind": "Boat",
@@ -145,7 +145,7 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     newer["storage"] = json!(false);
     definition["spec"]["versions"].as_array_mut().expect("versions").push(newer);
     // Nothing listens on this port.
-    let nowhere = tests::ports::Port::reserve();
+    let nowhere = tests::host::ports::Port::reserve();
     definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
         "conversionReviewVersions": ["v1"],
         "clientConfig": {"url": format!("https://{}/convert", nowhere.address())}}});
@@ -218,7 +218,7 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let path = format!("{definitions}/boats.example.com");
     let launch = async |count: usize| {
-        server.create(definitions, &crate::kubernetes::change::boat_crd()).await;
+        server.create(definitions, &crate::kubernetes::backup::change::boat_crd()).await;
         for number in 0..count {
             let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat",
                 "metadata": {"name": format!("boat-{number}")}, "spec": {"cargo": "a whale"}});
@@ -341,7 +341,7 @@ async fn kubernetes_watches_resume_or_relist_when_expired() {
     // New kinds and unavailable API groups are detected even if their CRDs and APIServices do not
     // match the label selector.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    server.create(definitions, &crate::kubernetes::change::boat_crd()).await;
+    server.create(definitions, &crate::kubernetes::backup::change::boat_crd()).await;
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat",
         "metadata": {"name": "one", "labels": {"keep": "yes"}}});
     until("boats are served", async || {
@@ -431,7 +431,8 @@ async fn kubernetes_rejected_objects_do_not_stop_restore() {
     for path in ["configmaps/big", "configmaps/denied", "configmaps/fine", "secrets/noise"] {
         server.delete(&format!("{SHOP}/{path}")).await;
     }
-    let client = tests::webhook::start_denying("denied", "not for this cluster").await;
+    let client =
+        tests::servers::kube::webhook::start_denying("denied", "not for this cluster").await;
     let webhook = json!({"metadata": {"name": "guard"}, "webhooks": [{
         "name": "guard.example.com", "clientConfig": client, "failurePolicy": "Fail",
         "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 20,

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use proto::identity::Role;
 use serde_json::{Value, json};
-use tests::kube_proxy::{KubeProxy, KubeProxyFault};
+use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};
 use tests::wait::until_true;
 use tests::{Agent, Cli, KubeServer, SharedFleet};
 
@@ -155,7 +155,9 @@ async fn kubernetes_field_managers_are_compatible_with_releases() {
     let test = "kubernetes_field_managers_are_compatible_with_releases";
     let fleet = SharedFleet::fleet().await;
     let directory = fleet.scratch("server");
-    let Some(release) = tests::released::below(test, tests::released::LEVEL_0_2_0).last() else {
+    let Some(release) =
+        tests::host::released::below(test, tests::host::released::LEVEL_0_2_0).last()
+    else {
         return;
     };
     let Some(server) = KubeServer::start(test, &directory).await else { return };

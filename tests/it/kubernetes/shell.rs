@@ -20,7 +20,7 @@ pub(crate) struct KubeShell {
 impl KubeShell {
     /// Starts a cluster with the namespace `shop`. `flags` are passed to the API server.
     pub(crate) async fn start(test: &str, flags: &[&str]) -> Option<Self> {
-        let helm = tests::peers::server("helm", "4")
+        let helm = tests::servers::peers::server("helm", "4")
             .inspect_err(|reason| tests::skip::skip(test, reason))
             .ok()?;
         let tools = helm.ancestors().nth(3).unwrap().display();

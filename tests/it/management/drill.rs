@@ -6,9 +6,9 @@ use proto::v1;
 use proto::v1::tasks_client::TasksClient;
 use proto_types::{BundleId, Code};
 use serde_json::{Value, json};
-use tests::consul::Consul;
-use tests::neuvector::NeuVector;
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::servers::consul::Consul;
+use tests::servers::neuvector::NeuVector;
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until;
 use tests::{Agent, Cli, Fleet};
 

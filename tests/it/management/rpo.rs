@@ -2,8 +2,9 @@
 //! own RPO, and show whether its agent has applied the policies.
 
 use serde_json::json;
+use tests::fleet::metrics;
 use tests::wait::{until, until_true};
-use tests::{Agent, Cli, Fleet, metrics};
+use tests::{Agent, Cli, Fleet};
 
 use crate::cli::status::summary;
 

@@ -7,7 +7,7 @@ use proto::v1;
 use proto::v1::tasks_client::TasksClient;
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::test_bundles::TestFileContent;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::{until, until_true, until_with_timeout};
 use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster};
 
@@ -176,7 +176,7 @@ async fn invariant_m1_agent_limits_the_rate_of_requests() {
 #[tokio::test]
 async fn task_and_policy_show_released_agents_as_unsupported() {
     let test = "task_and_policy_show_released_agents_as_unsupported";
-    let releases = tests::released::below(test, tests::released::LEVEL_0_2_0);
+    let releases = tests::host::released::below(test, tests::host::released::LEVEL_0_2_0);
     if releases.is_empty() {
         return;
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::agent::text;
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
+use tests::fleet::metrics;
 use tests::wait::{until, until_true};
-use tests::{Agent, Cli, Fleet, metrics};
+use tests::{Agent, Cli, Fleet};
 
 use crate::retention::safety::largest_bundle;
 

@@ -2,7 +2,7 @@
 //! fleet.
 //!
 //! Two real Prometheus servers scrape the fleet, one with extra target labels, and both must return
-//! the same results. Every rule must fire during its fault and then clear. `tests::prometheus`
+//! the same results. Every rule must fire during its fault and then clear. `tests::servers::prometheus`
 //! shortens each rule's wait to one second.
 
 use std::collections::BTreeSet;
@@ -11,15 +11,15 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use serde_json::json;
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
+use tests::faults::tmpfs::Tmpfs;
 use tests::fleet::NODES;
-use tests::grafana::{self, DashboardQuery};
-use tests::metrics::scrape;
-use tests::ports::Port;
-use tests::prometheus::{self, Prometheus, RuleRanges, Series};
+use tests::fleet::metrics::scrape;
+use tests::host::ports::Port;
+use tests::protocol::test_bundles::TestFileContent;
+use tests::servers::grafana::{self, DashboardQuery};
+use tests::servers::prometheus::{self, Prometheus, RuleRanges, Series};
 use tests::skip::{faketime, skip};
-use tests::test_bundles::TestFileContent;
-use tests::tmpfs::Tmpfs;
 use tests::wait::{WAIT_TIMEOUT, until, until_true};
 use tests::{Agent, Fleet, RawCluster, TestFleetSettings};
 

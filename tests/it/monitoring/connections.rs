@@ -2,7 +2,7 @@
 
 use proto::identity::Role;
 use proto::v1;
-use tests::client::GrpcResultExt;
+use tests::protocol::client::GrpcResultExt;
 use tests::wait::until_true;
 use tests::{Fleet, TestFleetSettings};
 

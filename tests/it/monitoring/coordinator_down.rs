@@ -3,9 +3,9 @@
 
 use std::net::TcpStream;
 
-use tests::binary::{strongroom, write_program};
-use tests::metrics::value;
-use tests::test_bundles::TestFileContent;
+use tests::fleet::metrics::value;
+use tests::host::binary::{strongroom, write_program};
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::{until, until_true};
 use tests::{Fleet, RawCluster, TestFleetSettings};
 
@@ -41,7 +41,10 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
         cluster
             .backup(
                 &fleet.address(1),
-                &[TestFileContent::file("a", &tests::crash_points::noise(50_000, round.into()))],
+                &[TestFileContent::file(
+                    "a",
+                    &tests::faults::crash_points::noise(50_000, round.into()),
+                )],
             )
             .await;
     }

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use proto::metric::{COMMON, Metric, MetricKind};
 use serde_json::{Value, json};
-use tests::grafana::{dashboards, panels, queries};
-use tests::prometheus::{self, list, rules};
+use tests::servers::grafana::{dashboards, panels, queries};
+use tests::servers::prometheus::{self, list, rules};
 use tests::skip::skip;
 
 /// Metrics that no panel or rule uses, because they are redundant or only for debugging.
@@ -121,7 +121,7 @@ fn dashboards_have_valid_panels_variables_and_layout() {
 
 #[test]
 fn dashboards_rules_have_runbook_test_and_absence_alert() {
-    let read = |path: &str| std::fs::read_to_string(tests::binary::workspace().join(path));
+    let read = |path: &str| std::fs::read_to_string(tests::host::binary::workspace().join(path));
     let page = read("docs/operations/alerts.md").expect("the page");
     let tested = prometheus::file("strongroom.rules.test.yml");
     let rules = rules();

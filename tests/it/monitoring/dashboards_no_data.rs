@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 use tests::cli::TableTestFailures;
-use tests::grafana::{dashboards, panels};
-use tests::prometheus::list;
+use tests::servers::grafana::{dashboards, panels};
+use tests::servers::prometheus::list;
 
 const NO_DATA_COLORS: [&str; 2] = ["#6e6e6e", "red"];
 

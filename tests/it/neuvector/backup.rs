@@ -8,7 +8,7 @@ use counterpart::{EXAMPLE_BIND_PASSWORD, Fault, Identity, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::neuvector::{NeuVector, RULES, SECRETS, STORE_SECRET, rule, secret};
+use tests::servers::neuvector::{NeuVector, RULES, SECRETS, STORE_SECRET, rule, secret};
 use tests::{Agent, Cli, SharedFleet, until};
 
 use crate::kubernetes::backup::account_with_permissions;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::Cli;
-use tests::binary::workspace;
 use tests::cli::CliOutput;
+use tests::host::binary::workspace;
 
 use crate::vault::backup::text;
 

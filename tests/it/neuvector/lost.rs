@@ -8,7 +8,7 @@ use counterpart::{EXAMPLE_PASSWORD, Fault, InitialState};
 use proto_types::Code;
 use serde_json::json;
 use tests::Runbook;
-use tests::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
+use tests::servers::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
 use tests::wait::{until_true, until_with_timeout};
 
 use crate::kubernetes::backup::{account_with_permissions, items};

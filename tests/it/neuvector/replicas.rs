@@ -6,7 +6,7 @@ use std::time::Duration;
 use counterpart::{Fault, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::neuvector::{NeuVector, SECRETS, STORE_SECRET};
+use tests::servers::neuvector::{NeuVector, SECRETS, STORE_SECRET};
 use tests::wait::until_true;
 use tests::{Agent, SharedFleet};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use counterpart::{Fault, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::neuvector::{NeuVector, RULES, STORE_SECRET, rule};
+use tests::servers::neuvector::{NeuVector, RULES, STORE_SECRET, rule};
 use tests::wait::{until_true, until_with_timeout};
 use tests::{Agent, until};
 

@@ -4,7 +4,7 @@
 use counterpart::{Fault, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::neuvector::NeuVector;
+use tests::servers::neuvector::NeuVector;
 
 use crate::neuvector::backup::{
     change, enrol_with, missed_locks, restore_to_neuvector, state, table,

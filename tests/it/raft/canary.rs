@@ -1,7 +1,7 @@
 //! Tests coordinator snapshots under concurrent writes and faults. For a long run, use
 //! `cargo run --release -p tests -- canary`.
 
-use tests::canary::{self, CanaryOptions};
+use tests::suites::canary::{self, CanaryOptions};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invariant_s1_canary_five_snapshots_under_writes() {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
+use tests::faults::proxy::BlackholeProxy;
 use tests::fleet::has_active_finding;
-use tests::metrics::value;
-use tests::proxy::BlackholeProxy;
-use tests::test_bundles::TestFileContent;
+use tests::fleet::metrics::value;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::{until, until_true, until_with_timeout};
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 

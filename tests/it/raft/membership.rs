@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
-use tests::raw::read_bundle;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::raw_cluster::read_bundle;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings, until};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 use crate::raft::restart::bundles_of;
 
@@ -279,6 +279,11 @@ async fn membership_bad_input_is_rejected_with_advice() {
         ..Default::default()
     };
     let refused = operator.fleet(&fleet.address(1)).remove_node(request).await.answer();
-    tests::client::assert_refused("an operator", refused, Code::PermissionDenied, &["role admin"]);
+    tests::protocol::client::assert_refused(
+        "an operator",
+        refused,
+        Code::PermissionDenied,
+        &["role admin"],
+    );
     fleet.assert_no_logged_errors(&[]);
 }

@@ -6,8 +6,8 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
 use tests::fleet::{LEADER_WAIT_TIMEOUT, NODES};
-use tests::raw::read_bundle;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::raw_cluster::read_bundle;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::{Fleet, GrpcResultExt, RawCluster};
 use tokio::time::Instant;
 

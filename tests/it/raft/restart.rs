@@ -4,10 +4,10 @@
 use proto::identity::Role;
 use proto::v1;
 use proto_types::BundleId;
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 use tests::fleet::NODES;
-use tests::raw::read_bundle;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::raw_cluster::read_bundle;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings, until};
 

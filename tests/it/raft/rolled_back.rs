@@ -1,12 +1,12 @@
 //! Tests two of three coordinators being restored from old disk images (invariant R5). The
-//! simulation in `tests/src/sim/rollback.rs` covers more interleavings.
+//! simulation in `tests/src/sim/faults/rollback.rs` covers more interleavings.
 
 use std::path::PathBuf;
 
 use proto_types::Code;
-use tests::crash_points::{copy_tree, noise};
-use tests::test_bundles::TestFileContent;
-use tests::tree::{Tree, assert_same};
+use tests::faults::crash_points::{copy_tree, noise};
+use tests::host::tree::{Tree, assert_same};
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, RawCluster, Runbook, TestFleetSettings};
 

@@ -4,9 +4,9 @@
 use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
-use tests::client::assert_refused;
 use tests::fleet::has_active_finding;
-use tests::raw::RawUploadLease;
+use tests::protocol::client::assert_refused;
+use tests::protocol::raw_cluster::RawUploadLease;
 use tests::wait::until;
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 

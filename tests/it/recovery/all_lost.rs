@@ -10,11 +10,11 @@ use std::process::Command;
 use proto::identity::Principal as Who;
 use proto_types::ClusterId;
 use tests::agent::SCHEDULE_NEVER;
-use tests::binary::strongroom;
 use tests::cli::clear_inherited_env;
-use tests::ports::Port;
-use tests::process::Process;
-use tests::tree::{Tree, assert_same};
+use tests::host::binary::strongroom;
+use tests::host::ports::Port;
+use tests::host::process::Process;
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli, CoordinatorHost, Runbook, until};
 
@@ -75,7 +75,11 @@ impl ManualAgent {
         let mut process = Process::start("agent", &mut command, &log);
         let socket = self.directory.join("agent.sock");
         until("the agent's socket answers", async || {
-            assert!(process.exit_status().is_none(), "{}", tests::logs::ServerLog::at(&log).tail());
+            assert!(
+                process.exit_status().is_none(),
+                "{}",
+                tests::fleet::logs::ServerLog::at(&log).tail()
+            );
             std::os::unix::net::UnixStream::connect(&socket).ok().map(drop)
         })
         .await;

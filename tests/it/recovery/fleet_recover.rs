@@ -9,7 +9,7 @@ use coordinator_core::FleetRecordName;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::released::{self, LEVEL_0_2_0};
+use tests::host::released::{self, LEVEL_0_2_0};
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Cli, CoordinatorHost};
 

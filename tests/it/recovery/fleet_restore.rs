@@ -14,11 +14,11 @@ use proto::v1::restore_client::RestoreClient;
 use proto_types::{Code, Level, LogIndex, LogTime};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::{until, until_true};
 use tests::{Agent, Cli, Fleet, GrpcResultExt, TestFleetSettings};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")

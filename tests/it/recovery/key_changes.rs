@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, TestFleetSettings};
 

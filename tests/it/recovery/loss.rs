@@ -8,15 +8,15 @@ use std::process::Command;
 use proto::identity::{Principal as Who, Role};
 use proto_types::Code;
 use serde_json::Value;
-use tests::binary::strongroom;
 use tests::cli::clear_inherited_env;
-use tests::ports::Port;
-use tests::process::Process;
-use tests::tree::{Tree, assert_same};
+use tests::host::binary::strongroom;
+use tests::host::ports::Port;
+use tests::host::process::Process;
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli, CoordinatorHost, Runbook, S3, until};
 
-use tests::crash_points::{copy_tree, noise};
+use tests::faults::crash_points::{copy_tree, noise};
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")

@@ -9,13 +9,13 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
 use serde_json::Value;
-use tests::ports::Port;
-use tests::test_bundles::TestFileContent;
-use tests::tree::{Tree, assert_same};
+use tests::host::ports::Port;
+use tests::host::tree::{Tree, assert_same};
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, Runbook, until};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 use crate::raft::restart::bundles_of;
 
@@ -492,7 +492,12 @@ async fn operations_node_moves_without_failed_writes() {
         ..Default::default()
     };
     let refused = admin.fleet(&address).move_node(request).await.answer();
-    tests::client::assert_refused("no address", refused, Code::InvalidArgument, &["HOST:PORT"]);
+    tests::protocol::client::assert_refused(
+        "no address",
+        refused,
+        Code::InvalidArgument,
+        &["HOST:PORT"],
+    );
 }
 
 /// Writes free-space samples for a disk that has been filling for three days and will be full in
@@ -600,16 +605,16 @@ async fn operations_all_coordinators_move_to_new_addresses() {
     harbour.backup(&fleet.address(3), &[TestFileContent::file("b", b"and on")]).await;
     let viewer = fleet.operator(Role::Viewer);
     for id in bundles_of(&point) {
-        let bytes = tests::raw::read_bundle(&viewer, &fleet.address(2), id).await;
+        let bytes = tests::protocol::raw_cluster::read_bundle(&viewer, &fleet.address(2), id).await;
         assert_eq!(BundleId::of(&bytes.expect("it is served")), id);
     }
 }
 
 #[test]
 fn operations_every_runbook_has_a_test() {
-    let directory = tests::binary::workspace().join("docs/operations");
+    let directory = tests::host::binary::workspace().join("docs/operations");
     let source = |name: &str| {
-        let path = tests::binary::workspace().join("tests/it").join(name);
+        let path = tests::host::binary::workspace().join("tests/it").join(name);
         std::fs::read_to_string(path).expect("a test's file can be read")
     };
     let tests = [
@@ -644,7 +649,7 @@ fn operations_every_runbook_has_a_test() {
 
 /// Returns the path and text of the README and of every page under `docs`.
 fn pages() -> Vec<(String, String)> {
-    let root = tests::binary::workspace();
+    let root = tests::host::binary::workspace();
     let mut pages: Vec<_> = walkdir::WalkDir::new(root.join("docs"))
         .into_iter()
         .map(|entry| entry.expect("docs can be read").into_path())
@@ -660,7 +665,7 @@ fn pages() -> Vec<(String, String)> {
 
 /// Returns the concatenated source code of the agent, backup, source, coordinator, protocol and storage crates.
 fn sources() -> String {
-    let root = tests::binary::workspace();
+    let root = tests::host::binary::workspace();
     let rooms = [
         "agent/src",
         "point/src",
@@ -704,7 +709,7 @@ fn operations_pages_name_findings_and_metrics_that_exist() {
 
 #[test]
 fn operations_systemd_units_use_documented_config_paths() {
-    let root = tests::binary::workspace();
+    let root = tests::host::binary::workspace();
     let page = std::fs::read_to_string(root.join("docs/start-machines.md")).expect("a page");
     let page = page.replace("\\\n", " ");
     for (unit, command, file) in [
@@ -741,7 +746,7 @@ async fn recover_with_two_survivors_names_the_better_one() {
     // Node 2 is still running and has a longer log. The command reports this and asks for the
     // node's name as confirmation, which the test does not give.
     let config = fleet.node(1).config();
-    let mut command = std::process::Command::new(tests::binary::strongroom());
+    let mut command = std::process::Command::new(tests::host::binary::strongroom());
     command.args(["coordinator", "recover", "--force-single", "--config", text(&config)]);
     let done = Cli::finish(command).await;
     assert_ne!(done.exit, 0);

@@ -7,13 +7,13 @@ use coordinator::telemetry::METRICS;
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
-use tests::metrics::value;
-use tests::s3::S3Availability;
-use tests::test_bundles::TestFileContent;
+use tests::fleet::metrics::value;
+use tests::protocol::test_bundles::TestFileContent;
+use tests::servers::s3::S3Availability;
 use tests::wait::{until_true, until_with_timeout};
 use tests::{Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, until};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 const BEGAN: &str = "scheduled_snapshot_began";
 const SAVED: &str = "scheduled_snapshot_saved";
@@ -113,7 +113,7 @@ async fn schedule_saves_to_directory_and_prunes_only_own_files() {
     // The snapshot metrics, which a fleet without a schedule lacks, are exported.
     let mut pages = String::new();
     for node in fleet.running() {
-        pages.push_str(&tests::metrics::scrape(&fleet.node(node).metrics_address()).await);
+        pages.push_str(&tests::fleet::metrics::scrape(&fleet.node(node).metrics_address()).await);
     }
     for metric in METRICS.iter().filter(|metric| metric.name.starts_with("strongroom_snapshot")) {
         assert!(pages.contains(&format!("# TYPE {} ", metric.name)), "{}", metric.name);

@@ -8,12 +8,12 @@ use proto::identity::Role;
 use proto::v1;
 use proto::v1::snapshot_part::Part;
 use proto_types::Code;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster};
 
 use crate::raft::in_process::InProcessFleet;
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 /// Amount of test data. It exceeds all buffers between the leader's disk and the output file.
 const BYTES: usize = 40 << 20;

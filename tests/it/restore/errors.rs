@@ -7,7 +7,7 @@ use bundle::{Kek, RecoverySecret};
 use proto_types::Code;
 use proto_types::env::SystemRandom;
 use tests::cli::TableTestFailures;
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 use tests::{Agent, Cli, Fleet};
 
 fn text(path: &Path) -> &str {
@@ -24,7 +24,7 @@ fn make_source(source: &Path) {
     std::fs::create_dir_all(source.join("conf/deep")).expect("made");
     std::fs::create_dir_all(source.join("keys")).expect("made");
     std::fs::write(source.join("conf/app.yaml"), "replicas: 3\n").expect("made");
-    std::fs::write(source.join("conf/deep/big"), tests::crash_points::noise(3_000_000, 21))
+    std::fs::write(source.join("conf/deep/big"), tests::faults::crash_points::noise(3_000_000, 21))
         .expect("made");
     std::fs::write(source.join("keys/unseal"), "not for everybody").expect("made");
     std::os::unix::fs::symlink("app.yaml", source.join("conf/link")).expect("made");

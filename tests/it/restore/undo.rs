@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use proto_types::Code;
 use serde_json::Value;
 use tests::cli::CliOutput;
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, SharedFleet};
 

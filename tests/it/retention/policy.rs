@@ -7,8 +7,8 @@ use coordinator_core::RETENTION_LEVEL;
 use proto::identity::{Principal as Who, Role};
 use proto_types::{Code, Level};
 use serde_json::json;
-use tests::bootstrapped_fleet::{BootstrappedFleet, CoordinatorHost};
 use tests::fleet::NODES;
+use tests::fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
 use tests::skip::{clock_ahead, faketime, skip};
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, TestFleetSettings, until};
@@ -77,7 +77,7 @@ pub(crate) async fn first_policy_after(old: &Path) {
             early.assert_refused("one is still old", Code::LevelTooLow, &[]);
         }
         assert!(fleet.node_mut(node).stop().await.success());
-        fleet.node_mut(node).set_program(&tests::binary::strongroom());
+        fleet.node_mut(node).set_program(&tests::host::binary::strongroom());
         without_grace(&fleet, node);
         fleet.start_node(node).await;
         fleet.caught_up(node).await;

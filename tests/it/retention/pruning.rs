@@ -8,9 +8,9 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
 use serde_json::{Value, json};
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 use tests::fleet::NODES;
-use tests::tree::{Tree, assert_same};
+use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, until};
 

@@ -7,11 +7,12 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::BundleId;
 use serde_json::{Value, json};
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 use tests::fleet::NODES;
-use tests::tree::Tree;
+use tests::host::released;
+use tests::host::tree::Tree;
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, GrpcResultExt, S3, released, until};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, S3, until};
 
 use crate::bucket::store::{is_settled, wait_for_bundle_status};
 use crate::retention::pruning::{
@@ -130,7 +131,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     }
     let fleet = start_fleet_keeping_last_two("").await;
     let cli = fleet.admin_cli();
-    let mut programs = vec![tests::binary::strongroom()];
+    let mut programs = vec![tests::host::binary::strongroom()];
     let releases = released::all("invariant_b6_last_good_backup_survives_every_agent_release");
     programs.extend(releases.iter().map(|release| release.program.clone()));
     let (fleet, cli) = (&fleet, &cli);

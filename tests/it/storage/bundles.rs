@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
-use tests::client::assert_refused;
 use tests::fleet::NODES;
-use tests::raw::{read_bundle, scrub};
-use tests::test_bundles::TestFileContent;
+use tests::protocol::client::assert_refused;
+use tests::protocol::raw_cluster::{read_bundle, scrub};
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Fleet, GrpcResultExt, RawCluster, until};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 use crate::raft::restart::bundles_of;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use proto_types::Code;
 use tests::cli::TableTestFailures;
-use tests::crash_points::copy_tree;
-use tests::test_bundles::TestFileContent;
+use tests::faults::crash_points::copy_tree;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::{Cli, Fleet, RawCluster, TestFleetSettings};
 
 /// Lists the files in a directory that have this suffix, oldest first.
@@ -238,7 +238,7 @@ async fn bad_input_busy_directory_or_port_is_named() {
     let parts = [&address[..], "`listen`"];
     done.assert_refused("the same address twice", Code::AddressInUse, &parts);
     // With a free address, the directory lock conflicts.
-    let port = tests::ports::Port::reserve();
+    let port = tests::host::ports::Port::reserve();
     fleet.node(1).edit_config(
         &format!("listen = \"{address}\""),
         &format!("listen = \"{}\"", port.address()),
@@ -267,7 +267,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     fleet.caught_up(old).await;
     assert!(fleet.node_mut(old).stop().await.success());
     let (data, kept) = (fleet.node(old).data().to_owned(), fleet.scratch("kept").join("data"));
-    tests::crash_points::copy_tree(&data, &kept);
+    tests::faults::crash_points::copy_tree(&data, &kept);
     fleet.start_node(old).await;
     for round in 0..3_u8 {
         harbour.backup(&address, &[TestFileContent::file("a", &[round; 100])]).await;
@@ -294,7 +294,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     let set_back = |fleet: &mut Fleet| {
         fleet.node_mut(old).kill();
         std::fs::remove_dir_all(&data).expect("removed");
-        tests::crash_points::copy_tree(&kept, &data);
+        tests::faults::crash_points::copy_tree(&kept, &data);
     };
     set_back(&mut fleet);
     fleet.node_mut(old).start();

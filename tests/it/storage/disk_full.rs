@@ -4,15 +4,15 @@
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
-use tests::client::assert_refused;
-use tests::raw::RawUploadLease;
+use tests::faults::tmpfs::Tmpfs;
+use tests::protocol::client::assert_refused;
+use tests::protocol::raw_cluster::RawUploadLease;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::skip::skip;
-use tests::test_bundles::TestFileContent;
-use tests::tmpfs::Tmpfs;
 use tests::wait::{until, until_true};
 use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 use crate::raft::restart::bundles_of;
 

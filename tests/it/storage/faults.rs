@@ -1,19 +1,21 @@
 //! A quick subset of the crash point tests and the corruption sweep. For the full set, run
 //! `cargo run --release -p tests -- faults` (see `docs/proof.md`).
 
-use tests::{Agent, Fleet, crash_points, skip, sweep};
+use tests::faults::crash_points;
+use tests::suites::sweep;
+use tests::{Agent, Fleet, skip};
 
 #[tokio::test]
 async fn corruption_of_any_file_is_detected_or_harmless() {
     let swept = sweep::full::run(211).await;
     let bad: Vec<_> = swept.rows.iter().filter(|row| !row.is_good()).collect();
     assert!(bad.is_empty(), "{}\n{bad:#?}", sweep::table(&swept.rows));
-    assert_eq!(swept.unknown, [""; 0], "say in tests/src/sweep who damages these");
+    assert_eq!(swept.unknown, [""; 0], "say in tests/src/suites/sweep who damages these");
 }
 
 #[test]
 fn corruption_sweep_covers_every_format_page() {
-    let docs = tests::binary::workspace().join("docs");
+    let docs = tests::host::binary::workspace().join("docs");
     let mut pages: Vec<String> = std::fs::read_dir(docs)
         .expect("readable")
         .map(|entry| entry.expect("readable").file_name().to_string_lossy().into_owned())
@@ -23,7 +25,10 @@ fn corruption_sweep_covers_every_format_page() {
     let known = ["access", "audit", "export", "snapshot", "state", "storage"];
     let mut known = known.map(|name| format!("formats-{name}.md")).to_vec();
     known.push("formats.md".to_owned());
-    assert_eq!(pages, known, "a new format: damage its files in tests/src/sweep, then add it here");
+    assert_eq!(
+        pages, known,
+        "a new format: damage its files in tests/src/suites/sweep, then add it here"
+    );
 }
 
 #[tokio::test]

@@ -1,13 +1,13 @@
 //! Tests the per-cluster storage quota, and the finding for a damaged Raft snapshot.
 
 use proto_types::Code;
-use tests::client::assert_refused;
 use tests::fleet::NODES;
-use tests::test_bundles::TestFileContent;
+use tests::protocol::client::assert_refused;
+use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Fleet, RawCluster, TestFleetSettings};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 #[tests::simulated]
 async fn bad_input_upload_over_quota_is_rejected_before_transfer() {

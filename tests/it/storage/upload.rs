@@ -6,13 +6,13 @@ use bytes::Bytes;
 use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
-use tests::client::assert_refused;
 use tests::fleet::NODES;
-use tests::test_bundles::{TestBundle, TestFileContent};
+use tests::protocol::client::assert_refused;
+use tests::protocol::test_bundles::{TestBundle, TestFileContent};
 use tests::wait::until_true;
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 
-use tests::crash_points::noise;
+use tests::faults::crash_points::noise;
 
 use crate::raft::restart::bundles_of;
 
@@ -243,7 +243,11 @@ async fn check_invalid_fields(fleet: &Fleet, cluster: &RawCluster) {
     assert_refused("an upload of nothing", headless, Code::InvalidArgument, &["lease_id"]);
 }
 
-async fn end_upload_lease(fleet: &Fleet, cluster: &RawCluster, lease: &tests::raw::RawUploadLease) {
+async fn end_upload_lease(
+    fleet: &Fleet,
+    cluster: &RawCluster,
+    lease: &tests::protocol::raw_cluster::RawUploadLease,
+) {
     let request = v1::EndUploadRequest {
         write_id: Some(cluster.party.write_id()),
         lease_id: lease.id.clone(),

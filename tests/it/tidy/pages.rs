@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use tests::Cli;
-use tests::binary::workspace;
+use tests::host::binary::workspace;
 
 /// The minimal agent config that is required before its sources are parsed.
 const AGENT: &str = "cluster = \"harbour\"\ncoordinators = [\"127.0.0.1:1\"]\nstate_dir = \"state\"\n\
@@ -171,7 +171,7 @@ fn tidy_quick_start_is_six_commands_of_the_guide() {
     let commands = |page: &str, blocks_max: usize| -> Vec<BTreeSet<String>> {
         let text = std::fs::read_to_string(workspace().join(page)).expect("a page");
         let text = text.replace("registry.example.com", "REGISTRY");
-        let blocks = tests::runbook::blocks(&text).into_iter().take(blocks_max);
+        let blocks = tests::cli::runbook::blocks(&text).into_iter().take(blocks_max);
         let script: String = blocks.map(|block| block.text.replace("\\\n", "")).collect();
         script.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect()
     };

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
-use tests::binary::workspace;
+use tests::host::binary::workspace;
 
 /// Returns a field's protobuf type and label, using the full name for messages and enums.
 fn type_of(field: &FieldDescriptorProto) -> String {

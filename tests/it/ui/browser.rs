@@ -4,10 +4,11 @@ use std::process::Command;
 
 use proto::identity::{Identity, Principal, Role};
 use serde_json::{Value, json};
-use tests::binary::{strongroom, workspace};
 use tests::cli::clear_inherited_env;
+use tests::host::binary::{strongroom, workspace};
+use tests::servers::peers;
 use tests::skip::skip;
-use tests::{Agent, Cli, Fleet, KubeServer, peers};
+use tests::{Agent, Cli, Fleet, KubeServer};
 
 use crate::keys::personal::User;
 

@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use proto_types::Code;
 use reqwest::Method;
-use tests::binary::write_program;
-use tests::process::Process;
+use tests::host::binary::write_program;
+use tests::host::process::Process;
 use tests::ui::{UiSession, send};
 use tests::{Agent, Cli, SharedFleet, until};
 

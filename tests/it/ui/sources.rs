@@ -4,10 +4,10 @@ use std::os::unix::ffi::OsStrExt;
 
 use counterpart::InitialState;
 use serde_json::json;
-use tests::consul::Consul;
-use tests::neuvector::NeuVector;
+use tests::servers::consul::Consul;
+use tests::servers::neuvector::NeuVector;
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::ui::UiSession;
-use tests::vault::{Vault, VaultClusterOptions};
 use tests::{Agent, SharedFleet};
 
 use crate::kubernetes::backup::start_cluster;

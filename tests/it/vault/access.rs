@@ -8,9 +8,9 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use source_http::{ServerClient, ServerEndpoint, ServerError, SnapshotRetryPolicy};
-use tests::ports::Port;
-use tests::vault::{Vault, VaultClusterOptions};
-use tests::web;
+use tests::host::ports::Port;
+use tests::servers::http_helpers;
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -27,8 +27,8 @@ async fn enable_kubernetes_auth(vault: &Vault, port: &Port) -> (AbortOnDropHandl
     let user = "system:serviceaccount:strongroom:agent";
     let status = json!({"authenticated": true, "audiences": ["vault"], "user": {"username": user, "uid": "1"}});
     let review = json!({ "status": status }).to_string();
-    let serving = web::serve(port, move |_| {
-        std::future::ready(Some(web::complete_response(201, review.clone())))
+    let serving = http_helpers::serve(port, move |_| {
+        std::future::ready(Some(http_helpers::complete_response(201, review.clone())))
     });
     let ca = rcgen::generate_simple_self_signed([]).expect("a certificate").cert.pem();
     let config = json!({"kubernetes_host": format!("http://{}", port.address()),
@@ -123,13 +123,14 @@ async fn balance(vault: &Vault, port: &Port, hidden: &Port) -> AbortOnDropHandle
         let cas =
             serde_json::from_slice::<Value>(&body).unwrap_or_default()["options"]["cas"].as_u64();
         let url = format!("{}{}", nodes[usize::from(is_standby)], head.uri);
-        let request = web::client(None).request(head.method, url).headers(head.headers).body(body);
+        let request =
+            http_helpers::client(None).request(head.method, url).headers(head.headers).body(body);
         let (is_leader_status, hidden) = (head.uri.path() == "/v1/sys/leader", hidden.clone());
         async move {
             if is_standby && cas > Some(0) {
                 let stale =
                     r#"{"errors":["check-and-set parameter did not match the current version"]}"#;
-                return Some(web::complete_response(400, stale));
+                return Some(http_helpers::complete_response(400, stale));
             }
             let response = request.send().await.ok()?;
             let (status, mut body) = (response.status().as_u16(), response.bytes().await.ok()?);
@@ -138,10 +139,10 @@ async fn balance(vault: &Vault, port: &Port, hidden: &Port) -> AbortOnDropHandle
                 leader_status["leader_address"] = hidden.into();
                 body = leader_status.to_string().into();
             }
-            Some(web::complete_response(status, body))
+            Some(http_helpers::complete_response(status, body))
         }
     };
-    web::serve(port, route).await
+    http_helpers::serve(port, route).await
 }
 
 #[tokio::test]
@@ -180,7 +181,8 @@ async fn balance_with_outages(active: String, port: &Port) -> AbortOnDropHandle<
         *count += 1;
         let (turn, is_status) = (*count % 4, head.uri.path() == "/v1/sys/seal-status");
         let url = format!("{active}{}", head.uri);
-        let request = web::client(None).request(head.method, url).headers(head.headers).body(body);
+        let request =
+            http_helpers::client(None).request(head.method, url).headers(head.headers).body(body);
         async move {
             let (status, body): (u16, Bytes) = match turn {
                 1 if is_status => (200, r#"{"initialized":false,"sealed":true}"#.into()),
@@ -192,10 +194,10 @@ async fn balance_with_outages(active: String, port: &Port) -> AbortOnDropHandle<
                     (response.status().as_u16(), response.bytes().await.ok()?)
                 }
             };
-            Some(web::complete_response(status, body))
+            Some(http_helpers::complete_response(status, body))
         }
     };
-    web::serve(port, route).await
+    http_helpers::serve(port, route).await
 }
 
 /// Starts a load balancer that picks a node for each connection, in turn.

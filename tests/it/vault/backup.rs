@@ -5,13 +5,13 @@ use std::path::Path;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
+use tests::servers::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
 use tests::{Agent, Cli, SharedFleet};
 
 /// Returns the Vault policy from `docs/vault.md` that permits taking and restoring snapshots.
 pub(crate) fn policy() -> String {
-    let page =
-        std::fs::read_to_string(tests::binary::workspace().join("docs/vault.md")).expect("a page");
+    let page = std::fs::read_to_string(tests::host::binary::workspace().join("docs/vault.md"))
+        .expect("a page");
     page.split("```hcl\n")
         .nth(1)
         .and_then(|rest| rest.split("```").next())
@@ -338,7 +338,7 @@ async fn vault_with_auto_unseal_is_complete_and_restorable() {
 
 #[tokio::test]
 async fn vault_that_is_unreachable_does_not_block_agent_shutdown() {
-    let (nobody, fleet) = (tests::ports::Port::reserve(), SharedFleet::fleet().await);
+    let (nobody, fleet) = (tests::host::ports::Port::reserve(), SharedFleet::fleet().await);
     let files = fleet.scratch("source");
     std::fs::write(files.join("token"), "any").expect("written");
     let table = format!(

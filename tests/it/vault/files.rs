@@ -8,9 +8,9 @@ use base64::prelude::BASE64_STANDARD;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::Cli;
-use tests::binary::workspace;
 use tests::cli::CliOutput;
-use tests::vault::synthetic;
+use tests::host::binary::workspace;
+use tests::servers::vault::synthetic;
 
 /// Returns the fixture directory and, if it is available, the directory of real data.
 pub(crate) fn data_sets(test: &str, product: &str) -> Vec<PathBuf> {

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use proto_types::{Code, Sha256};
 use serde_json::{Value, json};
-use tests::ports::Port;
-use tests::vault::stub::fixed_snapshot;
-use tests::vault::{Vault, VaultClusterOptions, synthetic};
-use tests::web;
+use tests::host::ports::Port;
+use tests::servers::http_helpers;
+use tests::servers::vault::stub::fixed_snapshot;
+use tests::servers::vault::{Vault, VaultClusterOptions, synthetic};
 
 use crate::vault::backup::{
     back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
@@ -200,26 +200,30 @@ async fn vault_secret_replay_survives_standbys_and_interruptions() {
     let (port, active) = (Port::reserve(), vault.address(0));
     let node = Arc::new(Mutex::new(OpenBaoNode { is_standby: true, ..OpenBaoNode::default() }));
     let shared = node.clone();
-    let _proxy = web::serve(&port, move |request| {
+    let _proxy = http_helpers::serve(&port, move |request| {
         let (node, active) = (shared.clone(), active.clone());
         async move {
             let (head, body) = request.into_parts();
             if head.uri.path() == "/v1/sys/leader" && node.lock().unwrap().is_standby {
                 let status = json!({"is_self": false, "leader_address": active});
-                return Some(web::complete_response(200, status.to_string()));
+                return Some(http_helpers::complete_response(200, status.to_string()));
             }
             let sent = serde_json::from_slice(&body).ok();
             let refusal =
                 sent.and_then(|sent| node.lock().unwrap().refusal(head.uri.path(), &sent));
             if let Some((status, error)) = refusal {
-                return Some(web::complete_response(
+                return Some(http_helpers::complete_response(
                     status,
                     json!({"errors": [error]}).to_string(),
                 ));
             }
-            let request = web::client(None).request(head.method, format!("{active}{}", head.uri));
+            let request =
+                http_helpers::client(None).request(head.method, format!("{active}{}", head.uri));
             let answer = request.headers(head.headers).body(body).send().await.ok()?;
-            Some(web::complete_response(answer.status().as_u16(), answer.bytes().await.ok()?))
+            Some(http_helpers::complete_response(
+                answer.status().as_u16(),
+                answer.bytes().await.ok()?,
+            ))
         }
     })
     .await;
@@ -294,28 +298,29 @@ async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
     let (port, active) = (Port::reserve(), vault.address(0));
     let settings = Arc::new(Mutex::new(BTreeMap::<String, bool>::new()));
     let shared = settings.clone();
-    let _proxy = web::serve(&port, move |request| {
+    let _proxy = http_helpers::serve(&port, move |request| {
         let (settings, active) = (shared.clone(), active.clone());
         async move {
             let (head, body) = request.into_parts();
             let path = head.uri.path().to_owned();
             if path.starts_with("/v1/blue/") || path.starts_with("/v1/sys/namespaces/") {
-                return Some(web::complete_response(404, r#"{"errors":[]}"#));
+                return Some(http_helpers::complete_response(404, r#"{"errors":[]}"#));
             }
             let sent: Value = serde_json::from_slice(&body).unwrap_or_default();
             if let Some(is_required) = sent["metadata_cas_required"].as_bool() {
                 settings.lock().unwrap().insert(path.clone(), is_required);
             }
-            let request = web::client(None).request(head.method, format!("{active}{}", head.uri));
+            let request =
+                http_helpers::client(None).request(head.method, format!("{active}{}", head.uri));
             let answer = request.headers(head.headers).body(body).send().await.ok()?;
             let (status, body) = (answer.status().as_u16(), answer.bytes().await.ok()?);
             let stored = settings.lock().unwrap().get(&path).copied();
             Some(match (serde_json::from_slice::<Value>(&body), stored) {
                 (Ok(mut body), Some(is_required)) => {
                     body["data"]["metadata_cas_required"] = is_required.into();
-                    web::complete_response(status, body.to_string())
+                    http_helpers::complete_response(status, body.to_string())
                 }
-                _ => web::complete_response(status, body),
+                _ => http_helpers::complete_response(status, body),
             })
         }
     })

@@ -9,9 +9,9 @@ use base64::prelude::BASE64_STANDARD;
 use futures::future::{Either, select};
 use proto_types::Code;
 use serde_json::{Map, Value, json};
-use tests::consul::Consul;
-use tests::vault::stub::{VaultStub, fixed_snapshot};
-use tests::vault::{SAMPLE_POLICY, Vault, VaultClusterOptions};
+use tests::servers::consul::Consul;
+use tests::servers::vault::stub::{VaultStub, fixed_snapshot};
+use tests::servers::vault::{SAMPLE_POLICY, Vault, VaultClusterOptions};
 use tests::wait::until_true;
 use tests::{Agent, Cli, KubeServer, Runbook};
 

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::ports::Port;
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::host::ports::Port;
+use tests::servers::http_helpers;
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until_true;
-use tests::{KubeServer, Runbook, web};
+use tests::{KubeServer, Runbook};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::vault::backup::{
@@ -225,9 +226,9 @@ async fn operations_vault_lost_after_new_unsealer_initialized() {
 /// Starts a load balancer that hides the nodes' addresses. It sends every third request to the
 /// standby, and counts uploads separately so that the first one reaches the standby.
 async fn balance(port: &Port, standby: String, leader: String) -> AbortOnDropHandle<()> {
-    let (own, client) = (format!("http://{}", port.address()), web::client(None));
+    let (own, client) = (format!("http://{}", port.address()), http_helpers::client(None));
     let turns = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
-    web::serve(port, move |request| {
+    http_helpers::serve(port, move |request| {
         let (head, body) = request.into_parts();
         let turn = turns
             [usize::from(head.method == "POST" && head.uri.path().contains("snapshot"))]
@@ -245,7 +246,7 @@ async fn balance(port: &Port, standby: String, leader: String) -> AbortOnDropHan
             if head.uri.path() == "/v1/sys/leader" {
                 body = String::from_utf8_lossy(&body).replace(&leader, &own).into();
             }
-            Some(web::complete_response(status, body))
+            Some(http_helpers::complete_response(status, body))
         }
     })
     .await

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::ports::Port;
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::Runbook;
+use tests::host::ports::Port;
+use tests::servers::http_helpers;
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until;
-use tests::{Runbook, web};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::vault::backup::{back_up_complete, enroll_agent, policy, restore, text};
@@ -32,8 +33,9 @@ const CASES: [&str; 7] = [
 
 /// Starts a load balancer that sends each request to the next node, and returns its address.
 async fn round_robin(port: &Port, vault: &Vault) -> (String, AbortOnDropHandle<()>) {
-    let (nodes, client, turn) = (vault.addresses(), web::client(None), AtomicUsize::new(0));
-    let server = web::serve(port, move |request| {
+    let (nodes, client, turn) =
+        (vault.addresses(), http_helpers::client(None), AtomicUsize::new(0));
+    let server = http_helpers::serve(port, move |request| {
         let (head, body) = request.into_parts();
         let node = &nodes[turn.fetch_add(1, Ordering::Relaxed) % nodes.len()];
         let mut request = client.request(head.method, format!("{node}{}", head.uri)).body(body);
@@ -43,7 +45,7 @@ async fn round_robin(port: &Port, vault: &Vault) -> (String, AbortOnDropHandle<(
         async move {
             let answer = request.send().await.ok()?;
             let status = answer.status().as_u16();
-            Some(web::complete_response(status, answer.bytes().await.ok()?))
+            Some(http_helpers::complete_response(status, answer.bytes().await.ok()?))
         }
     });
     (format!("http://{}", port.address()), server.await)
@@ -142,11 +144,13 @@ async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> 
     }
     // Three reads in a row reach every node.
     let (address, _balancer) = round_robin(&ports[1], &fresh).await;
-    let (client, root) = (web::client(None), written["root_token"].as_str().expect("a token"));
+    let (client, root) =
+        (http_helpers::client(None), written["root_token"].as_str().expect("a token"));
     until("every node returns the secret", async || {
         for _ in 0..3 {
             let request = client.get(format!("{address}/v1/secret/data/first"));
-            let (_, secret) = web::request_json(request.header("x-vault-token", root), 15).await?;
+            let (_, secret) =
+                http_helpers::request_json(request.header("x-vault-token", root), 15).await?;
             (secret["data"]["data"]["is"] == "there").then_some(())?;
         }
         Some(())
@@ -157,8 +161,8 @@ async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> 
 
 /// Forwards a port to a node, which then reports that it is the pod `vault-0` while it is active.
 async fn forward_to_pod(port: &Port, node: String) -> AbortOnDropHandle<()> {
-    let client = web::client(None);
-    web::serve(port, move |request| {
+    let client = http_helpers::client(None);
+    http_helpers::serve(port, move |request| {
         let (head, body) = request.into_parts();
         let mut request = client.request(head.method, format!("{node}{}", head.uri)).body(body);
         if let Some(token) = head.headers.get("x-vault-token") {
@@ -172,7 +176,7 @@ async fn forward_to_pod(port: &Port, node: String) -> AbortOnDropHandle<()> {
                 leader["leader_cluster_address"] = "https://vault-0.vault-internal:8201".into();
                 body = leader.to_string().into();
             }
-            Some(web::complete_response(status, body))
+            Some(http_helpers::complete_response(status, body))
         }
     })
     .await

@@ -4,13 +4,14 @@ use std::path::Path;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::binary::workspace;
+use tests::Cli;
 use tests::cli::CliOutput;
-use tests::ports::Port;
-use tests::process::Process;
-use tests::vault::{Vault, VaultClusterOptions, synthetic};
+use tests::host::binary::workspace;
+use tests::host::ports::Port;
+use tests::host::process::Process;
+use tests::servers::vault::{Vault, VaultClusterOptions, synthetic};
+use tests::servers::{http_helpers, peers};
 use tests::wait::{until, until_true};
-use tests::{Cli, peers, web};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, item, restore, run_with_kek, show,
@@ -174,13 +175,13 @@ async fn vault_seal_documented_command_decrypts_awskms() {
     command.args(["--host", "127.0.0.1", "--port", &port.number().to_string()]);
     command.env("AWS_EC2_METADATA_DISABLED", "true");
     let _moto = Process::start("moto", &mut command, &logs.path().join("moto.log"));
-    let (endpoint, client) = (format!("http://{}", port.address()), web::client(None));
+    let (endpoint, client) = (format!("http://{}", port.address()), http_helpers::client(None));
     let key = until("moto creates a key", async || {
         let scope = "AWS4-HMAC-SHA256 Credential=dummy/20260101/us-east-1/kms/aws4_request";
         let request = client.post(&endpoint).header("authorization", scope).body("{}");
         let request = request.header("content-type", "application/x-amz-json-1.1");
         let request = request.header("x-amz-target", "TrentService.CreateKey");
-        let (_, created) = web::request_json(request, 30).await?;
+        let (_, created) = http_helpers::request_json(request, 30).await?;
         created["KeyMetadata"]["KeyId"].as_str().map(str::to_owned)
     })
     .await;

@@ -2,7 +2,7 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::servers::vault::{Vault, VaultClusterOptions};
 
 use crate::vault::backup::{
     back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,

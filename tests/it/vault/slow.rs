@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::json;
-use tests::vault::{Vault, VaultClusterOptions};
+use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until_with_timeout;
 use tests::{Agent, KubeServer};
 

@@ -10,9 +10,10 @@ use futures::future::{Either, join, select};
 use proto_types::Code;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tests::vault::stub::{StubSnapshotWriter, VaultStub, fixed_snapshot};
-use tests::vault::{Vault, VaultClusterOptions, synthetic};
-use tests::{Agent, Cli, Fleet, TestFleetSettings, web};
+use tests::servers::http_helpers;
+use tests::servers::vault::stub::{StubSnapshotWriter, VaultStub, fixed_snapshot};
+use tests::servers::vault::{Vault, VaultClusterOptions, synthetic};
+use tests::{Agent, Cli, Fleet, TestFleetSettings};
 
 use crate::vault::backup::{
     assert_findings, back_up_complete, enroll_agent, failing_backup, item, restore, show, table,
@@ -29,11 +30,11 @@ async fn write_continuously(
     root: String,
     acknowledged: &Mutex<Vec<String>>,
 ) {
-    let client = web::client(None);
+    let client = http_helpers::client(None);
     for number in 0_usize.. {
         let url = format!("{}/v1/legacy/load/{number}", addresses[number % addresses.len()]);
         let request = client.post(url).header("x-vault-token", &root).body(r#"{"is":"load"}"#);
-        if web::request_json(request, 1).await.is_some_and(|(status, _)| status == 204) {
+        if http_helpers::request_json(request, 1).await.is_some_and(|(status, _)| status == 204) {
             acknowledged.lock().expect("whole").push(format!("legacy/load/{number}"));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -105,7 +106,7 @@ async fn vault_backups_contain_every_write_despite_leader_faults() {
 /// that node's index.
 async fn disrupt_leader(
     vault: &mut Vault,
-    flowing: tokio::sync::oneshot::Receiver<tests::vault::proxy::InterceptedResponse>,
+    flowing: tokio::sync::oneshot::Receiver<tests::servers::vault::proxy::InterceptedResponse>,
     fault: usize,
 ) -> usize {
     let mut flowing = flowing.await.expect("a snapshot is asked for");

@@ -5,7 +5,7 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::Agent;
 use tests::cli::CliOutput;
-use tests::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
+use tests::servers::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
 
 use crate::vault::backup::{
     back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,

@@ -10,11 +10,11 @@ use proto_types::{BundleId, FleetId};
 use rustix::process::Signal;
 
 use super::TestFleetSettings;
-use crate::binary::strongroom;
-use crate::logs::ServerLog;
-use crate::netns::NamespaceNetwork;
-use crate::ports::Port;
-use crate::process::Process;
+use crate::faults::netns::NamespaceNetwork;
+use crate::fleet::logs::ServerLog;
+use crate::host::binary::strongroom;
+use crate::host::ports::Port;
+use crate::host::process::Process;
 
 /// Raft timers that tolerate a busy machine.
 pub const SLOW_ELECTIONS: &str =

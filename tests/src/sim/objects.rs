@@ -8,7 +8,7 @@ use coordinator_core::{
     BundleRow, CatalogRecord, FLEET_RECORD_DIRECTORY, FleetRecord, FleetRecordName, RecordName,
     State,
 };
-use proto::record_signature::SignedRecord;
+use proto::messages::record_signature::SignedRecord;
 use proto_types::{BundleId, LogIndex, SignedHeader};
 use storage::bucket::Bucket;
 use storage::bundles::{BucketBundleStore, BundleStore};

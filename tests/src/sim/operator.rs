@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bundle::{RecoverySecret, SigningKey};
-use point::pin_store::KnownHeads;
+use point::keys::pin_store::KnownHeads;
 use point::point_store::{FleetPointStore, PointSelector, SharedStore};
 use point::progress::NoProgress;
 use point::restore::{RestoreOptions, RestoreRun};
@@ -24,12 +24,12 @@ use proto_types::{Code, Sequence};
 use source_directory::restore::DirectoryTarget;
 
 use super::checks::InvariantChecker;
+use super::checks::oracle::{AcknowledgedPoint, Oracle};
+use super::checks::retention::AcknowledgedHold;
+use super::faults::total_rollback::RecoveryStep;
+use super::host::trace::Trace;
 use super::net::{HostId, address};
-use super::oracle::{AcknowledgedPoint, Oracle};
-use super::retention::AcknowledgedHold;
 use super::snapshot;
-use super::total_rollback::RecoveryStep;
-use super::trace::Trace;
 
 /// A request from the simulation to the admin.
 #[derive(Debug, Clone)]

@@ -14,7 +14,7 @@ use proto::v1::tasks_client::TasksClient;
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, Sequence};
 
-use super::oracle::Oracle;
+use super::checks::oracle::Oracle;
 
 /// Number of tasks that an agent sees. Older runs are left to expire.
 const DELIVERED_MAX: usize = 2;

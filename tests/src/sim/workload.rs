@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use agent::backup::{BackupOrigin, BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::StateDir;
+use agent::state_dir::StateDir;
 use point::files::load_recovery_public;
 use point::progress::NoProgress;
 use proto::env::Env;
@@ -18,10 +18,10 @@ use proto::v1;
 use proto::v1::backup_client::BackupClient;
 use proto_types::Code;
 
-use super::oracle::{Oracle, SimSourceFiles};
-use super::retention::HOLDING_FINDING;
+use super::checks::oracle::{Oracle, SimSourceFiles};
+use super::checks::retention::HOLDING_FINDING;
+use super::host::trace::Trace;
 use super::tasks::start_runs;
-use super::trace::Trace;
 
 /// Plaintext marker that is in every source file and must not be in any coordinator file (invariant
 /// K1).

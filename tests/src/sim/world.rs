@@ -10,18 +10,18 @@ use proto_types::{BundleId, ClusterId, FleetId, NodeId};
 use storage_testing::disk::{CrashLoss, SimDisk};
 use tempfile::TempDir;
 
+use super::checks::oracle::Oracle;
+use super::checks::retention::{RetentionPolicy, has_backup};
 use super::checks::{
     InvariantChecker, invariant_b1_needed_bundles_are_on_a_majority,
     invariant_k1_no_coordinator_has_plaintext, invariant_k1_no_object_has_plaintext,
 };
+use super::host::trace::{self, Trace};
 use super::host::{SimHost, SimRandom};
 use super::member::{SimCoordinator, SimCoordinatorSettings};
 use super::net::{HostId, STEP, SimNetwork, address};
 use super::objects::{self, FaultyObjectStore};
 use super::operator::{SimAdmin, SimAdminOutcome, SimAdminQueue, SimAdminRequest, operate};
-use super::oracle::Oracle;
-use super::retention::{RetentionPolicy, has_backup};
-use super::trace::{self, Trace};
 use super::workload::{SimAgentExit, SimAgentSite, back_up};
 use crate::pki::Pki;
 

@@ -2,8 +2,8 @@
 
 use askama::Template;
 use client::Result;
-use client::audit::AuditFilter;
-use client::audit::entry::EntryView;
+use client::access::audit::AuditFilter;
+use client::access::audit::entry::EntryView;
 use client::datetime::TimeArgumentUsage;
 
 use crate::layout::Reply;

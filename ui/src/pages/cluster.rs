@@ -2,12 +2,12 @@
 
 use askama::Template;
 use client::backup::{HoldView, ListOptions, PointView, ProofView, status_word};
-use client::cluster_detail::ClusterDetailView;
 use client::datetime::TimeArgumentUsage;
-use client::drill::DrillRecordView;
-use client::protection::SourceFreshnessView;
+use client::fleet::cluster_detail::ClusterDetailView;
+use client::fleet::protection::SourceFreshnessView;
+use client::fleet::tasks::{TaskRequest, TaskView};
+use client::restore::drill::DrillRecordView;
 use client::selector::Selector;
-use client::tasks::{TaskRequest, TaskView};
 use client::{Error, Observer, Result};
 use proto::v1::TaskKind;
 use proto_types::{Code, PointName};

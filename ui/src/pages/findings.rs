@@ -2,7 +2,7 @@
 
 use askama::Template;
 use client::Result;
-use client::findings::{FindingKey, FindingView};
+use client::fleet::findings::{FindingKey, FindingView};
 
 use crate::layout::{LIVE, Reply};
 use crate::params::Pager;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
+use client::fleet::status::cluster_health::ClusterHealth;
+use client::fleet::status::{ClusterStatusView, StatusFailure, StatusOptions, StatusReportView};
 use client::selector::Selector;
-use client::status::cluster_health::ClusterHealth;
-use client::status::{ClusterStatusView, StatusFailure, StatusOptions, StatusReportView};
 use client::{Error, Observer, Result};
 
 use crate::layout::{LIVE, Reply};

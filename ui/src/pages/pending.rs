@@ -1,9 +1,9 @@
 //! The changes that wait for a second admin or for their delay.
 
 use askama::Template;
-use client::pending::{ActView, PendingChangesView, reduces_retention};
-use client::policies::RetentionScope;
-use client::policies::views::VerdictsView;
+use client::fleet::pending::{ActView, PendingChangesView, reduces_retention};
+use client::fleet::policies::RetentionScope;
+use client::fleet::policies::views::VerdictsView;
 use client::{Error, Result};
 
 use crate::layout::Reply;

@@ -3,7 +3,7 @@
 use askama::Template;
 use client::Result;
 use client::datetime::TimeArgumentUsage;
-use client::report::{ClusterReport, FleetReport, ReportRequest, cells, html};
+use client::fleet::report::{ClusterReport, FleetReport, ReportRequest, cells, html};
 
 use crate::layout::Reply;
 use crate::params::Pager;

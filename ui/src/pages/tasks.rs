@@ -2,7 +2,7 @@
 
 use askama::Template;
 use client::Result;
-use client::tasks::{TaskRunView, TaskView};
+use client::fleet::tasks::{TaskRunView, TaskView};
 
 use crate::layout::{IN_PROGRESS, LIVE, Reply};
 use crate::params::Pager;

@@ -7,11 +7,11 @@ use std::sync::{Mutex, PoisonError};
 
 use bundle::{KeyPackage, Keyring, ReadKey, ReadKeyId};
 use bytes::Bytes;
-use point::access::{AccessFollower, FetchedLog, api_error, package_to_wire};
 use point::encrypt::EncryptError;
-use point::findings::{clear, raise};
-use point::json_checksum::{append_checksum, is_intact};
-use point::state_files::versioned_path;
+use point::files::json_checksum::{append_checksum, is_intact};
+use point::files::state_files::versioned_path;
+use point::keys::access::{AccessFollower, FetchedLog, api_error, package_to_wire};
+use point::source::findings::{clear, raise};
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto::v1::catalog_client::CatalogClient;

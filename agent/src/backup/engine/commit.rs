@@ -27,7 +27,7 @@ use crate::backup::findings::SourceIssueCounts;
 use crate::backup::loss::{CommittedChange, ItemDiff};
 use crate::backup::previous::PreviousBackup;
 use crate::backup::version_cache::ItemNameHash;
-use crate::home::StateDir;
+use crate::state_dir::StateDir;
 use crate::upload::{AgentUploadLease, BandwidthLimiter, UploadFile, Uploader};
 
 /// Lease duration, which is how long the uploads of a crashed agent stay pinned. A running agent

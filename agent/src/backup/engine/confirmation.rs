@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use point::findings::raise;
+use point::source::findings::raise;
 use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;

@@ -6,8 +6,8 @@ use std::sync::{Arc, PoisonError};
 
 use bundle::Keyring;
 use bytes::Bytes;
-use point::access::newest_read_key;
 use point::encrypt::EncryptError;
+use point::keys::access::newest_read_key;
 use proto::v1;
 use proto::v1::keys_client::KeysClient;
 use proto_types::BundleId;

@@ -18,7 +18,7 @@ use super::Engine;
 use super::keys::UndecryptableParent;
 use crate::backup::previous::{BackupHead, PreviousBackup};
 use crate::backup::{BackupError, opening};
-use crate::key_notices::KeyNotice;
+use crate::keys::notices::KeyNotice;
 
 /// From this feature level, the coordinators raise the finding for a new lineage themselves.
 const LINEAGE_FINDING_LEVEL: Level = Level::new(9);

@@ -7,7 +7,7 @@ use super::Engine;
 use crate::backup::findings::{self, SourceIssueCounts};
 use crate::backup::findings_client::FindingsClient;
 use crate::backup::loss::{CommittedChange, LossCheck};
-use crate::key_notices::KeyNotice;
+use crate::keys::notices::KeyNotice;
 
 impl Engine {
     /// Raises and clears findings if they differ from the last report.

@@ -3,8 +3,8 @@
 
 use bundle::{BundleExpectation, Kek, OpenError};
 use point::encrypt::EncryptError;
+use point::keys::rewrap::{OpenedKeys, StoredKeys};
 use point::point_store::{FleetPointStore, PointSelector};
-use point::rewrap::{OpenedKeys, StoredKeys};
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{Code, Sequence};

@@ -105,7 +105,7 @@ impl BackupRun<'_> {
         }
         // Change-triggered backups can run seconds apart, so they do not repeat this warning.
         for (_, pattern) in patterns.into_iter().filter(|_| !self.request.changes_only) {
-            let pattern = point::escape::plain(&String::from_utf8_lossy(pattern));
+            let pattern = point::text::escape::plain(&String::from_utf8_lossy(pattern));
             tracing::warn!(source, pattern, "a pattern in the config matches nothing");
         }
         Ok(())

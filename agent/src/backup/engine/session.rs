@@ -22,7 +22,7 @@ use super::lost_keys::listed_bundles;
 use crate::backup::findings::DetectedRollback;
 use crate::backup::previous::{BackupHead, BundleLoader, PreviousBackup};
 use crate::backup::{BackupError, opening};
-use crate::home::StateDir;
+use crate::state_dir::StateDir;
 
 /// Session parameters that the coordinators returned when they made this agent the active one.
 pub(super) struct AgentSession {

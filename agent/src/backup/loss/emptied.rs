@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::census::{SourceCensus, SourcePart};
+use super::content_counts::{SourceCensus, SourcePart};
 use super::incident::LossIncident;
 use super::threshold::ONSET_MILLIS;
 use super::transition::SourceTransition;

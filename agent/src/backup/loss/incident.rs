@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use point::findings::raise_holding;
+use point::source::findings::raise_holding;
 use point::source::loss::Damage;
-use point::source_finding_kinds as kinds;
+use point::source::source_finding_kinds as kinds;
 use proto::v1;
 use proto_types::{FindingKind, count};
 use serde::{Deserialize, Serialize};
 
-use super::census::SourcePart;
+use super::content_counts::SourcePart;
 use super::threshold::GroupId;
 use crate::backup::findings_client::HELD_MAX;
 

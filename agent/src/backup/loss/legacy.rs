@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use super::LossLedger;
-use super::census::SourcePart;
+use super::content_counts::SourcePart;
 use super::emptied::PartSize;
 use super::incident::LossIncident;
 

@@ -22,7 +22,7 @@ impl SourceLedger {
             let open: Vec<_> = all().filter(|it| it.kind().name == kind && !it.is_over()).collect();
             match incident::finding(cluster, source, &open) {
                 Some(finding) => raise.push(finding),
-                None => clear.push(point::findings::clear(kind, source)),
+                None => clear.push(point::source::findings::clear(kind, source)),
             }
         }
         [raise, clear]

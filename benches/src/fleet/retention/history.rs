@@ -21,7 +21,7 @@ use proto_types::{
     SUITE_AES256GCM_HKDF_SHA256, Sequence, SigningPublicKey, header_signing_input,
 };
 
-use crate::interrupt;
+use crate::process::interrupt;
 use crate::strongroom::NODES;
 
 const CLUSTERS: u128 = 2000;

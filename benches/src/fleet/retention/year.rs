@@ -16,10 +16,11 @@ use super::super::agents::{self, BackupWriter};
 use super::super::rates::DurableWriter;
 use super::super::synthetic_state;
 use super::bundle_path;
-use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
+use crate::data;
+use crate::process::interrupt;
 use crate::progress::print_progress;
+use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::BenchFleet;
-use crate::{data, interrupt};
 
 const POINTS: u32 = 365 * 24;
 const FILES: usize = 500;

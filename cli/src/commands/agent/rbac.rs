@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::agent_rbac::{self, RbacOptions};
+use client::server::agent_rbac::{self, RbacOptions};
 use client::{Error, Result};
 use serde::Serialize;
 

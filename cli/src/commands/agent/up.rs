@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::Result;
-use client::agent_pod::{self, AgentPodConfig};
+use client::server::agent_pod::{self, AgentPodConfig};
 
 use crate::context::Context;
-use crate::file_ownership::OwnedDirectory;
-use crate::{open_file_limit, reload, signals};
+use crate::process::file_ownership::OwnedDirectory;
+use crate::process::{open_file_limit, reload, signals};
 
 /// Arguments of `agent up`.
 #[derive(Debug, Args)]

@@ -4,16 +4,16 @@
 use clap::Args;
 use client::Result;
 use client::backup::{BackupRef, DiffRequest, DiffView};
-use point::escape::plain;
 use point::inspect::ItemListing;
-use point::stored_text;
+use point::text::escape::plain;
+use point::text::stored_text;
 use sources::history::{ChangedItem, PointDiff};
 
 use super::inspect::{description_suffix, shown_path};
-use crate::commands::bucket_args::BucketArgs;
-use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs};
-use crate::commands::key_args::SeveralKeyArgs;
-use crate::commands::vault::SealArgs;
+use crate::commands::backup_sources::vault::SealArgs;
+use crate::commands::flags::bucket_args::BucketArgs;
+use crate::commands::flags::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs};
+use crate::commands::flags::key_args::SeveralKeyArgs;
 use crate::context::Context;
 use crate::views::diff::indented_diff;
 

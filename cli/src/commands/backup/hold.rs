@@ -6,9 +6,9 @@ use client::Result;
 use client::datetime::TimeArgumentUsage;
 use proto_types::PointName;
 
-use crate::commands::key_args::point_name;
+use crate::commands::flags::key_args::point_name;
+use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
-use crate::selector::ClusterArgs;
 use crate::views;
 
 /// Arguments of `backup hold`.

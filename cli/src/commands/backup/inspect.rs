@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 use client::backup::{self, BackupLocation, BackupRef, ShowOptions};
 use client::{Error, Result};
-use point::escape::plain;
 use point::inspect::ItemListing;
-use point::stored_text;
+use point::text::escape::plain;
+use point::text::stored_text;
 use proto_types::ByteCount;
 
-use super::super::key_args::{OptionalKeyArgs, personal_key};
-use crate::commands::bucket_args::{bucket_url, conflicts_with_file, no_backup_selected};
-use crate::commands::item_args::{ItemArgs, ObjectSelectorArgs};
+use super::super::flags::key_args::{OptionalKeyArgs, personal_key};
+use crate::commands::flags::bucket_args::{bucket_url, conflicts_with_file, no_backup_selected};
+use crate::commands::flags::item_args::{ItemArgs, ObjectSelectorArgs};
 use crate::context::Context;
 use crate::output::TextTable;
 

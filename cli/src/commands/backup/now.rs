@@ -9,10 +9,10 @@ use client::backup::{self, BackupOptions, BackupReport};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 
-use crate::commands::task::TaskArgs;
+use crate::commands::flags::size;
+use crate::commands::fleet_tasks::task::TaskArgs;
 use crate::context::Context;
 use crate::output::count;
-use crate::size;
 
 /// Selects the agent. The flags are mutually exclusive.
 #[derive(Debug, Args)]

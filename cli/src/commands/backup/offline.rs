@@ -7,7 +7,7 @@ use clap::Args;
 use client::backup::{self, OfflineExportRequest, OfflineView};
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
-use point::escape;
+use point::text::escape;
 use proto_types::{ByteCount, Code};
 
 use super::ExportArgs;

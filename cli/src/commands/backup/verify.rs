@@ -5,16 +5,16 @@ use client::backup::{self, PointKey, VerifyOutcome, VerifySummary, VerifyView};
 use client::name_list::first_names;
 use client::selector::Selector;
 use client::{Error, Result};
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::{ByteCount, Code};
 
 use super::inspect::BackupSelectionArgs;
-use crate::commands::bucket_args::conflicts_with_file;
-use crate::commands::key_args::SeveralKeyArgs;
-use crate::commands::vault::SealArgs;
+use crate::commands::backup_sources::vault::SealArgs;
+use crate::commands::flags::bucket_args::conflicts_with_file;
+use crate::commands::flags::key_args::SeveralKeyArgs;
+use crate::commands::flags::selector::SelectorArgs;
 use crate::context::Context;
 use crate::output::{TextTable, count};
-use crate::selector::SelectorArgs;
 
 /// Arguments of `backup verify`.
 #[derive(Debug, Args)]

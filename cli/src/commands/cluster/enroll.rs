@@ -4,20 +4,20 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::agent_reinstall::{self, AgentInstaller, AgentKeysView, AgentTarget};
+use client::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec, TokenView};
 use client::backup::PointKey;
-use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec, TokenView};
-use client::recovery::LoadedRecoveryKey;
+use client::keyring::recovery::LoadedRecoveryKey;
+use client::restore::agent_reinstall::{self, AgentInstaller, AgentKeysView, AgentTarget};
 use client::{Error, Result, datetime};
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::{Code, KeyFingerprint, LogTime};
 
 use super::keys::KubeconfigArgs;
 use super::{enroll_file, label};
 use crate::context::Context;
 use crate::output::TextTable;
-use crate::share_entry::ShareArgs;
-use crate::systemd::ServerUnit;
+use crate::process::systemd::ServerUnit;
+use crate::terminal::share_entry::ShareArgs;
 
 /// Arguments of `cluster enroll`.
 #[derive(Debug, Args)]

@@ -3,8 +3,8 @@
 
 use clap::Args;
 use client::Result;
-use client::erasure::{ErasedView, KeyCopyView};
-use point::escape::plain;
+use client::fleet::erasure::{ErasedView, KeyCopyView};
+use point::text::escape::plain;
 
 use crate::commands;
 use crate::context::Context;
@@ -97,5 +97,5 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
 /// `cluster delete`: requests the deletion and lists the copies that it cannot erase.
 pub(super) async fn delete(name: &str, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    commands::pending::show_requested(&client.delete_cluster(name).await?, context)
+    commands::fleet_tasks::pending::show_requested(&client.delete_cluster(name).await?, context)
 }

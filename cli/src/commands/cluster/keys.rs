@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use clap::Args;
 use client::access::AccessKeys;
-use client::agent_pod::signing_key_fingerprint;
-use client::agent_reinstall::DEFAULT_AGENT;
-use client::clusters::{ApprovedView, RotatableKey};
+use client::fleet::clusters::{ApprovedView, RotatableKey};
+use client::fleet::tasks::TaskRequest;
 use client::name_list::first_names;
+use client::restore::agent_reinstall::DEFAULT_AGENT;
 use client::selector::Selector;
-use client::tasks::TaskRequest;
+use client::server::agent_pod::signing_key_fingerprint;
 use client::{Client, Error, Result};
-use point::escape::plain;
+use point::text::escape::plain;
 use proto::v1::TaskKind;
 use serde::Serialize;
 use source_kubernetes::KubeConnection;
 
 use crate::context::Context;
-use crate::prompt;
+use crate::terminal::prompt;
 
 /// How long an approval waits for the agent to share its keys, and to start a backup.
 const AGENT_TIMEOUT_MS: u64 = 120_000;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use client::{Error, Result};
-use point::escape::plain;
+use point::text::escape::plain;
 
 use crate::context::Context;
 use crate::output::Screen;

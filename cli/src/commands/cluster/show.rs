@@ -3,11 +3,11 @@
 use clap::Args;
 use client::Result;
 use client::backup::{ProofView, status_word};
-use client::cluster_detail::{ClusterDetailView, ClusterPolicyView};
-use client::status::ClusterStatusView;
-use client::verdict::verdict_cell;
+use client::fleet::cluster_detail::{ClusterDetailView, ClusterPolicyView};
+use client::fleet::status::ClusterStatusView;
+use client::fleet::verdict::verdict_cell;
 use jiff::tz::TimeZone;
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::{ByteCount, LogTime};
 
 use crate::context::Context;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use client::cluster_tokens::{ClusterTokenView, parse_token_id};
-use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec};
+use client::access::tokens::clusters::{ClusterTokenView, parse_token_id};
+use client::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec};
 use client::name_list::first_names;
 use client::{Result, datetime};
 

@@ -4,11 +4,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::recovery::{ProvidedShare, reject_inline_share};
-use client::{Error, Result, key_files, keys};
+use client::access::keys;
+use client::files::keys as key_files;
+use client::keyring::recovery::{ProvidedShare, reject_inline_share};
+use client::{Error, Result};
 
 use crate::context::Context;
-use crate::share_entry;
+use crate::terminal::share_entry;
 
 /// Arguments of `key attest`.
 #[derive(Debug, Args)]
@@ -42,8 +44,11 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
     };
     let mut attested =
         keys::attest(&given.share, &file).map_err(|error| error.during(&given.place))?;
-    let operator =
-        context.session.operator_dir().ok().filter(|dir| dir.join(client::config::FILE).exists());
+    let operator = context
+        .session
+        .operator_dir()
+        .ok()
+        .filter(|dir| dir.join(client::connection::config::FILE).exists());
     if !arguments.offline && operator.is_some() {
         context.connect()?.record_attestation(&given.share, &file).await?;
         attested.told = true;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use bundle::{RecoverySecret, RecoveryShare};
 use clap::Args;
-use client::keys::split::{NewShares, SplitOptions, split_key};
-use client::operator_files::RECOVERY_PUB;
+use client::access::keys::split::{NewShares, SplitOptions, split_key};
+use client::connection::operator_files::RECOVERY_PUB;
 use client::{Error, Result};
-use point::escape;
+use point::text::escape;
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;

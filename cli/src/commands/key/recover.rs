@@ -6,11 +6,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::Result;
+use client::access::keys::recover::{KeyRecoveryView, recover_keys};
 use client::backup::PointKey;
-use client::keys::recover::{KeyRecoveryView, recover_keys};
-use point::escape;
+use point::text::escape;
 
-use super::super::key_args::RecoveryArgs;
+use super::super::flags::key_args::RecoveryArgs;
 use crate::context::Context;
 
 /// Arguments of `key recover`.

@@ -9,13 +9,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::keys::{KeyRotatedView, RewrapResultView, RotationOptions};
-use client::recovery::LoadedRecoveryKey;
+use client::access::keys::{KeyRotatedView, RewrapResultView, RotationOptions};
+use client::keyring::recovery::LoadedRecoveryKey;
 use client::{Client, Error, Result};
-use point::escape;
+use point::text::escape;
 use proto_types::Code;
 
-use super::super::key_args::RecoveryArgs;
+use super::super::flags::key_args::RecoveryArgs;
 use crate::context::Context;
 use crate::output::count;
 

@@ -4,8 +4,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::{Result, key_files};
-use point::escape;
+use client::Result;
+use client::files::keys;
+use point::text::escape;
 
 use super::init::{InitArgs, distribute_shares};
 use crate::context::Context;
@@ -29,7 +30,7 @@ pub struct SplitArgs {
 }
 
 pub(super) fn run(arguments: &SplitArgs, context: &Context) -> Result<()> {
-    let secret = key_files::recovery_secret(&arguments.recovery_key)?;
+    let secret = keys::recovery_secret(&arguments.recovery_key)?;
     let init = InitArgs {
         shares: arguments.shares,
         threshold: arguments.threshold,

@@ -4,9 +4,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::keys::{FleetKeyStatusView, RecoveryPubView, SharesView};
-use client::{Result, key_files};
-use point::escape::plain;
+use client::Result;
+use client::access::keys::{FleetKeyStatusView, RecoveryPubView, SharesView};
+use client::files::keys;
+use point::text::escape::plain;
 
 use crate::context::Context;
 use crate::output::count;
@@ -28,7 +29,7 @@ pub(super) async fn run(arguments: &StatusArgs, context: &Context) -> Result<()>
         let view = client.describe_keys(arguments.stale).await?;
         return context.screen.show(&view, describe);
     };
-    let file = key_files::recovery_public_file(path)?;
+    let file = keys::recovery_public_file(path)?;
     context.screen.show(&RecoveryPubView::from(&file), |view| {
         let shares = match &view.shares {
             Some(SharesView { set, threshold, total }) => {

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::Result;
-use client::keys::verify::{KeyVerifyView, verify_key};
+use client::access::keys::verify::{KeyVerifyView, verify_key};
 
-use super::super::key_args::RecoveryArgs;
+use super::super::flags::key_args::RecoveryArgs;
 use crate::context::Context;
 use crate::output::count;
 
@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
 
 fn describe(view: &KeyVerifyView) -> String {
     let what = match &view.point {
-        Some(point) => point::escape::plain(point),
+        Some(point) => point::text::escape::plain(point),
         None => format!("a key bundle of cluster {}", view.cluster_id),
     };
     let with = match &view.set {

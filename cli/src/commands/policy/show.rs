@@ -2,13 +2,13 @@
 //! which of a cluster's backups they keep or prune.
 
 use clap::Args;
-use client::policies::RetentionScope;
-use client::policies::views::ClusterVerdictView;
+use client::fleet::policies::RetentionScope;
+use client::fleet::policies::views::ClusterVerdictView;
 use client::{Result, datetime};
 use proto_types::LogTime;
 
+use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
-use crate::selector::ClusterArgs;
 use crate::views::policy::{ClusterVerdictText, PolicySetText};
 use crate::views::protection::{describe_protection, describe_rollout};
 

@@ -99,7 +99,7 @@ impl KubernetesArgs {
         );
         let mut rules = OperatorRules::default();
         let invalid = |flag: &str, path: &Path, error: YamlFileError| {
-            Error::usage(point::escape::plain(&format!("{flag} {}: {error}", path.display())))
+            Error::usage(point::text::escape::plain(&format!("{flag} {}: {error}", path.display())))
         };
         for path in &self.transform {
             transforms.add_file(path).map_err(|error| invalid("--transform", path, error))?;

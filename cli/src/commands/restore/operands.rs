@@ -1,12 +1,12 @@
 //! The positional arguments of `restore`: a cluster or backup ID, then objects as `KIND/NAME`.
 
 use client::{Error, Result};
-use point::escape::plain;
+use point::text::escape::plain;
 use proto_types::{PointName, check_cluster_name};
 use source_kubernetes::restore::ObjectReference;
 
 use super::RestoreArgs;
-use crate::commands::bucket_args::{conflicts_with_file, no_backup_selected};
+use crate::commands::flags::bucket_args::{conflicts_with_file, no_backup_selected};
 
 /// Whether a positional argument names an object. Cluster names and backup IDs have no slash.
 pub(super) fn is_object(operand: &str) -> bool {

@@ -8,15 +8,15 @@ use client::restore::{RestoreRequest, before_deletion};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
 use point::OpenedPoint;
-use point::escape::plain;
 use point::point_store::{PointInfo, PointSelector};
 use point::restore::incomplete_sources;
+use point::text::escape::plain;
 use proto_types::{Code, LogTime, PointName, Sequence};
 
 use super::RestoreArgs;
 use crate::context::Context;
 use crate::output::count;
-use crate::prompt;
+use crate::terminal::prompt;
 use crate::views::time_skew_warning;
 
 /// Resolves the backup selection flags. The default is the latest backup.

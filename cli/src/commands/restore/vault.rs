@@ -11,7 +11,7 @@ use source_vault::restore::VaultTarget;
 use vault_format::vault::UnsealKeySet;
 
 use super::server_env::{ServerEnvVars, variable};
-use crate::commands::vault::{SealArgs, read_all};
+use crate::commands::backup_sources::vault::{SealArgs, read_all};
 
 const VARIABLES: ServerEnvVars = ServerEnvVars {
     token: "VAULT_TOKEN",

@@ -3,15 +3,15 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use client::fleet::status::{StatusFailure, StatusReportView};
 use client::selector::Selector;
-use client::status::{StatusFailure, StatusReportView};
 use client::{Error, Result, datetime};
-use point::escape::plain;
+use point::text::escape::plain;
 use serde_json::{Value, json};
 
 use super::{StatusArgs, report, show};
 use crate::context::Context;
-use crate::signals;
+use crate::process::signals;
 use crate::views::StatusText;
 
 const INTERVAL: Duration = Duration::from_secs(2);

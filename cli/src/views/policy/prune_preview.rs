@@ -1,7 +1,9 @@
 //! Text and JSON output that shows which backups each cluster keeps and which are pruned.
 
 use client::datetime;
-use client::policies::views::{ClusterVerdictView, EffectiveRetentionView, RuleView, VerdictsView};
+use client::fleet::policies::views::{
+    ClusterVerdictView, EffectiveRetentionView, RuleView, VerdictsView,
+};
 use jiff::tz::TimeZone;
 use proto_types::{LogTime, count};
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use proto_types::{AccessHash, ClusterId, LogIndex, Sha256};
 
 use crate::codec::{self, DecodeError};
-use crate::handlers::access::drop_envelopes;
+use crate::handlers::access::grants::drop_envelopes;
 use crate::model::{AccessState, ClusterAccess, KeyManagementState, KeyPackage, KeyPackages};
 use crate::state::State;
 

@@ -19,8 +19,8 @@ use crate::model::{
     check_limit, is_word,
 };
 use crate::state::State;
-use crate::state::holds::named_in_message;
 use crate::state::preconditions::{require_cluster, require_fleet};
+use crate::state::retention::holds::named_in_message;
 
 /// Findings that an agent cannot clear: a compromised host must not release the last good backup.
 const CLEARED_BY_USERS_ONLY: [&str; 3] =

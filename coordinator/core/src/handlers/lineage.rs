@@ -9,8 +9,9 @@ use std::sync::Arc;
 use proto_types::shared_finding_kinds::KEY_LINEAGE_BEGUN;
 use proto_types::{ClusterId, Level, LineageStatement, LogIndex, Severity, SigningPublicKey};
 
+use super::bundles::leases;
 use super::context::ApplyContext;
-use super::{findings, leases};
+use super::findings;
 use crate::command::{ApproveLineage, BeginLineage, FindingHandle, LogContext};
 use crate::finding_kinds::KEY_LINEAGE_UNAPPROVED;
 use crate::levels::{APPROVED_LINEAGE_LEVEL, LINEAGE_HOLD_LEVEL};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use proto_types::{ClusterId, FleetId, LogIndex, LogTime, NodeId, Sequence, Sha256};
 
-use super::enrollment::OperatorRole;
+use super::access::enrollment::OperatorRole;
 use crate::limits::{AUDIT_SEGMENT_ENTRIES, AUDIT_TEXT_BYTES_MAX};
 
 /// The key by which rejections are aggregated: actor, action and error code.

@@ -10,7 +10,7 @@ use proto_types::{
     SessionId,
 };
 
-use super::dropped_bundles::BundlePrefix;
+use super::backups::dropped_bundles::BundlePrefix;
 
 /// The reason why a command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -14,7 +14,7 @@ use coordinator_core::{
 };
 use proto_types::{Code, FleetId, Level, LogIndex, LogTime, NodeId, Severity};
 
-use crate::fixtures::state_bytes;
+use crate::encoding::fixtures::state_bytes;
 use crate::scenario::{
     CommitDraft, CoreTestWorld, FLEET, cluster, init_fleet, instance, nodes, open_read,
     open_upload, register, seq, session,
@@ -267,7 +267,7 @@ fn audit_records_forced_recovery_without_a_certificate() {
 #[test]
 fn audit_action_table_is_complete_and_stable() {
     let mut found: BTreeMap<&str, (&str, &str)> = BTreeMap::new();
-    for (_, request) in crate::fixtures::requests() {
+    for (_, request) in crate::encoding::fixtures::requests() {
         let command = &request.command;
         let Some(rule) = command.audit_rule() else {
             assert_eq!(command.name(), "record_act");
@@ -372,7 +372,7 @@ fn audit_action_table_is_complete_and_stable() {
         expected.into_iter().map(|(word, name, when)| (word, (name, when))).collect();
     assert_eq!(found, expected);
     let names: BTreeSet<&str> =
-        crate::fixtures::requests().iter().map(|(_, r)| r.command.name()).collect();
+        crate::encoding::fixtures::requests().iter().map(|(_, r)| r.command.name()).collect();
     assert_eq!(names.len(), found.values().map(|(n, _)| n).collect::<BTreeSet<_>>().len() + 1);
 }
 
@@ -657,7 +657,7 @@ fn audit_after_restore_records_the_previous_log_head() {
     send(&mut old, &operator("ann"), register(2));
     send(&mut old, &operator("ann"), register(3));
     let head = old.state.audit().head();
-    let (mut new, finish) = crate::restore::ready(&old.state, &[1, 2, 9]);
+    let (mut new, finish) = crate::recovery::restore::ready(&old.state, &[1, 2, 9]);
     send(&mut new, &operator("bob"), finish);
     let written = entries(&new.state);
     assert_eq!(written.len(), 1);

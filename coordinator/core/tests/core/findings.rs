@@ -6,8 +6,8 @@ use coordinator_core::{
 };
 use proto_types::{Level, LogTime, NodeId, Severity};
 
-use crate::fixtures::state_bytes;
-use crate::retention::admin;
+use crate::encoding::fixtures::state_bytes;
+use crate::retention::pruning::admin;
 use crate::scenario::{CoreTestWorld, check, cluster};
 
 fn key(scope: FindingScope, subject: &str) -> FindingKey {

@@ -19,13 +19,13 @@ use proto_types::{
     BundleId, BundleKind, DekId, DrillDepth, LeaseId, Level, LogIndex, LogTime, NodeId, Severity,
 };
 
-use crate::drills::{drill, signed};
-use crate::retention::{everywhere, set};
+use crate::clusters::drills::{drill, signed};
+use crate::clusters::tasks::{agent_at, requested, schedules, task_of, update};
+use crate::retention::pruning::{everywhere, set};
 use crate::scenario::{
     CommitDraft, CoreTestWorld, HOUR_MS, cluster, dek, instance, lease, open_read, open_upload,
     seq, session,
 };
-use crate::tasks::{agent_at, requested, schedules, task_of, update};
 
 /// One random step. Indexes are taken modulo the number of available choices.
 #[derive(Debug, Clone)]

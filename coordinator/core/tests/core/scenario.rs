@@ -121,7 +121,7 @@ impl CoreTestWorld {
         let log = LogContext { index: LogIndex::new(self.index), voters: &voters };
         let before = self.state.clone();
         let applied = apply(&mut self.state, request, &log);
-        crate::updates::check(&before, &self.state, &applied.events);
+        crate::clusters::updates::check(&before, &self.state, &applied.events);
         applied
     }
 

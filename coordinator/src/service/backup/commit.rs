@@ -12,8 +12,9 @@ use proto_types::{
 
 use super::BackupService;
 use crate::raft::core_request;
-use crate::service::upload_lease::{describe_added_bundles, known_lease, live_lease};
-use crate::service::{convert, keys, missing_after_write_error, unexpected};
+use crate::service::request::convert;
+use crate::service::request::upload_lease::{describe_added_bundles, known_lease, live_lease};
+use crate::service::{keys, missing_after_write_error, unexpected};
 use crate::telemetry;
 
 impl BackupService {

@@ -8,9 +8,10 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, Epoch, Sequence};
 
 use super::BackupService;
-use crate::access_review;
+use crate::auth::access_review;
 use crate::raft::core_request;
-use crate::service::{convert, unknown_cluster_error};
+use crate::service::request::convert;
+use crate::service::unknown_cluster_error;
 
 /// Maximum number of findings that one report may raise and clear in total. Each is a log entry.
 const FINDINGS_PER_REPORT_MAX: usize = 64;

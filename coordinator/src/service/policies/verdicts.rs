@@ -11,7 +11,8 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, LogIndex, LogTime};
 
 use crate::errors::refusal_error;
-use crate::service::{cluster_limit, convert, protection};
+use crate::service::policies::protection;
+use crate::service::request::{cluster_limit, convert};
 
 /// Number of backups per message. Each takes a few hundred bytes.
 const POINTS_PER_MESSAGE: usize = 1000;

@@ -14,7 +14,7 @@
   {{- if not $encoded }}
     {{- fail "token is not an enrollment token. Pass the token from `strongroom cluster enroll CLUSTER`, which starts with strongroom-enroll-" }}
   {{- end }}
-  {{- /* The format is in client/src/enroll_token.rs: unpadded base64url of a version, a kind, other fields and a checksum. */}}
+  {{- /* The format is in client/src/access/tokens/enroll.rs: unpadded base64url of a version, a kind, other fields and a checksum. */}}
   {{- $padding := repeat (int (mod (sub 4 (mod (len $encoded) 4)) 4)) "=" }}
   {{- $bytes := print $encoded $padding | replace "-" "+" | replace "_" "/" | b64dec }}
   {{- $hex := printf "%x" $bytes }}

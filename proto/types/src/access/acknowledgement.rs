@@ -2,7 +2,7 @@
 
 use super::wire::{Reader, VERSION};
 use super::{AccessError, LogPosition};
-use crate::key_rotation::verify;
+use crate::statements::key_rotation::verify;
 use crate::{ClusterId, FleetId, SigningPublicKey};
 
 const DOMAIN: &[u8] = b"strongroom access acknowledgement v1\0";

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AccessError;
 use super::wire::{Reader, VERSION, hash, put_count, put_text};
-use crate::key_rotation::verify;
+use crate::statements::key_rotation::verify;
 use crate::{AccessHash, ClusterId, FleetId, KeyFingerprint, SigningPublicKey};
 
 /// Maximum length of an encoded entry.

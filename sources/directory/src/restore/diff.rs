@@ -8,19 +8,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::{Item, ItemKind};
 use point::diff::{RenderedChange, diff_contents, unified};
-use point::history::pair::is_key;
+use point::history::item_comparison::is_key;
+use point::items::secret_objects::is_secret_object;
 use point::opened::OpenedPoint;
 use point::point_store::coalesce;
 use point::restore::{ItemDifference, RestoreAction, RestoreError};
-use point::secret_objects::is_secret_object;
 use zeroize::Zeroizing;
 
 use super::DirectoryError;
-use super::observe::attribute_changes;
+use super::compare::attribute_changes;
 use super::plan::{ActionReason, TreePlan, TreePlanItem};
 use super::privileges::ProcessPrivileges;
 use super::tree::full_path;
-use crate::beneath::ConfinedRoot;
+use crate::safe_open::ConfinedRoot;
 
 /// Maximum size of a file that is shown as a line diff.
 const TEXT_BYTES_MAX: u64 = 256 << 10;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use point::escape;
 use point::files::io_code;
 use point::restore::RestoreError;
+use point::text::escape;
 use proto_types::Code;
 use rustix::io::Errno;
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::plan::TreePlan;
 use super::tree::full_path;
 use super::{DirectoryError, DirectoryRestore};
-use crate::beneath::{ConfinedRoot, split};
+use crate::safe_open::{ConfinedRoot, split};
 
 /// The coarsest timestamp resolution of a supported file system.
 const TIME_STEP_SECONDS: u64 = 2;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use bundle::{Item, ItemKind, Manifest};
 
 use super::plan::TreePlan;
-use crate::beneath::split;
+use crate::safe_open::split;
 
 /// Maximum number of links to follow. A longer chain is treated as a loop.
 const LINKS_MAX: usize = 40;

@@ -10,7 +10,7 @@ use point::restore::{
 };
 
 use super::DirectoryError;
-use crate::beneath::split;
+use crate::safe_open::split;
 
 /// The reason for an item's planned action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

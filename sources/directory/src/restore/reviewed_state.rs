@@ -8,7 +8,7 @@ use rustix::fs::{AtFlags, FileType};
 use zeroize::Zeroizing;
 
 use super::plan::TreePlan;
-use crate::beneath::{ConfinedRoot, file_in, split};
+use crate::safe_open::{ConfinedRoot, file_in, split};
 use crate::{attributes_of, stat};
 
 /// Reads every entry that the plan overwrites. Timestamps are ignored.

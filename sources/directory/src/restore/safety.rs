@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bundle::{BlobLocation, ItemKind, Piece};
+use point::items::secret_objects::is_secret_object;
 use point::opened::OpenedPoint;
 use point::patterns::Patterns;
 use point::progress::Progress;
 use point::restore::{RestoreAction, RestoreError, SafetyFile};
-use point::secret_objects::is_secret_object;
 use point::source::{Entry, SourceIssue, StorageClass};
 
 use super::DirectoryError;

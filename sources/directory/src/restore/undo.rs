@@ -17,7 +17,7 @@ use super::privileges::ProcessPrivileges;
 use super::tree::{TargetTree, full_path};
 use super::undo_plan::{self, TreeUndoPlan};
 use super::{DirectoryError, DirectoryRestore, DirectoryTarget, safety};
-use crate::beneath::split;
+use crate::safe_open::split;
 
 /// Inspects the directory and plans the undo of a restore. Changes nothing.
 pub async fn plan_undo<'p>(

@@ -8,7 +8,7 @@ use super::DirectoryError;
 use super::journal::{EntryChange, EntryKind, EntryState, FileDigests, TreeChanges, TreeReader};
 use super::plan::{ActionReason, TreePlan};
 use super::tree::{TEMPORARY_PREFIX, temporary_suffix};
-use crate::beneath::split;
+use crate::safe_open::split;
 
 /// An entry with its planned action.
 pub(super) struct PlannedEntry {

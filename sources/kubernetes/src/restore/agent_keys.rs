@@ -8,8 +8,8 @@ use point::restore::{AgentRelease, AgentTarget, RestoreError};
 use proto_types::Code;
 use serde_json::{Value, json};
 
-use super::agent_secrets::{KEK_ENTRY, PERSONAL_KEY, SIGNING_KEY_ENTRY, key_secret_name};
-use super::copies::namespace_exists;
+use super::planner::agent_secrets::{KEK_ENTRY, PERSONAL_KEY, SIGNING_KEY_ENTRY, key_secret_name};
+use super::planner::copies::namespace_exists;
 use super::{KubeRestoreError, KubernetesTarget};
 use crate::api::{ApiFailure, KubeApi, RequestDescription};
 use crate::{AgentSecret, SecretData, SecretLocation};

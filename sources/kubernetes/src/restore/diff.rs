@@ -2,13 +2,13 @@
 //! objects stored in the key bundle, are never shown.
 
 use point::diff::{RenderedChange, unified};
-use point::document::SecretDisplay::Fingerprinted;
+use point::items::document::SecretDisplay::Fingerprinted;
 use point::restore::{ItemDifference, RestoreAction};
 use serde_json::Value;
 
 use super::plan::{KubePlan, PlannedObject};
-use crate::document::hide_values;
-use crate::object_diff::{diff_fields, public_fields};
+use crate::objects::document::hide_values;
+use crate::objects::object_diff::{diff_fields, public_fields};
 
 /// Describes every planned object that differs from the backup.
 pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
@@ -56,7 +56,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::object_diff::NON_SECRET_FIELDS;
+    use crate::objects::object_diff::NON_SECRET_FIELDS;
 
     #[test]
     fn kubernetes_diff_hides_the_values_of_secrets() {

@@ -8,11 +8,11 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::api::KubeApi;
-use crate::kinds::{ServedKind, ServedKinds};
-use crate::name::{KindName, ObjectName};
-use crate::operator_rules::RelatedObjects;
-use crate::order::KubeRestorePhase;
-use crate::terminating;
+use crate::api::kinds::{ServedKind, ServedKinds};
+use crate::objects::name::{KindName, ObjectName};
+use crate::objects::operator_rules::RelatedObjects;
+use crate::objects::terminating;
+use crate::restore::rules::order::KubeRestorePhase;
 
 /// An object from the backup with its planned action.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub struct PlannedObject {
     pub(super) is_unfinished: bool,
     /// The `apiVersion` in the backup.
     pub(super) version: String,
-    /// See [`crate::order::owners`].
+    /// See [`crate::restore::rules::order::owners`].
     pub(super) owners: Vec<ObjectName>,
     /// The kind in the version used for the restore. `None` until its CRD is restored.
     pub(super) kind: Option<ServedKind>,
@@ -54,7 +54,7 @@ pub struct PlannedObject {
     pub(super) uid: Option<String>,
     /// The UIDs in the live object's owner references.
     pub(super) owner_uids: Vec<String>,
-    /// See [`crate::assigned_fields::is_released`].
+    /// See [`crate::restore::rules::assigned_fields::is_released`].
     pub(super) is_released: bool,
     /// A human-readable note on how the object was adapted.
     pub(super) remark: &'static str,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::api::ApiFailure;
-use crate::kubeconfig::{self, KubeconfigLocation};
+use crate::api::kubeconfig::{self, KubeconfigLocation};
 use crate::{KindCatalog, KindName, KubeConnection, ObjectName};
 
 /// One object, such as `secret/db` or `deployments.apps/web`. The name is never a pattern.
@@ -73,7 +73,7 @@ pub fn default_namespace(connection: &KubeConnection) -> Result<String, ApiFailu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::catalog;
+    use crate::objects::catalog::tests::catalog;
 
     #[test]
     fn references_match_one_kind_and_an_exact_name() {

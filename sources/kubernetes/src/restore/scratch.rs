@@ -14,9 +14,9 @@ use serde_json::Value;
 
 use super::KubernetesTarget;
 use crate::KubeConnection;
+use crate::api::secret::AGENT_SECRET_LABEL;
 use crate::api::{ApiFailure, KubeApi, RequestDescription};
-use crate::name::KindName;
-use crate::secret::AGENT_SECRET_LABEL;
+use crate::objects::name::KindName;
 
 const HELD_BACK: &str = "held back";
 /// The key of an enrolled agent's certificate in its identity Secret.

@@ -11,11 +11,11 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use super::plan::PlannedObject;
+use crate::api::kinds::ServedKinds;
 use crate::api::{ApiFailure, KubeApi};
-use crate::kinds::ServedKinds;
-use crate::name::ObjectName;
-use crate::normalize;
-use crate::order::account_of;
+use crate::objects::name::ObjectName;
+use crate::objects::normalize;
+use crate::restore::rules::order::account_of;
 
 /// Maximum number of concurrent ServiceAccount lookups.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;

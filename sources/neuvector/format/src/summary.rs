@@ -6,8 +6,9 @@ use std::collections::HashMap;
 use proto_types::count;
 use serde_json::Value;
 
+use crate::export::order;
 use crate::export::{CRD_DEFINED, FEDERATED, LEARNED, cfg_type_of};
-use crate::{Export, endpoint, order};
+use crate::{Export, endpoint};
 
 /// Returns all keys in export order, except that rules are in evaluation order, each with its
 /// 1-based position. A rule without a position is inactive.

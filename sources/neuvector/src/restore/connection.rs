@@ -7,7 +7,7 @@ use neuvector_format::{ADVISORY, ApiKey, NeuVectorVersion, StoreSecret};
 use point::restore::RestoreError;
 use proto_types::Code;
 use source_http::{ServerEndpoint, SnapshotAttemptError, refusal};
-use source_kubernetes::controllers::internal_state::RestoreAttempt;
+use source_kubernetes::auto_restore::internal_state::RestoreAttempt;
 use source_kubernetes::restore::KubeRestoreError;
 use source_kubernetes::{ApiFailure, KubeApi};
 use zeroize::Zeroizing;

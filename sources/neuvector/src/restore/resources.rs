@@ -49,7 +49,7 @@ pub(super) fn first_names(names: &[impl AsRef<str>]) -> String {
     const NAMES_MAX: usize = 10;
     let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(AsRef::as_ref).collect();
     let more = if names.len() > NAMES_MAX { ", ..." } else { "" };
-    point::escape::plain(&(shown.join(", ") + more))
+    point::text::escape::plain(&(shown.join(", ") + more))
 }
 
 /// The Kubernetes objects to restore from one backup.
@@ -188,8 +188,8 @@ impl NeuVectorResources<'_> {
         // Otherwise, a later backup overwrites only objects that this restore has just created.
         if self.turn != ResourcePhase::Later || self.is_resumed {
             let place = objects.save_existing(run).await?.map(|copy| match copy {
-                SafetyCopy::File(file) => point::escape::path(&file),
-                SafetyCopy::Point(id) => format!("backup {}", point::escape::plain(&id)),
+                SafetyCopy::File(file) => point::text::escape::path(&file),
+                SafetyCopy::Point(id) => format!("backup {}", point::text::escape::plain(&id)),
             });
             let note = |place| format!("the overwritten custom resources are saved in {place}");
             report.notes.extend(place.map(note));

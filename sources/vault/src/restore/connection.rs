@@ -1,8 +1,8 @@
 //! Resolves the addresses, tokens and unseal keys for a Vault restore from the user's options, the
 //! Kubernetes cluster and the backup.
 
-use point::escape::plain;
 use point::restore::RestoreError;
+use point::text::escape::plain;
 use proto_types::Code;
 use source_http::{
     BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, Token, refusal,

@@ -11,8 +11,8 @@ use source_http::{
 };
 use vault_format::vault::{DecryptedVault, VaultOutline};
 
+use super::super::api::snapshot;
 use super::super::api::{FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration};
-use super::super::snapshot;
 use super::connection::{VaultConnection, is_same_vault};
 use super::stuck_nodes::RestartReason;
 
@@ -52,7 +52,7 @@ impl InspectedSnapshot {
     /// Returns the log files of the file audit devices for display, if any are known.
     pub(super) fn audit_files(&self) -> Option<String> {
         let files = &self.opened.as_ref()?.catalog.audit_files;
-        (!files.is_empty()).then(|| point::escape::plain(&files.join(", ")).to_string())
+        (!files.is_empty()).then(|| point::text::escape::plain(&files.join(", ")).to_string())
     }
 }
 

@@ -4,8 +4,8 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use point::escape;
 use point::restore::RestoreError;
+use point::text::escape;
 use proto_types::Code;
 use source_http::refusal;
 use tempfile::NamedTempFile;
@@ -35,7 +35,7 @@ impl PendingKeyFile {
     }
 
     pub(super) fn ignored_by_git(self) -> Result<Self, RestoreError> {
-        let ignored = point::git_ignore::ignore(&self.path).map_err(io::Error::other);
+        let ignored = point::files::git_ignore::ignore(&self.path).map_err(io::Error::other);
         ignored.map_err(write_error(&self.path))?;
         Ok(self)
     }

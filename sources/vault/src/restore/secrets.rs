@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use point::escape::plain;
 use point::restore::{
     ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView, RestoreAction,
     RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
     TargetRestore, WriteLog, WriteResult,
 };
+use point::text::escape::plain;
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use source_http::{

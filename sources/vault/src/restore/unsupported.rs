@@ -1,8 +1,8 @@
 //! Recognizes selections of data that only a full restore can write, such as transit keys. Backups
 //! have no records of such data, so the mount decides.
 
-use point::escape::plain;
 use point::restore::{OmissionReason, RestoreAction, RestoreError};
+use point::text::escape::plain;
 use proto_types::Code;
 use source_http::{BackedUpSource, ServerPlanEntry, refusal};
 use vault_format::vault::VaultMount;

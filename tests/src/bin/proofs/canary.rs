@@ -1,9 +1,9 @@
-//! Runs the snapshot consistency test in `tests::canary`, and exits with code 1 on any violation.
+//! Runs the snapshot consistency test in `tests::suites::canary`, and exits with code 1 on any violation.
 
 use std::process::ExitCode;
 
 use clap::Args;
-use tests::canary::{self, CanaryOptions};
+use tests::suites::canary::{self, CanaryOptions};
 
 /// Saves snapshots during writes while killing and pausing processes at random, and checks
 /// that each valid snapshot contains exactly the expected data.

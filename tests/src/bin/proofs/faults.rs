@@ -4,8 +4,9 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use tests::sweep::{self, SweepRow};
-use tests::{Agent, Fleet, crash_points};
+use tests::faults::crash_points;
+use tests::suites::sweep::{self, SweepRow};
+use tests::{Agent, Fleet};
 
 /// Corrupts files and kills processes, then checks the results.
 #[derive(Debug, Args)]

@@ -1,12 +1,12 @@
-//! Runs the linearizability test in `tests::histories`. Exits with code 1 if a run fails or too
+//! Runs the linearizability test in `tests::suites::histories`. Exits with code 1 if a run fails or too
 //! many runs are inconclusive.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use tests::binary::workspace;
-use tests::histories::{self, ReadConsistency};
+use tests::host::binary::workspace;
+use tests::suites::histories::{self, ReadConsistency};
 
 /// Runs three-process fleets under kills, pauses and partitions, and checks that
 /// the client histories are linearizable.

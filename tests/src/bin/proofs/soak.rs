@@ -1,4 +1,4 @@
-//! Runs the soak test in `tests::load`.
+//! Runs the soak test in `tests::suites::load`.
 //!
 //! Exits with code 1 if a commit failed or was too slow, a node exceeded its memory limit, or
 //! memory use or the number of open files kept growing.
@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use tests::load::{self, COMMIT_MAX, LoadTestOptions, MEMORY_MAX};
+use tests::suites::load::{self, COMMIT_MAX, LoadTestOptions, MEMORY_MAX};
 
 /// Runs a fleet under normal and hostile load, and reports each node's memory and open files.
 #[derive(Debug, Args)]

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use clap::Args;
 use tempfile::TempDir;
-use tests::dev_scenario;
+use tests::suites::dev_scenario;
 
 /// Runs the end-to-end scenario on many small files, then on a large one, and checks the restores.
 #[derive(Debug, Args)]

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cli::args::{self, ParseOutcome};
 use cli::commands::agent::AgentCommand;
-use cli::commands::coordinator::CoordinatorCommand;
+use cli::commands::control_plane::coordinator::CoordinatorCommand;
 use cli::error::ErrorExt;
 use cli::global_args::Format;
 use client::Error;
@@ -39,7 +39,7 @@ impl Invocation {
     fn of(command: &Command) -> Self {
         let program = command.get_program();
         let is_supported =
-            program == crate::binary::strongroom() && command.get_current_dir().is_none();
+            program == crate::host::binary::strongroom() && command.get_current_dir().is_none();
         assert!(is_supported, "a simulated test cannot run {command:?}");
         let arguments = [program].into_iter().chain(command.get_args()).map(Into::into).collect();
         let mut invocation = Self { arguments, home: None, clock_offset_ms: None };

@@ -16,7 +16,7 @@ use crate::model::{
     Refusal, Role, check_limit,
 };
 use crate::state::State;
-use crate::state::keys::recovery_key_generation;
+use crate::state::access::keys::recovery_key_generation;
 
 /// Verifies each added bundle and builds its row.
 pub(super) fn check(

@@ -11,8 +11,9 @@ use imbl::OrdSet;
 use proto_types::{BundleId, ClusterId, RecoverySuccession, SigningPublicKey};
 
 use crate::command::{ReplaceWraps, RotateRecovery};
+use crate::handlers::bundles::{bucket, leases};
+use crate::handlers::commit;
 use crate::handlers::context::ApplyContext;
-use crate::handlers::{bucket, commit, leases};
 use crate::levels::SNAPSHOT_KEYS_LEVEL;
 use crate::limits::AUTHORITY_KEY_BYTES_MAX;
 use crate::model::{
@@ -20,7 +21,7 @@ use crate::model::{
     PointRow, Refusal, ReplacedWraps, keys_refused,
 };
 use crate::state::State;
-use crate::state::keys::current_key_generation;
+use crate::state::access::keys::current_key_generation;
 use crate::state::preconditions::{require_cluster, require_fleet};
 
 /// Maximum number of former recovery keys, which is ample for yearly rotation.

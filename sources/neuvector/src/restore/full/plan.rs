@@ -9,7 +9,7 @@ use neuvector_format::{
 use point::restore::{ConflictPolicy, RestoreAction, RestoreError, TargetReport};
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
-use source_kubernetes::controllers::internal_state::RestoreAttempt;
+use source_kubernetes::auto_restore::internal_state::RestoreAttempt;
 
 use super::super::super::cluster::GROUP;
 use super::super::super::export::ExportGaps;

@@ -9,8 +9,8 @@ use serde::Deserialize;
 
 use super::barrier::{Barrier, VaultPlaintext};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
+use super::metadata::VaultSealConfig;
 use super::mounts::{self, split_namespace};
-use super::outline::VaultSealConfig;
 use super::unseal::{SealedKeyring, VaultDecryptError};
 use crate::ArchiveError;
 use crate::core_entries::{KEYRING, NAMESPACES, SEAL_CONFIG};

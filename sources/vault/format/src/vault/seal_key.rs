@@ -4,7 +4,7 @@ use proto_types::Code;
 use zeroize::Zeroizing;
 
 use super::barrier::SealWrappedValue;
-use super::outline::VaultSealConfig;
+use super::metadata::VaultSealConfig;
 
 /// Access to the key of an auto-unseal seal, which may be in a remote service.
 pub trait SealKey: Send + Sync {

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::barrier::{Barrier, SealWrappedValue, VaultPlaintext, from_base64};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
-use super::outline::{VaultOutline, VaultSealConfig};
+use super::metadata::{VaultOutline, VaultSealConfig};
 use super::seal_key::SealError;
 use crate::ArchiveError;
 use crate::core_entries::{KEYRING, ROOT_KEY};

@@ -21,7 +21,7 @@ use vault_format::consul::ConsulSnapshotKvEntry;
 use zeroize::Zeroizing;
 
 use super::super::keys::{ConsulKeyFile, FOLDER, path_of, record_of};
-use super::guards::{VAULT_KEYRING, VAULT_LOCK, vault_prefix};
+use super::safety_checks::{VAULT_KEYRING, VAULT_LOCK, vault_prefix};
 use super::{ConsulConnection, KIND};
 
 /// The file that a safety file contains instead of a snapshot: KV entries in the format of Consul's

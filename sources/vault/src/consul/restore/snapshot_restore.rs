@@ -20,7 +20,7 @@ use vault_format::{ArchiveError, ContentFingerprint, Product, Snapshot};
 
 use super::super::keys::{FOLDER, path_of};
 use super::super::{snapshot, source};
-use super::guards::{VAULT_LOCK, vault_prefix};
+use super::safety_checks::{VAULT_LOCK, vault_prefix};
 use super::{ConsulConnection, KIND, forbidden};
 
 const SNAPSHOT_FILE: &str = "consul.snap";

@@ -1,13 +1,13 @@
 //! Plans a full Vault restore: inspects the nodes, chooses the actions, and checks preconditions
 //! before anything changes.
 
-use point::escape;
 use point::restore::{ConflictPolicy, RestoreAction, RestoreError};
+use point::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
 use source_http::{BackedUpSource, ServerPlanEntry, refusal, unusable_snapshot};
 
-use super::send::accepts_root_token;
+use super::apply::accepts_root_token;
 use super::{EQUAL, FullVaultRestore, InitialVaultState};
 use crate::api::VaultNode;
 use crate::key_file::KeyFile;

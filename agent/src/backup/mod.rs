@@ -1,0 +1,46 @@
+//! The backup pipeline: lists the sources, compares them with the previous backup, reads and
+//! encrypts the changes, verifies that the keys are complete (invariant B4), uploads and commits.
+//!
+//! A run that ends early commits nothing.
+
+mod ack_journal;
+mod assemble;
+mod base_manifest;
+mod changes;
+mod config_digests;
+mod decide;
+mod engine;
+mod files;
+mod findings;
+mod findings_client;
+#[cfg(test)]
+mod fixed_key_tests;
+mod loss;
+pub(crate) mod notifier;
+mod previous;
+mod version_cache;
+
+use bundle::OpenError;
+use proto::v1;
+
+pub use crate::backup_error::BackupError;
+pub use engine::{AccessWork, BackupOrigin, BackupRequest, Engine, EngineStatus, saved_access_log};
+
+/// Returns the sources from which a backup could read nothing new.
+pub(crate) fn failed_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
+    sources_in(point, v1::ProofState::Failed)
+}
+
+/// Returns the sources for which a backup has missing or outdated items.
+pub(crate) fn incomplete_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
+    sources_in(point, v1::ProofState::Unproved)
+}
+
+fn sources_in(point: &v1::Point, state: v1::ProofState) -> impl Iterator<Item = &str> {
+    let found = point.proofs.iter().filter(move |proof| proof.state == i32::from(state));
+    found.map(|proof| proof.source.as_str())
+}
+
+fn opening(what: &'static str) -> impl FnOnce(OpenError) -> BackupError {
+    move |source| BackupError::Open { what, source: Box::new(source) }
+}

@@ -1,0 +1,196 @@
+//! `strongroom backup`: creates, lists, inspects and exports backups.
+
+pub mod diff;
+pub mod history;
+pub(crate) mod hold;
+pub mod inspect;
+pub mod now;
+mod offline;
+pub mod verify;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use client::backup::{BackupList, ListOptions, PointView};
+use client::datetime::TimeArgumentUsage;
+use client::name_list::first_names;
+use client::{Error, Result};
+use point::point_store::PointSelector;
+use point::text::escape;
+use proto_types::{ByteCount, PointName};
+
+use super::flags::bucket_args::BucketArgs;
+use super::flags::key_args::point_name;
+use crate::commands::flags::selector::ClusterArgs;
+use crate::context::Context;
+use crate::output::count;
+use crate::views::{point_rows, revoked_line, show_with_warnings};
+
+/// Commands for backups.
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Take a backup of selected clusters or with the local agent, and wait until it is committed
+    Now(now::NowArgs),
+    /// List backups, newest first
+    List(ListArgs),
+    /// Show the details of a backup. Pass a key to also list the objects and files in the backup
+    Show(inspect::ShowArgs),
+    /// Compare two backups from the same cluster or from different clusters
+    Diff(diff::DiffArgs),
+    /// Show every version of an object or file; -o wide adds the restore commands
+    History(history::HistoryArgs),
+    /// Check that backups are intact
+    ///
+    /// Downloads the backup's encrypted data and checks its checksums and signatures. If you
+    /// pass the cluster key or recovery key, the data is also decrypted. With --all or -l, a
+    /// failure does not stop the remaining checks. The exit code is 6 if any of those backups is
+    /// damaged or could not be checked.
+    Verify(verify::VerifyArgs),
+    /// Save a backup as one encrypted file that you can restore without a coordinator
+    Export(ExportArgs),
+    /// Protect a backup from deletion until a date (requires the operator role)
+    ///
+    /// You cannot shorten or remove a hold. A hold also prevents deleting the backup's cluster.
+    Hold(hold::HoldArgs),
+    /// List the backups that are protected by a hold
+    Holds(hold::HoldsArgs),
+}
+
+/// Arguments of `backup list`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List the backups of one cluster
+  strongroom backup list harbour
+  # List the 20 newest backups of the production clusters
+  strongroom backup list -l env=prod --limit 20
+  # List the backups in a bucket, without coordinators
+  strongroom backup list --from s3://backups/fleet")]
+pub struct ListArgs {
+    #[command(flatten)]
+    clusters: ClusterArgs,
+    /// List at most this many backups; 0 lists all
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    pub limit: u64,
+    /// Read from any one coordinator, without a quorum; the result may be out of date
+    #[arg(long, conflicts_with = "from")]
+    pub stale: bool,
+    #[command(flatten)]
+    bucket: BucketArgs,
+}
+
+/// Arguments of `backup export`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Export the newest backup of a cluster
+  strongroom backup export harbour --out harbour.srx
+  # Export the backup from a point in time
+  strongroom backup export harbour --at 2026-03-01 --out march.srx
+  # Export the newest backup of every cluster from a stopped coordinator's disk
+  strongroom backup export --offline /var/lib/strongroom --out exports")]
+pub struct ExportArgs {
+    /// The backup ID; the same as the positional argument
+    #[arg(
+        long,
+        visible_alias = "backup",
+        value_name = "CLUSTER@NUMBER",
+        value_parser = point_name,
+        required_unless_present_any = ["offline", "cluster"],
+        conflicts_with = "cluster"
+    )]
+    pub point: Option<PointName>,
+    /// The file to create. With --offline, this can be a directory, which gets one file per backup
+    #[arg(long, value_name = "PATH")]
+    pub out: PathBuf,
+    /// Read the data directory of a stopped coordinator, without modifying it
+    #[arg(long, value_name = "DATA_DIR", conflicts_with = "from")]
+    pub offline: Option<PathBuf>,
+    #[command(flatten)]
+    bucket: BucketArgs,
+    #[command(flatten)]
+    pub choice: offline::ChoiceArgs,
+}
+
+pub(crate) async fn run(verb: BackupCommand, context: &Context) -> Result<()> {
+    match verb {
+        BackupCommand::Now(arguments) => now::run(arguments, context).await,
+        BackupCommand::List(arguments) => list(arguments, context).await,
+        BackupCommand::Show(arguments) => inspect::show(&arguments, context).await,
+        BackupCommand::Diff(arguments) => diff::run(&arguments, context).await,
+        BackupCommand::History(arguments) => history::run(&arguments, context).await,
+        BackupCommand::Verify(arguments) => verify::run(&arguments, context).await,
+        BackupCommand::Export(arguments) => export(arguments, context).await,
+        BackupCommand::Hold(arguments) => hold::hold(&arguments, context).await,
+        BackupCommand::Holds(arguments) => hold::list(&arguments, context).await,
+    }
+}
+
+async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
+    let selector = arguments.clusters.selector.parse()?;
+    let context = &context.reading(arguments.bucket.url()).await?;
+    let repository = context.session.repository()?;
+    let options = ListOptions {
+        cluster: arguments.clusters.name().map(str::to_owned),
+        selector,
+        limit: Some(arguments.limit).filter(|limit| *limit > 0),
+        stale: arguments.stale,
+    };
+    let BackupList { backups: points, revoked_clusters } =
+        repository.list_backups(&options).await?;
+    let revoked: Vec<&str> = revoked_clusters.iter().map(String::as_str).collect();
+    let table = |points: &Vec<PointView>| match points.is_empty() {
+        true => "no backups\n".to_owned(),
+        false => point_rows(points, context.now.time_zone(), context.log_now()),
+    };
+    show_with_warnings(&context.screen, &points, table, revoked_line(&revoked).as_slice())?;
+    // Repeat this at the end, because the newest rows scroll away first.
+    let mut seen = BTreeSet::new();
+    let newest = points.iter().filter(|point| seen.insert(&point.cluster));
+    let bad: Vec<String> =
+        newest.filter(|point| !point.proved).map(|point| point.point.clone()).collect();
+    if !bad.is_empty() {
+        context.screen.note(&context.session.adapt_advice(&format!(
+            "newest backups that are not complete: {}. Run `strongroom backup show ID` to see why",
+            first_names(&bad)
+        )));
+    }
+    context.require_complete_catalog(arguments.clusters.name().as_slice())
+}
+
+async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
+    if let Some(point) = arguments.choice.cluster.take_if(|name| name.contains('@')) {
+        if arguments.choice.at.is_some() || arguments.choice.all {
+            return Err(Error::usage(format!(
+                "--at and --all cannot be used with the backup ID {point}"
+            ))
+            .with_remedy("pass only the cluster name, or remove the flag"));
+        }
+        arguments.point = Some(point_name(&point).map_err(Error::usage)?);
+    }
+    if let Some(directory) = &arguments.offline {
+        return offline::export(directory, &arguments, context).await;
+    }
+    let at = arguments.choice.at.as_ref();
+    let at =
+        at.map(|text| context.parse_time("--at", text, TimeArgumentUsage::AsOf)).transpose()?;
+    let newest = at.as_ref().map_or(PointSelector::Newest, |at| PointSelector::At(at.time));
+    let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
+        (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),
+        (None, Some(cluster)) => (cluster, newest),
+        (None, None) => {
+            return Err(Error::usage("no backup is selected: pass a backup ID or a cluster name"));
+        }
+    };
+    let repository = context.reading(arguments.bucket.url()).await?.session.repository()?;
+    let view = repository.export_backup(cluster, selector, at.as_ref(), &arguments.out).await?;
+    context.screen.show(&view, |view| {
+        format!(
+            "exported {} to {} ({}, {}, read back and verified)\n\
+             to restore it without a coordinator, run `strongroom restore --from FILE`\n",
+            view.point,
+            escape::path(&view.file),
+            ByteCount::new(view.bytes),
+            count(view.bundles, "bundle")
+        )
+    })
+}

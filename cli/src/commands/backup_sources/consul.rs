@@ -1,0 +1,199 @@
+//! `strongroom consul`: verifies and reads a local Consul snapshot file, without contacting any
+//! server.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use clap::{Args, Subcommand};
+use client::backup::formats::archive::{self, flaw_to_error, is_within};
+use client::{Error, Result};
+use point::text::escape::plain;
+use proto_types::{ByteCount, Code};
+use serde::Serialize;
+use vault_format::consul::{ConsulSnapshotKvEntry, type_name};
+use vault_format::{Product, Snapshot};
+
+use super::snapshot_summary::{ArchiveView, labeled_rows};
+use crate::context::Context;
+use crate::output::TextTable;
+
+/// Commands for Consul snapshot files.
+#[derive(Debug, Subcommand)]
+pub enum ConsulCommand {
+    /// List the KV keys in a snapshot, without their values
+    #[command(after_help = "Examples:
+  # List all keys
+  strongroom consul list consul.snap
+
+  # List the keys under a prefix
+  strongroom consul list consul.snap app/db")]
+    #[command(visible_alias = "ls")]
+    List(ListArgs),
+    /// Print the raw value of a KV key
+    #[command(after_help = "Examples:
+  # Print one value
+  strongroom consul get consul.snap app/db/url")]
+    Get(GetArgs),
+    /// Check a snapshot's integrity and summarize its contents
+    #[command(after_help = "Examples:
+  # Check a snapshot before you restore it
+  strongroom consul verify consul.snap")]
+    Verify(VerifyArgs),
+}
+
+/// Arguments of `consul list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Consul snapshot file
+    file: PathBuf,
+    /// List only this key or prefix [default: all]
+    path: Option<String>,
+}
+
+/// Arguments of `consul get`.
+#[derive(Debug, Args)]
+pub struct GetArgs {
+    /// Consul snapshot file
+    file: PathBuf,
+    /// Key to print, such as app/db/url
+    key: String,
+}
+
+/// Arguments of `consul verify`.
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// Consul snapshot file
+    file: PathBuf,
+}
+
+#[derive(Serialize)]
+struct KeyView {
+    key: String,
+    flags: u64,
+    bytes: usize,
+    modify_index: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    /// The value, if it is valid UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+}
+
+impl KeyView {
+    fn of(key: &ConsulSnapshotKvEntry) -> Self {
+        Self {
+            key: String::from_utf8_lossy(&key.name).into_owned(),
+            flags: key.flags,
+            bytes: key.value.len(),
+            modify_index: key.modify_index,
+            value_base64: None,
+            value: None,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct ListView {
+    keys: Vec<KeyView>,
+}
+
+#[derive(Serialize)]
+struct VerifyView<'a> {
+    #[serde(flatten)]
+    archive: ArchiveView<'a>,
+    /// Number of records of each type.
+    types: &'a BTreeMap<u8, u64>,
+    /// Whether the snapshot contains a management token.
+    has_management_token: bool,
+    /// Key prefixes under which a Vault stores its data.
+    vaults: Vec<&'a str>,
+}
+
+pub(crate) fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
+    match verb {
+        ConsulCommand::List(ListArgs { file, path }) => {
+            list(&file, path.as_deref().unwrap_or_default(), context)
+        }
+        ConsulCommand::Get(GetArgs { file, key }) => {
+            get(&file, key.trim_start_matches('/'), context)
+        }
+        ConsulCommand::Verify(VerifyArgs { file }) => {
+            verify(&file, &archive::open(&file)?, context)
+        }
+    }
+}
+
+fn key_not_found(name: &str) -> Error {
+    Error::new(Code::NothingMatches, format!("key {name} not found in the snapshot"))
+        .with_remedy("run `strongroom consul list FILE` to list the keys")
+}
+
+fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
+    let mut keys = Vec::new();
+    let mut see = |key: ConsulSnapshotKvEntry| {
+        keys.extend(is_within(&key.name, folder).then(|| KeyView::of(&key)))
+    };
+    archive::open(file)?.consul(&mut see).map_err(flaw_to_error(file))?;
+    if keys.is_empty() && !folder.trim_matches('/').is_empty() {
+        return Err(key_not_found(folder));
+    }
+    keys.sort_by(|a, b| a.key.cmp(&b.key));
+    context.screen.show(&ListView { keys }, |view| {
+        let mut rows = TextTable::new(&["KEY", "SIZE", "FLAGS", "MODIFY INDEX"]);
+        for KeyView { key, flags, bytes, modify_index, .. } in &view.keys {
+            let size = ByteCount::new(*bytes as u64).to_string();
+            rows.push([key.clone(), size, flags.to_string(), modify_index.to_string()]);
+        }
+        if rows.is_empty() { "the snapshot has no keys\n".to_owned() } else { rows.render() }
+    })
+}
+
+fn get(file: &Path, name: &str, context: &Context) -> Result<()> {
+    let mut found = None;
+    let mut see = |key: ConsulSnapshotKvEntry| {
+        found = Some(key).filter(|key| key.name == name.as_bytes()).or(found.take())
+    };
+    archive::open(file)?.consul(&mut see).map_err(flaw_to_error(file))?;
+    let key = found.ok_or_else(|| key_not_found(name))?;
+    if !context.screen.is_json() {
+        return context.screen.value(&key.value);
+    }
+    let (value_base64, value) =
+        (BASE64_STANDARD.encode(&key.value), std::str::from_utf8(&key.value).ok());
+    let value = value.map(str::to_owned);
+    context.screen.json(&KeyView { value_base64: Some(value_base64), value, ..KeyView::of(&key) })
+}
+
+fn verify(file: &Path, snapshot: &Snapshot, context: &Context) -> Result<()> {
+    snapshot.require_exact(Product::Consul).map_err(flaw_to_error(file))?;
+    let view = VerifyView {
+        archive: ArchiveView::of(file, snapshot),
+        types: &snapshot.types,
+        has_management_token: snapshot.consul(&mut drop).map_err(flaw_to_error(file))?.is_some(),
+        vaults: snapshot.vault_folders(),
+    };
+    context.screen.show(&view, |view| {
+        let of_type = |(kind, number): (&u8, &u64)| {
+            let name = type_name(*kind).map_or_else(|| format!("type {kind}").into(), Cow::from);
+            format!("{name}: {number}")
+        };
+        let mut rows = view.archive.rows(context);
+        rows.push(("contents", view.types.iter().map(of_type).collect::<Vec<_>>().join("; ")));
+        if view.has_management_token {
+            rows.push((
+                "warning",
+                "the snapshot contains a management token in plaintext; protect the file like \
+                 that token"
+                    .to_owned(),
+            ));
+        }
+        let vault = |folder: &&str| {
+            ("vault", format!("stored under {}; use `strongroom vault` to read it", plain(folder)))
+        };
+        rows.extend(view.vaults.iter().map(vault));
+        labeled_rows(&rows)
+    })
+}

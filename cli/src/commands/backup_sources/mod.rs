@@ -1,0 +1,7 @@
+//! The commands that `--help` lists under "Backup sources".
+
+pub mod consul;
+pub mod neuvector;
+mod snapshot_summary;
+pub mod source;
+pub mod vault;

@@ -1,0 +1,306 @@
+//! `strongroom fleet recover`: rebuilds lost coordinators from their bucket.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::connection::port_forward::PortForwardConfig;
+use client::keyring::recovery::LoadedRecoveryKey;
+use client::name_list::first_names;
+use client::server::coordinator_files::CONFIG;
+use client::server::fleet_recovery::{
+    FleetRecoveryView, HelmTarget, MachineOptions, MachineTarget, RecoveryOptions, RecoveryPlan,
+    RecoveryPrompt, recover,
+};
+use client::{Error, Result, datetime, shell};
+use point::source::KubeConnection;
+use point::text::escape::{self, plain};
+use proto_types::Code;
+use serde::Serialize;
+
+use crate::commands::flags::bucket_args::bucket_url;
+use crate::commands::flags::key_args::RecoveryArgs;
+use crate::context::Context;
+use crate::process::systemd::ServerUnit;
+use crate::terminal::prompt;
+
+const MACHINE_FLAGS: [&str; 6] =
+    ["dir", "listen", "advertise", "metrics_listen", "data_dir", "settings"];
+const KUBERNETES: &str = "Recover into a Helm release";
+const MACHINES: &str = "Recover on this machine";
+
+/// Arguments of `fleet recover`.
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// The fleet's bucket, such as s3://BUCKET/PREFIX. Its credentials come from the environment
+    /// [default: the bucket of the Helm release]
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    #[command(flatten)]
+    recovery: RecoveryArgs,
+    /// Also restore the keys of this cluster's agent to the kubeconfig's cluster, and print the
+    /// command that installs the agent
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Trust the root certificate with this SHA-256 fingerprint, from `strongroom fleet authority
+    /// status` [default: the root that your login trusts]
+    #[arg(long, value_name = "HEX")]
+    ca_fingerprint: Option<String>,
+    /// Confirm that no coordinator of the old fleet or of another recovery is running. This skips a
+    /// wait of up to seven minutes
+    #[arg(long)]
+    old_fleet_is_off: bool,
+    /// Use this coordinator snapshot, for a bucket without a fleet record. It undoes later
+    /// revocations, and requires --old-fleet-is-off
+    #[arg(long, value_name = "FILE", conflicts_with = "record")]
+    snapshot: Option<PathBuf>,
+    /// Use this fleet record if the newest one is damaged. It may undo revocations
+    #[arg(long, value_name = "NAME")]
+    record: Option<String>,
+    /// Recover even if some backups are missing from the catalog, or the snapshot is damaged
+    #[arg(long)]
+    partial: bool,
+    /// Do not wait for the other coordinators to join. On machines, JSON and YAML output imply this
+    #[arg(long)]
+    no_wait: bool,
+    /// Do not ask for confirmation in a terminal
+    #[arg(long)]
+    yes: bool,
+    /// Namespace of the release, whose pods are waiting
+    #[arg(short, long, value_name = "NAMESPACE", conflicts_with_all = MACHINE_FLAGS, help_heading = KUBERNETES)]
+    namespace: Option<String>,
+    /// Name of the release's StatefulSet [default: strongroom]
+    #[arg(long, value_name = "NAME", conflicts_with_all = MACHINE_FLAGS, help_heading = KUBERNETES)]
+    name: Option<String>,
+    /// Kubeconfig for the release and for --cluster [default: $KUBECONFIG or ~/.kube/config]
+    #[arg(long, value_name = "FILE", help_heading = KUBERNETES)]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context [default: the current context]
+    #[arg(long, value_name = "NAME", help_heading = KUBERNETES)]
+    context: Option<String>,
+    /// Directory for the first coordinator's files. It must be empty or not exist
+    #[arg(long, value_name = "DIR", help_heading = MACHINES)]
+    dir: Option<PathBuf>,
+    /// Address to listen on. Agents reconnect automatically if it is one of the old addresses
+    #[arg(long, value_name = "HOST:PORT", help_heading = MACHINES)]
+    listen: Option<String>,
+    /// Address at which others reach the coordinator [default: the --listen address]
+    #[arg(long, value_name = "HOST:PORT", help_heading = MACHINES)]
+    advertise: Option<String>,
+    /// Address on which to serve /metrics over plain HTTP [default: disabled]
+    #[arg(long, value_name = "HOST:PORT", help_heading = MACHINES)]
+    metrics_listen: Option<String>,
+    /// Data directory [default: `data` in --dir]
+    #[arg(long, value_name = "DIR", help_heading = MACHINES)]
+    data_dir: Option<PathBuf>,
+    /// Copy shared settings such as [bucket] and [limits] from this file. Without a [bucket]
+    /// section, the coordinators get the --from URL and the credentials in the environment, which
+    /// must then allow writes
+    #[arg(long, value_name = "FILE", help_heading = MACHINES)]
+    settings: Option<PathBuf>,
+}
+
+/// The result of `fleet recover`.
+#[derive(Serialize)]
+struct RecoverOutput {
+    #[serde(flatten)]
+    view: FleetRecoveryView,
+    /// The commands that join the other machines.
+    join_commands: Vec<String>,
+}
+
+pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()> {
+    let (session, from) = (&context.session, arguments.from.as_deref());
+    if from.is_some_and(|from| bucket_url(Path::new(from)).is_none()) {
+        return Err(Error::usage("--from must be a bucket URL, such as s3://BUCKET/PREFIX"));
+    }
+    let variable = || std::env::var_os("KUBECONFIG").filter(|it| !it.is_empty());
+    let kubeconfig = arguments.kubeconfig.clone().or_else(|| variable().map(PathBuf::from));
+    let mut options = RecoveryOptions {
+        snapshot: arguments.snapshot,
+        record: arguments.record,
+        partial: arguments.partial,
+        old_fleet_is_off: arguments.old_fleet_is_off,
+        ca_fingerprint: arguments.ca_fingerprint,
+        cluster: arguments.cluster,
+        connection: KubeConnection { kubeconfig, context: arguments.context },
+        wait: !arguments.no_wait,
+    };
+    let prompt = TerminalPrompt { recovery: &arguments.recovery, yes: arguments.yes, context };
+    let output = match (arguments.namespace, arguments.dir, arguments.listen, from) {
+        (Some(namespace), ..) => {
+            let cluster = PortForwardConfig::resolve(&options.connection)?;
+            let name = arguments.name.as_deref().unwrap_or("strongroom");
+            let target =
+                HelmTarget::connect(cluster, &namespace, name).await?.with_session(session);
+            let url = select_url(from, target.bucket_url().await?)?;
+            let view = Box::pin(recover(&target, &url, &options, &prompt, session)).await?;
+            RecoverOutput { view, join_commands: Vec::new() }
+        }
+        (None, Some(dir), Some(listen), Some(url)) => {
+            // JSON output has no notes, so the join commands would appear only after the wait.
+            options.wait &= !context.screen.is_json();
+            let machine = MachineOptions {
+                start_command: ServerUnit::Coordinator.start_command(&dir.join(CONFIG)),
+                dir,
+                listen,
+                advertise: arguments.advertise,
+                metrics_listen: arguments.metrics_listen,
+                data_dir: arguments.data_dir,
+                settings: arguments.settings,
+            };
+            let target = MachineTarget::new(machine, url, session)?;
+            let view = Box::pin(recover(&target, url, &options, &prompt, session)).await?;
+            RecoverOutput { view, join_commands: target.join_commands() }
+        }
+        _ => {
+            return Err(Error::usage("the place for the new coordinators is missing").with_remedy(
+                "pass --namespace for a Helm release, or --from, --dir and --listen for this machine",
+            ));
+        }
+    };
+    context.screen.show(&output, |output| describe(output, &context.fleet_args()))?;
+    output.view.require_complete()
+}
+
+/// Returns the URL from which to read the bucket of a Helm release.
+fn select_url(from: Option<&str>, release: Option<String>) -> Result<String> {
+    let release = release.ok_or_else(|| {
+        Error::new(Code::InvalidConfig, "the Helm release has no bucket")
+            .with_remedy("install it with the bucket values of the lost fleet")
+    })?;
+    let Some(from) = from else { return Ok(release) };
+    // A directory may be mounted at another path in the pods.
+    if release.starts_with("file:") || release.trim_end_matches('/') == from.trim_end_matches('/') {
+        return Ok(from.to_owned());
+    }
+    Err(Error::usage(format!("the Helm release uses {}, not {from}", plain(&release)))
+        .with_remedy("omit --from, or install the release with the bucket of the lost fleet"))
+}
+
+struct TerminalPrompt<'a> {
+    recovery: &'a RecoveryArgs,
+    yes: bool,
+    context: &'a Context,
+}
+
+impl RecoveryPrompt for TerminalPrompt<'_> {
+    fn confirm_root(&self, fingerprint: &str) -> Result<()> {
+        let problem = format!(
+            "you are not logged in, so the fleet's root certificate is unverified. Its fingerprint \
+             is {fingerprint}"
+        );
+        let check = "it with `openssl x509 -noout -fingerprint -sha256 -in ca.pem` for the ca.pem \
+                     of any agent or user";
+        if self.yes || !prompt::is_interactive() {
+            return Err(Error::new(Code::Unauthenticated, problem).with_remedy(format!(
+                "pass the --operator-dir of an admin's login; or compare {check}, and pass it with \
+                 --ca-fingerprint"
+            )));
+        }
+        prompt::confirm(&format!("warning: {problem}.\nCompare {check}. Does it match?"))
+    }
+
+    fn recovery_key(&self) -> Result<LoadedRecoveryKey> {
+        self.recovery.require()
+    }
+
+    fn confirm(&self, plan: &RecoveryPlan) -> Result<()> {
+        let written = datetime::local(plan.written, self.context.session.time_zone());
+        let age = datetime::age(plan.written, self.context.log_now());
+        let signer = plan.signer_authority.map(|it| format!(", signed under CA number {it}"));
+        let mut lines = vec![
+            format!("fleet     {}", plan.fleet),
+            format!("source    {}{}", plan.source, signer.unwrap_or_default()),
+            format!("written   {written} ({age} ago); later revocations are undone"),
+            format!("users     {}", plan.users.join(", ")),
+            format!("clusters  {}", first_names(&plan.clusters)),
+        ];
+        lines.extend(plan.agent.iter().map(|(cluster, into)| {
+            format!("agent     the keys of {cluster} are written to Kubernetes cluster {into}")
+        }));
+        if self.yes || !prompt::is_interactive() {
+            lines.iter().for_each(|line| self.context.screen.note(line));
+            return Ok(());
+        }
+        let summary: Vec<String> = lines.iter().map(|line| plain(line)).collect();
+        prompt::confirm(&format!(
+            "{}\nThe old coordinators will refuse all backups. Recover this fleet?",
+            summary.join("\n")
+        ))
+    }
+}
+
+fn describe(output: &RecoverOutput, fleet_args: &[String]) -> String {
+    let view = &output.view;
+    let flags: String = fleet_args.iter().map(|it| format!(" {}", shell::quoted(it))).collect();
+    let newest = match view.newest_backups.is_empty() {
+        true => "none".to_owned(),
+        false => plain(&first_names(&view.newest_backups)),
+    };
+    let mut text = format!(
+        "Recovered fleet {} as generation {}.\n\n\
+         coordinators    {} of {}\n\
+         newest backups  {newest}\n\
+         logged in as    {} ({})\n\n\
+         Review the users and grants, and repeat any revocations that were undone:\n  \
+         strongroom{flags} user list\n  \
+         strongroom{flags} access list\n  \
+         strongroom{flags} access list --confirm\n\
+         Pruning is paused. Check `strongroom backup list`, then resume it:\n  \
+         strongroom{flags} finding clear --kind restored\n\
+         The old coordinators' disks hold a CA key. Erase them, or run `strongroom fleet authority \
+         rotate`.\n",
+        plain(&view.fleet),
+        view.generation,
+        view.voters,
+        view.expected_voters,
+        plain(&view.user),
+        escape::path(&view.operator_dir),
+    );
+    if view.is_new_user {
+        text.push_str("This admin is new, and needs a grant or the shares to restore backups.\n");
+    }
+    if view.voters < view.expected_voters && !output.join_commands.is_empty() {
+        text.push_str("\nTo add the other coordinators, run on each host that has not joined:\n");
+        for command in &output.join_commands {
+            let _ = writeln!(text, "  {command}");
+        }
+    } else if view.expected_voters < 3 {
+        text.push_str(
+            "To add coordinators, run `strongroom node token NAME --address HOST:PORT`.\n",
+        );
+    }
+    if let Some(agent) = &view.agent {
+        let step = match agent.needs_manifests {
+            true => "Apply its manifests as before, and run",
+            false => "To install it, run",
+        };
+        let _ = writeln!(
+            text,
+            "\nThe agent of {} has a token that is valid for two hours. {step}:\n\n  {}",
+            plain(&agent.cluster),
+            agent.install_command
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn from_must_be_the_bucket_of_the_release() {
+        for (from, release, expected) in [
+            (None, Some("s3://b/p"), Some("s3://b/p")),
+            (Some("s3://b/p/"), Some("s3://b/p"), Some("s3://b/p/")),
+            (Some("file:///mnt"), Some("file:///bucket"), Some("file:///mnt")),
+            (Some("s3://b/other"), Some("s3://b/p"), None),
+            (Some("s3://b/p"), None, None),
+        ] {
+            let selected = select_url(from, release.map(str::to_owned));
+            assert_eq!(selected.as_deref().ok(), expected, "{from:?} {release:?}");
+        }
+    }
+}

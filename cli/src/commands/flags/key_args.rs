@@ -1,0 +1,131 @@
+//! The flags that pass a decryption key (a cluster key or the recovery key) to `restore`, the
+//! `backup` commands and others, and the code that reads that key.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use client::backup::PointKey;
+use client::keyring::recovery::LoadedRecoveryKey;
+use client::{Error, Result};
+use proto_types::PointName;
+
+use crate::context::Context;
+use crate::terminal::prompt;
+use crate::terminal::share_entry::ShareArgs;
+
+/// The key that decrypts a backup: the cluster key or the recovery key.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct KeyArgs {
+    #[command(flatten)]
+    key: OptionalKeyArgs,
+}
+
+/// The same key, for commands where it is optional.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct OptionalKeyArgs {
+    /// Cluster key (state/kek.key in the agent's directory) [default: your personal key]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    pub kek: Option<PathBuf>,
+    #[command(flatten)]
+    recovery: RecoveryArgs,
+}
+
+/// The keys that decrypt the backups of several clusters: their cluster keys or the recovery key.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct SeveralKeyArgs {
+    /// Cluster key (state/kek.key in the agent's directory); repeat for each cluster, in any order
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    kek: Vec<PathBuf>,
+    #[command(flatten)]
+    recovery: RecoveryArgs,
+}
+
+/// The fleet's recovery key, for when the cluster is gone.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct RecoveryArgs {
+    /// Recovery key, if you saved it as a single file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "shares"])]
+    recovery_key: Option<PathBuf>,
+    #[command(flatten)]
+    shares: ShareArgs,
+}
+
+impl RecoveryArgs {
+    /// Reads the recovery key, if one was given.
+    pub(crate) fn read(&self) -> Result<Option<LoadedRecoveryKey>> {
+        self.shares.load_key(self.recovery_key.as_deref())
+    }
+
+    /// Like [`RecoveryArgs::read`], but fails if no key was given.
+    pub(crate) fn require(&self) -> Result<LoadedRecoveryKey> {
+        self.read()?.ok_or_else(|| {
+            Error::usage("the recovery key is missing")
+                .with_remedy("pass its shares with --share or --shares")
+        })
+    }
+}
+
+impl KeyArgs {
+    /// Returns the arguments that pass the same key to another command.
+    pub(crate) fn to_args(&self) -> Vec<String> {
+        key_flags(self.key.kek.as_ref(), &self.key.recovery)
+    }
+
+    /// Reads the given key, or the personal key if there is none.
+    pub(crate) fn read(&self, context: &Context) -> Result<PointKey> {
+        self.key.read()?.map_or_else(|| personal_key(context), Ok)
+    }
+}
+
+fn key_flags(kek: Option<&PathBuf>, recovery: &RecoveryArgs) -> Vec<String> {
+    let files = kek.into_iter().map(|file| ("--kek", file));
+    let files = files.chain(recovery.recovery_key.iter().map(|file| ("--recovery-key", file)));
+    let files = files.chain(recovery.shares.share.iter().map(|file| ("--share", file)));
+    let args = files.flat_map(|(option, file)| [option.to_owned(), file.display().to_string()]);
+    args.chain(recovery.shares.shares.then(|| "--shares".to_owned())).collect()
+}
+
+impl SeveralKeyArgs {
+    /// Returns, for each key that [`Self::read`] returns, the arguments that pass it to another command.
+    pub(crate) fn to_args(&self) -> Vec<Vec<String>> {
+        (0..self.kek.len().max(1)).map(|at| key_flags(self.kek.get(at), &self.recovery)).collect()
+    }
+
+    /// Reads the given keys, or the personal key if there are none.
+    pub(crate) fn read(&self, context: &Context) -> Result<Vec<PointKey>> {
+        let keys = self.read_optional()?;
+        if keys.is_empty() { Ok(vec![personal_key(context)?]) } else { Ok(keys) }
+    }
+
+    /// Reads the keys. The result is empty if none was given.
+    pub(crate) fn read_optional(&self) -> Result<Vec<PointKey>> {
+        if self.kek.is_empty() {
+            return Ok(self.recovery.read()?.into_iter().map(PointKey::from).collect());
+        }
+        self.kek.iter().map(PointKey::from_cluster_key_file).collect()
+    }
+}
+
+impl OptionalKeyArgs {
+    pub(crate) fn read(&self) -> Result<Option<PointKey>> {
+        if let Some(path) = &self.kek {
+            return PointKey::from_cluster_key_file(path).map(Some);
+        }
+        Ok(self.recovery.read()?.map(PointKey::from))
+    }
+}
+
+/// Reads the user's personal key. Fails if there is none.
+pub(crate) fn personal_key(context: &Context) -> Result<PointKey> {
+    let key = context.session.personal_key(prompt::passphrase)?.ok_or_else(PointKey::missing)?;
+    PointKey::from_personal_key(&context.session, key)
+}
+
+/// Value parser for `CLUSTER@NUMBER`.
+pub(crate) fn point_name(text: &str) -> std::result::Result<PointName, String> {
+    text.parse().map_err(|error: proto_types::PointNameError| error.to_string())
+}

@@ -1,0 +1,355 @@
+//! `strongroom restore`: restores all or part of a backup, from the coordinators, a bucket or an
+//! export file, to every selected target. The plan is built and shown before anything is modified
+//! (invariant P1).
+
+mod command_line;
+mod consul;
+mod kubernetes;
+mod neuvector;
+mod operands;
+mod point;
+mod server_env;
+pub(crate) mod targets;
+mod vault;
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+
+use ::point::OpenedPoint;
+use ::point::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
+use clap::{Args, FromArgMatches, ValueEnum};
+use client::datetime::BEFORE_DELETION;
+use client::restore::agent_reinstall::RepeatedArgs;
+use client::restore::{
+    ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport, RestoreRequest,
+    RestoreWrites, UndoCommand, WriteLog,
+};
+use client::{Error, Result};
+use proto_types::KeyFingerprint;
+use source_kubernetes::restore::ObjectReference;
+
+use self::consul::ConsulArgs;
+use self::kubernetes::KubernetesArgs;
+pub(super) use self::kubernetes::wait_timeout;
+use self::neuvector::NeuVectorArgs;
+use self::vault::VaultArgs;
+use super::flags::bucket_args::bucket_url;
+use super::flags::key_args::KeyArgs;
+use crate::context::Context;
+use crate::terminal::prompt;
+use crate::views::restore::{agent_lines, end_lines, plan_lines, write_lines};
+
+const BACKUP: &str = "Backup selection";
+const GENERAL: &str = "Items and conflicts";
+
+/// Arguments of `restore`.
+#[derive(Debug, Args)]
+#[command(override_usage = "strongroom restore [CLUSTER|BACKUP] [KIND/NAME]... [OPTIONS]")]
+#[command(after_help = "Examples:
+  # Restore a Secret, as it was at 14:05, into the current kubeconfig context
+  strongroom restore secret/db -n shop --cluster harbour --at 14:05 --kek harbour.key
+  # Restore a deleted namespace
+  strongroom restore harbour --to-kubernetes -n shop --at before-deletion --kek harbour.key
+  # Preview restoring objects by label from the newest backup
+  strongroom restore harbour --to-kubernetes -n shop -l app=web --kek harbour.key --diff
+  # Write everything in backup 12 to a directory
+  strongroom restore harbour@12 --to restored --kek harbour.key
+  # Restore a lost cluster from the bucket, without coordinators
+  strongroom restore harbour --from s3://backups/fleet --to-kubernetes --into-cluster new --shares")]
+pub struct RestoreArgs {
+    /// The backup to restore from: a cluster name (harbour) or a backup ID (harbour@12).
+    /// Kubernetes objects (secret/db) can follow. Objects are restored into
+    /// the current kubeconfig context, unless you pass --to
+    #[arg(value_name = "CLUSTER|BACKUP|KIND/NAME")]
+    operands: Vec<String>,
+    /// Cluster to restore from. Its newest backup is used, unless you pass --at or --point
+    #[arg(long, value_name = "NAME", help_heading = BACKUP)]
+    pub cluster: Option<String>,
+    /// Use the newest backup at or before this time: 14:05, "2h ago", "2026-11-21 14:05".
+    /// `before-deletion` uses the last backup before the selected items were deleted
+    #[arg(long, value_name = "TIME", conflicts_with = "point", help_heading = BACKUP)]
+    pub at: Option<String>,
+    /// Backup ID, or its number if you name the cluster
+    #[arg(long, visible_alias = "backup", value_name = "ID", help_heading = BACKUP)]
+    pub point: Option<String>,
+    /// Restore without coordinators, from a bucket (s3://BUCKET/PREFIX), an export file or a
+    /// safety file (see --safety-dir)
+    #[arg(long, value_name = "URL|FILE", help_heading = BACKUP)]
+    pub from: Option<PathBuf>,
+    /// Require this fingerprint of the cluster's signing key. It confirms a backup of unverified
+    /// origin, which is otherwise not written from a bucket to a cluster or server
+    #[arg(long, value_name = "HEX", help_heading = BACKUP)]
+    fingerprint: Option<KeyFingerprint>,
+    /// Restore the intact items of a damaged export
+    #[arg(long, help_heading = BACKUP)]
+    pub partial: bool,
+    #[command(flatten, next_help_heading = "Keys")]
+    key: KeyArgs,
+    /// Restore only this source, as it is named in agent.toml
+    #[arg(long, value_name = "NAME", help_heading = GENERAL)]
+    source: Option<String>,
+    /// Restore only matching paths (repeatable)
+    #[arg(long, value_name = "GLOB", help_heading = GENERAL)]
+    pub include: Vec<String>,
+    /// Skip matching paths (repeatable)
+    #[arg(long, value_name = "GLOB", help_heading = GENERAL)]
+    pub exclude: Vec<String>,
+    /// If an existing item differs: fail, skip, overwrite or recreate. `recreate` also deletes
+    /// and recreates Kubernetes objects whose immutable fields differ
+    #[arg(
+        long,
+        value_enum,
+        hide_possible_values = true,
+        default_value = "fail",
+        value_name = "POLICY"
+    )]
+    #[arg(help_heading = GENERAL)]
+    pub on_conflict: OnConflict,
+    /// Directory for the safety file, an encrypted copy of the overwritten data [default: the
+    /// parent of the --to directory, or the current directory]
+    #[arg(long, value_name = "DIR", help_heading = GENERAL)]
+    pub safety_dir: Option<PathBuf>,
+    /// Print the full plan and change nothing
+    #[arg(long, help_heading = GENERAL)]
+    pub dry_run: bool,
+    /// Print the differences, with secrets hidden, and change nothing
+    #[arg(long, help_heading = GENERAL)]
+    pub diff: bool,
+    /// Restore into this directory, creating it if needed
+    #[arg(long, value_name = "DIR", help_heading = "Directory")]
+    pub to: Option<PathBuf>,
+    /// Write only Kubernetes objects, as manifests, and print the kubectl command that applies them
+    #[arg(long, value_parser = ["yaml"], ignore_case = true, requires = "to", conflicts_with_all = ["diff", "to_kubernetes"], help_heading = "Directory")]
+    format: Option<String>,
+    /// Also write Secrets as manifests. They are not encrypted
+    #[arg(long, requires = "format", conflicts_with_all = ["diff", "to_kubernetes"], help_heading = "Directory")]
+    include_secrets: bool,
+    #[command(flatten)]
+    kubernetes: KubernetesArgs,
+    #[command(flatten)]
+    vault: VaultArgs,
+    #[command(flatten)]
+    consul: ConsulArgs,
+    #[command(flatten)]
+    neuvector: NeuVectorArgs,
+    /// The command line without the program name, for the commands that messages recommend.
+    #[arg(skip)]
+    pub(crate) words: Vec<String>,
+}
+
+impl RestoreArgs {
+    /// Returns the value of `--from`, unless it is a bucket.
+    fn export_file(&self) -> Option<&Path> {
+        self.from.as_deref().filter(|from| bucket_url(from).is_none())
+    }
+
+    pub(crate) fn is_to_kubernetes(&self) -> bool {
+        self.kubernetes.to_kubernetes
+            || self.to.is_none() && self.operands.iter().any(|it| operands::is_object(it))
+    }
+}
+
+/// How to handle a target that already exists with different content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OnConflict {
+    /// Keep the existing item.
+    Skip,
+    /// Save the existing item, then replace it.
+    Overwrite,
+    /// Like overwrite, but delete and recreate a Kubernetes object if an immutable field differs.
+    Recreate,
+    /// Fail without changing anything.
+    Fail,
+}
+
+impl From<OnConflict> for ConflictPolicy {
+    fn from(on_conflict: OnConflict) -> Self {
+        match on_conflict {
+            OnConflict::Skip => Self::Skip,
+            OnConflict::Overwrite => Self::Overwrite,
+            OnConflict::Recreate => Self::Recreate,
+            OnConflict::Fail => Self::Fail,
+        }
+    }
+}
+
+pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
+    let names = operands::apply(&mut arguments)?;
+    targets::expand_short_names(&mut arguments);
+    let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
+    // Detect local errors before contacting the coordinators.
+    let key = arguments.key.read(context)?;
+    loop {
+        let request = request(&arguments, names.clone())?;
+        let backup = point::selection(&arguments, &key, &request, context).await?;
+        let printer =
+            RestorePrinter { arguments: &arguments, context, has_offer: Cell::new(false) };
+        match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
+            Err(error) if printer.has_offer.get() => point::offer_before_deletion(error, context)?,
+            done => return done.map(drop),
+        }
+        arguments.at = Some(BEFORE_DELETION.to_owned());
+    }
+}
+
+/// Parses the items and targets in the arguments of `restore`.
+pub(crate) fn parse_request(args: &[String]) -> Result<RestoreRequest> {
+    let invalid = |error: clap::Error| {
+        let text = error.render().to_string();
+        Error::usage(text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: "))
+    };
+    let command = RestoreArgs::augment_args(clap::Command::new("restore").no_binary_name(true));
+    // The caller passes the kubeconfig, and the variables may belong to another cluster.
+    let matches =
+        command.mut_args(|arg| arg.env(None)).try_get_matches_from(args).map_err(invalid)?;
+    if let Some((one, other)) = targets::conflicting_flags(&matches) {
+        return Err(Error::usage(
+            format!("--{one} cannot be used with --{other}").replace('_', "-"),
+        ));
+    }
+    let mut arguments = RestoreArgs::from_arg_matches(&matches).map_err(invalid)?;
+    let names = operands::apply(&mut arguments)?;
+    targets::expand_short_names(&mut arguments);
+    request(&arguments, names)
+}
+
+fn request(arguments: &RestoreArgs, names: Vec<ObjectReference>) -> Result<RestoreRequest> {
+    let kubernetes = &arguments.kubernetes;
+    let request = RestoreRequest {
+        targets: targets::selected(arguments)?,
+        mode: match (arguments.diff, arguments.dry_run) {
+            (true, _) => RestoreMode::Diff,
+            (false, true) => RestoreMode::DryRun,
+            (false, false) => RestoreMode::Apply,
+        },
+        source: arguments.source.clone(),
+        include: arguments.include.clone(),
+        exclude: arguments.exclude.clone(),
+        objects: ObjectQuery {
+            names,
+            kinds: kubernetes.kind.clone(),
+            namespaces: kubernetes.namespace.clone(),
+            selector: kubernetes.selector.clone(),
+            helm_releases: kubernetes.helm_release.clone(),
+            default_namespace_from: kubernetes.to_kubernetes.then(|| kubernetes.connection()),
+        },
+        on_conflict: arguments.on_conflict.into(),
+        safety_dir: arguments.safety_dir.clone(),
+        is_other_cluster: kubernetes.into_cluster.is_some(),
+        agent_socket: kubernetes.socket.clone(),
+    };
+    request.validate()?;
+    Ok(request)
+}
+
+/// Prints the plan and the result, and words suggestions for this command line.
+struct RestorePrinter<'a> {
+    arguments: &'a RestoreArgs,
+    context: &'a Context,
+    /// Whether the error recommends `--at before-deletion`.
+    has_offer: Cell<bool>,
+}
+
+impl RestoreObserver for RestorePrinter<'_> {
+    fn planned(
+        &self,
+        backup: &OpenedPoint,
+        plan: &RestorePlan<'_>,
+        notes: &[String],
+    ) -> Result<()> {
+        if self.context.screen.is_json() {
+            return Ok(());
+        }
+        let mut text = point::describe_point(backup, self.context);
+        text.extend(notes.iter().map(|note| format!("  {note}\n")));
+        for (part, validation) in plan.validated_parts() {
+            text += &plan_lines(part, validation, self.arguments.dry_run);
+        }
+        self.context.screen.text(&text)
+    }
+
+    fn writing(&self, log: &WriteLog) {
+        crate::terminal::observer::report_writes_on_interrupt(log);
+    }
+
+    fn journaled(&self, undo: &UndoCommand) {
+        crate::terminal::observer::report_undo_on_interrupt(undo);
+    }
+
+    fn stopped(&self, writes: &RestoreWrites) {
+        write_lines(writes).lines().for_each(|line| self.context.screen.note(line));
+    }
+
+    fn finished(&self, report: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
+        let asked = RestoreOutputOptions {
+            is_dry_run: self.arguments.dry_run || self.arguments.diff,
+            on_conflict: self.arguments.on_conflict.into(),
+        };
+        if report.changed && self.context.session.undo_directory().is_none() {
+            self.context
+                .screen
+                .note("`strongroom undo` is not available for this restore: HOME is not set");
+        }
+        self.context.screen.show(report, |report| {
+            end_lines(&report.point, &outcome.plan, &outcome.outputs, asked)
+                + &report.undo.as_ref().map(|undo| undo.instruction() + "\n").unwrap_or_default()
+                + &report.agent.as_ref().map(agent_lines).unwrap_or_default()
+        })
+    }
+
+    fn repeated_args(&self) -> RepeatedArgs {
+        RepeatedArgs { fleet: self.context.fleet_args(), key: self.arguments.key.to_args() }
+    }
+
+    fn confirmed_fingerprint(
+        &self,
+        backup: &OpenedPoint,
+        is_required: bool,
+    ) -> Result<Option<KeyFingerprint>> {
+        let can_ask = self.context.screen.captured().is_none() && prompt::is_interactive();
+        if self.arguments.fingerprint.is_some() || !is_required || !can_ask {
+            return Ok(self.arguments.fingerprint);
+        }
+        let signer = backup.signer().fingerprint();
+        prompt::confirm(&format!(
+            "Anyone who can write to the bucket could have forged this backup. Compare its signing \
+             key with the\nfingerprint that you saved for cluster {}. It must be:\n  {signer}\n\
+             Do the fingerprints match?",
+            ::point::text::escape::plain(&backup.info().cluster_name)
+        ))?;
+        Ok(Some(signer))
+    }
+
+    fn how_to_select(&self, id: &str) -> String {
+        // `--point` conflicts with a positional backup ID and with `--at`.
+        match self.backup_operand().filter(|it| it.contains('@')) {
+            Some(given) => format!("pass {id} instead of {given}"),
+            None if self.arguments.at.is_some() => format!("pass --point {id} instead of --at"),
+            None => format!("pass --point {id}"),
+        }
+    }
+
+    fn restore_command(&self, id: &str) -> String {
+        self.command_with(&format!("--point {id}"))
+    }
+
+    fn before_deletion_command(&self, id: &str) -> String {
+        self.has_offer.set(true);
+        let cluster = id.split('@').next().unwrap_or(id);
+        self.command_with(&format!("--cluster {cluster} --at {BEFORE_DELETION}"))
+    }
+}
+
+impl RestorePrinter<'_> {
+    /// Returns the user's command line with other flags that select the backup.
+    fn command_with(&self, selector: &str) -> String {
+        let words = client::shell::without_default_policy(&self.arguments.words);
+        let words = command_line::without_operand(words, self.backup_operand());
+        command_line::command(words.into_iter(), selector)
+    }
+
+    /// Returns the positional cluster name or backup ID.
+    fn backup_operand(&self) -> Option<&String> {
+        self.arguments.operands.first().filter(|it| !operands::is_object(it))
+    }
+}

@@ -1,0 +1,81 @@
+//! `strongroom status`: shows an overview of the fleet.
+
+mod watch;
+
+use clap::Args;
+use client::Result;
+use client::fleet::status::{StatusFailure, StatusOptions, StatusReportView};
+use client::selector::Selector;
+use proto::v1;
+
+use crate::commands::flags::selector::SelectorArgs;
+use crate::context::Context;
+use crate::views::{StatusText, describe_health, show_with_warnings};
+
+/// Arguments of `status`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Check that every cluster is protected
+  strongroom status
+  # Watch the production clusters
+  strongroom status -l env=prod --watch
+  # Include the Raft term, replication lag and state format versions (feature levels)
+  strongroom status -o wide")]
+pub struct StatusArgs {
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Keep running and show every change, until you press Ctrl-C
+    #[arg(long, short, conflicts_with = "wait")]
+    pub watch: bool,
+    /// List all clusters and problems, instead of the worst 20 clusters and 10 problems
+    #[arg(long)]
+    pub all: bool,
+    /// Read from any one coordinator, without a quorum; the result may be out of date
+    #[arg(long)]
+    pub stale: bool,
+    /// Retry for 15 seconds if there is no quorum, for example right after starting the coordinators
+    #[arg(long)]
+    pub wait: bool,
+}
+
+pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> {
+    let selector = arguments.selector.parse()?;
+    if arguments.watch {
+        return watch::run(&arguments, &selector, context).await;
+    }
+    let client = context.connect()?;
+    match client.fleet_status(arguments.options(context)).await {
+        Ok(status) => show(&report(status, &selector, context)?, arguments.all, context),
+        Err(StatusFailure { error, partial }) => {
+            if let Some(Ok(view)) = partial.map(|status| report(*status, &selector, context)) {
+                show(&view, arguments.all, context)?;
+            }
+            Err(error)
+        }
+    }
+}
+
+fn describe(view: &StatusReportView, all: bool, context: &Context) -> String {
+    let tables = view.status.describe(context.now.time_zone(), view.now, all);
+    tables + "\n" + &describe_health(&view.standing, all)
+}
+
+fn show(view: &StatusReportView, all: bool, context: &Context) -> Result<()> {
+    show_with_warnings(&context.screen, view, |view| describe(view, all, context), &view.warnings)
+}
+
+impl StatusArgs {
+    fn options(&self, context: &Context) -> StatusOptions {
+        // JSON output does not include a stale status unless it was requested.
+        let partial = !context.screen.is_json();
+        StatusOptions { stale: self.stale, wait: self.wait, quiet: self.watch, partial }
+    }
+}
+
+fn report(
+    status: v1::GetStatusResponse,
+    selector: &Selector,
+    context: &Context,
+) -> Result<StatusReportView> {
+    StatusReportView::new(status, selector, context.log_now(), context.now.time_zone())
+}

@@ -1,0 +1,145 @@
+//! `strongroom login`: enrolls a user and sets up access to the coordinators.
+
+use std::fmt::Write;
+use std::path::PathBuf;
+
+use clap::Args;
+use client::access::UserKeyView;
+use client::access::login::{self, LoginMethod, LoginOptions, LoginView};
+use client::access::tokens::enroll::EnrollToken;
+use client::files::keys;
+use client::{Result, shell};
+use point::text::escape::{self, plain};
+use serde::Serialize;
+
+use crate::commands::flags::key_args::RecoveryArgs;
+use crate::context::Context;
+
+/// Arguments of `login`.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  # Become the first admin after `helm install`
+  strongroom login --namespace strongroom
+
+  # Also become a signer, who can grant access to backups
+  strongroom login --namespace strongroom --shares
+
+  # Log in with a token from `strongroom user add`
+  strongroom login --token-file alice.token
+
+  # Reach the same coordinators through another kubeconfig context
+  strongroom login --context hub")]
+pub struct LoginArgs {
+    /// Token from `strongroom user add`
+    #[arg(value_name = "TOKEN", conflicts_with_all = ["token_file", "namespace", "name"])]
+    token: Option<String>,
+    /// Read the token from a file, which keeps it out of the process list
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["namespace", "name"])]
+    token_file: Option<PathBuf>,
+    /// Become the first admin of the Helm release in this namespace
+    #[arg(short, long, value_name = "NAMESPACE")]
+    namespace: Option<String>,
+    /// Name of the release's StatefulSet [default: strongroom]
+    #[arg(long, value_name = "NAME", requires = "namespace")]
+    name: Option<String>,
+    /// Kubeconfig of the cluster in which the coordinators run [default: $KUBECONFIG or
+    /// ~/.kube/config]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context of that cluster [default: the current context]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+    #[command(flatten, next_help_heading = "Become a signer (requires the admin role)")]
+    recovery: RecoveryArgs,
+}
+
+/// The result of `login`.
+#[derive(Serialize)]
+struct LoginOutput {
+    #[serde(flatten)]
+    login: LoginView,
+    /// The signers, if the recovery key was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signers: Option<Vec<UserKeyView>>,
+}
+
+/// Omits the token, which is a secret.
+impl std::fmt::Debug for LoginArgs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LoginArgs").finish_non_exhaustive()
+    }
+}
+
+pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
+    // A mistyped share is reported before the token is used.
+    let recovery = arguments.recovery.read()?;
+    let method = match (arguments.token, arguments.token_file, arguments.namespace) {
+        (Some(text), ..) => LoginMethod::Token(EnrollToken::from_text(&text)?),
+        (_, Some(path), _) => LoginMethod::Token(EnrollToken::from_text(&keys::token(&path)?)?),
+        (.., Some(namespace)) => {
+            let name = arguments.name.unwrap_or_else(|| "strongroom".to_owned());
+            LoginMethod::HelmRelease { namespace, name }
+        }
+        (None, None, None) => LoginMethod::Existing,
+    };
+    let options = LoginOptions {
+        method,
+        kubeconfig: arguments.kubeconfig,
+        // Unlike the flag, the variable is not an error if the coordinators are reached directly.
+        default_kubeconfig: std::env::var_os("KUBECONFIG").map(PathBuf::from),
+        context: arguments.context,
+    };
+    let login = login::login(&context.session, &options).await?;
+    let mut output = LoginOutput { login, signers: None };
+    if let Some(recovery) = &recovery {
+        let certified = context.connect()?.init_access_at_login(recovery).await;
+        let certified =
+            certified.map_err(|error| error.during("logged in, but cannot make you a signer"))?;
+        output.signers = Some(certified.signers);
+    }
+    context.screen.show(&output, |output| describe(output, context.has_default_operator_dir))
+}
+
+fn describe(output: &LoginOutput, has_default_dir: bool) -> String {
+    let view = &output.login;
+    let directory = escape::path(&view.operator_dir);
+    let mut text = format!(
+        "{} to fleet {} as user {} with the {} role.\n\ncredentials   {directory}\n",
+        if view.already_logged_in { "Already logged in" } else { "Logged in" },
+        plain(&view.fleet),
+        plain(&view.name),
+        view.role,
+    );
+    if let Some(cluster) = &view.port_forward {
+        let (context, kubeconfig) = (plain(&cluster.context), escape::path(&cluster.kubeconfig));
+        let _ =
+            writeln!(text, "access        port forwarding in context {context} of {kubeconfig}");
+    }
+    let flag = match has_default_dir {
+        true => String::new(),
+        false => format!(" --operator-dir {}", shell::quoted(&directory)),
+    };
+    let _ = writeln!(text, "recovery key  {}", view.recovery_key_fingerprint);
+    if let Some(signers) = &output.signers {
+        let names: Vec<String> = signers.iter().map(|signer| plain(&signer.user)).collect();
+        let _ = writeln!(text, "signers       {}", names.join(", "));
+    }
+    let next = match output.signers {
+        Some(_) => "The fleet's recovery key matches yours. Next, run:",
+        None => {
+            "Check that this fingerprint matches the first line of your recovery.pub. Then run:"
+        }
+    };
+    let _ = writeln!(text, "\n{next}\n\n  strongroom{flag} status");
+    if view.role == "admin" && !view.already_logged_in {
+        let _ = writeln!(text, "  strongroom{flag} cluster enroll NAME    # to add a cluster");
+    }
+    if output.signers.is_some() {
+        let user = shell::quoted(&plain(&view.name));
+        let _ = writeln!(
+            text,
+            "  strongroom{flag} access grant {user} --cluster NAME    # to restore with your personal key"
+        );
+    }
+    text
+}

@@ -1,0 +1,294 @@
+//! `strongroom operator`: manages users and their roles.
+
+mod recover;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use client::access::enrollment;
+use client::access::tokens::enroll::{EnrollToken, TokenKind};
+use client::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec};
+use client::connection::port_forward::{self, is_pod_address};
+use client::selector::Selector;
+use client::{Config, Error, Result, datetime};
+use point::text::escape::{self, plain};
+use proto_types::Code;
+
+use crate::commands::agent::TokenText;
+use crate::context::Context;
+use crate::output::TextTable;
+use crate::views;
+
+/// Commands for users.
+#[derive(Debug, Subcommand)]
+pub enum OperatorCommand {
+    /// Create a one-time enrollment token for a user (requires the admin role)
+    #[command(after_help = "Examples:
+  # Invite a second admin
+  strongroom operator add alice --role admin
+
+  # Invite a user who sees only the production clusters
+  strongroom operator add carol --role operator -l env=prod
+
+  # Replace a user's lost certificate
+  strongroom operator add bob --role viewer --again")]
+    Add(AddArgs),
+    /// Enroll as a user with a one-time token, and write your credentials
+    #[command(after_help = "Examples:
+  # Enroll with a token from `strongroom operator add`
+  strongroom operator enroll --token-file alice.token")]
+    Enroll(EnrollArgs),
+    /// Regain admin access with the recovery key
+    ///
+    /// Use this command when the credentials of all admins are lost. Run it on a coordinator's
+    /// host.
+    #[command(after_help = "Examples:
+  # Issue new admin credentials, prompting for the shares
+  strongroom operator recover --config coordinator.toml --shares --dir admin")]
+    Recover(recover::RecoverArgs),
+    /// Limit a user to the clusters that a label selector matches (requires the admin role)
+    ///
+    /// The limit applies immediately. It belongs to the user's name, so it also applies after the
+    /// user enrolls again.
+    #[command(after_help = "Examples:
+  # Let a user see and affect only the production clusters
+  strongroom operator limit bob -l env=prod
+
+  # Remove the limit
+  strongroom operator limit bob --none")]
+    Limit(LimitArgs),
+    /// Revoke a user's login, even if they are connected (requires the admin role)
+    ///
+    /// This does not revoke a grant. A user who can read the bucket can still decrypt backups there with
+    /// their personal key, and those reads are not audited. Only `strongroom access revoke` ends them.
+    #[command(after_help = "Examples:
+  # Revoke a user's login, and then their grant
+  strongroom operator revoke bob
+  strongroom access revoke bob")]
+    Revoke(RevokeArgs),
+    /// List users, including those who have not enrolled yet
+    #[command(after_help = "Examples:
+  # List users and their roles
+  strongroom operator list")]
+    List(ListArgs),
+}
+
+/// A user's role.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum RoleArg {
+    /// Can read everything, and restore if they have the cluster key or recovery key
+    Viewer,
+    /// Can also protect backups from deletion, dismiss reported problems and save coordinator
+    /// snapshots
+    Operator,
+    /// Can also manage users, clusters, coordinators, keys and retention
+    Admin,
+}
+
+/// Arguments of `operator add`.
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// Name of the user: lowercase letters, digits and hyphens
+    pub name: String,
+    /// Role of the user
+    #[arg(long)]
+    pub role: RoleArg,
+    /// Limit the user to the clusters with these labels, such as env=prod [default: the name's
+    /// existing limit, or all clusters]
+    #[arg(long, short = 'l', value_name = "SELECTOR")]
+    pub selector: Vec<String>,
+    /// Re-enroll an existing user. Their current certificates are revoked when the token is used
+    #[arg(long)]
+    pub again: bool,
+    /// Lifetime of the token, such as 90s, 2h or 7d
+    #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    pub expires: u64,
+    /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
+    /// public key [default: recovery.pub in --operator-dir]
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key: Option<PathBuf>,
+}
+
+/// Arguments of `operator enroll`.
+#[derive(Debug, Args)]
+pub struct EnrollArgs {
+    #[command(flatten)]
+    token: TokenText,
+    /// Directory for operator.toml and the credentials. It must be new or empty, unless it holds
+    /// your earlier credentials [default: the --operator-dir directory]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+}
+
+/// Arguments of `operator limit`.
+#[derive(Debug, Args)]
+pub struct LimitArgs {
+    /// Name of the user
+    pub name: String,
+    /// Limit the user to the clusters with these labels, such as env=prod or 'env in (a,b)'
+    #[arg(long, short = 'l', value_name = "SELECTOR", required_unless_present = "none")]
+    pub selector: Vec<String>,
+    /// Remove the limit
+    #[arg(long, conflicts_with = "selector")]
+    pub none: bool,
+    /// Limit the user even if `operator list` does not show them, as with an external CA
+    #[arg(long, conflicts_with = "none")]
+    pub unlisted: bool,
+}
+
+/// Arguments of `operator revoke`.
+#[derive(Debug, Args)]
+pub struct RevokeArgs {
+    /// Name of the user
+    pub name: String,
+    /// Revoke the user even if `operator list` does not show them. Early releases did not record
+    /// the first admin
+    #[arg(long)]
+    pub unlisted: bool,
+}
+
+/// Arguments of `operator list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Read from any one coordinator, without a quorum; the result may be out of date
+    #[arg(long)]
+    pub stale: bool,
+}
+
+pub(crate) async fn run(verb: OperatorCommand, context: &Context) -> Result<()> {
+    match verb {
+        OperatorCommand::Add(arguments) => add(arguments, context).await,
+        OperatorCommand::Enroll(arguments) => enroll(arguments, context).await,
+        OperatorCommand::Recover(arguments) => {
+            let enrolled = recover::run(arguments, context).await?;
+            context.screen.show(&enrolled, describe_enrolled)
+        }
+        OperatorCommand::Limit(arguments) => limit(&arguments, context).await,
+        OperatorCommand::Revoke(arguments) => revoke(arguments, context).await,
+        OperatorCommand::List(arguments) => list(&arguments, context).await,
+    }
+}
+
+async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
+    let limit = parse_limit(&arguments.selector)?;
+    let maker =
+        EnrollTokenIssuer::connect(&context.session, arguments.recovery_key.as_deref()).await?;
+    let role = match arguments.role {
+        RoleArg::Viewer => "viewer",
+        RoleArg::Operator => "operator",
+        RoleArg::Admin => "admin",
+    };
+    let wanted = EnrollTokenSpec {
+        operator: arguments.name,
+        role: role.to_owned(),
+        again: arguments.again,
+        count: 1,
+        ttl_ms: arguments.expires,
+        ..EnrollTokenSpec::default()
+    };
+    let view = match &limit {
+        Some(limit) => maker.issue_limited(&wanted, limit).await?,
+        None => maker.issue(&wanted).await?,
+    };
+    context.screen.show(&view, |view| {
+        let limit = match view.cluster_limit.as_str() {
+            "" => String::new(),
+            limit => format!("The user is limited to the clusters that match {}.\n", plain(limit)),
+        };
+        format!(
+            "Created a one-time token for {role} {}. It expires at {}. On the user's machine, \
+             run:\n\n  \
+             strongroom login {}\n\n\
+             Anyone with the token can enroll as this user, so send it over a secure channel.\n\
+             It is not shown again.\n{limit}",
+            view.operator, view.expires, view.token
+        )
+    })
+}
+
+fn parse_limit(selector: &[String]) -> Result<Option<Selector>> {
+    (!selector.is_empty()).then(|| Selector::parse("--selector", selector)).transpose()
+}
+
+async fn limit(arguments: &LimitArgs, context: &Context) -> Result<()> {
+    let limit = parse_limit(&arguments.selector)?;
+    let client = context.connect()?;
+    let view = client.limit_user(&arguments.name, limit.as_ref(), arguments.unlisted).await?;
+    context.screen.show(&view, |view| {
+        let user = plain(&view.operator);
+        match &view.cluster_limit {
+            Some(limit) => {
+                format!("User {user} is limited to the clusters that match {}.\n", plain(limit))
+            }
+            None => format!("User {user} has no cluster limit.\n"),
+        }
+    })
+}
+
+async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
+    let token = EnrollToken::from_text(&arguments.token.read()?)?;
+    if token.kind != TokenKind::Operator {
+        return Err(Error::usage("this token is for an agent, not a user")
+            .with_remedy("use it with `strongroom agent enroll`"));
+    }
+    let directory = match arguments.dir {
+        Some(directory) => directory,
+        None => context.session.operator_dir()?,
+    };
+    let cluster = Config::load(&directory).ok().and_then(|config| config.port_forward);
+    let env = port_forward::apply(cluster.as_ref(), &context.env, true);
+    let is_in_cluster = token.coordinators.iter().all(|address| is_pod_address(address));
+    let enrolled = enrollment::operator(&token, &directory, &env).await;
+    let enrolled = enrolled.map_err(|error| match error.code() {
+        Code::Unavailable if is_in_cluster && cluster.is_none() => error.with_remedy(
+            "outside the coordinators' cluster, run `strongroom login TOKEN`, which uses port \
+             forwarding",
+        ),
+        _ => error,
+    })?;
+    context.screen.show(&enrolled, describe_enrolled)
+}
+
+fn describe_enrolled(enrolled: &enrollment::EnrolledOperator) -> String {
+    format!(
+        "enrolled     {} {} of fleet {}\nfiles        {}\n",
+        enrolled.role,
+        plain(&enrolled.name),
+        plain(&enrolled.fleet),
+        escape::path(&enrolled.operator_dir)
+    )
+}
+
+async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
+    let client = context.connect()?;
+    let view = client.revoke_user(&arguments.name, arguments.unlisted).await?;
+    context.screen.show(&view, |view| {
+        let note = match view.was_known {
+            true => "",
+            false => "note         no certificate was recorded for this name\n",
+        };
+        format!("revoked      all certificates of user {}\n{note}", plain(&view.operator))
+    })
+}
+
+async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let client = context.connect()?;
+    let views = client.list_users(arguments.stale).await?;
+    context.screen.show(&views, |views| {
+        let mut rows = TextTable::new(&["NAME", "ROLE", "STATE", "SINCE", "EXPIRES", "CLUSTERS"]);
+        for view in views {
+            let or_dash = |time: &Option<String>| {
+                views::local(time.as_deref().unwrap_or("-"), context.now.time_zone())
+            };
+            rows.push([
+                view.name.clone(),
+                if view.role.is_empty() { "-".to_owned() } else { view.role.clone() },
+                view.state.to_owned(),
+                or_dash(&view.since),
+                or_dash(&view.ends),
+                if view.cluster_limit.is_empty() { "all" } else { &view.cluster_limit }.to_owned(),
+            ]);
+        }
+        rows.render()
+    })
+}

@@ -1,0 +1,5 @@
+//! Creates, copies and compares the files that the demo backs up.
+
+pub(crate) mod compare;
+pub(crate) mod copy;
+pub(crate) mod examples;

@@ -1,0 +1,104 @@
+//! `strongroom dev`: runs a demo fleet of three coordinator processes and their agents on loopback,
+//! and demonstrates backup, failover and disaster recovery by killing processes and deleting data.
+//!
+//! The same driver runs the interactive tour and `--once`. It holds every key, so it is only for
+//! evaluation and testing.
+
+mod demo;
+mod files;
+mod fleet;
+mod once;
+mod ports;
+mod process;
+mod progress;
+mod runner;
+mod setup;
+mod state;
+mod steps;
+mod tour;
+mod wait;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use client::{Error, Result};
+
+use crate::context::Context;
+use crate::process::signals;
+use demo::Demo;
+
+/// Serializes tests that spawn processes with tests that check for a free lock or port. A forked
+/// child holds copies of this process's file descriptors until it calls `exec`.
+#[cfg(test)]
+static PROCESS_TEST_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// Arguments of `dev`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Run the demo, then try commands against its fleet
+  strongroom dev
+  # Test backup, failover and restore with your own files, then exit
+  strongroom dev --once --source ./manifests --restore-to ./restored --clean")]
+pub struct DevArgs {
+    /// Directory for all data of the demo fleet; reused on the next start
+    #[arg(long, value_name = "STATE", default_value = "state/dev")]
+    pub data: PathBuf,
+    /// Run the backup, failover and restore checks on --source, then exit
+    #[arg(long, requires = "source", requires = "restore_to")]
+    pub once: bool,
+    /// With --once: the directory to back up; it is only read
+    #[arg(long, value_name = "DIR", requires = "once")]
+    pub source: Option<PathBuf>,
+    /// With --once: the directory to restore the first backup to; it must be empty or not exist
+    #[arg(long, value_name = "OUT", requires = "once")]
+    pub restore_to: Option<PathBuf>,
+    /// With --once: remove the --data directory if all checks pass
+    #[arg(long, requires = "once")]
+    pub clean: bool,
+}
+
+pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
+    let job = match (arguments.source, arguments.restore_to) {
+        (Some(source), Some(out)) => {
+            DemoMode::Once(once::OnceJob::check(&source, &out, &arguments.data)?)
+        }
+        _ => DemoMode::Tour,
+    };
+    let interrupted = signals::interrupted()?;
+    let mut demo = Demo::open(&arguments.data, !arguments.once, context)?;
+    let result = tokio::select! {
+        // Poll the demo first, so that an interrupt after it has finished counts as success.
+        biased;
+        result = run_demo(&job, &mut demo, &interrupted) => result,
+        () = interrupted.cancelled() => Err(Error::new(
+            proto_types::Code::Unavailable,
+            "interrupted",
+        )
+        .with_remedy("run it again with the same --data directory to continue with a new example cluster")),
+    };
+    let result = demo.add_error_context(result);
+    let stopped = demo.stop_all().await;
+    result?;
+    stopped?;
+    if arguments.clean {
+        demo.remove()?;
+    }
+    demo.finish(&job)
+}
+
+/// The demo mode to run.
+enum DemoMode {
+    Once(once::OnceJob),
+    Tour,
+}
+
+async fn run_demo(
+    job: &DemoMode,
+    demo: &mut Demo<'_>,
+    interrupted: &tokio_util::sync::CancellationToken,
+) -> Result<()> {
+    match job {
+        DemoMode::Once(job) => once::run(job, demo).await,
+        DemoMode::Tour => tour::run(demo, interrupted).await,
+    }
+}

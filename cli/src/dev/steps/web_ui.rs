@@ -1,0 +1,45 @@
+//! Runs the web UI for the demo fleet, with its recovery key.
+
+use std::sync::Arc;
+
+use client::keyring::recovery::LoadedRecoveryKey;
+use client::{Error, Result, Session};
+use proto_types::Code;
+use tokio_util::sync::CancellationToken;
+use ui::{UiOptions, UiServer};
+
+use crate::commands::ui::{TerminalMessages, serve};
+use crate::dev::demo::Demo;
+use crate::dev::state::RECOVERY_KEY;
+
+impl Demo<'_> {
+    /// Starts the UI, and returns its sign-in link.
+    pub(crate) async fn start_ui(&mut self) -> Result<String> {
+        self.reporter.begin("starting the web UI");
+        let (context, operator) = (self.context, self.state.path("operator"));
+        let key = operator.join(RECOVERY_KEY);
+        let session = Session::new(Some(operator), context.env.clone(), Arc::new(TerminalMessages));
+        let options = UiOptions {
+            session: session.with_time_zone(context.now.time_zone().clone()),
+            keys: vec![LoadedRecoveryKey::from_file(&key)?.into()],
+            key_args: vec![vec!["--recovery-key".to_owned(), key.display().to_string()]],
+            seal_args: Vec::new(),
+            kubeconfig: None,
+            working_dir: self.state.root().to_owned(),
+            parse_restore: crate::commands::restore::parse_request,
+        };
+        let (server, stop) = (UiServer::bind(None, options).await?, CancellationToken::new());
+        let (url, stopped) = (server.sign_in_url(), stop.clone());
+        self.ui = Some((tokio::spawn(async move { serve(server, &stopped).await }), stop));
+        Ok(url)
+    }
+
+    /// Stops the UI after its running restores, if it was started.
+    pub(crate) async fn stop_ui(&mut self) -> Result<()> {
+        let Some((server, stop)) = self.ui.take() else { return Ok(()) };
+        stop.cancel();
+        server
+            .await
+            .map_err(|_| Error::new(Code::Internal, "the web UI crashed; see the log above"))?
+    }
+}

@@ -1,0 +1,9 @@
+//! Integrates the process with its host: signals, logging, limits, file ownership and systemd.
+
+pub mod file_ownership;
+pub mod log_file;
+pub mod open_file_limit;
+pub mod reload;
+pub mod signals;
+pub mod systemd;
+pub mod telemetry;

@@ -1,0 +1,79 @@
+//! Asks for confirmations and passphrases on the terminal.
+
+use std::io::{BufRead, IsTerminal, Read, Write};
+
+use client::{Error, Result};
+use proto_types::Code;
+use zeroize::Zeroizing;
+
+use crate::terminal::share_entry::NoEchoGuard;
+
+/// Supplies the passphrase of the personal key without a prompt.
+const PASSPHRASE_VARIABLE: &str = "STRONGROOM_PASSPHRASE";
+/// Maximum length of a line that is read from standard input.
+const LINE_BYTES_MAX: u64 = 4096;
+
+pub(crate) fn is_interactive() -> bool {
+    std::io::stdin().is_terminal()
+}
+
+fn unreadable(error: std::io::Error) -> Error {
+    Error::new(Code::LocalIo, format!("cannot read the input: {error}"))
+}
+
+fn read_line() -> Result<Zeroizing<String>> {
+    let mut line = Zeroizing::new(String::with_capacity(LINE_BYTES_MAX as usize));
+    std::io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line).map_err(unreadable)?;
+    if line.is_empty() || line.len() as u64 == LINE_BYTES_MAX {
+        return Err(Error::usage("expected one line on standard input"));
+    }
+    let length = line.trim_end_matches(['\r', '\n']).len();
+    line.truncate(length);
+    Ok(line)
+}
+
+/// Fails unless the user answers yes. The caller checks [`is_interactive`].
+pub(crate) fn confirm(question: &str) -> Result<()> {
+    write!(std::io::stderr(), "{question} [y/N] ").map_err(unreadable)?;
+    match read_line().map(|answer| answer.trim().to_lowercase()).as_deref() {
+        Ok("y" | "yes") => Ok(()),
+        _ => {
+            Err(Error::usage("not confirmed; nothing was changed")
+                .with_remedy("answer y to continue"))
+        }
+    }
+}
+
+fn hidden(prompt: &str) -> Result<Zeroizing<String>> {
+    let _no_echo = NoEchoGuard::begin().map_err(unreadable)?;
+    rpassword::prompt_password(prompt).map(Zeroizing::new).map_err(unreadable)
+}
+
+/// Returns the passphrase from the environment, if it is set there.
+pub(crate) fn passphrase_from_environment() -> Option<Zeroizing<String>> {
+    std::env::var(PASSPHRASE_VARIABLE).ok().filter(|it| !it.is_empty()).map(Zeroizing::new)
+}
+
+/// Returns the passphrase of the personal key.
+pub(crate) fn passphrase() -> Result<Zeroizing<String>> {
+    match passphrase_from_environment() {
+        Some(passphrase) => Ok(passphrase),
+        None if is_interactive() => hidden("passphrase of your personal key: "),
+        None => Err(Error::new(Code::KeyMissing, "your personal key needs its passphrase")
+            .with_remedy(format!("run the command in a terminal, or set {PASSPHRASE_VARIABLE}"))),
+    }
+}
+
+/// Reads a new passphrase twice from the terminal, or once from standard input.
+pub(crate) fn new_passphrase() -> Result<Zeroizing<String>> {
+    let passphrase = if is_interactive() { hidden("new passphrase: ")? } else { read_line()? };
+    if passphrase.is_empty() {
+        return Err(
+            Error::usage("the passphrase is empty").with_remedy("to remove it, pass --remove")
+        );
+    }
+    if is_interactive() && hidden("repeat it: ")? != passphrase {
+        return Err(Error::usage("the passphrases differ; nothing was changed"));
+    }
+    Ok(passphrase)
+}

@@ -1,0 +1,196 @@
+//! Reads recovery key shares from the terminal or a pipe. Terminal input is hidden, and each share
+//! is validated immediately so that typos can be corrected. Piped input has one share per line.
+
+use std::fs::File;
+use std::io::{ErrorKind, IsTerminal};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+
+use bundle::{MAX_SHARES, RecoveryShare, check_next};
+use clap::Args;
+use client::files::keys::damaged_share;
+use client::keyring::recovery::{LoadedRecoveryKey, ProvidedShare, combine_error};
+use client::{Error, Result};
+use point::text::escape::plain;
+use proto::input_file;
+use proto::input_file::InputLimit;
+use proto_types::{Code, file_text};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use zeroize::Zeroizing;
+
+/// Number of consecutive invalid entries after which the prompt gives up.
+pub(crate) const MAX_INVALID_ENTRIES: u32 = 5;
+/// Exceeds the size of the largest share set, including comments.
+const INPUT_LIMIT: InputLimit = InputLimit::new(64 << 10, "a list of shares");
+
+/// Prompts for shares until the threshold is reached, or reads them from a pipe. Fails on invalid
+/// or conflicting shares.
+pub(crate) fn read_shares() -> Result<Vec<ProvidedShare>> {
+    if std::io::stdin().is_terminal() { prompt_for_shares(None) } else { read_lines() }
+}
+
+/// Reads exactly one share.
+pub(crate) fn read_one_share() -> Result<ProvidedShare> {
+    let given =
+        if std::io::stdin().is_terminal() { prompt_for_shares(Some(1))? } else { read_lines()? };
+    let mut given = given.into_iter();
+    match (given.next(), given.next()) {
+        (Some(share), None) => Ok(share),
+        (None, _) => Err(Error::new(Code::KeyMissing, "no share was given")
+            .with_remedy("pass a share file, or one share on standard input")),
+        (Some(_), Some(_)) => Err(Error::usage(
+            "this command checks one share at a time, but \
+            several were given",
+        )),
+    }
+}
+
+/// Disables terminal echo until dropped. This also hides text that is typed or pasted before or
+/// between prompts.
+pub(crate) struct NoEchoGuard {
+    terminal: File,
+    before: Termios,
+}
+
+impl NoEchoGuard {
+    pub(crate) fn begin() -> std::io::Result<Self> {
+        let terminal = File::options().read(true).write(true).open("/dev/tty")?;
+        let before = tcgetattr(&terminal)?;
+        let mut unseen = before.clone();
+        unseen.local_modes.remove(LocalModes::ECHO | LocalModes::ECHONL);
+        tcsetattr(&terminal, OptionalActions::Now, &unseen)?;
+        Ok(Self { terminal, before })
+    }
+}
+
+impl Drop for NoEchoGuard {
+    fn drop(&mut self) {
+        // Ignore the error if the terminal is gone.
+        let _ = tcsetattr(&self.terminal, OptionalActions::Now, &self.before);
+    }
+}
+
+/// Prompts for shares on the terminal. An empty line ends the input.
+fn prompt_for_shares(wanted: Option<usize>) -> Result<Vec<ProvidedShare>> {
+    let _unseen = NoEchoGuard::begin().map_err(|error| unreadable("the terminal", &error))?;
+    let mut given: Vec<ProvidedShare> = Vec::new();
+    let mut slips = 0;
+    let mut slip = String::new();
+    loop {
+        let needed = given.first().map(|first| usize::from(first.share.set().threshold()));
+        let needed = wanted.or(needed);
+        if needed.is_some_and(|needed| given.len() >= needed) {
+            return Ok(given);
+        }
+        let number = given.len() + 1;
+        let prompt = match needed {
+            Some(1) => "share (not shown): ".to_owned(),
+            Some(needed) => format!("share {number} of {needed} (not shown): "),
+            None => format!("share {number} (not shown): "),
+        };
+        let typed = match rpassword::prompt_password(format!("{slip}{prompt}")) {
+            Ok(typed) => Zeroizing::new(typed),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(given),
+            Err(error) => return Err(unreadable("the terminal", &error)),
+        };
+        if typed.trim().is_empty() {
+            return Ok(given);
+        }
+        match parse_next_share(&typed, format!("share {number} as typed"), &given) {
+            Ok(share) => {
+                slips = 0;
+                slip.clear();
+                given.push(share);
+            }
+            Err(error) => {
+                slips += 1;
+                if slips == MAX_INVALID_ENTRIES {
+                    return Err(error);
+                }
+                slip = format!("{}; type it again\n", plain(error.cli_message()));
+            }
+        }
+    }
+}
+
+fn parse_next_share(text: &str, place: String, given: &[ProvidedShare]) -> Result<ProvidedShare> {
+    let share = RecoveryShare::from_text(text).map_err(|error| damaged_share(&place, &error))?;
+    let before: Vec<&RecoveryShare> = given.iter().map(|given| &given.share).collect();
+    if let Err(error) = check_next(&before, &share) {
+        let places = given.iter().map(|given| given.place.as_str()).chain([place.as_str()]);
+        return Err(combine_error(&error, &places.collect::<Vec<_>>()));
+    }
+    Ok(ProvidedShare { share, place })
+}
+
+/// Reads one share per line. Blank lines and comments are ignored, so that share files can be piped
+/// in.
+fn read_lines() -> Result<Vec<ProvidedShare>> {
+    let text = read_input()?;
+    let text = file_text(&text).map(Zeroizing::new).ok_or_else(|| {
+        Error::new(Code::Damaged, "standard input is not text; pass one share per line")
+    })?;
+    let mut given: Vec<ProvidedShare> = Vec::new();
+    for (number, line) in text.lines().enumerate() {
+        if line.trim().is_empty() || line.trim_start().starts_with('#') {
+            continue;
+        }
+        let place = format!("line {} of standard input", number + 1);
+        if given.len() == usize::from(MAX_SHARES) {
+            return Err(Error::usage(format!("{place}: too many shares")));
+        }
+        given.push(parse_next_share(line, place, &given)?);
+    }
+    Ok(given)
+}
+
+/// Reads standard input without the standard library's buffer, which would keep a copy.
+fn read_input() -> Result<Zeroizing<Vec<u8>>> {
+    let failed = |error: &std::io::Error| unreadable("standard input", error);
+    let input = std::io::stdin().as_fd().try_clone_to_owned().map_err(|error| failed(&error))?;
+    INPUT_LIMIT.read_file(input.into()).map_err(|error| match input_file::is_too_large(&error) {
+        true => Error::usage(format!("cannot read standard input: {error}")),
+        false => failed(&error),
+    })
+}
+
+fn unreadable(what: &str, error: &std::io::Error) -> Error {
+    Error::new(Code::LocalIo, format!("cannot read shares from {what}: {error}"))
+        .with_remedy("pass the shares as files with --share")
+}
+
+/// Shares of the recovery key.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct ShareArgs {
+    /// File with one share of the recovery key. Repeat the flag for each share
+    #[arg(long, value_name = "FILE", conflicts_with = "shares")]
+    pub share: Vec<PathBuf>,
+    /// Prompt for the shares with hidden input, or read one per line if standard input is not a
+    /// terminal
+    #[arg(long)]
+    pub shares: bool,
+}
+
+impl ShareArgs {
+    /// Returns whether share files were passed or prompting was requested.
+    pub(crate) fn are_given(&self) -> bool {
+        self.shares || !self.share.is_empty()
+    }
+
+    /// Reads the recovery key from the seed `file`, or else reconstructs it from these shares.
+    /// Returns `None` if neither was given.
+    pub(crate) fn load_key(&self, file: Option<&Path>) -> Result<Option<LoadedRecoveryKey>> {
+        if let Some(path) = file {
+            return LoadedRecoveryKey::from_file(path).map(Some);
+        }
+        let shares = match (self.shares, &self.share[..]) {
+            (true, _) => read_shares()?,
+            (false, []) => return Ok(None),
+            (false, paths) => {
+                paths.iter().map(|path| ProvidedShare::read(path)).collect::<Result<_>>()?
+            }
+        };
+        LoadedRecoveryKey::from_shares(&shares).map(Some)
+    }
+}

@@ -1,0 +1,204 @@
+//! Enrolls a user with a token, and has the steps that the enrollment of an agent shares.
+//!
+//! Trusts only the root CA and recovery key that the token pins, obtains a certificate for a
+//! locally generated key, and writes the directory atomically. The key is saved before the token is
+//! used, so the request can be retried if the response is lost. In an existing directory, only the
+//! certificate and its key are replaced.
+
+use std::path::{Path, PathBuf};
+
+use bundle::RecoveryPublic;
+use point::text::escape;
+use proto::authority::{PrivateKey, certificate_digest, certificate_pem, certificates_of};
+use proto::env::Env;
+use proto::fleet_client::{FleetClient, RetryPolicy};
+use proto::identity::{Identity, Principal};
+use proto::input_file::InputLimit;
+use proto::tls::{ClientTls, TlsFiles};
+use proto::v1;
+use proto_types::Code;
+use serde::Serialize;
+
+use crate::access::tokens::enroll::EnrollToken;
+use crate::connection::operator_files::OperatorFiles;
+use crate::files::staging::StagingDir;
+use crate::{Error, Result};
+
+/// File in the staging directory that holds the key until its certificate is issued.
+pub(crate) const KEY: &str = ".enrol.key";
+
+/// The result of enrolling a user.
+#[derive(Debug, Serialize)]
+pub struct EnrolledOperator {
+    pub name: String,
+    pub role: String,
+    /// The fleet name.
+    pub fleet: String,
+    /// The directory that contains `operator.toml`.
+    pub operator_dir: PathBuf,
+    /// Whether this was a re-enrollment, which replaces only the certificate.
+    pub again: bool,
+}
+
+/// Enrolls a user into `directory`.
+///
+/// # Errors
+/// Returns `UNAUTHENTICATED` if the server does not match the token's pins, and `ALREADY_EXISTS` if
+/// the directory has other content.
+pub async fn operator(
+    token: &EnrollToken,
+    directory: &Path,
+    env: &Env,
+) -> Result<EnrolledOperator> {
+    StagingDir::recover(directory, crate::connection::config::FILE)?;
+    let again = directory.join(crate::connection::config::FILE).exists();
+    let (answer, certified) = if again {
+        let files = crate::Config::load(directory)?.tls;
+        require_fleet(token, &files)?;
+        let key = files.next_key()?;
+        let answer = request(token, &key, v1::EnrolRequest::default(), env).await?;
+        let certified = verify_response(token, &answer)?;
+        replace(&files, &certified, &answer.certificate_pem, &key)?;
+        (answer, certified)
+    } else {
+        let staging = StagingDir::resume(directory, crate::connection::config::FILE)?;
+        let key = staging.load_or_generate_key(KEY)?;
+        let answer = request(token, &key, v1::EnrolRequest::default(), env).await?;
+        let certified = verify_response(token, &answer)?;
+        staging.clear_except(&[KEY, crate::connection::operator_files::PENDING_TOKEN])?;
+        OperatorFiles {
+            coordinators: answer.members.iter().map(|member| member.address.clone()).collect(),
+            root: &certified.root,
+            certificate: &answer.certificate_pem,
+            key: &key.to_pem(),
+            recovery: certified.recovery,
+        }
+        .write(staging.path())?;
+        crate::Config::load(staging.path())?.tls.load()?;
+        staging.finish()?;
+        (answer, certified)
+    };
+    let Principal::Operator { name, role } = certified.party else {
+        return Err(untrusted_response("a certificate for a different identity"));
+    };
+    Ok(EnrolledOperator {
+        name,
+        role: role.as_str().to_owned(),
+        fleet: answer.fleet_name,
+        operator_dir: directory.to_owned(),
+        again,
+    })
+}
+
+/// Rejects a directory that belongs to another fleet. Compares fleet IDs, because the root CA may
+/// have been rotated and the token's pin takes precedence.
+pub(crate) fn require_fleet(token: &EnrollToken, files: &TlsFiles) -> Result<()> {
+    let path = &files.certificate;
+    let chain = InputLimit::PEM.read(path).map_err(|error| Error::io("read", path, &error))?;
+    let leaf = certificates_of(&chain)?.remove(0);
+    if Identity::from_certificate(&leaf)?.fleet == token.fleet {
+        return Ok(());
+    }
+    Err(Error::new(
+        Code::WrongFleet,
+        format!("{} belongs to a different fleet than the token", escape::path(path)),
+    )
+    .with_remedy("pass a new directory with --dir"))
+}
+
+pub(crate) fn replace(
+    files: &TlsFiles,
+    certified: &VerifiedEnrollment,
+    chain: &str,
+    key: &PrivateKey,
+) -> Result<()> {
+    let leaf = certificates_of(chain.as_bytes())?.remove(0);
+    if !proto::authority::is_key_of(key, &leaf)? {
+        return Err(untrusted_response("a certificate for a different key"));
+    }
+    let root = certificates_of(certified.root.as_bytes())?.remove(0).to_vec();
+    files.replace_ca(&[root])?;
+    Ok(files.replace(chain)?)
+}
+
+/// Sends one enrollment request. `details` has the fields that only an agent sets.
+pub(crate) async fn request(
+    token: &EnrollToken,
+    key: &PrivateKey,
+    details: v1::EnrolRequest,
+    env: &Env,
+) -> Result<v1::EnrolResponse> {
+    let tls = ClientTls::pinned(token.root, token.fleet)?;
+    let client = FleetClient::of_fleet(
+        env.clone(),
+        token.coordinators.clone(),
+        &tls,
+        token.fleet,
+        RetryPolicy::default(),
+    )?;
+    let request = v1::EnrolRequest {
+        fleet_id: token.fleet.as_bytes().to_vec().into(),
+        secret: token.secret().to_vec().into(),
+        request: key.request()?.into(),
+        ..details
+    };
+    let asked = client
+        .call("enrolling", |channel| {
+            let request = request.clone();
+            async move { v1::join_client::JoinClient::new(channel).enrol(request).await }
+        })
+        .await;
+    asked.map_err(|error| {
+        let converted = Error::from(error);
+        match converted.code() {
+            Code::Unavailable => converted.with_remedy(format!(
+                "check that this host can reach {}",
+                token.coordinators.join(", ")
+            )),
+            _ => converted,
+        }
+    })
+}
+
+pub(crate) fn untrusted_response(what: &str) -> Error {
+    Error::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
+        .with_remedy("do not trust these coordinators until an admin has investigated")
+}
+
+pub(crate) struct VerifiedEnrollment {
+    pub(crate) root: String,
+    pub(crate) recovery: RecoveryPublic,
+    pub(crate) party: Principal,
+}
+
+/// Validates the response against the token before any of it is trusted.
+pub(crate) fn verify_response(
+    token: &EnrollToken,
+    answer: &v1::EnrolResponse,
+) -> Result<VerifiedEnrollment> {
+    let chain = certificates_of(answer.certificate_pem.as_bytes())?;
+    let identity = Identity::from_certificate(&chain[0])?;
+    let named = match &identity.party {
+        Principal::Agent(cluster) => cluster.as_bytes()[..] == answer.cluster_id[..],
+        Principal::Operator { name, role } => *name == answer.name && role.as_str() == answer.role,
+        Principal::Coordinator(_) => false,
+    };
+    if identity.fleet != token.fleet || !named {
+        return Err(untrusted_response("a certificate for a different identity"));
+    }
+    let root = chain.iter().find(|der| certificate_digest(der) == token.root);
+    let root = root.ok_or_else(|| untrusted_response("a root CA that does not match the token"))?;
+    let half = |bytes: &[u8]| {
+        <[u8; 32]>::try_from(bytes).map_err(|_| untrusted_response("an invalid recovery key"))
+    };
+    let recovery = RecoveryPublic {
+        hpke: half(&answer.recovery_hpke)?,
+        signing: half(&answer.recovery_signing)?,
+    };
+    // The recovery key decrypts every backup, so a coordinator must not be able to substitute its
+    // own.
+    if recovery.fingerprint() != token.recovery {
+        return Err(untrusted_response("a recovery key that does not match the token"));
+    }
+    Ok(VerifiedEnrollment { root: certificate_pem(root), recovery, party: identity.party })
+}

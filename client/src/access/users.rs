@@ -1,0 +1,181 @@
+//! Lists, limits and revokes users.
+
+use point::text::escape::plain;
+use proto::v1;
+use proto::v1::enrolment_client::EnrolmentClient;
+use proto_types::Code;
+use serde::Serialize;
+
+use crate::access::tokens::clusters::outdated_coordinator_error;
+use crate::datetime::format_millis;
+use crate::selector::Selector;
+use crate::{Client, Error, Result};
+
+/// A user whose certificates were revoked.
+#[derive(Debug, Serialize)]
+pub struct UserRevokedView {
+    pub operator: String,
+    pub revoked: bool,
+    pub was_known: bool,
+}
+
+/// A user whose cluster limit was set or removed.
+#[derive(Debug, Serialize)]
+pub struct UserLimitView {
+    pub operator: String,
+    /// The label selector, or `None` if the user is unlimited.
+    pub cluster_limit: Option<String>,
+}
+
+/// An enrolled or invited user.
+#[derive(Debug, Serialize)]
+pub struct OperatorView {
+    pub name: String,
+    pub role: String,
+    pub state: &'static str,
+    pub since: Option<String>,
+    pub ends: Option<String>,
+    /// The label selector of a limited user.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster_limit: String,
+}
+
+impl OperatorView {
+    fn of_party(party: &v1::PartyCertificate) -> Self {
+        let some = |millis: u64| (millis > 0).then(|| format_millis(millis));
+        Self {
+            name: party.name.clone(),
+            role: party.role.clone(),
+            state: if party.revoked { "revoked" } else { "enrolled" },
+            since: some(party.since_ms),
+            ends: some(party.ends_ms),
+            cluster_limit: party.cluster_limit.clone(),
+        }
+    }
+
+    fn of_token(token: &v1::OpenToken) -> Self {
+        Self {
+            name: token.operator.clone(),
+            role: token.role.clone(),
+            state: "invited",
+            since: None,
+            ends: Some(format_millis(token.expires_ms)),
+            cluster_limit: token.cluster_limit.clone(),
+        }
+    }
+}
+
+/// Returns whether a user of this name appears in the audit log. This identifies users whose certificate
+/// was never recorded, such as the first admin of a fleet that release 47aa29c initialized.
+async fn is_in_audit_log(client: &Client, name: &str) -> Result<bool> {
+    let request = v1::ListActsRequest { actor: format!("operator {name}"), ..Default::default() };
+    Ok(!client.audit_pages(request, 1).await?.is_empty())
+}
+
+/// Rejects a name that is neither enrolled nor invited, because a typo would leave the intended
+/// user with access.
+fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> {
+    let enrolled = listed.parties.iter().filter(|party| party.kind == "operator");
+    let enrolled = enrolled.map(|party| party.name.as_str());
+    let invited = listed.tokens.iter().map(|token| token.operator.as_str());
+    let known: Vec<&str> = enrolled.chain(invited).filter(|name| !name.is_empty()).collect();
+    if known.contains(&name) {
+        return Ok(());
+    }
+    let suggestion = point::closest_match(name, known)
+        .map(|suggestion| format!("did you mean {}? ", plain(suggestion)));
+    let message = format!("user {name:?} not found; nothing was revoked");
+    Err(Error::new(Code::NothingMatches, message).with_remedy(format!(
+        "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
+         in the audit log, pass --unlisted",
+        suggestion.unwrap_or_default()
+    )))
+}
+
+impl Client {
+    /// Revokes the certificates of a cluster's agents or of a user. Returns whether any were
+    /// recorded.
+    pub(crate) async fn revoke(&self, cluster: &str, named: &str) -> Result<bool> {
+        let request = v1::RevokeRequest {
+            write_id: Some(self.next_write_id()),
+            cluster: cluster.to_owned(),
+            operator: named.to_owned(),
+            ..Default::default()
+        };
+        let answer =
+            rpc!(self, "revoking the certificates", EnrolmentClient::revoke, request).await?;
+        self.warn_if_unrecorded().await;
+        Ok(answer.was_known)
+    }
+
+    /// Revokes all certificates of a user, and warns if the user still has a grant or is a signer.
+    /// An unknown name is an error unless `unlisted` is set.
+    pub async fn revoke_user(&self, name: &str, unlisted: bool) -> Result<UserRevokedView> {
+        if !unlisted
+            && let Err(unknown) = require_known(&self.enrollments(false).await?, name)
+            && !is_in_audit_log(self, name).await?
+        {
+            return Err(unknown);
+        }
+        let was_known = self.revoke("", name).await?;
+        // The certificates are already revoked, so a failure to read the grants is not an error.
+        let problem = match self.has_access(name).await {
+            Ok(false) => None,
+            Ok(true) => Some(format!("{name} still has a grant or is a signer")),
+            Err(error) => {
+                Some(format!("cannot check whether {name} has a grant ({})", error.cli_message()))
+            }
+        };
+        if let Some(problem) = problem {
+            self.observer().warn(&format!(
+                "{problem}. With read access to the bucket, their personal key can still decrypt \
+                 past and new backups, and those reads are not audited; to end that, run \
+                 `strongroom access revoke {name}`"
+            ));
+        }
+        Ok(UserRevokedView { operator: name.to_owned(), revoked: true, was_known })
+    }
+
+    /// Limits a user to the clusters that `limit` matches, or removes the limit if it is `None`. An
+    /// unknown name is an error unless `unlisted` is set.
+    pub async fn limit_user(
+        &self,
+        name: &str,
+        limit: Option<&Selector>,
+        unlisted: bool,
+    ) -> Result<UserLimitView> {
+        let request = v1::SetClusterLimitRequest {
+            write_id: Some(self.next_write_id()),
+            user: name.to_owned(),
+            selector: limit.map(|limit| limit.terms().to_vec()).unwrap_or_default(),
+            remove: limit.is_none(),
+            unlisted,
+        };
+        let answer =
+            rpc!(self, "setting the cluster limit", EnrolmentClient::set_cluster_limit, request);
+        answer.await.map_err(|error| match error.code() {
+            Code::UnsupportedVersion => outdated_coordinator_error("set a cluster limit"),
+            _ => error,
+        })?;
+        self.warn_if_unrecorded().await;
+        // The limit is already set, so a failure to list the clusters is not an error.
+        if let Some(limit) = limit
+            && let Err(error) = self.select_clusters(limit, false).await
+            && error.code() == Code::NothingMatches
+        {
+            self.observer().warn(&format!("no cluster matches {limit} yet, so {name} sees none"));
+        }
+        Ok(UserLimitView {
+            operator: name.to_owned(),
+            cluster_limit: limit.map(Selector::to_string),
+        })
+    }
+
+    /// Lists the users, including those who have not enrolled yet.
+    pub async fn list_users(&self, stale: bool) -> Result<Vec<OperatorView>> {
+        let listed = self.enrollments(stale).await?;
+        let parties = listed.parties.iter().filter(|party| party.kind == "operator");
+        let invited = listed.tokens.iter().filter(|token| !token.operator.is_empty());
+        Ok(parties.map(OperatorView::of_party).chain(invited.map(OperatorView::of_token)).collect())
+    }
+}

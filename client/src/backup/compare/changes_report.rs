@@ -1,0 +1,291 @@
+//! Builds the report of items that changed between backups in a time range: groups of related
+//! changes, and notes about missing information per cluster. Performs no I/O.
+
+use bundle::ProofState;
+use jiff::tz::TimeZone;
+use point::diff::field_managers::ChangeAttribution;
+use point::diff::{ContentComparison, ItemGrouping, RenderedChange};
+use point::history::{self, ChangeBurst, ChangeEvent, ItemChangeKind};
+use point::inspect::item_kind_name;
+use point::text::stored_text;
+use proto_types::LogTime;
+use serde::Serialize;
+
+use super::changes::{ChangesRequest, ClusterChanges, require_fully_read};
+use crate::backup::items::filter::path_of;
+use crate::backup::{ErrorView, UnreadView, gaps_note};
+use crate::{Error, Result, datetime};
+
+/// The changes in a time range.
+#[derive(Serialize)]
+pub struct ChangesView {
+    pub since: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+    /// Newest first.
+    pub groups: Vec<GroupView>,
+    /// Number of routine changes, such as timestamps and counters, that are hidden.
+    pub left_out: usize,
+    /// All selected clusters.
+    pub clusters: Vec<ClusterChangesView>,
+    /// The error that names the clusters that could not be read fully.
+    #[serde(skip)]
+    pub incomplete: Option<Error>,
+}
+
+/// Related changes, which may have happened in several clusters.
+#[derive(Serialize)]
+pub struct GroupView {
+    pub source: String,
+    #[serde(flatten)]
+    pub home: ItemGrouping,
+    /// Newest first.
+    pub clusters: Vec<BurstView>,
+    /// The changes in the first of the clusters, newest first.
+    pub changes: Vec<ChangeView>,
+}
+
+/// The backups of one cluster in which a group of changes appeared.
+#[derive(Serialize)]
+pub struct BurstView {
+    pub cluster: String,
+    /// The last backup without any of the changes.
+    pub old_point: String,
+    /// The first backup with all of the changes.
+    pub new_point: String,
+    /// Commit time of the earliest retained backup with one of the changes. `last_at` is that of
+    /// the last change.
+    pub first_at: String,
+    pub last_at: String,
+    /// Set if backups are missing: the first change happened between this time and `first_at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
+    #[serde(skip)]
+    pub said: String,
+}
+
+/// One changed item.
+#[derive(Serialize)]
+pub struct ChangeView {
+    pub path: String,
+    pub kind: &'static str,
+    pub change: ItemChangeKind,
+    pub point: String,
+    pub at: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
+    #[serde(skip)]
+    pub said: String,
+    #[serde(flatten)]
+    pub attribution: ChangeAttribution,
+    #[serde(flatten)]
+    pub told: RenderedChange,
+}
+
+/// The completeness of one cluster's changes.
+#[derive(Default, Serialize)]
+pub struct ClusterChangesView {
+    pub cluster: String,
+    /// Commit time of the cluster's latest backup. Later changes are unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_at: Option<String>,
+    /// `proven` or `unproven`, if the backup was decrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<&'static str>,
+    /// Sources that only scheduled and manual backups read, so that their changes appear late.
+    pub late_sources: Vec<String>,
+    /// Notes about missing information.
+    pub notes: Vec<String>,
+    /// Backups that exist but could not be read.
+    pub unread: Vec<UnreadView>,
+    /// The error that prevented reading the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorView>,
+    #[serde(skip)]
+    pub is_quiet: bool,
+}
+
+impl ChangesView {
+    pub(super) fn of(
+        answers: &[(&str, Result<Option<ClusterChanges>>)],
+        (since, until): (LogTime, Option<LogTime>),
+        options: &ChangesRequest,
+        zone: &TimeZone,
+    ) -> Self {
+        let mut all = Vec::new();
+        for (cluster, answer) in answers {
+            all.extend(answer.iter().flatten().flat_map(|answer| events(cluster, answer)));
+        }
+        let found = all.len();
+        all.retain(|event| options.all || event.rendered.is_significant());
+        let left_out = found - all.len();
+        let group =
+            |bursts: Vec<ChangeBurst<'_>>| GroupView::of(&bursts, options.lines.brief, zone);
+        let cluster =
+            |(name, answer): &(&str, _)| ClusterChangesView::of(name, answer, (since, until), zone);
+        Self {
+            since: datetime::rfc3339(since),
+            until: until.map(datetime::rfc3339),
+            groups: history::groups(all).into_iter().map(group).collect(),
+            left_out,
+            clusters: answers.iter().map(cluster).collect(),
+            incomplete: require_fully_read(answers).err(),
+        }
+    }
+}
+
+fn events<'e>(
+    cluster: &'e str,
+    answer: &'e ClusterChanges,
+) -> impl Iterator<Item = ChangeEvent<'e>> {
+    let timeline = &answer.timeline;
+    timeline.steps.iter().zip(&answer.rendered).flat_map(move |(step, rendered)| {
+        let points = [step.newer + 1, step.newer].map(|place| timeline.points[place].info.sequence);
+        let (after, at) = timeline.time_of(step.newer);
+        step.pairs.iter().zip(rendered).filter_map(move |(pair, rendered)| {
+            let is_as_before =
+                pair.before.as_ref().is_some_and(|old| old.same_metadata(&pair.item));
+            let change = match (pair.change, rendered.likeness) {
+                (ItemChangeKind::Sealed, ContentComparison::Same) if is_as_before => return None,
+                (ItemChangeKind::Sealed, ContentComparison::Same) => ItemChangeKind::Attributes,
+                (
+                    ItemChangeKind::Sealed,
+                    ContentComparison::Differs | ContentComparison::Restless,
+                ) => ItemChangeKind::Changed,
+                (change, _) => change,
+            };
+            Some(ChangeEvent { cluster, points, at, after, change, pair, rendered })
+        })
+    })
+}
+
+/// Formats a time, or the range in which it lies.
+fn format_time_range(after: Option<LogTime>, at: LogTime, zone: &TimeZone) -> String {
+    match after {
+        Some(after) => {
+            format!("between {} and {}", datetime::local(after, zone), datetime::local(at, zone))
+        }
+        None => datetime::local(at, zone),
+    }
+}
+
+impl GroupView {
+    fn of(bursts: &[ChangeBurst<'_>], is_brief: bool, zone: &TimeZone) -> Self {
+        let burst = |events: &ChangeBurst<'_>| {
+            let (newest, oldest) = (&events[0], &events[events.len() - 1]);
+            let (cluster, [first, last]) =
+                (newest.cluster, [oldest, newest].map(|of| datetime::local(of.at, zone)));
+            BurstView {
+                cluster: cluster.to_owned(),
+                old_point: format!("{cluster}@{}", oldest.points[0]),
+                new_point: format!("{cluster}@{}", newest.points[1]),
+                first_at: datetime::rfc3339(oldest.at),
+                last_at: datetime::rfc3339(newest.at),
+                after: oldest.after.map(datetime::rfc3339),
+                said: match oldest.after.or(newest.after) {
+                    Some(after) => format_time_range(Some(after.min(oldest.at)), newest.at, zone),
+                    None if first == last => last,
+                    None => format!("{first} to {last}"),
+                },
+            }
+        };
+        let change = |event: &ChangeEvent<'_>| ChangeView {
+            path: path_of(&event.pair.item),
+            kind: item_kind_name(event.pair.item.kind),
+            change: event.change,
+            point: format!("{}@{}", event.cluster, event.points[1]),
+            at: datetime::rfc3339(event.at),
+            after: event.after.map(datetime::rfc3339),
+            said: format_time_range(event.after, event.at, zone),
+            attribution: event.rendered.attribution.clone(),
+            told: if is_brief { RenderedChange::default() } else { event.rendered.clone() },
+        };
+        let newest = &bursts[0][0];
+        Self {
+            source: newest.pair.item.key.source.clone(),
+            home: newest.rendered.home.clone(),
+            clusters: bursts.iter().map(burst).collect(),
+            changes: bursts[0].iter().map(change).collect(),
+        }
+    }
+}
+
+impl ClusterChangesView {
+    fn of(
+        cluster: &str,
+        answer: &Result<Option<ClusterChanges>>,
+        (since, until): (LogTime, Option<LogTime>),
+        zone: &TimeZone,
+    ) -> Self {
+        let bare = Self { cluster: cluster.to_owned(), ..Self::default() };
+        let answer = match answer {
+            Ok(Some(answer)) => answer,
+            Ok(None) => return Self { notes: vec!["no backups yet".to_owned()], ..bare },
+            Err(error) => {
+                let (code, message) = (error.code().as_str(), error.cli_message().to_owned());
+                return Self { error: Some(ErrorView { code, message }), ..bare };
+            }
+        };
+        let unread = answer.unread.iter().map(|(sequence, reason)| UnreadView {
+            point: format!("{cluster}@{sequence}"),
+            reason: reason.clone(),
+        });
+        Self {
+            newest_at: Some(datetime::rfc3339(answer.newest)),
+            origin: Some(if answer.is_origin_proven { "proven" } else { "unproven" }),
+            late_sources: answer.servers.clone(),
+            notes: notes(cluster, answer, (since, until), zone),
+            unread: unread.collect(),
+            is_quiet: answer.newest < since,
+            ..bare
+        }
+    }
+}
+
+/// Returns notes about changes that may be missing for a cluster.
+fn notes(
+    cluster: &str,
+    ClusterChanges { timeline, removed, .. }: &ClusterChanges,
+    (since, until): (LogTime, Option<LogTime>),
+    zone: &TimeZone,
+) -> Vec<String> {
+    let points = &timeline.points;
+    let name = |place: usize| {
+        let info = &points[place].info;
+        format!("{cluster}@{} ({})", info.sequence, datetime::local(info.committed_ms, zone))
+    };
+    let mut notes: Vec<String> = removed
+        .iter()
+        .map(|gone| format!("{cluster}@{gone} was pruned during the search"))
+        .collect();
+    let Some(oldest) = points.len().checked_sub(1) else { return notes };
+    let gaps =
+        (0..oldest).filter(|at| timeline.follows_gap(*at) && timeline.is_within(*at, since, until));
+    notes.extend(Some(gaps.count()).filter(|gaps| *gaps > 0).map(gaps_note));
+    if points[oldest].info.committed_ms >= since {
+        notes.push(match timeline.follows_gap(oldest) {
+            true => format!(
+                "backups before {} are missing, so earlier changes are unknown",
+                name(oldest)
+            ),
+            false => format!(
+                "the first backup is {}; its contents are not listed as changes",
+                name(oldest)
+            ),
+        });
+    }
+    let is_asked = |at: &usize| until.is_none_or(|until| points[*at].info.committed_ms <= until);
+    let newest = (0..=oldest).find(is_asked).unwrap_or(oldest);
+    notes.extend(points[newest].proofs.iter().filter_map(|proof| {
+        let (ProofState::Failed(reason) | ProofState::Unproved(reason)) = &proof.state else {
+            return None;
+        };
+        let reason = stored_text::reason(reason);
+        Some(format!(
+            "changes in source {} may be missing because it is not complete in {}: {reason}",
+            proof.source,
+            name(newest)
+        ))
+    }));
+    notes
+}

@@ -1,0 +1,488 @@
+//! Lists the versions of an item, with the backups that contain each, the changed lines and a
+//! restore command.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bundle::{Item, ItemKey, ItemKind};
+use jiff::tz::TimeZone;
+use point::OpenedPoint;
+use point::diff::field_managers::ChangeAttribution;
+use point::diff::{ContentComparison, RenderedChange};
+use point::history::{self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind};
+use point::text::escape::{self, plain};
+use point::text::stored_text;
+use proto_types::{Code, count};
+use serde::Serialize;
+use source_kubernetes::KindCatalog;
+use source_vault::{RestorableVersion, version_to_restore};
+use sources::history::{
+    BackupComparison, ComparedBackup, DiffDetail, ItemVersionRun, RestoreCandidate,
+    RestoreCandidateIndex, Timeline,
+};
+
+use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
+use crate::backup::items::targets;
+use crate::backup::{DiffOptions, ItemFilter, ItemId, Repository};
+use crate::backup::{PointKey, open_export_file};
+use crate::selector::Selector;
+use crate::shell::restore_command;
+use crate::{Client, Error, Result, Session, datetime};
+
+/// The item to search for, and where to search.
+#[derive(Debug, Clone, Default)]
+pub struct HistoryRequest {
+    /// A Kubernetes object such as `secret/db`, a kind, or the path of a file or directory.
+    pub object: String,
+    /// The cluster whose backups to search. It is required if there is more than one.
+    pub cluster: Option<String>,
+    /// Export files to search instead of the session's repository.
+    pub from: Vec<PathBuf>,
+    pub items: ItemFilter,
+    /// Only Kubernetes objects with these labels.
+    pub labels: Selector,
+    pub lines: DiffOptions,
+    /// The arguments that pass the key in the suggested restore commands.
+    pub key_args: Vec<String>,
+}
+
+/// The versions of the matching items.
+#[derive(Serialize)]
+pub struct HistoryView {
+    pub cluster: String,
+    /// Number of backups searched.
+    pub points: usize,
+    /// Number of gaps in the sequence of backups.
+    pub gaps: usize,
+    pub items: Vec<ItemHistory>,
+    /// Backups that could not be read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<UnreadView>,
+}
+
+/// The versions of one item.
+#[derive(Serialize)]
+pub struct ItemHistory {
+    pub source: String,
+    pub path: String,
+    /// Newest first.
+    pub states: Vec<ItemVersionView>,
+}
+
+/// One version of an item.
+#[derive(Serialize)]
+pub struct ItemVersionView {
+    pub change: ItemChangeKind,
+    pub first_point: String,
+    pub last_point: String,
+    /// Commit time of the first backup with this version.
+    pub since: String,
+    /// Whether backups before the first are missing, so that the version may be older than `since`.
+    pub or_earlier: bool,
+    /// If `or_earlier` is set, the commit time of the last backup without this version, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
+    #[serde(skip)]
+    pub since_local: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+    /// The command that restores this version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// The arguments of that command, without the key.
+    #[serde(skip)]
+    pub restore_args: Option<Vec<String>>,
+    /// A warning about the command, or the reason that there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caveat: Option<String>,
+    /// The Kubernetes field managers that made the change.
+    #[serde(flatten)]
+    pub attribution: ChangeAttribution,
+    /// The diff from the previous version.
+    #[serde(flatten)]
+    pub told: RenderedChange,
+}
+
+/// A backup that could not be read.
+#[derive(Clone, Serialize)]
+pub struct UnreadView {
+    pub point: String,
+    pub reason: String,
+}
+
+/// Returns every version of the matching items. Fails if no backup has one.
+pub async fn history(
+    session: &Session,
+    options: &HistoryRequest,
+    key: PointKey,
+) -> Result<HistoryView> {
+    let mut labels = ObjectSelection::new(&options.labels);
+    let text = options.object.clone();
+    let searched = match options.from.is_empty() {
+        true => {
+            let filter = |kinds: &Arc<KindCatalog>| options.items.name_filter(&text, kinds);
+            search_repository(&session.repository()?, options, &filter, &[key], &mut labels).await?
+        }
+        false => search_files(options, &text, &key, &mut labels, session).await?,
+    };
+    let HistorySearchResult { cluster, timeline, .. } = &searched;
+    let mut found = timeline.version_runs();
+    if found.is_empty() {
+        let read = count(timeline.points.len() as u64, "backup");
+        let unread = match searched.unread.len() {
+            0 => String::new(),
+            more => format!(" ({more} more could not be read)"),
+        };
+        let alike = searched.alike.as_ref().map(|path| format!("; did you mean {}?", plain(path)));
+        let alike = alike.unwrap_or_default();
+        let message = format!("{text} not found in {read} of {cluster}{unread}{alike}");
+        return Err(Error::new(Code::NothingMatches, message).with_remedy(LIST_ITEMS));
+    }
+    labels.require_match(&format!("the history of {text}"))?;
+    found.retain(|key, _| labels.contains(key));
+    let items = || found.values().map(|stretches| stretches[0].item);
+    for term in searched.kinds.split_list(&text) {
+        let wanted = options.items.name_filter(&term, &searched.kinds);
+        if !items().any(|item| wanted(item)) {
+            session.observer().warn(&format!("{term} matches nothing in any backup of {cluster}"));
+        }
+    }
+    options.items.warn_unmatched(&options.items.matched_namespaces(items()), session);
+    Ok(searched.view(options, &found, session))
+}
+
+impl Client {
+    /// Returns every version of exactly one item. Fails if no backup of the cluster has it.
+    pub async fn item_history(
+        &self,
+        cluster: &str,
+        id: &ItemId,
+        keys: &[PointKey],
+    ) -> Result<HistoryView> {
+        let options = HistoryRequest { cluster: Some(cluster.to_owned()), ..Default::default() };
+        let (key, folder) = (id.key().clone(), [&id.key().path[..], b"/"].concat());
+        // The restore arguments of a record must exclude the records below it.
+        let wanted: HistoryItemFilter = Arc::new(move |item: &Item| {
+            item.key == key
+                || item.kind == ItemKind::Record
+                    && item.key.source == key.source
+                    && item.key.path.starts_with(&folder)
+        });
+        let mut labels = ObjectSelection::new(&options.labels);
+        let searched =
+            search_repository(&self.repository(), &options, &|_| wanted.clone(), keys, &mut labels)
+                .await?;
+        let found = searched.timeline.version_runs();
+        if !found.contains_key(id.key()) {
+            return Err(id.not_found(&format!("any readable backup of {cluster}")));
+        }
+        let mut view = searched.view(&options, &found, self.session());
+        view.items.truncate(1);
+        Ok(view)
+    }
+}
+
+/// The scope and results of a history search.
+struct HistorySearchResult {
+    cluster: String,
+    /// The export file of each backup. Empty when searching a repository.
+    files: Vec<PathBuf>,
+    /// The URL of the bucket that was searched, if any.
+    bucket: Option<String>,
+    timeline: Timeline,
+    /// The diff of each pair in each timeline step. Empty with `--brief`.
+    rendered: Vec<Vec<RenderedChange>>,
+    /// Backups and files that could not be read.
+    unread: Vec<UnreadView>,
+    /// The path of an item with a similar name, to suggest.
+    alike: Option<String>,
+    /// The Kubernetes kinds used to resolve the name.
+    kinds: Arc<KindCatalog>,
+}
+
+impl HistorySearchResult {
+    fn view(
+        &self,
+        options: &HistoryRequest,
+        found: &BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>>,
+        session: &Session,
+    ) -> HistoryView {
+        let timeline = &self.timeline;
+        let (ways, zone) = (timeline.restore_candidates(), session.time_zone());
+        let states = VersionViewBuilder { options, searched: self, found, ways, zone };
+        let items = found.values().map(|stretches| ItemHistory {
+            source: stretches[0].item.key.source.clone(),
+            path: path_of(stretches[0].item),
+            states: stretches
+                .iter()
+                .map(|version_run| states.of(version_run, &stretches[0]))
+                .collect(),
+        });
+        let (items, points) = (items.collect(), timeline.points.len());
+        let gaps = (0..points - 1).filter(|place| timeline.follows_gap(*place)).count();
+        HistoryView {
+            cluster: self.cluster.clone(),
+            points,
+            gaps,
+            items,
+            unread: self.unread.clone(),
+        }
+    }
+}
+
+/// Computes the diffs of all timeline steps. `reader` returns the reader for the backup at an
+/// index.
+async fn compute_diffs<'r>(
+    timeline: &'r Timeline,
+    reader: impl Fn(usize) -> &'r HistoryReader<'r>,
+    lines: &DiffOptions,
+) -> Result<Vec<Vec<RenderedChange>>> {
+    let comparisons = timeline.steps.iter().filter(|_| !lines.brief).map(|step| {
+        let side = |place: usize, beside| ComparedBackup {
+            reader: reader(place),
+            info: &timeline.points[place].info,
+            beside,
+        };
+        let sides = [side(step.newer + 1, &step.beside[0]), side(step.newer, &step.beside[1])];
+        BackupComparison { sides, pairs: &step.pairs }
+    });
+    let detail = DiffDetail { is_full: lines.full, assigns_groups: false };
+    Ok(sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?)
+}
+
+async fn search_repository(
+    repository: &Repository,
+    options: &HistoryRequest,
+    filter: &dyn Fn(&Arc<KindCatalog>) -> HistoryItemFilter,
+    keys: &[PointKey],
+    labels: &mut ObjectSelection,
+) -> Result<HistorySearchResult> {
+    let (session, text) = (repository.session(), options.object.as_str());
+    let cluster = match &options.cluster {
+        Some(cluster) => cluster.clone(),
+        None => only_cluster(repository).await?,
+    };
+    let mut heads = Mutex::new(repository.heads()?);
+    let backups = repository.open_history(&cluster, None, keys, &heads).await?;
+    repository.save_heads(heads.get_mut().unwrap_or_else(PoisonError::into_inner))?;
+    let (reader, (bar, listener)) = (backups.reader(keys), session.manifest_progress());
+    let read = async {
+        let search = async |kinds: &Arc<KindCatalog>| {
+            let wanted = filter(kinds);
+            sources::history::timeline(&reader, &backups.points, (&wanted, None), &listener).await
+        };
+        let mut kinds = Arc::new(KindCatalog::default());
+        Arc::make_mut(&mut kinds).add_backup(&backups.opened).await?;
+        let (mut timeline, mut unread) = search(&kinds).await?;
+        // The name may belong to a kind that only older backups have.
+        if !kinds.is_empty() && (timeline.version_runs().is_empty() || text.contains(',')) {
+            let newest = kinds.clone();
+            Arc::make_mut(&mut kinds).add_history(&reader, &backups.points).await?;
+            if kinds != newest {
+                (timeline, unread) = search(&kinds).await?;
+            }
+        }
+        let versions = timeline.version_runs().into_values().flatten();
+        let versions = versions.filter(|version| version.change != ItemChangeKind::Deleted);
+        let versions = versions.map(|version| (&timeline.points[version.first].info, version.item));
+        labels.read(&reader, versions, session).await?;
+        let rendered = compute_diffs(&timeline, |_| &reader, &options.lines).await?;
+        Ok::<_, Error>((timeline, rendered, unread, kinds))
+    };
+    let read = read.await;
+    bar.finish();
+    let (timeline, rendered, mut unread, kinds) = read?;
+    let removed = repository.take_removed(&cluster, &mut unread).await?.into_iter();
+    let removed = removed.map(|sequence| (sequence, "it was pruned during the search".to_owned()));
+    let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
+    let unread = unread.into_iter().chain(removed).map(view).collect();
+    let is_unknown = timeline.steps.is_empty();
+    let items = &backups.opened.manifest().items;
+    let alike = is_unknown.then(|| sources::history::nearest(text, items)).flatten().map(path_of);
+    let (files, bucket) = (Vec::new(), session.bucket().map(|bucket| bucket.url().to_owned()));
+    Ok(HistorySearchResult { cluster, files, bucket, timeline, rendered, unread, alike, kinds })
+}
+
+async fn only_cluster(repository: &Repository) -> Result<String> {
+    match &repository.clusters().await?[..] {
+        [only] => Ok(only.name.clone()),
+        _ => Err(Error::usage("no cluster specified").with_remedy("pass --cluster NAME")),
+    }
+}
+
+async fn search_files(
+    options: &HistoryRequest,
+    text: &str,
+    key: &PointKey,
+    labels: &mut ObjectSelection,
+    session: &Session,
+) -> Result<HistorySearchResult> {
+    let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
+    let (mut unread, mut refused, mut alike) = (Vec::new(), None, None);
+    for file in &options.from {
+        let opened =
+            async { open_export_file(session, file, false).await?.open(key, session).await };
+        match opened.await {
+            Ok(opened) => {
+                let items = &opened.manifest().items;
+                alike = alike.or_else(|| sources::history::nearest(text, items).map(path_of));
+                all.push((file.clone(), opened));
+            }
+            Err(error) => {
+                let reason = error.cli_message().to_owned();
+                unread.push(UnreadView { point: escape::path(file), reason });
+                refused = refused.or(Some(error));
+            }
+        }
+    }
+    if let Some(error) = refused.filter(|_| all.is_empty()) {
+        return Err(error);
+    }
+    let first = all[0].1.info().clone();
+    if let Some((_, other)) = all.iter().find(|(_, other)| other.info().cluster != first.cluster) {
+        let (one, other) = (&first.cluster_name, &other.info().cluster_name);
+        let message = format!("the files belong to different clusters, {one} and {other}");
+        return Err(Error::usage(message).with_remedy("pass files from one cluster only"));
+    }
+    all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
+    all.dedup_by_key(|(_, opened)| opened.info().sequence);
+    let (files, points): (Vec<PathBuf>, Vec<OpenedPoint>) = all.into_iter().unzip();
+    let mut kinds = KindCatalog::default();
+    for point in &points {
+        kinds.add_backup(point).await?;
+    }
+    let kinds = Arc::new(kinds);
+    let wanted = options.items.name_filter(text, &kinds);
+    for point in &points {
+        labels.read_backup(point, &wanted, session).await?;
+    }
+    let mut timeline = Timeline::new(wanted);
+    points
+        .iter()
+        .for_each(|point| timeline.add_older(BackupView::of(point, &history::everything())));
+    let readers: Vec<HistoryReader<'_>> = points.iter().map(HistoryReader::of).collect();
+    let rendered = compute_diffs(&timeline, |place| &readers[place], &options.lines).await?;
+    Ok(HistorySearchResult {
+        cluster: first.cluster_name,
+        files,
+        bucket: None,
+        timeline,
+        rendered,
+        unread,
+        alike,
+        kinds,
+    })
+}
+
+/// Builds the views of an item's versions.
+struct VersionViewBuilder<'a> {
+    options: &'a HistoryRequest,
+    searched: &'a HistorySearchResult,
+    found: &'a BTreeMap<&'a ItemKey, Vec<ItemVersionRun<'a>>>,
+    ways: RestoreCandidateIndex<'a>,
+    zone: &'a TimeZone,
+}
+
+impl VersionViewBuilder<'_> {
+    /// Builds the view of `version_run`. `newest` is the latest version of the same item.
+    fn of(&self, version_run: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
+        let HistorySearchResult { cluster, timeline, rendered, .. } = self.searched;
+        let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
+        let rendered = version_run.pair.and_then(|(step, pair)| rendered.get(step)?.get(pair));
+        let change = match (version_run.change, rendered.map(|rendered| rendered.likeness)) {
+            (ItemChangeKind::Sealed, Some(ContentComparison::Differs)) => ItemChangeKind::Changed,
+            (change, _) => change,
+        };
+        let (after, at) = timeline.time_of(version_run.first);
+        let (or_earlier, local) =
+            (timeline.follows_gap(version_run.first), datetime::local(at, self.zone));
+        let exists = change != ItemChangeKind::Deleted;
+        let is_other = version_run != newest && newest.change != ItemChangeKind::Deleted;
+        let (restore_args, caveat) = if exists {
+            self.restore_command_with_caveat(version_run, is_other)
+        } else {
+            (None, None)
+        };
+        ItemVersionView {
+            change,
+            first_point: point(version_run.first),
+            last_point: point(version_run.last),
+            since: datetime::rfc3339(at),
+            or_earlier,
+            after: after.map(datetime::rfc3339),
+            since_local: match after {
+                Some(after) => format!("between {} and {local}", datetime::local(after, self.zone)),
+                None if or_earlier => format!("{local} or earlier"),
+                None => local,
+            },
+            size: exists.then_some(version_run.item.size),
+            command: restore_args
+                .as_ref()
+                .map(|args| restore_command(args, &self.options.key_args)),
+            restore_args,
+            caveat,
+            attribution: rendered.map(|it| it.attribution.clone()).unwrap_or_default(),
+            told: rendered.cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the `restore` arguments for a version, and a caveat about them.
+    fn restore_command_with_caveat(
+        &self,
+        version_run: &ItemVersionRun<'_>,
+        is_other: bool,
+    ) -> (Option<Vec<String>>, Option<String>) {
+        let (place, caveat) = match self.ways.of(version_run) {
+            RestoreCandidate::Proved(place) => (place, None),
+            RestoreCandidate::Unproved(place, reason) => {
+                let reason = stored_text::reason(reason);
+                (place, Some(format!("the source is incomplete in this backup: {reason}")))
+            }
+            RestoreCandidate::Failed(reason) => {
+                let reason = stored_text::reason(reason);
+                return (
+                    None,
+                    Some(format!(
+                        "the source failed in every backup that has this version: {reason}"
+                    )),
+                );
+            }
+        };
+        if version_to_restore(version_run.item) == RestorableVersion::Nothing {
+            return (None, Some("all of its versions are destroyed".to_owned()));
+        }
+        (Some(self.command(version_run.item, place, is_other)), caveat)
+    }
+
+    /// Returns whether the backup at index `place` has items below the item's path.
+    fn has_children(&self, item: &Item, place: usize) -> bool {
+        let folder =
+            ItemKey { source: item.key.source.clone(), path: [&item.key.path[..], b"/"].concat() };
+        let beneath = self.found.range::<&ItemKey, _>(&folder..);
+        let beneath = beneath.take_while(|(key, _)| {
+            key.source == folder.source && key.path.starts_with(&folder.path)
+        });
+        let mut stretches = beneath.flat_map(|(_, stretches)| stretches);
+        stretches
+            .any(|of| of.change != ItemChangeKind::Deleted && (of.last..=of.first).contains(&place))
+    }
+
+    /// Returns the `restore` arguments for an item of a backup. `is_other` means that the latest
+    /// backup has a different version.
+    fn command(&self, item: &Item, place: usize, is_other: bool) -> Vec<String> {
+        let HistorySearchResult { cluster, files, timeline, .. } = self.searched;
+        let info = &timeline.points[place].info;
+        let mut args = Vec::new();
+        let mut add = |option: &str, value: String| args.extend([option.to_owned(), value]);
+        match files.get(place) {
+            Some(file) => add("--from", file.to_string_lossy().into_owned()),
+            None => add("--point", format!("{cluster}@{}", info.sequence)),
+        }
+        if let Some(url) = &self.searched.bucket {
+            add("--from", url.clone());
+        }
+        args.extend(targets::item_args(item, info, self.has_children(item, place), is_other));
+        args
+    }
+}

@@ -1,0 +1,28 @@
+//! Opens Vault and Consul snapshot files, and matches the paths in them.
+
+use std::path::Path;
+
+use point::text::escape;
+use vault_format::{ArchiveError, Snapshot};
+
+use crate::{Error, Result};
+
+/// Returns a function that converts a flaw in the file at `path` into an error.
+pub fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> Error {
+    move |flaw| {
+        Error::new(flaw.code(), format!("{}: {flaw}", escape::path(path)))
+            .with_remedy(flaw.remedy())
+    }
+}
+
+/// Opens a snapshot file and verifies its checksums.
+pub fn open(path: &Path) -> Result<Snapshot> {
+    source_http::open_file(path).map_err(flaw_to_error(path))
+}
+
+/// Returns whether `name` equals `folder` or is a path below it.
+pub fn is_within(name: &[u8], folder: &str) -> bool {
+    let folder = folder.trim_matches('/').as_bytes();
+    folder.is_empty()
+        || name.strip_prefix(folder).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+}

@@ -1,0 +1,7 @@
+//! Reads the backup files of applications without a server: Vault and Consul snapshots, and
+//! NeuVector
+//! exports.
+
+pub mod archive;
+pub mod neuvector;
+pub mod vault;

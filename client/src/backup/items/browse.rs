@@ -1,0 +1,308 @@
+//! Lists, searches and displays the items of one backup. Secret values are returned only after the
+//! coordinators have recorded that in the audit log.
+
+use std::collections::BTreeSet;
+
+use bundle::{Item, ItemKey};
+use point::OpenedPoint;
+use point::diff::RenderedChange;
+use point::history::item_comparison::is_key;
+use point::history::items::find;
+use point::items::document::{DocumentBody, ItemDocument, SecretDisplay};
+use point::point_store::PointSelector;
+use point::restore::incomplete_sources;
+use proto::v1;
+use proto::v1::audit_client::AuditClient;
+use proto::v1::record_backup_use_request::Usage;
+use proto_types::Code;
+use serde_json::Value;
+use sources::documents;
+use sources::history::TEXT_BYTES_MAX;
+
+use super::{targets, tree};
+use crate::backup::store::reader::backup_id;
+use crate::backup::{BackupRef, ItemId, PointKey, TreeEntry, TrustView, status_word};
+use crate::{Client, Observer, Result};
+
+/// Maximum content that a search holds in memory, and that it reads in total.
+const SEARCH_BATCH_BYTES: u64 = 16 << 20;
+const SEARCH_BYTES_MAX: u64 = 256 << 20;
+
+/// A decrypted backup. It holds a read lease until it is dropped or closed.
+pub struct BackupBrowser {
+    client: Client,
+    opened: OpenedPoint,
+    entries: Vec<TreeEntry>,
+    /// The items that the newest backup stores as keys. Their older versions are secret too.
+    newest_keys: BTreeSet<ItemKey>,
+}
+
+/// An item's content as text.
+#[derive(Debug, Default)]
+pub struct ItemText {
+    pub text: String,
+    /// The file extension that identifies the syntax, or empty for plain text.
+    pub extension: String,
+    /// Whether the item has secret values, hidden or not.
+    pub has_secrets: bool,
+    /// The reason why the content was not read. The text is then empty.
+    pub unavailable: Option<String>,
+}
+
+impl ItemText {
+    fn of(ItemDocument { body, has_secrets }: ItemDocument, key: &ItemKey) -> Self {
+        let path = String::from_utf8_lossy(&key.path);
+        let (text, extension, unavailable) = match body {
+            DocumentBody::Fields(fields) => (
+                serde_saphyr::to_string(&fields).unwrap_or_else(|_| format!("{fields:#}")),
+                "yaml",
+                None,
+            ),
+            DocumentBody::Text(text) => (text, path.rsplit(['.', '/']).next().unwrap_or(""), None),
+            DocumentBody::Description(text) => (format!("[{text}]"), "", None),
+            DocumentBody::Unavailable(reason) => (String::new(), "", Some(reason)),
+        };
+        Self { text, extension: extension.to_owned(), has_secrets, unavailable }
+    }
+}
+
+/// The difference between two versions of an item.
+#[derive(Debug)]
+pub struct ItemDiff {
+    /// The complete diff. It has a note instead of lines if the versions cannot be compared.
+    pub rendered: RenderedChange,
+    /// Whether either version has secret values, hidden or not.
+    pub has_secrets: bool,
+}
+
+/// The items that match a search.
+pub struct SearchResult<'a> {
+    /// In tree order.
+    pub entries: Vec<&'a TreeEntry>,
+    /// Number of items whose content was too large or could not be read.
+    pub unsearched: usize,
+}
+
+impl Client {
+    /// Decrypts a backup with whichever key belongs to its cluster.
+    pub async fn browse(&self, backup: &BackupRef, keys: &[PointKey]) -> Result<BackupBrowser> {
+        let newest_keys = self.newest_keys(backup, keys).await?;
+        let opened = self.open_backup((&backup.cluster, backup.selector()), keys).await?;
+        let entries = tree::entries(&opened.manifest().items);
+        Ok(BackupBrowser { client: self.clone(), opened, entries, newest_keys })
+    }
+
+    /// Returns the keys in the cluster's newest backup, if that is another one and is readable.
+    async fn newest_keys(
+        &self,
+        backup: &BackupRef,
+        keys: &[PointKey],
+    ) -> Result<BTreeSet<ItemKey>> {
+        let newest = self.get_backup(&backup.cluster, PointSelector::Newest).await?.sequence;
+        if backup.sequence.is_none_or(|sequence| sequence.get() == newest) {
+            return Ok(BTreeSet::new());
+        }
+        match self.open_backup((&backup.cluster, PointSelector::Newest), keys).await {
+            Ok(newest) => Ok(newest
+                .manifest()
+                .items
+                .iter()
+                .filter(|it| is_key(it))
+                .map(|it| it.key.clone())
+                .collect()),
+            Err(error) if error.code().is_retryable() => Err(error),
+            // An older backup must stay readable if the newest is damaged or has other keys.
+            Err(_) => Ok(BTreeSet::new()),
+        }
+    }
+}
+
+impl BackupBrowser {
+    /// Returns the backup's ID.
+    pub fn id(&self) -> String {
+        backup_id(self.opened.info())
+    }
+
+    /// Returns all items, sorted by folder and name.
+    pub fn entries(&self) -> &[TreeEntry] {
+        &self.entries
+    }
+
+    /// Returns the entry of one item. Fails if the backup does not have it.
+    pub fn entry(&self, id: &ItemId) -> Result<TreeEntry> {
+        self.item(id).map(TreeEntry::of)
+    }
+
+    /// Reports an unverified signature, withheld items and sources that are not complete.
+    pub fn warn(&self, observer: &dyn Observer) {
+        // Browsing an older backup needs no note.
+        TrustView { newer_seen: None, ..TrustView::of(&self.opened) }.warn(observer);
+        for source in incomplete_sources(&self.opened) {
+            let (name, status) = (&source.source, status_word(&source.state));
+            observer.warn(&format!(
+                "source {name} has the status {status} in {}: {}",
+                self.id(),
+                source.reason
+            ));
+        }
+    }
+
+    /// Releases the read lease.
+    pub async fn close(&self) {
+        if let Some(lease) = self.opened.store().lease() {
+            lease.release_and_wait().await;
+        }
+    }
+
+    /// Returns an item's content. `reveal` includes its secret values, and fails unless that is audited.
+    pub async fn read(&self, id: &ItemId, reveal: bool) -> Result<ItemText> {
+        let secrets = if reveal { SecretDisplay::Revealed } else { SecretDisplay::Masked };
+        Ok(ItemText::of(self.document(self.item(id)?, false, secrets).await?, id.key()))
+    }
+
+    /// Returns an item's content in two backups for a diff. It is empty where the item is absent.
+    /// Hidden values have equal placeholders exactly if they are equal.
+    pub async fn read_pair(
+        backups: [&Self; 2],
+        id: &ItemId,
+        reveal: bool,
+    ) -> Result<[ItemText; 2]> {
+        let documents = Self::document_pair(backups, id, reveal).await?;
+        Ok(documents.map(|it| it.map(|it| ItemText::of(it, id.key())).unwrap_or_default()))
+    }
+
+    /// Compares an item in two backups. `reveal` is as for [`Self::read`].
+    pub async fn diff_pair(backups: [&Self; 2], id: &ItemId, reveal: bool) -> Result<ItemDiff> {
+        let documents = Self::document_pair(backups, id, reveal).await?;
+        Ok(ItemDiff {
+            rendered: DocumentBody::diff(documents.each_ref().map(|it| Some(&it.as_ref()?.body))),
+            has_secrets: documents.iter().flatten().any(|it| it.has_secrets),
+        })
+    }
+
+    async fn document_pair(
+        backups: [&Self; 2],
+        id: &ItemId,
+        reveal: bool,
+    ) -> Result<[Option<ItemDocument>; 2]> {
+        let secrets = if reveal { SecretDisplay::Revealed } else { SecretDisplay::Fingerprinted };
+        let items = backups.map(|backup| backup.item(id).ok());
+        let is_key = items.into_iter().flatten().any(is_key);
+        let read = async |side: usize| match items[side] {
+            Some(item) => backups[side].document(item, is_key, secrets).await.map(Some),
+            None => Ok(None),
+        };
+        Ok(futures::try_join!(read(0), read(1))?.into())
+    }
+
+    /// Finds the items whose location has all words of `query` or, with `in_contents`, whose content
+    /// has the whole query. Case is ignored. Secret values are never searched.
+    pub async fn search(&self, query: &str, in_contents: bool) -> Result<SearchResult<'_>> {
+        let query = query.to_lowercase();
+        let is_named = |entry: &TreeEntry| {
+            let location =
+                format!("{}/{} {}", entry.folders.join("/"), entry.name, entry.id.name());
+            let location = location.to_lowercase();
+            query.split_whitespace().all(|word| location.contains(word))
+        };
+        let mut matches: Vec<bool> = self.entries.iter().map(is_named).collect();
+        let (mut pending, mut total, mut unsearched) = (Vec::new(), 0, 0);
+        for at in (0..matches.len()).filter(|at| in_contents && !matches[*at]) {
+            let item = self.item(&self.entries[at].id)?;
+            if item.size > TEXT_BYTES_MAX || total + item.size > SEARCH_BYTES_MAX {
+                unsearched += 1;
+            } else {
+                total += item.size;
+                pending.push(((&item.key.source, total / SEARCH_BATCH_BYTES), at, item));
+            }
+        }
+        for batch in pending.chunk_by(|a, b| a.0 == b.0) {
+            let items: Vec<&Item> = batch.iter().map(|(.., item)| *item).collect();
+            let is_key = |item: &Item| self.newest_keys.contains(&item.key);
+            let read =
+                documents::read(&self.opened, &items, &is_key, SecretDisplay::Masked).await?;
+            for ((_, at, _), document) in batch.iter().zip(read) {
+                match document.body {
+                    DocumentBody::Fields(fields) => {
+                        matches[*at] = fields_contain(&fields, "", &query)
+                    }
+                    DocumentBody::Text(text) => matches[*at] = text.to_lowercase().contains(&query),
+                    DocumentBody::Description(_) => {}
+                    DocumentBody::Unavailable(_) => unsearched += 1,
+                }
+            }
+        }
+        let entries = self.entries.iter().zip(matches).filter_map(|(it, is)| is.then_some(it));
+        Ok(SearchResult { entries: entries.collect(), unsearched })
+    }
+
+    /// Returns the `restore` arguments that select one item and its usual target.
+    pub fn item_restore_args(&self, id: &ItemId) -> Result<Vec<String>> {
+        let item = self.item(id)?;
+        let has_children = tree::has_children(&self.opened.manifest().items, item);
+        Ok(targets::item_args(item, self.opened.info(), has_children, true))
+    }
+
+    /// Returns the `restore` arguments that select a folder and its usual target, if there are any.
+    pub fn folder_restore_args(&self, folder: &[String]) -> Option<Vec<String>> {
+        let entries = self.entries.iter().filter(|entry| entry.folders.starts_with(folder));
+        let items: Vec<&Item> = entries.filter_map(|entry| self.item(&entry.id).ok()).collect();
+        tree::folder_args(&items, folder.len(), self.opened.info())
+    }
+
+    fn item(&self, id: &ItemId) -> Result<&Item> {
+        find(&self.opened.manifest().items, id.key()).ok_or_else(|| id.not_found(&self.id()))
+    }
+
+    async fn document(
+        &self,
+        item: &Item,
+        is_key: bool,
+        secrets: SecretDisplay,
+    ) -> Result<ItemDocument> {
+        let is_key = |item: &Item| is_key || self.newest_keys.contains(&item.key);
+        let document = documents::read(&self.opened, &[item], &is_key, secrets).await?.remove(0);
+        if document.has_secrets && secrets == SecretDisplay::Revealed {
+            self.record_reveal().await?;
+        }
+        Ok(document)
+    }
+
+    async fn record_reveal(&self) -> Result<()> {
+        let (client, info) = (&self.client, self.opened.info());
+        let request = v1::RecordBackupUseRequest {
+            write_id: Some(client.next_write_id()),
+            cluster_id: info.cluster.as_bytes().to_vec().into(),
+            sequence: info.sequence.get(),
+            usage: Some(Usage::Reveal(v1::RevealUse {})),
+        };
+        let recorded =
+            rpc!(client, "writing the audit log", AuditClient::record_backup_use, request);
+        recorded.await.map(drop).map_err(|error| {
+            match error.during("cannot reveal secret values") {
+                error
+                    if matches!(error.code(), Code::UnsupportedVersion | Code::InvalidArgument) =>
+                {
+                    error
+                        .with_remedy("upgrade the coordinators, or restore the item to a directory")
+                }
+                error => error,
+            }
+        })
+    }
+}
+
+/// Returns whether the field `name`, or one nested in it, contains `query` in the form `name: value`.
+fn fields_contain(value: &Value, name: &str, query: &str) -> bool {
+    let contains = |text: &str| format!("{name}: {text}").to_lowercase().contains(query);
+    match value {
+        Value::Object(fields) => {
+            contains("") || fields.iter().any(|(name, it)| fields_contain(it, name, query))
+        }
+        Value::Array(values) => {
+            contains("") || values.iter().any(|it| fields_contain(it, name, query))
+        }
+        Value::String(text) => contains(text),
+        other => contains(&other.to_string()),
+    }
+}

@@ -1,0 +1,173 @@
+//! Finds the `restore` flags and the pattern that restore a given item, for suggested commands and
+//! error hints. No other module of the client branches on the kind of a source.
+
+use std::path::Path;
+
+use bundle::{Item, ItemKind};
+use point::point_store::PointInfo;
+use point::restore::{RestoreTarget, TargetUndo, UndoInputs};
+use point::text::escape::plain;
+use proto_types::Code;
+use source_http::is_record_of;
+use source_kubernetes::{ObjectName, is_marked_terminating};
+use source_neuvector::is_key;
+use source_vault::{RestorableVersion, version_to_restore};
+use vault_format::Product;
+
+use crate::{Error, Result};
+
+/// Returns the flags that restore an item to its origin, or `None` for items that go into a
+/// directory. `is_other` means that a different version exists there and should be overwritten.
+pub(crate) fn origin_flags(item: &Item, is_other: bool) -> Option<&'static [&'static str]> {
+    let options: &[&str] = match item {
+        _ if item.kind == ItemKind::Object => &["--to-kubernetes", "--on-conflict", "overwrite"],
+        _ if is_record_of(item, Product::Vault) => &["--to-vault", "--on-conflict", "overwrite"],
+        _ if is_record_of(item, Product::Consul) => &["--to-consul", "--on-conflict", "overwrite"],
+        _ if is_key(item) => &["--to-neuvector", "--on-conflict", "overwrite"],
+        _ => return None,
+    };
+    Some(if is_other { options } else { &options[..1] })
+}
+
+/// Returns the `restore` arguments that select one item and its usual target. `has_children` means
+/// that the backup has items below its path. For `is_other`, see [`origin_flags`].
+pub(crate) fn item_args(
+    item: &Item,
+    info: &PointInfo,
+    has_children: bool,
+    is_other: bool,
+) -> Vec<String> {
+    let mut args = Vec::new();
+    if !item.key.path.is_empty() {
+        args.extend(["--include".to_owned(), pattern(item, info)]);
+    } else if info.proofs.len() > 1 && origin_flags(item, false).is_none() {
+        args.extend(["--source".to_owned(), item.key.source.clone()]);
+    }
+    // A secret and a folder can have the same name, and the pattern would match both.
+    if item.kind == ItemKind::Record && has_children {
+        args.extend(["--exclude".to_owned(), pattern(item, info) + "/*"]);
+    }
+    args.extend(target_args(item, info, is_other));
+    if let RestorableVersion::Version(number) = version_to_restore(item) {
+        args.extend(["--secret-version".to_owned(), number.to_string()]);
+    }
+    args
+}
+
+/// Returns the `restore` arguments that select the usual target of an item.
+pub(crate) fn target_args(item: &Item, info: &PointInfo, is_other: bool) -> Vec<String> {
+    let args = match origin_flags(item, is_other) {
+        Some(flags) if info.proofs.len() > 1 => [&["--source", &item.key.source], flags].concat(),
+        Some(flags) => flags.to_vec(),
+        None => vec!["--to", "restored"],
+    };
+    args.into_iter().map(str::to_owned).collect()
+}
+
+/// Returns a remedy for a requested item that none of the selected targets accepts, if a snapshot
+/// is involved.
+pub(crate) fn wrong_target_hint(targets: &[Box<dyn RestoreTarget>], item: &Item) -> Option<String> {
+    let path = String::from_utf8_lossy(&item.key.path);
+    let servers = [
+        (Product::Vault, has_target(targets, "vault")),
+        (Product::Consul, has_target(targets, "consul")),
+    ];
+    match servers.into_iter().find(|(product, _)| is_record_of(item, *product)) {
+        Some((_, true)) => None,
+        Some((product, false)) => {
+            let verb = product.name().to_lowercase();
+            Some(format!(
+                "{path} is inside a snapshot. Restore it with --to-{verb}, or restore {verb}.snap with \
+                 --to and read it with `strongroom {verb} get`"
+            ))
+        }
+        None => (item.kind == ItemKind::File
+            && !has_directory(targets)
+            && servers.iter().any(|(_, is_named)| *is_named))
+        .then(|| {
+            format!(
+                "{path} is a file. Write it with --to DIR, or omit --include to restore the full snapshot \
+                 into the server"
+            )
+        }),
+    }
+}
+
+/// Returns a pattern that matches only this item.
+pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
+    let path = &item.key.path;
+    let is_file = origin_flags(item, false).is_none();
+    let mut pattern = String::new();
+    if is_file && info.proofs.len() > 1 {
+        pattern.push_str(&format!("/{}", item.key.source));
+    }
+    // A bare name would match at any depth.
+    if is_file || !path.contains(&b'/') {
+        pattern.push('/');
+    }
+    for chunk in path.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\') {
+                pattern.push('\\');
+            }
+            pattern.push(c);
+        }
+        // `?` matches one byte.
+        pattern.extend(chunk.invalid().iter().map(|_| '?'));
+    }
+    // Patterns accept control characters in the form in which they are printed.
+    plain(&pattern)
+}
+
+/// Plans the undo of a target that recorded its changes in a journal.
+pub(crate) async fn plan_undo<'p>(
+    kind: &str,
+    inputs: UndoInputs<'p>,
+) -> Result<Box<dyn TargetUndo + 'p>> {
+    match kind {
+        "directory" => Ok(source_directory::restore::plan_undo(inputs).await?),
+        "kubernetes" => Ok(source_kubernetes::restore::plan_undo(inputs).await?),
+        _ => Err(Error::new(
+            Code::UnsupportedVersion,
+            format!("cannot undo a restore to the {} target", plain(kind)),
+        )
+        .with_remedy("use the version of strongroom that ran the restore")),
+    }
+}
+
+/// Returns the `restore` arguments that write a safety file back to a server.
+pub(crate) fn safety_file_args(kind: &str, file: &Path) -> Vec<String> {
+    let (file, target) = (file.to_string_lossy(), format!("--to-{kind}"));
+    ["--from", &*file, &target, "--on-conflict", "overwrite"].map(str::to_owned).into()
+}
+
+/// Returns whether one of the targets is a directory.
+pub(crate) fn has_directory(targets: &[Box<dyn RestoreTarget>]) -> bool {
+    has_target(targets, "directory")
+}
+
+/// Returns whether one of the targets is a cluster or a server, which acts on the data that it gets.
+pub(crate) fn has_server(targets: &[Box<dyn RestoreTarget>]) -> bool {
+    targets.iter().any(|target| target.kind() != "directory")
+}
+
+fn has_target(targets: &[Box<dyn RestoreTarget>], kind: &str) -> bool {
+    targets.iter().any(|target| target.kind() == kind)
+}
+
+/// Returns whether a backup lists an item although it was deleted: a terminating Kubernetes object,
+/// or a Vault secret whose newest version has no value.
+pub(crate) fn is_deleted(item: &Item) -> bool {
+    is_marked_terminating(item) || version_to_restore(item) != RestorableVersion::Whole
+}
+
+/// Returns the name of an item that is a Kubernetes Namespace.
+pub(crate) fn defined_namespace(item: &Item) -> Option<String> {
+    let name = item.key.path.starts_with(b"core/Namespace/").then(|| object_name(item))??;
+    Some(name.name)
+}
+
+/// Returns the name of an item that is a Kubernetes object.
+pub(crate) fn object_name(item: &Item) -> Option<ObjectName> {
+    ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)
+}

@@ -1,0 +1,173 @@
+//! Parses backup IDs, lists a cluster's backups, and opens them for reading with the keys of the
+//! latest backup that the user can decrypt.
+
+use std::sync::Mutex;
+
+use point::OpenedPoint;
+use point::history::{self, HistoryReader, UnreadBackups};
+use point::keys::pin_store::KnownHeads;
+use point::point_store::{PointInfo, PointSelector};
+use proto::v1;
+use proto::v1::catalog_client::CatalogClient;
+use proto_types::{Code, LogTime, PointName, Sequence, check_cluster_name, count};
+
+use crate::backup::{BackupLocation, PointKey, Repository};
+use crate::{Client, Error, Result};
+
+/// Page size when only recent backups are needed.
+const PAGE: u64 = 200;
+
+/// A backup ID, or a cluster name that refers to the cluster's latest backup.
+#[derive(Debug, Clone)]
+pub struct BackupRef {
+    pub cluster: String,
+    pub sequence: Option<Sequence>,
+}
+
+impl BackupRef {
+    /// Parses `CLUSTER` or `CLUSTER@NUMBER`.
+    pub fn parse(text: &str) -> std::result::Result<Self, String> {
+        if text.contains('@') {
+            let name = text.parse::<PointName>().map_err(|error| error.to_string())?;
+            return Ok(Self { cluster: name.cluster, sequence: Some(name.sequence) });
+        }
+        check_cluster_name(text).map_err(|error| error.to_string())?;
+        Ok(Self { cluster: text.to_owned(), sequence: None })
+    }
+
+    pub(crate) fn selector(&self) -> PointSelector {
+        self.sequence.map_or(PointSelector::Newest, PointSelector::Sequence)
+    }
+}
+
+impl From<BackupRef> for BackupLocation {
+    fn from(backup: BackupRef) -> Self {
+        Self::Fleet { selector: backup.selector(), cluster: backup.cluster, at: None }
+    }
+}
+
+/// Returns the ID of a backup, such as `harbour@12`.
+pub(crate) fn backup_id(info: &PointInfo) -> String {
+    format!("{}@{}", info.cluster_name, info.sequence)
+}
+
+/// Returns the note for a history with missing backups.
+pub fn gaps_note(gaps: usize) -> String {
+    let gaps = count(gaps as u64, "gap");
+    format!(
+        "the history has {gaps} where backups are missing; a change reverted within a gap is not shown"
+    )
+}
+
+impl Client {
+    /// Returns a cluster's backups, newest first. With `since`, stops after the first older one.
+    pub(crate) async fn point_infos(
+        &self,
+        cluster: &str,
+        since: Option<LogTime>,
+    ) -> Result<Vec<PointInfo>> {
+        let (cluster_name, page_size) = (cluster.to_owned(), since.map_or(0, |_| PAGE));
+        let mut request = v1::ListPointsRequest { cluster_name, page_size, ..Default::default() };
+        let mut points = Vec::new();
+        loop {
+            let page =
+                rpc!(self, "listing backups", CatalogClient::list_points, request.clone()).await?;
+            for point in page.points {
+                let info = PointInfo::from_wire(self.fleet(), point)?;
+                let is_older = since.is_some_and(|since| info.committed_ms < since);
+                points.push(info);
+                if is_older {
+                    return Ok(points);
+                }
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(points);
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    /// Loads this machine's pins.
+    pub(crate) fn heads(&self) -> Result<KnownHeads> {
+        Ok(KnownHeads::load(&self.config().pins)?)
+    }
+
+    /// Decrypts a backup with whichever key belongs to its cluster. The caller must release the
+    /// read lease.
+    pub(crate) async fn open_backup(
+        &self,
+        (cluster, selector): (&str, PointSelector),
+        keys: &[PointKey],
+    ) -> Result<OpenedPoint> {
+        self.locate(cluster, selector, v1::ReadPurpose::Read)
+            .await?
+            .open_with_any(keys, &self.session)
+            .await
+    }
+}
+
+impl Repository {
+    /// Lists a cluster's backups and decrypts one, through which the others are read. The caller
+    /// must save `heads`.
+    pub(crate) async fn open_history(
+        &self,
+        cluster: &str,
+        since: Option<LogTime>,
+        keys: &[PointKey],
+        heads: &Mutex<KnownHeads>,
+    ) -> Result<ClusterBackups> {
+        let mut points = self.point_infos(cluster, since).await?;
+        // A cluster that lost its keys has several lineages, and the key may belong to an older
+        // one.
+        let older = points.windows(2).filter(|two| two[0].lineage != two[1].lineage);
+        let older = older.map(|two| PointSelector::Sequence(two[1].sequence));
+        let selectors: Vec<_> =
+            points.first().map(|_| PointSelector::Newest).into_iter().chain(older).collect();
+        let mut refused = None;
+        for selector in selectors {
+            match self.open_with_shared_pins(cluster, selector, keys, heads).await {
+                Ok((opened, heads)) => {
+                    // Only the opened backup is checked for rollback (invariant K3).
+                    if opened.info().sequence > points[0].sequence {
+                        points.insert(0, opened.info().clone());
+                    }
+                    return Ok(ClusterBackups { opened, heads, points });
+                }
+                Err(error) if error.code() == Code::WrongKey => refused = refused.or(Some(error)),
+                // The backup was pruned after it was listed.
+                Err(error) if error.code() == Code::PointNotFound && refused.is_some() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(refused.unwrap_or_else(|| {
+            Error::new(Code::PointNotFound, format!("cluster {cluster} has no backups"))
+        }))
+    }
+
+    /// Removes the backups that were pruned since the listing from `unread`, and returns them.
+    pub(crate) async fn take_removed(
+        &self,
+        cluster: &str,
+        unread: &mut UnreadBackups,
+    ) -> Result<Vec<Sequence>> {
+        match unread.is_empty() {
+            true => Ok(Vec::new()),
+            false => Ok(history::take_removed(unread, &self.point_infos(cluster, None).await?)),
+        }
+    }
+}
+
+/// The backups of one cluster, with one of them decrypted.
+pub(crate) struct ClusterBackups {
+    /// The owner must release its read lease.
+    pub(crate) opened: OpenedPoint,
+    heads: KnownHeads,
+    /// Newest first.
+    pub(crate) points: Vec<PointInfo>,
+}
+
+impl ClusterBackups {
+    pub(crate) fn reader<'a>(&'a self, keys: &'a [PointKey]) -> HistoryReader<'a> {
+        HistoryReader::with(&self.opened, keys.iter().map(PointKey::opener).collect(), &self.heads)
+    }
+}

@@ -1,0 +1,185 @@
+//! `Repository`, the place in which the reading workflows look up clusters and backups: the
+//! coordinators, or a bucket.
+
+use std::sync::Arc;
+
+use point::keys::pin_store::KnownHeads;
+use point::point_store::{PointInfo, PointSelector, SharedStore};
+use proto::v1::fleet_client::FleetClient;
+use proto::v1::{self, ReadPurpose};
+use proto_types::{Code, LogTime};
+
+use super::bucket::BucketPointStore;
+use crate::backup::{BackupList, ListOptions, PointView, lease_point, list};
+use crate::connection::bucket_reader::BucketReader;
+use crate::{Client, Config, Result, Session};
+
+/// All backups of a fleet.
+#[derive(Clone)]
+pub enum Repository {
+    /// The coordinators, which audit reads and protect a backup while it is read.
+    Fleet(Client),
+    /// The fleet's bucket, which is only read.
+    Bucket(Session, Arc<BucketReader>),
+}
+
+impl Session {
+    /// Returns the session's bucket if it has one, or else its coordinators.
+    pub fn repository(&self) -> Result<Repository> {
+        match self.bucket() {
+            Some(bucket) => Ok(Repository::Bucket(self.clone(), bucket.clone())),
+            None => self.connect().map(Repository::Fleet),
+        }
+    }
+
+    /// Loads the user's pins, if there is an operator directory. A restore must work without one.
+    pub(crate) fn optional_pins(&self) -> Result<KnownHeads> {
+        let operator =
+            self.operator_dir().ok().filter(|it| it.join(crate::connection::config::FILE).exists());
+        Ok(match operator {
+            Some(directory) => KnownHeads::load(&Config::load(&directory)?.pins)?,
+            None => KnownHeads::in_memory(),
+        })
+    }
+}
+
+impl Client {
+    pub(crate) fn repository(&self) -> Repository {
+        Repository::Fleet(self.clone())
+    }
+}
+
+impl Repository {
+    pub(crate) const fn session(&self) -> &Session {
+        match self {
+            Self::Fleet(client) => client.session(),
+            Self::Bucket(session, _) => session,
+        }
+    }
+
+    /// Returns the connection to the coordinators, unless this is a bucket.
+    pub(crate) const fn client(&self) -> Option<&Client> {
+        match self {
+            Self::Fleet(client) => Some(client),
+            Self::Bucket(..) => None,
+        }
+    }
+
+    /// Loads this machine's pins.
+    pub(crate) fn heads(&self) -> Result<KnownHeads> {
+        match self {
+            Self::Fleet(client) => client.heads(),
+            Self::Bucket(session, _) => session.optional_pins(),
+        }
+    }
+
+    /// Saves the pins. Without coordinators, a failure is only a warning.
+    pub(crate) fn save_heads(&self, heads: &mut KnownHeads) -> Result<()> {
+        match (heads.save(), self) {
+            (Err(error), Self::Bucket(session, _)) => session.observer().warn(&error.to_string()),
+            (saved, _) => saved?,
+        }
+        Ok(())
+    }
+
+    /// Returns all clusters.
+    pub async fn clusters(&self) -> Result<Vec<v1::Cluster>> {
+        match self {
+            Self::Fleet(client) => client.clusters(false).await,
+            Self::Bucket(_, bucket) => Ok(bucket.clusters()),
+        }
+    }
+
+    /// Lists backups, newest first. Fails if a selector matches no cluster.
+    pub async fn list_backups(&self, options: &ListOptions) -> Result<BackupList> {
+        let (session, bucket) = match self {
+            Self::Fleet(client) => return client.list_backups(options).await,
+            Self::Bucket(session, bucket) => (session, bucket),
+        };
+        let clusters = options.selector.select(bucket.clusters())?;
+        let names: Vec<&str> = match &options.cluster {
+            Some(name) => vec![name.as_str()],
+            None => clusters.iter().map(|cluster| cluster.name.as_str()).collect(),
+        };
+        bucket.warn_about(&names, session.observer());
+        let limit = options.limit.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
+        let backups = bucket.points(&names)?.iter().take(limit).map(PointView::from).collect();
+        let revoked = clusters.iter().filter(|it| it.revoked && names.contains(&it.name.as_str()));
+        Ok(BackupList { backups, revoked_clusters: revoked.map(|it| it.name.clone()).collect() })
+    }
+
+    /// Returns all backups of a cluster, newest first.
+    pub(crate) async fn points(&self, cluster: &str) -> Result<Vec<v1::Point>> {
+        match self {
+            Self::Fleet(client) => list::points(client, cluster).await,
+            Self::Bucket(_, bucket) => bucket.points(&[cluster]),
+        }
+    }
+
+    /// Returns a cluster's backups, newest first. With `since`, stops after the first older one.
+    pub(crate) async fn point_infos(
+        &self,
+        cluster: &str,
+        since: Option<LogTime>,
+    ) -> Result<Vec<PointInfo>> {
+        let bucket = match self {
+            Self::Fleet(client) => return client.point_infos(cluster, since).await,
+            Self::Bucket(_, bucket) => bucket,
+        };
+        let points = bucket.points(&[cluster])?;
+        let is_older =
+            |point: &v1::Point| since.is_some_and(|it| point.committed_ms < it.as_millis());
+        let count = points.iter().position(is_older).map_or(usize::MAX, |at| at + 1);
+        let info = |point: v1::Point| Ok(PointInfo::from_wire(bucket.fleet(), point)?);
+        points.into_iter().take(count).map(info).collect()
+    }
+
+    /// Returns the details of one backup.
+    pub(crate) async fn get_backup(
+        &self,
+        cluster: &str,
+        selector: PointSelector,
+    ) -> Result<PointView> {
+        match self {
+            Self::Fleet(client) => client.get_backup(cluster, selector).await,
+            Self::Bucket(session, bucket) => {
+                Ok(PointView::from(&bucket.point(cluster, selector, session.observer())?))
+            }
+        }
+    }
+
+    /// Returns the open findings of a cluster.
+    pub(crate) async fn findings(&self, cluster: &str) -> Result<Vec<v1::Finding>> {
+        let client = match self {
+            Self::Fleet(client) => client,
+            Self::Bucket(_, bucket) => return bucket.findings(cluster),
+        };
+        let request = v1::ListFindingsRequest { cluster: cluster.to_owned(), ..Default::default() };
+        match rpc_pages!(client, "listing findings", FleetClient::list_findings, request).await {
+            Ok(listed) => Ok(listed.findings),
+            // Coordinators this old do not hold backups for findings.
+            Err(error) if error.code() == Code::UnsupportedVersion => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens a backup's encrypted bundles. Dropping the store releases its read lease.
+    pub(crate) async fn open_store(
+        &self,
+        cluster: &str,
+        selector: PointSelector,
+        purpose: ReadPurpose,
+    ) -> Result<SharedStore> {
+        match self {
+            Self::Fleet(client) => {
+                lease_point(client.session(), client.clone(), cluster, selector, purpose).await
+            }
+            Self::Bucket(session, bucket) => {
+                let point = bucket.point(cluster, selector, session.observer())?;
+                let info = PointInfo::from_wire(bucket.fleet(), point)?;
+                let offered_as = selector.offered_as();
+                Ok(Arc::new(BucketPointStore { bucket: bucket.clone(), info, offered_as }))
+            }
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Connects to the fleet as a user, and keeps the user's certificate and trusted CA up to date.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::time::Duration;
+
+use jiff::tz::TimeZone;
+use point::keys::external_keys::ExternalKeys;
+use point::point_store::SharedStore;
+use proto::env::Env;
+use proto::fleet_client::{FleetClient, RetryPolicy};
+use proto::renewal;
+use proto::tls::{TlsFiles, TlsMaterial};
+use vault_format::vault::SealKey;
+
+use crate::connection::bucket_reader::BucketReader;
+use crate::connection::port_forward;
+use crate::{Client, Config, Error, Observer, ReadLeases, Result};
+
+/// Total retry timeout: long enough for a leader election, and short if the fleet is down.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The user's certificate and the client that uses it.
+#[derive(Clone)]
+struct ActiveCredentials {
+    files: TlsFiles,
+    tls: Arc<TlsMaterial>,
+    client: Arc<FleetClient>,
+}
+
+/// Maximum time to wait for certificate renewal.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for querying the fleet's CA. It is short because the fleet has just responded.
+const CA_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The environment of a user's workflows. It creates [`Client`]s on demand, so workflows that can
+/// run without coordinators take a session. Clones share their state.
+#[derive(Clone)]
+pub struct Session {
+    operator_dir: Option<PathBuf>,
+    env: Env,
+    observer: Arc<dyn Observer>,
+    time_zone: TimeZone,
+    leases: ReadLeases,
+    key_mode_check: Arc<Once>,
+    used: Arc<Mutex<Option<ActiveCredentials>>>,
+    bucket: Option<Arc<BucketReader>>,
+    undo_directory: Option<PathBuf>,
+    external_keys: ExternalKeys,
+}
+
+impl Session {
+    /// Creates a session. `operator_dir` is not read until it is needed.
+    pub fn new(operator_dir: Option<PathBuf>, env: Env, observer: Arc<dyn Observer>) -> Self {
+        Self {
+            operator_dir,
+            env,
+            observer,
+            time_zone: TimeZone::UTC,
+            leases: ReadLeases::default(),
+            key_mode_check: Arc::new(Once::new()),
+            used: Arc::default(),
+            bucket: None,
+            undo_directory: None,
+            external_keys: ExternalKeys::default(),
+        }
+    }
+
+    /// Sets the time zone for times in messages. The default is UTC.
+    #[must_use]
+    pub fn with_time_zone(self, time_zone: TimeZone) -> Self {
+        Self { time_zone, ..self }
+    }
+
+    /// Journals the session's restores in `directory`, so that they can be
+    /// [undone](crate::restore::undo). By default, a session writes no journal.
+    #[must_use]
+    pub fn with_undo_directory(self, directory: PathBuf) -> Self {
+        Self { undo_directory: Some(directory), ..self }
+    }
+
+    /// Decrypts the snapshots of auto-unsealed Vaults with `seal` when the session compares, shows,
+    /// verifies or restores backups.
+    #[must_use]
+    pub fn with_vault_seal(mut self, seal: Arc<dyn SealKey>) -> Self {
+        self.external_keys.insert(seal);
+        self
+    }
+
+    pub(crate) const fn external_keys(&self) -> &ExternalKeys {
+        &self.external_keys
+    }
+
+    /// Returns the directory of the undo journals, if there is one.
+    pub fn undo_directory(&self) -> Option<&Path> {
+        self.undo_directory.as_deref()
+    }
+
+    /// Returns a session with another observer, for a workflow that runs beside others.
+    #[must_use]
+    pub fn with_observer(&self, observer: Arc<dyn Observer>) -> Self {
+        Self { observer, used: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns a session that reads backups from a bucket instead of the coordinators.
+    #[must_use]
+    pub fn with_bucket(&self, bucket: Arc<BucketReader>) -> Self {
+        Self { bucket: Some(bucket), ..self.clone() }
+    }
+
+    /// Returns the bucket from which backups are read, if there is one.
+    pub const fn bucket(&self) -> Option<&Arc<BucketReader>> {
+        self.bucket.as_ref()
+    }
+
+    /// Makes the commands that `text` recommends read the session's bucket, if it has one.
+    pub fn adapt_advice(&self, text: &str) -> String {
+        match &self.bucket {
+            Some(bucket) => crate::shell::with_bucket(text, bucket.url()),
+            None => text.to_owned(),
+        }
+    }
+
+    /// Returns the backups that this session and those derived from it are reading.
+    pub const fn read_leases(&self) -> &ReadLeases {
+        &self.leases
+    }
+
+    /// Returns the time zone for times in messages.
+    pub const fn time_zone(&self) -> &TimeZone {
+        &self.time_zone
+    }
+
+    /// Registers a backup whose read lease must be released before the process exits.
+    pub(crate) fn track_lease(&self, store: &SharedStore) -> Result<()> {
+        if let Some(lease) = store.lease() {
+            self.leases.add(lease);
+        }
+        self.observer.prepare_for_interrupt(&self.leases, None)
+    }
+
+    /// Sets the message that the observer shows if the process is interrupted from now on.
+    pub fn set_interrupt_message(&self, message: &'static str) -> Result<()> {
+        self.observer.prepare_for_interrupt(&self.leases, Some(message))
+    }
+
+    /// Returns the clock, randomness, network and task spawner.
+    pub const fn env(&self) -> &Env {
+        &self.env
+    }
+
+    /// Returns the receiver of warnings and notes.
+    pub fn observer(&self) -> &dyn Observer {
+        &*self.observer
+    }
+
+    /// Returns the directory that contains `operator.toml`. Fails if none was specified and there
+    /// is no home directory.
+    pub fn operator_dir(&self) -> Result<PathBuf> {
+        self.operator_dir.clone().ok_or_else(|| {
+            Error::usage("cannot locate operator.toml: HOME is not set")
+                .with_remedy("pass --operator-dir DIR or set STRONGROOM_OPERATOR_DIR")
+        })
+    }
+
+    /// Loads the operator directory and creates a client for its fleet. No request is sent yet.
+    pub fn connect(&self) -> Result<Client> {
+        self.connect_with(Config::load(&self.operator_dir()?)?, None)
+    }
+
+    /// Creates a client from a loaded config, optionally with a custom timeout for slow calls.
+    /// With port forwarding, this blocks while the kubeconfig's credential plugin runs.
+    pub fn connect_with(&self, config: Config, call_timeout: Option<Duration>) -> Result<Client> {
+        let tls = config.tls.load()?;
+        self.key_mode_check.call_once(|| self.warn_if_world_readable(&config.tls.key));
+        let default = RetryPolicy::default();
+        let call_timeout = call_timeout.unwrap_or(default.call_timeout);
+        let policy = RetryPolicy { total_timeout: RETRY_TIMEOUT, call_timeout, ..default };
+        let env = port_forward::apply(config.port_forward.as_ref(), &self.env, true);
+        let coordinators = config.coordinators.clone();
+        let client =
+            FleetClient::with_address_cache(env, coordinators, &tls, policy, config.met.clone())?;
+        let used = ActiveCredentials {
+            files: config.tls.clone(),
+            tls: Arc::new(tls),
+            client: client.clone(),
+        };
+        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = Some(used);
+        Ok(Client { connection: client, config: Arc::new(config), session: self.clone() })
+    }
+
+    /// Warns if every local user can read the private key. Group access is accepted, because
+    /// Kubernetes grants it on volumes with `fsGroup`.
+    fn warn_if_world_readable(&self, key: &Path) {
+        if std::fs::metadata(key).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+            let key = point::text::escape::path(key);
+            self.observer.warn(&format!(
+                "the private key {key} is readable by other users, who could use it to act as \
+                 you; run `chmod 600 {key}`"
+            ));
+        }
+    }
+
+    /// Returns the most recent connection, if there is one.
+    pub fn last_connection(&self) -> Option<Arc<FleetClient>> {
+        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        used.as_ref().map(|used| used.client.clone())
+    }
+
+    /// Updates the trusted roots if the fleet's CA has been rotated. Returns whether the
+    /// certificate in use was issued by an older CA.
+    ///
+    /// # Errors
+    /// Fails if the fleet does not respond, or reports a root that the trusted root did not
+    /// designate.
+    pub async fn sync_authority(&self) -> Result<bool> {
+        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(ActiveCredentials { files, tls, client }) = used else { return Ok(false) };
+        match renewal::fetch_authorities(&client).await? {
+            Some(ca_history) => {
+                Ok(renewal::follow_authority(&self.env, &files, &tls, &ca_history).await?)
+            }
+            None => Ok(false),
+        }
+    }
+
+    /// Renews the certificate in use if two thirds of its lifetime have passed or the fleet's CA
+    /// has been rotated. A failure is only a warning, because the certificate is still valid.
+    ///
+    /// Call it after the last request. `has_answered` is whether the fleet responded to that.
+    pub async fn renew_if_due(&self, has_answered: bool) {
+        let looked = async {
+            // If the fleet did not respond, do not wait for it again.
+            if has_answered { self.sync_authority().await } else { Ok(false) }
+        };
+        let is_behind = match tokio::time::timeout(CA_CHECK_TIMEOUT, looked).await {
+            Ok(Ok(is_behind)) => is_behind,
+            Ok(Err(error)) => {
+                self.observer.warn(&format!("cannot check for a new fleet CA: {error:#}"));
+                false
+            }
+            // The next session checks again.
+            Err(_) => false,
+        };
+        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let is_due = |used: &ActiveCredentials| {
+            is_behind || used.tls.certificate_metadata().renewal_time() <= self.env.clock.now()
+        };
+        let Some(ActiveCredentials { files, tls, client }) = used.filter(is_due) else { return };
+        let ask = |request| {
+            let client = client.clone();
+            async move { renewal::request_certificate(&client, request).await }
+        };
+        let renewing = renewal::renew_now(&self.env, &files, &tls, &ask);
+        match tokio::time::timeout(RENEWAL_TIMEOUT, renewing).await {
+            Ok(Ok(())) => {
+                self.observer.note("your certificate was renewed");
+                if is_behind {
+                    // Report the new CA, so that the rotation no longer waits for this user.
+                    client.reconnect_if_ca_changed(tls.certificate_metadata().authority);
+                    let _ =
+                        tokio::time::timeout(CA_CHECK_TIMEOUT, renewal::fetch_authorities(&client))
+                            .await;
+                }
+            }
+            Ok(Err(error)) => {
+                self.observer.warn(&format!("cannot renew your certificate: {error:#}"))
+            }
+            Err(_) => self
+                .observer
+                .warn("cannot renew your certificate: the coordinators did not respond"),
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The health summary at the end of `strongroom status`: the problems, most severe last, then one
+//! sentence on whether every cluster is protected.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coordinator_core::finding_kinds::{COORDINATOR_SILENT, RPO_MISSED};
+use jiff::tz::TimeZone;
+use proto_types::verdict::DEFAULT_RPO_MS;
+use proto_types::{LogTime, count};
+use serde::Serialize;
+use source_kubernetes::api::port_forward::PodAddress;
+
+use crate::datetime;
+use crate::fleet::clusters::ClusterView;
+use crate::fleet::findings::FindingView;
+use crate::fleet::protection::SourceFreshnessView;
+use crate::fleet::status::cluster_health::ClusterHealth;
+use crate::fleet::status::{ClusterStatusView, NodeView, StatusView};
+use crate::fleet::verdict::{Reason, kind};
+use crate::name_list::first_names;
+
+/// A problem or notice that needs the user's attention.
+#[derive(Debug, Clone, Serialize)]
+pub struct HealthProblem {
+    /// `info`, `warning` or `critical`.
+    pub severity: &'static str,
+    /// Description of the problem.
+    pub what: String,
+    /// Suggested fix, including the command to run.
+    pub help: String,
+    /// Sort key within a severity: coordinators, then clusters, then findings, with the oldest
+    /// first.
+    #[serde(skip)]
+    place: (u8, u64),
+}
+
+/// The fleet's problems and a one-sentence summary of its backup health.
+#[derive(Debug, Clone, Serialize)]
+pub struct HealthSummary {
+    pub summary: String,
+    /// Clusters that are neither protected nor revoked. Worst first.
+    pub clusters_unprotected: Vec<String>,
+    /// Clusters that are not revoked and have no complete backup within their RPO or, without one,
+    /// from the last 24 hours. Worst first.
+    pub clusters_behind: Vec<String>,
+    /// Other clusters whose newest backup is empty or damaged, or that have an open data loss
+    /// finding.
+    pub clusters_with_loss: Vec<String>,
+    /// The problems, most severe first.
+    pub needs: Vec<HealthProblem>,
+}
+
+impl ClusterStatusView {
+    /// Returns the commit time of the newest backup that is known to be good, if there is one.
+    pub fn last_good_backup_ms(&self) -> Option<u64> {
+        let good = self.newest_proved.as_ref().filter(|point| point.condition() == "complete");
+        good.map(|point| point.committed_ms)
+    }
+
+    /// Returns the age of the oldest of the sources' last good backups.
+    fn backup_age_ms(&self, now: LogTime) -> Option<u64> {
+        let sources = self.cluster.protection.iter().flat_map(|it| &it.sources);
+        let of_backup =
+            || Some(now.millis_since(LogTime::from_millis(self.last_good_backup_ms()?)));
+        let age_ms = sources.map(|source| source.age_ms).max().or_else(of_backup);
+        age_ms.filter(|_| !self.verdict.has_any(&[kind::NO_BACKUP]))
+    }
+
+    /// Returns whether, according to the verdict, every source has a good backup within the RPO or,
+    /// without one, from the last 24 hours. The verdict already accounts for the time.
+    pub fn is_backed_up(&self, _now: LogTime) -> bool {
+        !self.verdict.has_any(&[kind::NO_BACKUP, kind::RPO_MISSED, kind::BACKUP_UNCHECKED])
+    }
+
+    /// Returns a sort key: clusters without a good backup come first, and then those whose backup
+    /// is oldest relative to their RPO.
+    pub fn freshness_rank(&self, now: LogTime) -> u64 {
+        let Some(age_ms) = self.backup_age_ms(now) else { return 0 };
+        let limit_ms = self.cluster.rpo_ms().unwrap_or(DEFAULT_RPO_MS);
+        let scaled = u128::from(age_ms) * u128::from(DEFAULT_RPO_MS) / u128::from(limit_ms);
+        (u64::MAX - 1).saturating_sub(u64::try_from(scaled).unwrap_or(u64::MAX))
+    }
+}
+
+/// Describes a source that is late. The age is exact enough to compare with the RPO.
+fn late_source(source: &SourceFreshnessView) -> String {
+    let unit_ms = if source.age_ms < 600_000 { 1000 } else { 60_000 };
+    let age = datetime::duration(source.age_ms - source.age_ms % unit_ms);
+    format!("{} was last backed up {age} ago", source.source)
+}
+
+/// Returns a problem for each reason in the verdict that `is_listed` does not accept. All late
+/// sources share one.
+fn cluster_problems(
+    status: &ClusterStatusView,
+    is_listed: impl Fn(&Reason) -> bool,
+    now: LogTime,
+) -> Vec<HealthProblem> {
+    let ClusterView { name, protection, .. } = &status.cluster;
+    let is_late = |source: &&SourceFreshnessView| {
+        let mut late = status.verdict.reasons.iter().filter(|it| it.kind == kind::RPO_MISSED);
+        late.any(|reason| reason.source.as_ref() == Some(&source.source))
+    };
+    let sources = protection.iter().flat_map(|it| &it.sources);
+    let late: Vec<String> = sources.filter(is_late).map(late_source).collect();
+    let mut reasons: Vec<&Reason> = status.verdict.reasons.iter().collect();
+    reasons.retain(|reason| !is_listed(reason));
+    reasons.dedup_by(|a, b| a.kind == kind::RPO_MISSED && b.kind == kind::RPO_MISSED);
+    let problems = reasons.into_iter().map(|reason| {
+        let what = match status.cluster.rpo_ms().map(datetime::duration) {
+            _ if reason.kind != kind::RPO_MISSED || late.is_empty() => {
+                format!("cluster {name}: {}", reason.message)
+            }
+            Some(rpo) => {
+                format!("cluster {name} does not meet its RPO of {rpo}: {}", first_names(&late))
+            }
+            None => format!("cluster {name} is more than 24 hours behind: {}", first_names(&late)),
+        };
+        let place = (1, status.freshness_rank(now));
+        HealthProblem { severity: "critical", what, help: reason.help.clone(), place }
+    });
+    problems.collect()
+}
+
+fn stopped_agent_problem(cluster: &ClusterView) -> HealthProblem {
+    HealthProblem {
+        severity: "warning",
+        what: format!(
+            "cluster {}: the agent has stopped and was last seen {} ago",
+            cluster.name,
+            cluster.last_seen()
+        ),
+        help: "start the agent, or check its log and its connection to the coordinators; if the cluster \
+               is gone, run `strongroom cluster revoke NAME`"
+            .to_owned(),
+        place: (1, u64::MAX),
+    }
+}
+
+fn unreachable_node_problem(node: &NodeView, has_majority: bool) -> HealthProblem {
+    let (severity, page) =
+        if has_majority { ("warning", "one-disk-lost") } else { ("critical", "majority-lost") };
+    HealthProblem {
+        severity,
+        what: format!("{} at {} is unreachable", node.name, node.address),
+        help: unreachable_node_help(&node.address, page),
+        place: (0, node.node_id),
+    }
+}
+
+/// Returns the advice that fits a coordinator's installation, which its peer address reveals.
+fn unreachable_node_help(address: &str, page: &str) -> String {
+    match PodAddress::parse(address).map(|pod| pod.kubectl_args()) {
+        Some(pod) => format!(
+            "run `kubectl logs {pod}` and `kubectl describe pod {pod}`; if its volume is lost, \
+             see docs/helm.md"
+        ),
+        None => format!(
+            "run `systemctl status strongroom-coordinator` on its host; if the host is lost, follow \
+             docs/operations/{page}.md"
+        ),
+    }
+}
+
+fn finding_problem(finding: &FindingView, zone: &TimeZone) -> HealthProblem {
+    let since = datetime::local(LogTime::from_millis(finding.since_ms), zone);
+    let help = match finding.remedy.contains("`strongroom ") {
+        true => finding.remedy.clone(),
+        false => {
+            format!("{}; for details, run `strongroom explain {}`", finding.remedy, finding.kind)
+        }
+    };
+    HealthProblem {
+        severity: finding.severity,
+        what: format!("{}, since {since}: {}", finding.name(), finding.message),
+        help,
+        place: (2, finding.since_ms),
+    }
+}
+
+/// Builds the summary sentence. `warned` is the number of protected clusters with a warning.
+fn sentence(
+    all: usize,
+    unprotected: &[&ClusterStatusView],
+    warned: usize,
+    revoked: usize,
+) -> String {
+    let name = |status: &&ClusterStatusView| match status.verdict.reasons.first() {
+        Some(reason) => format!("{} ({})", status.cluster.name, reason.label()),
+        None => status.cluster.name.clone(),
+    };
+    let names = first_names(&unprotected.iter().map(name).collect::<Vec<_>>());
+    let sentence = match (all, unprotected.len()) {
+        (0, _) if revoked == 0 => return "no clusters are enrolled".to_owned(),
+        (0, _) => return "all clusters are revoked, so none is being backed up".to_owned(),
+        (1, 0) if warned > 0 => "the only cluster is protected, but has a warning".to_owned(),
+        (1, 0) => "the only cluster is protected".to_owned(),
+        (1, _) => format!("the only cluster is not protected: {names}"),
+        (_, 0) if warned > 0 => {
+            format!("all {all} clusters are protected, {warned} with a warning")
+        }
+        (_, 0) => format!("all {all} clusters are protected"),
+        (_, 1) => format!("1 of {all} clusters is not protected: {names}"),
+        (_, number) => format!("{number} of {all} clusters are not protected: {names}"),
+    };
+    match revoked {
+        0 => sentence,
+        _ => format!("{sentence} (not counted: {})", count(revoked as u64, "revoked cluster")),
+    }
+}
+
+impl HealthSummary {
+    /// Builds the summary. `now` is wall-clock time.
+    pub fn of(status: &StatusView, zone: &TimeZone, now: LogTime) -> Self {
+        let now = now.max(LogTime::from_millis(status.log_time_ms));
+        let mut by_cluster = BTreeMap::<Option<&str>, Vec<&FindingView>>::new();
+        for finding in &status.findings {
+            by_cluster.entry(finding.cluster.as_deref()).or_default().push(finding);
+        }
+        let of_fleet = by_cluster.remove(&None).unwrap_or_default();
+        let findings_of = |cluster: &ClusterStatusView| {
+            by_cluster.get(&Some(cluster.cluster.name.as_str())).cloned().unwrap_or_default()
+        };
+        let health = |cluster: &ClusterStatusView| cluster.health(&findings_of(cluster), now);
+        let names = |clusters: &[&ClusterStatusView]| -> Vec<String> {
+            clusters.iter().map(|it| it.cluster.name.clone()).collect()
+        };
+
+        let counted: Vec<_> = status.clusters.iter().filter(|c| !c.cluster.revoked).collect();
+        let (protected, mut unprotected): (Vec<&ClusterStatusView>, Vec<_>) =
+            counted.iter().copied().partition(|cluster| cluster.verdict.protected);
+        unprotected.sort_by_cached_key(|it| (it.freshness_rank(now), it.cluster.name.clone()));
+        let (mut with_loss, behind): (Vec<&ClusterStatusView>, Vec<_>) =
+            unprotected.iter().copied().partition(|cluster| cluster.is_backed_up(now));
+        with_loss.retain(|cluster| cluster.has_lost_data());
+        with_loss.sort_by_key(|cluster| &cluster.cluster.name);
+        let (clusters_behind, clusters_with_loss) = (names(&behind), names(&with_loss));
+        unprotected.sort_by_cached_key(|cluster| health(cluster));
+
+        let voters = status.nodes.iter().filter(|node| node.voter);
+        let (reachable, voters) = (voters.clone().filter(|n| n.reachable).count(), voters.count());
+        // A response that is not stale was confirmed by a quorum.
+        let has_majority = !status.stale || voters == 0 || reachable > voters / 2;
+        let is_found = |node: &NodeView| {
+            let of_it = |finding: &&FindingView| finding.node_id == Some(node.node_id);
+            status.findings.iter().filter(of_it).any(|found| found.kind == COORDINATOR_SILENT.name)
+        };
+        let absent = status.nodes.iter().filter(|node| !node.reachable);
+        let absent = absent.filter(|node| !(has_majority && is_found(node)));
+        let mut needs: Vec<HealthProblem> =
+            absent.map(|node| unreachable_node_problem(node, has_majority)).collect();
+        for cluster in &unprotected {
+            let own = findings_of(cluster);
+            let is_listed = |reason: &Reason| {
+                own.iter().chain(&of_fleet).any(|it| reason.finding.as_ref() == Some(&it.kind))
+            };
+            needs.extend(cluster_problems(cluster, is_listed, now));
+        }
+        let stopped = counted.iter().map(|c| &c.cluster).filter(|c| c.agent_has_stopped());
+        needs.extend(stopped.map(stopped_agent_problem));
+        // The problem of a cluster that is behind already names its late sources.
+        let described: BTreeSet<&String> = clusters_behind.iter().collect();
+        let findings = status.findings.iter().filter(|finding| {
+            finding.kind != RPO_MISSED.name
+                || !finding.cluster.as_ref().is_some_and(|name| described.contains(name))
+        });
+        needs.extend(findings.map(|finding| finding_problem(finding, zone)));
+        needs.sort_by_key(|need| {
+            (need.severity != "critical", need.severity != "warning", need.place)
+        });
+
+        let warned = protected.iter().filter(|it| health(it) != ClusterHealth::Protected).count();
+        let revoked = status.clusters.len() - counted.len();
+        let description = sentence(counted.len(), &unprotected, warned, revoked);
+        let summary = if !has_majority {
+            format!(
+                "no quorum: {reachable} of {voters} coordinators {} reachable, and {} are needed. Backups and \
+                 restores through the coordinators are unavailable",
+                if reachable == 1 { "is" } else { "are" },
+                voters / 2 + 1
+            )
+        } else if status.restoring {
+            "a coordinator snapshot is being restored; its clusters appear when the restore finishes".to_owned()
+        } else if status.stale {
+            format!("according to one coordinator (possibly out of date), {description}")
+        } else {
+            description
+        };
+        let clusters_unprotected = names(&unprotected);
+        Self { summary, clusters_unprotected, clusters_behind, clusters_with_loss, needs }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn advice_for_a_pod_uses_kubectl() {
+        let help = super::unreachable_node_help("sr-1.backup.svc:7401", "one-disk-lost");
+        assert!(help.contains("`kubectl logs -n backup sr-1`") && !help.contains("systemctl"));
+        assert!(
+            super::unreachable_node_help("10.0.0.1:7401", "one-disk-lost").contains("systemctl")
+        );
+    }
+}

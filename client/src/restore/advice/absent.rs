@@ -1,0 +1,86 @@
+//! Suggests another backup when a restore fails because the coordinators have lost some of the
+//! requested backup's data files (bundles).
+
+use std::time::Duration;
+
+use point::point_store::PointInfo;
+use point::text::escape::plain;
+use proto::v1::{self, ProofState};
+use proto_types::{Code, LogTime, count};
+
+use crate::restore::RestoreContext;
+use crate::{Error, Result, Session, datetime};
+
+/// Maximum time spent looking up a suggestion.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Coordinators record a missing bundle shortly after a read finds it missing.
+const POLLS: u32 = 8;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Adds the cause and an alternative to the error of a restore that could not read a bundle.
+pub(crate) async fn explain(
+    error: Error,
+    failed: &PointInfo,
+    context: &RestoreContext<'_>,
+) -> Error {
+    if error.code() != Code::BundleNotFound {
+        return error;
+    }
+    let listing = tokio::time::timeout(TIMEOUT, list_once_absent(failed, context.session)).await;
+    let Ok(Ok(Some((missing, backups)))) = listing else { return error };
+    let (cluster, sequence) = (plain(&failed.cluster_name), failed.sequence.get());
+    let is_unreadable =
+        backups.iter().any(|it| it.sequence == sequence && it.unreadable_bundles > 0);
+    let (cause, finding) = if is_unreadable {
+        // The coordinator's error has the bucket's reason.
+        (error.cli_message().to_owned(), "bundles-unreadable")
+    } else {
+        let verb = if missing == 1 { "is" } else { "are" };
+        let cause = format!("{} that it needs {verb} missing or damaged", count(missing, "bundle"));
+        (cause, "bundles-absent")
+    };
+    let message = format!("cannot restore {cluster}@{sequence}: {cause}");
+    // An older backup is the closest match for a point in time; a complete one beats an incomplete one.
+    let is_complete =
+        |point: &v1::Point| point.proofs.iter().all(|proof| proof.state() == ProofState::Proved);
+    let intact = backups.iter().filter(|point| point.absent_bundles == 0);
+    let best = intact.max_by_key(|p| (is_complete(p), p.sequence < sequence, p.sequence));
+    let remedy = match best {
+        Some(point) => {
+            let name = format!("{cluster}@{}", point.sequence);
+            let committed = LogTime::from_millis(point.committed_ms);
+            format!(
+                "the newest {}{} backup with all its bundles is {name}, committed {}: {}",
+                if point.sequence < sequence { "earlier " } else { "" },
+                if is_complete(point) { "complete" } else { "incomplete" },
+                datetime::local(committed, context.session.time_zone()),
+                context.observer.how_to_select(&name),
+            )
+        }
+        None => format!(
+            "no other backup of {cluster} has all its bundles; restore from an export, or run \
+             `strongroom explain {finding}`"
+        ),
+    };
+    Error::new(error.code(), message).with_remedy(remedy)
+}
+
+/// Waits until the coordinators have recorded the loss, then returns the number of missing bundles
+/// and the cluster's backups.
+async fn list_once_absent(
+    failed: &PointInfo,
+    session: &Session,
+) -> Result<Option<(u64, Vec<v1::Point>)>> {
+    let repository = session.repository()?;
+    for _ in 0..POLLS {
+        let backups = repository.points(&failed.cluster_name).await?;
+        match backups.iter().find(|point| point.sequence == failed.sequence.get()) {
+            None => break,
+            Some(point) if point.absent_bundles > 0 => {
+                return Ok(Some((point.absent_bundles, backups)));
+            }
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+    Ok(None)
+}

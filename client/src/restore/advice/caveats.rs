@@ -1,0 +1,49 @@
+//! Collects the caveats about a restore that concern the backup and the selection, not one target.
+
+use point::OpenedPoint;
+use point::restore::{DanglingLink, RestorePlan};
+
+use super::last_complete::EarlierCompleteBackup;
+use crate::Result;
+use crate::backup::TrustView;
+use crate::restore::RestoreContext;
+use crate::restore::selection::missing;
+
+/// The caveats that both the plan and the report show.
+pub(crate) struct PlanCaveats {
+    pub(crate) trust: TrustView,
+    /// Flags that match nothing in the backup.
+    pub(crate) unmet: Vec<String>,
+    pub(crate) dangling: Vec<DanglingLink>,
+    /// Set if a restored source is not complete in the backup.
+    pub(crate) complete: Option<EarlierCompleteBackup>,
+}
+
+impl PlanCaveats {
+    /// Finds the caveats, and warns about unmatched flags and dangling links.
+    pub(crate) async fn find(
+        context: &RestoreContext<'_>,
+        opened: &OpenedPoint,
+        plan: &RestorePlan<'_>,
+    ) -> Result<Self> {
+        let observer = context.session.observer();
+        let unmet =
+            missing::warn_unmatched(opened, &context.options.choice, plan, observer).await?;
+        let dangling = missing::warn_dangling(plan, observer);
+        let complete = match context.backup.is_file() {
+            true => None,
+            false => EarlierCompleteBackup::find(opened, plan.sources(), context.session).await,
+        };
+        Ok(Self { trust: TrustView::of(opened), unmet, dangling, complete })
+    }
+
+    /// Returns the notes that precede the plan.
+    pub(crate) fn notes(&self, context: &RestoreContext<'_>) -> Vec<String> {
+        self.complete_backup_advice(context).into_iter().chain(self.trust.summary()).collect()
+    }
+
+    /// Names a complete backup, if a restored source is not complete in this one.
+    pub(crate) fn complete_backup_advice(&self, context: &RestoreContext<'_>) -> Option<String> {
+        self.complete.as_ref().map(|complete| complete.advice(context))
+    }
+}

@@ -1,0 +1,93 @@
+//! Finds the latest earlier backup that is listed as complete, for when a restored
+//! source is not complete.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use point::OpenedPoint;
+use point::restore::incomplete_sources;
+use point::text::escape::plain;
+use proto::v1::{self, ProofState};
+use proto_types::LogTime;
+use serde::Serialize;
+
+use crate::restore::RestoreContext;
+use crate::{Result, Session, datetime};
+
+/// Maximum time spent looking up a suggestion.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A complete backup to suggest instead.
+#[derive(Debug, Clone, Serialize)]
+pub struct CompleteBackup {
+    pub point: String,
+    pub committed: String,
+    #[serde(skip)]
+    committed_ms: LogTime,
+}
+
+/// The result of searching for an earlier complete backup.
+pub(crate) enum EarlierCompleteBackup {
+    /// The latest earlier complete backup.
+    Proved(CompleteBackup),
+    /// No earlier backup is complete.
+    Nothing,
+}
+
+impl EarlierCompleteBackup {
+    /// Runs the search. Returns `None` if `sources` are complete in `opened` or the lookup fails.
+    pub(crate) async fn find(
+        opened: &OpenedPoint,
+        sources: &BTreeSet<String>,
+        session: &Session,
+    ) -> Option<Self> {
+        incomplete_sources(opened).iter().find(|proof| sources.contains(&proof.source))?;
+        tokio::time::timeout(LOOKUP_TIMEOUT, search(opened, sources, session)).await.ok()?.ok()
+    }
+
+    pub(crate) fn backup(&self) -> Option<CompleteBackup> {
+        match self {
+            Self::Proved(proved) => Some(proved.clone()),
+            Self::Nothing => None,
+        }
+    }
+
+    /// Returns the suggestion as text.
+    pub(crate) fn advice(&self, context: &RestoreContext<'_>) -> String {
+        let Self::Proved(CompleteBackup { point, committed_ms, .. }) = self else {
+            return "no earlier backup is complete either".to_owned();
+        };
+        let (point, committed) =
+            (plain(point), datetime::local(*committed_ms, context.session.time_zone()));
+        format!(
+            "the newest earlier complete backup is {point}, committed {committed}: to restore it, {}",
+            context.observer.how_to_select(&point)
+        )
+    }
+}
+
+/// Searches the backups, newest first, for a complete one.
+async fn search(
+    opened: &OpenedPoint,
+    sources: &BTreeSet<String>,
+    session: &Session,
+) -> Result<EarlierCompleteBackup> {
+    let info = opened.info();
+    let points = session.repository()?.points(&info.cluster_name).await?;
+    let is_it = |point: &&v1::Point| {
+        let is_proved = |source: &String| {
+            let mut proofs = point.proofs.iter();
+            proofs.any(|proof| proof.source == *source && proof.state() == ProofState::Proved)
+        };
+        point.sequence < info.sequence.get()
+            && point.absent_bundles == 0
+            && sources.iter().all(is_proved)
+    };
+    let Some(found) = points.iter().find(is_it) else { return Ok(EarlierCompleteBackup::Nothing) };
+    let committed_ms = LogTime::from_millis(found.committed_ms);
+    Ok(EarlierCompleteBackup::Proved(CompleteBackup {
+        point: format!("{}@{}", info.cluster_name, found.sequence),
+        committed: datetime::rfc3339(committed_ms),
+        committed_ms,
+    }))
+}

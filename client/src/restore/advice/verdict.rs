@@ -1,0 +1,96 @@
+//! Converts the result of a failed or partial restore into an error with a suggested fix.
+
+use point::OpenedPoint;
+use point::restore::{ItemOutcome, RestoreOutcome, RestoreVerdict, TargetReport};
+use point::text::escape::plain;
+use proto_types::{Code, count};
+
+use crate::backup::status_word;
+use crate::restore::RestoreContext;
+use crate::restore::selection::terminating;
+use crate::{Error, Result};
+
+/// Fails unless the restore or the preview succeeded. `advice` names a complete backup.
+pub(crate) async fn check(
+    context: &RestoreContext<'_>,
+    opened: &OpenedPoint,
+    outcome: &RestoreOutcome<'_>,
+    advice: Option<String>,
+) -> Result<()> {
+    let (cluster, sequence) = (plain(&opened.info().cluster_name), opened.info().sequence.get());
+    Err(match &outcome.verdict {
+        RestoreVerdict::Restored | RestoreVerdict::Previewed => return Ok(()),
+        RestoreVerdict::SkippedTerminating { is_everything } => {
+            let paths = terminating::skipped(&outcome.plan);
+            terminating::error(context, opened, &paths, *is_everything).await
+        }
+        RestoreVerdict::AllSkipped { path, reason, .. } => {
+            let (path, reason) = (plain(path), plain(reason));
+            let message = format!(
+                "nothing was restored: every selected item was skipped, for example {path} ({reason})"
+            );
+            Error::new(Code::NothingMatches, message)
+                .with_flags_in(&reason)
+                .with_detail(proto::detail::UNCHANGED, "true")
+                .with_remedy("select the items by name with --include")
+        }
+        RestoreVerdict::EmptyBackup => {
+            let message = format!("no files were restored: backup {cluster}@{sequence} is empty");
+            let remedy = format!(
+                "choose an earlier backup from `strongroom backup list --cluster {cluster}`"
+            );
+            Error::new(Code::NothingMatches, message).with_remedy(remedy)
+        }
+        RestoreVerdict::ItemsFailed { target, code } => problem(
+            outcome.outputs[*target].report.as_ref().unwrap_or(&TargetReport::default()),
+            *code,
+        ),
+        RestoreVerdict::IncompleteSource(proof) => {
+            let (source, reason) = (plain(&proof.source), plain(&proof.reason));
+            let state = status_word(&proof.state);
+            let message = format!(
+                "the restore finished, but data may be missing because source {source} is {state} in this \
+                 backup: {reason}"
+            );
+            Error::new(Code::Partial, message).with_remedy(advice.unwrap_or_else(|| {
+                "run `strongroom backup list` to find an earlier complete backup, and `strongroom backup diff` to \
+                 compare the two".to_owned()
+            }))
+        }
+    })
+}
+
+fn problem(report: &TargetReport, code: Code) -> Error {
+    if let (Code::NotReady, Some(stuck @ [first, ..])) =
+        (code, report.readiness.as_ref().map(|it| &it.not_ready[..]))
+    {
+        let objects = count(stuck.len() as u64, "restored object");
+        let message = format!(
+            "{objects} did not become ready, for example {} ({})",
+            first.path, first.reason
+        );
+        return Error::new(code, plain(&message)).with_remedy(code.remedy());
+    }
+    let example = report.first_bad().map(|item| format!("{} ({})", plain(&item.path), item.note));
+    let text = match (code, report.count(ItemOutcome::Failed)) {
+        (Code::Partial, 0) => {
+            let unread = report.count(ItemOutcome::NotCompared);
+            format!("{} could not be compared with the backup", count(unread as u64, "item"))
+        }
+        (Code::Partial, failed) => {
+            format!("{} could not be restored", count(failed as u64, "item"))
+        }
+        _ => {
+            let unequal = report.count(ItemOutcome::NotEqual);
+            format!("{} did not match the backup after the restore", count(unequal as u64, "item"))
+        }
+    };
+    let remedy = "fix the problems that the report lists, then run the restore again";
+    let advice = report.advice.iter().map(String::as_str);
+    let remedy = std::iter::once(remedy).chain(advice).collect::<Vec<_>>().join("; ");
+    let (example, note) =
+        (example.unwrap_or_default(), report.first_bad().map_or("", |it| &it.note));
+    Error::new(code, format!("{text}, for example {example}"))
+        .with_flags_in(note)
+        .with_remedy(remedy)
+}

@@ -1,0 +1,333 @@
+//! Prepares the reinstallation of an agent in a pod: restores its keys, and builds the commands that
+//! install it as it was installed before.
+
+use bundle::BundleOrigin;
+use point::OpenedPoint;
+use point::point_store::PointSelector;
+use point::restore::MissingAgent;
+pub use point::restore::{AgentInstaller, AgentRelease, AgentTarget};
+use point::source::KubeConnection;
+use point::text::escape::plain;
+use proto::v1::ReadPurpose;
+use proto_types::Code;
+use serde::Serialize;
+use source_kubernetes::KubeApi;
+use source_kubernetes::restore::{agent_location, agent_release, write_agent_keys};
+
+use crate::backup::PointKey;
+use crate::keyring::access_log::Tolerance;
+use crate::selector::unknown_cluster;
+use crate::shell::quoted;
+use crate::{Client, Error, Result};
+
+/// The namespace and the Deployment name of an agent that was installed as the manual shows.
+pub const DEFAULT_AGENT: &str = "strongroom-agent/strongroom-agent";
+const CHART: &str = "deploy/helm/strongroom-agent";
+/// Number of earlier backups that are searched for the agent's Helm values. The last backups before
+/// its namespace was deleted may lack them.
+const EARLIER_BACKUPS_MAX: usize = 10;
+
+/// The result of [`Client::restore_agent_keys`].
+#[derive(Debug)]
+pub struct AgentKeysView {
+    pub release: AgentRelease,
+    /// `false` if the agent already has new keys, which are waiting for approval.
+    pub is_restored: bool,
+}
+
+/// The arguments of the running command that the commands it recommends must repeat.
+#[derive(Debug, Clone, Default)]
+pub struct RepeatedArgs {
+    /// The flags that select the fleet.
+    pub fleet: Vec<String>,
+    /// The flags that pass the cluster key or the recovery key. Empty for a personal key.
+    pub key: Vec<String>,
+}
+
+/// The commands that protect a restored cluster again.
+#[derive(Debug, Clone, Serialize)]
+pub struct AgentInstallView {
+    /// Installs the agent with a new token or, if `needs_manifests` is set, only gives it the token.
+    pub install_command: String,
+    /// Whether the agent's manifests must be applied too, because it was not a Helm release.
+    pub needs_manifests: bool,
+    /// Approves the agent's new keys. `None` if `install_command` restores the old ones.
+    pub approve_command: Option<String>,
+    /// The flags with which `cluster enroll` restores the old keys instead.
+    #[serde(skip)]
+    pub old_keys_flags: String,
+}
+
+fn command_line(words: &[String]) -> String {
+    words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
+}
+
+fn words(all: &[&str]) -> Vec<String> {
+    all.iter().map(|word| (*word).to_owned()).collect()
+}
+
+/// Returns the flags that select a cluster. Helm has its own name for the context's flag.
+fn connection_args(connection: &KubeConnection, context_flag: &str) -> Vec<String> {
+    // A list of files comes from `KUBECONFIG`, and neither Helm nor kubectl accepts it as a flag.
+    let file = connection.kubeconfig.as_ref().filter(|it| std::env::split_paths(it).count() == 1);
+    let file = file.map(|path| words(&["--kubeconfig", &path.display().to_string()]));
+    let context = connection.context.as_ref().map(|context| words(&[context_flag, context]));
+    file.into_iter().chain(context).flatten().collect()
+}
+
+/// Returns the shell command that installs an agent, or that gives the token to one without a Helm
+/// release. `token` is not quoted, so it can be a command substitution.
+pub fn install_command(release: &AgentRelease, connection: &KubeConnection, token: &str) -> String {
+    let namespace = release.namespace.as_str();
+    match &release.installer {
+        AgentInstaller::Helm { release, values } => {
+            let mut helm = words(&["helm", "upgrade", "--install", release, CHART]);
+            helm.extend(words(&["-n", namespace, "--create-namespace"]));
+            helm.extend(connection_args(connection, "--kube-context"));
+            for (key, value) in values {
+                helm.extend(words(&["--set-json", &format!("{key}={value}")]));
+            }
+            format!("{} --set token={token}", command_line(&helm))
+        }
+        AgentInstaller::Manifests { token_secret, token_key } => {
+            let kubectl = [words(&["kubectl"]), connection_args(connection, "--context")].concat();
+            let secret = words(&["create", "secret", "generic", token_secret, "-n", namespace]);
+            let (kubectl, secret) = (command_line(&kubectl), command_line(&secret));
+            format!(
+                "{kubectl} {secret} --from-literal={}={token} --dry-run=client -o yaml | {kubectl} \
+                 apply -f -",
+                quoted(token_key)
+            )
+        }
+    }
+}
+
+/// Returns the command that approves the new keys of an agent. `fleet` are the flags that select the
+/// fleet.
+pub fn approve_command(
+    cluster: &str,
+    release: &AgentRelease,
+    connection: &KubeConnection,
+    fleet: &[String],
+) -> String {
+    let mut command = words(&["strongroom", "cluster", "approve-lineage", cluster]);
+    let agent = format!("{}/{}", release.namespace, release.name);
+    if agent != DEFAULT_AGENT {
+        command.extend(words(&["--agent", &agent]));
+    }
+    command.extend(connection_args(connection, "--context"));
+    command.extend_from_slice(fleet);
+    command_line(&command)
+}
+
+impl AgentInstallView {
+    /// Builds the commands. They create the token themselves, so the restore needs neither the
+    /// coordinators nor the admin role.
+    pub(crate) fn new(cluster: &str, agent: &MissingAgent, args: &RepeatedArgs) -> Self {
+        let MissingAgent { release, target } = agent;
+        let mut target_args = connection_args(&target.connection, "--context");
+        target_args
+            .extend(target.into_cluster.iter().flat_map(|it| words(&["--into-cluster", it])));
+        target_args
+            .extend(target.signer.iter().flat_map(|it| words(&["--fingerprint", &it.to_string()])));
+        let mut enroll = words(&["strongroom", "cluster", "enroll", cluster, "--again", "--quiet"]);
+        enroll.extend_from_slice(&args.fleet);
+        if !args.key.is_empty() {
+            enroll.extend(args.key.iter().chain(&target_args).cloned());
+        }
+        let (enroll, connection) = (command_line(&enroll), &target.connection);
+        let needs_manifests = matches!(release.installer, AgentInstaller::Manifests { .. });
+        // An empty token would go unnoticed. The chart rejects any other text that is not a token.
+        let install_command = if needs_manifests {
+            format!("TOKEN=$({enroll}) && {}", install_command(release, connection, "\"$TOKEN\""))
+        } else {
+            install_command(release, connection, &format!("\"$({enroll} || echo failed)\""))
+        };
+        let approve = || approve_command(cluster, release, &target.connection, &args.fleet);
+        Self {
+            install_command,
+            needs_manifests,
+            approve_command: args.key.is_empty().then(approve),
+            old_keys_flags: command_line(&[words(&["--shares"]), target_args].concat()),
+        }
+    }
+}
+
+impl Client {
+    /// Writes a cluster's keys to the Secret of its agent, so that a reinstalled agent continues the
+    /// cluster's backups without an approval. `key` is the recovery key or the cluster key. The call
+    /// can be repeated.
+    ///
+    /// # Errors
+    /// Returns `BAD_SIGNATURE` if the backup's origin is not verified, `WRONG_CLUSTER`
+    /// if `target` does not confirm a rebuilt cluster, and `ALREADY_EXISTS` if the Secret holds
+    /// unknown keys.
+    pub async fn restore_agent_keys(
+        &self,
+        cluster: &str,
+        key: &PointKey,
+        target: &AgentTarget,
+    ) -> Result<AgentKeysView> {
+        let api = KubeApi::connect(&target.connection).await?;
+        let mut rows = self.key_status(false).await?.clusters.into_iter();
+        let row = rows.find(|row| row.cluster.as_ref().is_some_and(|it| it.name == cluster));
+        let row = row.ok_or_else(|| unknown_cluster(cluster))?;
+        let selector = if row.unapproved {
+            // An impostor may have chosen the unapproved keys. None of their backups is complete.
+            let mut backups = self.point_infos(cluster, None).await?.into_iter();
+            let approved = backups.find(|it| it.has_complete_source());
+            let missing = || no_keys(Code::PointNotFound, cluster, "it has no complete backup");
+            PointSelector::Sequence(approved.ok_or_else(missing)?.sequence)
+        } else {
+            PointSelector::Newest
+        };
+        let opened = self.open_backup_for_agent(cluster, selector, key).await?;
+        let registered = row.cluster.as_ref().map(|it| &it.signing_key[..]);
+        if !row.unapproved && registered != Some(&opened.signer().as_bytes()[..]) {
+            let cause = "no backup has its current signing key";
+            return Err(no_keys(Code::WrongKey, cluster, cause));
+        }
+        self.check_signer(&opened, target).await?;
+        let release = self.find_agent_release(&opened, key).await?;
+        let is_restored = match write_agent_keys(&api, &opened, &release, target).await {
+            Err(error) if row.unapproved && error.code() == Code::AlreadyExists => false,
+            written => written.map(|()| true)?,
+        };
+        Ok(AgentKeysView { release, is_restored })
+    }
+
+    async fn open_backup_for_agent(
+        &self,
+        cluster: &str,
+        selector: PointSelector,
+        key: &PointKey,
+    ) -> Result<OpenedPoint> {
+        self.locate(cluster, selector, ReadPurpose::Restore).await?.open(key, self.session()).await
+    }
+
+    /// Checks the origin of a backup. Anyone can encrypt keys of their choice for the recovery key,
+    /// and could then decrypt the backups that the agent makes with them.
+    async fn check_signer(&self, opened: &OpenedPoint, target: &AgentTarget) -> Result<()> {
+        let (info, signer) = (opened.info(), opened.signer());
+        let (cluster, found) = (info.cluster_name.as_str(), signer.fingerprint());
+        let refuse = |cause: String| no_keys(Code::BadSignature, cluster, &cause);
+        if opened.is_signer_replaced() {
+            return Err(refuse(format!(
+                "its backup is signed by {found}, which has been replaced"
+            )));
+        }
+        match target.signer {
+            Some(expected) if expected == found => return Ok(()),
+            Some(expected) => {
+                return Err(refuse(format!("its backup is signed by {found}, not by {expected}")));
+            }
+            None if opened.origin() == BundleOrigin::Proven => return Ok(()),
+            None => {}
+        }
+        let log = self.access_log(cluster, Tolerance::Rollback).await?;
+        let grants = log.state.grants.values();
+        let leaves = grants.flat_map(|grant| log.fetched.leaves_in(grant.clusters));
+        let granted: Vec<_> = leaves.filter(|leaf| leaf.id == info.cluster).collect();
+        // Grants also list replaced keys, and do not say which key is the current one.
+        if !granted.is_empty() && granted.iter().all(|leaf| leaf.signing_key == *signer) {
+            return Ok(());
+        }
+        Err(refuse(format!("neither a pin nor a grant verifies its signing key, {found}"))
+            .with_remedy("if that is the fingerprint that you saved, pass it with --fingerprint"))
+    }
+
+    /// Returns the agent's installation according to this backup, or to one shortly before it.
+    async fn find_agent_release(
+        &self,
+        newest: &OpenedPoint,
+        key: &PointKey,
+    ) -> Result<AgentRelease> {
+        let (cluster, sequence) = (&newest.info().cluster_name, newest.info().sequence);
+        let (namespace, name) = agent_location(newest).ok_or_else(|| {
+            Error::usage(format!("the agent of {} did not run in one of its pods", plain(cluster)))
+                .with_remedy("omit the key, and follow docs/operations/machine-lost.md")
+        })?;
+        let is_helm = |it: &AgentRelease| matches!(it.installer, AgentInstaller::Helm { .. });
+        let mut found = agent_release(newest).await?;
+        if !found.as_ref().is_some_and(is_helm) {
+            let backups = self.point_infos(cluster, None).await?.into_iter();
+            for info in backups.filter(|it| it.sequence < sequence).take(EARLIER_BACKUPS_MAX) {
+                let selector = PointSelector::Sequence(info.sequence);
+                let Ok(opened) = self.open_backup_for_agent(cluster, selector, key).await else {
+                    continue;
+                };
+                let release = agent_release(&opened).await.ok().flatten();
+                let release = release.filter(|it| {
+                    opened.signer() == newest.signer()
+                        && it.namespace == namespace
+                        && it.name == name
+                });
+                if release.as_ref().is_some_and(is_helm) {
+                    found = release;
+                    break;
+                }
+                found = found.or(release);
+            }
+        }
+        Ok(found.unwrap_or_else(|| {
+            self.observer().warn(
+                "the backups do not contain the agent's Helm values; pass them to Helm yourself",
+            );
+            let values =
+                [("fullnameOverride".to_owned(), name.clone().into())].into_iter().collect();
+            let installer = AgentInstaller::Helm { release: name.clone(), values };
+            AgentRelease { namespace, name, installer }
+        }))
+    }
+}
+
+fn no_keys(code: Code, cluster: &str, cause: &str) -> Error {
+    Error::new(code, format!("cannot restore the keys of cluster {}: {cause}", plain(cluster)))
+        .with_remedy("to start the agent with new keys, create its token without a key")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn view(installer: AgentInstaller, kubeconfig: &str, key: &[&str]) -> AgentInstallView {
+        let release = AgentRelease { namespace: "ops".into(), name: "sr".into(), installer };
+        let connection =
+            KubeConnection { kubeconfig: Some(kubeconfig.into()), context: Some("my new".into()) };
+        let target = AgentTarget { connection, into_cluster: Some("new".into()), signer: None };
+        let args = RepeatedArgs { fleet: Vec::new(), key: words(key) };
+        AgentInstallView::new("harbour", &MissingAgent { release, target }, &args)
+    }
+
+    #[test]
+    fn install_command_repeats_the_values_and_the_key() {
+        let values = json!({"image": {"tag": "$(x)"}}).as_object().unwrap().clone();
+        let view = view(AgentInstaller::Helm { release: "a".into(), values }, "/k", &["--shares"]);
+        assert_eq!(
+            view.install_command,
+            "helm upgrade --install a deploy/helm/strongroom-agent -n ops --create-namespace \
+             --kubeconfig /k --kube-context 'my new' --set-json 'image={\"tag\":\"$(x)\"}' \
+             --set token=\"$(strongroom cluster enroll harbour --again --quiet --shares \
+             --kubeconfig /k --context 'my new' --into-cluster new || echo failed)\""
+        );
+        assert_eq!(view.approve_command, None);
+    }
+
+    #[test]
+    fn agent_without_helm_release_gets_a_token_secret() {
+        let installer =
+            AgentInstaller::Manifests { token_secret: "shared".into(), token_key: "t".into() };
+        let view = view(installer, "/a:/b", &[]);
+        assert_eq!(
+            view.install_command,
+            "TOKEN=$(strongroom cluster enroll harbour --again --quiet) && \
+             kubectl --context 'my new' create secret generic shared -n ops --from-literal=t=\"$TOKEN\" \
+             --dry-run=client -o yaml | kubectl --context 'my new' apply -f -"
+        );
+        let approve =
+            "strongroom cluster approve-lineage harbour --agent ops/sr --context 'my new'";
+        assert_eq!(view.approve_command.as_deref(), Some(approve));
+    }
+}

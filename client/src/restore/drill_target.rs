@@ -1,0 +1,190 @@
+//! Refuses an enrolled cluster as the target of a drill.
+
+use point::point_store::PointSelector;
+use point::text::escape::plain;
+use proto::v1::tasks_client::TasksClient;
+use proto::v1::{self, ReadPurpose};
+use proto_types::Code;
+use source_kubernetes::restore::ScratchCluster;
+
+use super::drill::RestoreDrillRequest;
+use crate::backup::PointKey;
+use crate::name_list::first_names;
+use crate::{Client, Error, Result};
+
+const USE_SCRATCH_CLUSTER: &str = "pass the kubeconfig or --context of a scratch cluster";
+
+impl Client {
+    /// Fails if the target is an enrolled cluster, or could be one and the user has not named it.
+    pub(super) async fn require_scratch_cluster(
+        &self,
+        request: &RestoreDrillRequest,
+        key: &PointKey,
+        scratch: &ScratchCluster,
+    ) -> Result<()> {
+        let (backup, clusters) = (&request.backup, self.clusters(false).await?);
+        let message = v1::CheckDrillTargetRequest { kube_system_uid: scratch.uid.clone() };
+        let checked = rpc!(self, "checking the target", TasksClient::check_drill_target, message);
+        let mut check = match checked.await {
+            Err(error) if error.code() == Code::UnsupportedVersion => {
+                let limit = self.brief_status(false).await?.cluster_limit;
+                check_in_list(&clusters, &limit, &scratch.uid)?
+            }
+            check => check?,
+        };
+        if check.enrolled {
+            return Err(protected_error(&scratch.name, &check.cluster));
+        }
+        // The coordinators learn of a rebuilt cluster only from current agents. The target itself
+        // and the newest backup can reveal it too.
+        self.require_no_agent(scratch).await?;
+        let drilled = clusters.iter().find(|cluster| cluster.name == backup.cluster);
+        let newest = drilled.map(|cluster| cluster.head_sequence);
+        if backup.sequence.is_none_or(|sequence| Some(sequence.get()) == newest) {
+            // The UID in the drilled backup is checked when it is opened.
+            check.clusters_without_uid.retain(|name| *name != backup.cluster);
+        } else {
+            match self.is_in_newest_backup(&backup.cluster, key, scratch).await {
+                Ok(true) => return Err(protected_error(&scratch.name, &backup.cluster)),
+                Ok(false) => {}
+                Err(error) => self.observer().warn(&format!(
+                    "cannot compare the target with the cluster in the newest backup: {}",
+                    error.cli_message()
+                )),
+            }
+        }
+        require_confirmation(&check, request.into_cluster.as_deref(), &scratch.name)
+    }
+
+    async fn require_no_agent(&self, scratch: &ScratchCluster) -> Result<()> {
+        let target = plain(&scratch.name);
+        let secret = match scratch.find_agent_identity().await {
+            Ok(None) => return Ok(()),
+            Ok(Some(secret)) => plain(&secret),
+            Err(failure) if failure.code() == Code::PermissionDenied => {
+                self.observer().warn(&format!(
+                    "cannot check whether an agent is enrolled in {target:?}: you may not list \
+                     its Secrets"
+                ));
+                return Ok(());
+            }
+            Err(failure) => return Err(failure.into()),
+        };
+        let message = format!(
+            "cannot run the drill in {target:?}: the Secret {secret} holds the identity of an \
+             enrolled strongroom agent; nothing was changed"
+        );
+        Err(Error::new(Code::WrongCluster, message).with_remedy(USE_SCRATCH_CLUSTER))
+    }
+
+    async fn is_in_newest_backup(
+        &self,
+        cluster: &str,
+        key: &PointKey,
+        scratch: &ScratchCluster,
+    ) -> Result<bool> {
+        let found = self.locate(cluster, PointSelector::Newest, ReadPurpose::Read).await?;
+        let opened = found.open(key, &self.session).await?;
+        Ok(scratch.is_origin_of(&opened).await?)
+    }
+}
+
+/// Does the check of `CheckDrillTarget` for older coordinators. Fails for a user with a cluster
+/// `limit`, whose list of clusters is incomplete.
+fn check_in_list(
+    clusters: &[v1::Cluster],
+    limit: &str,
+    uid: &str,
+) -> Result<v1::CheckDrillTargetResponse> {
+    if !limit.is_empty() {
+        let message = "cannot verify that the target is a scratch cluster: these coordinators \
+                       cannot compare it with the clusters outside your cluster limit; nothing was \
+                       changed";
+        return Err(Error::new(Code::UnsupportedVersion, message).with_remedy(
+            "upgrade the coordinators, or have a user without a cluster limit run the drill",
+        ));
+    }
+    let found = clusters.iter().find(|cluster| cluster.kube_system_uid == uid);
+    let unknown = clusters.iter().filter(|it| it.kube_system_uid.is_empty() && !it.revoked);
+    Ok(v1::CheckDrillTargetResponse {
+        enrolled: found.is_some(),
+        cluster: found.map(|cluster| cluster.name.clone()).unwrap_or_default(),
+        clusters_without_uid: unknown.map(|cluster| cluster.name.clone()).collect(),
+        hidden_clusters_without_uid: false,
+    })
+}
+
+/// Returns the error for an enrolled target. `cluster` is empty if the user may not see it.
+pub(super) fn protected_error(target: &str, cluster: &str) -> Error {
+    let cluster = match cluster {
+        "" => "a cluster outside your cluster limit".to_owned(),
+        name => format!("cluster {}", plain(name)),
+    };
+    let message = format!(
+        "cannot run the drill in {:?}: the fleet protects it as {cluster}; nothing was changed",
+        plain(target)
+    );
+    Error::new(Code::WrongCluster, message).with_remedy(USE_SCRATCH_CLUSTER)
+}
+
+/// Fails if the user has named another target, or none although a cluster without a UID could be it.
+fn require_confirmation(
+    check: &v1::CheckDrillTargetResponse,
+    into_cluster: Option<&str>,
+    target: &str,
+) -> Result<()> {
+    let visible = &check.clusters_without_uid;
+    let mut unknown = Vec::from_iter((!visible.is_empty()).then(|| plain(&first_names(visible))));
+    if check.hidden_clusters_without_uid {
+        unknown.push("clusters outside your cluster limit".to_owned());
+    }
+    let target_name = plain(target);
+    let (message, remedy) = match into_cluster {
+        Some(name) if name != target => (
+            format!("--into-cluster is {name:?}, but the kubeconfig points to {target_name:?}"),
+            "correct --into-cluster, or use another kubeconfig context".to_owned(),
+        ),
+        None if !unknown.is_empty() => (
+            format!(
+                "cannot verify that {target_name:?} is a scratch cluster: the fleet has no \
+                 kube-system UID for {}; nothing was changed",
+                unknown.join(", or for ")
+            ),
+            format!("if it is none of these clusters, pass --into-cluster {target_name}"),
+        ),
+        _ => return Ok(()),
+    };
+    Err(Error::new(Code::WrongCluster, message).with_flags().with_remedy(remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_coordinators_refuse_only_limited_users() {
+        let cluster = |name: &str, uid: &str| v1::Cluster {
+            name: name.to_owned(),
+            kube_system_uid: uid.to_owned(),
+            ..v1::Cluster::default()
+        };
+        let clusters = [cluster("prod", "1"), cluster("files", "")];
+        let refused = check_in_list(&clusters, "env=lab", "2").unwrap_err();
+        assert_eq!(refused.code(), Code::UnsupportedVersion);
+        let known = check_in_list(&clusters, "", "1").unwrap();
+        assert!(known.enrolled && known.cluster == "prod");
+        let unknown = check_in_list(&clusters, "", "2").unwrap();
+        assert!(!unknown.enrolled && unknown.clusters_without_uid == ["files"]);
+    }
+
+    #[test]
+    fn hidden_cluster_without_uid_requires_confirmation() {
+        let check = v1::CheckDrillTargetResponse {
+            hidden_clusters_without_uid: true,
+            ..Default::default()
+        };
+        for (named, is_allowed) in [(None, false), (Some("other"), false), (Some("test"), true)] {
+            assert_eq!(require_confirmation(&check, named, "test").is_ok(), is_allowed);
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! Restores all or part of a backup, from the coordinators, a bucket or an export file, to any
+//! number of targets. The plan is built and passed to the observer before anything is modified
+//! (invariant P1). `RestoreContext::run` has all the steps, in order.
+//!
+//! ```no_run
+#![doc = include_str!("../../examples/restore_file.rs")]
+//! ```
+
+mod advice;
+pub mod agent_reinstall;
+mod audit;
+mod cluster_keys;
+pub mod drill;
+mod drill_target;
+mod locate;
+mod manifest_target;
+mod origin;
+mod report;
+mod reviewed;
+mod safety_backup;
+mod selection;
+mod undo;
+
+use std::sync::Arc;
+
+use point::OpenedPoint;
+use point::progress::ProgressEvent;
+pub use point::restore::{
+    ConflictPolicy, RestoreMode, RestoreWrites, UndoAction, UndoItem, WriteLog, WrittenItem,
+};
+use point::restore::{
+    PlanReview, RestoreError, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun,
+};
+use proto_types::KeyFingerprint;
+pub use source_kubernetes::{KubeContext, list_contexts};
+
+use self::advice::caveats::PlanCaveats;
+pub use self::advice::last_complete::CompleteBackup;
+pub(crate) use self::audit::RestoreAudit;
+pub use self::manifest_target::ManifestTarget;
+pub use self::report::{
+    DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ExtraView, ItemView,
+    ReportView, RestoreOutputOptions, RestoreReport, TargetView, TargetsView, UnequalView,
+};
+use self::reviewed::SummaryRecorder;
+pub use self::reviewed::{RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize};
+pub use self::selection::before_deletion::{BackupBeforeDeletion, before_deletion};
+use self::selection::held_backups::BackupBeforeLoss;
+pub use self::selection::held_backups::HeldBackup;
+pub use self::selection::objects::ObjectQuery;
+pub use self::selection::request::RestoreRequest;
+pub use self::undo::journal::{
+    JournalState, JournaledRestore, UndoCommand, journaled_restores, remove_expired_journals,
+};
+use self::undo::journal_writer::JournalWriter;
+pub use self::undo::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, undo};
+use crate::backup::{BackupLocation, PointKey, TrustView, require_intact};
+use crate::restore::agent_reinstall::RepeatedArgs;
+use crate::{Client, Error, ProgressUnit, Result, Session};
+
+/// Follows the stages of a restore. Every method has a default, and `()` uses all of them.
+pub trait RestoreObserver {
+    /// Shows the validated plan before anything is changed. `notes` qualify the backup. An error cancels the
+    /// restore.
+    fn planned(
+        &self,
+        _backup: &OpenedPoint,
+        _plan: &RestorePlan<'_>,
+        _notes: &[String],
+    ) -> Result<()> {
+        Ok(())
+    }
+
+    /// Receives the log of the restore's writes before the first one, to report them after an
+    /// interruption.
+    fn writing(&self, _log: &WriteLog) {}
+
+    /// Shows the writes of a restore that failed before its end. [`Error::writes`] has them too.
+    fn stopped(&self, _writes: &RestoreWrites) {}
+
+    /// Reports that the restore can be undone from now on, even if it is interrupted.
+    fn journaled(&self, _undo: &UndoCommand) {}
+
+    /// Shows the result of a restore that ran to its end, even if it then fails because of
+    /// individual items.
+    fn finished(&self, _report: &RestoreReport, _outcome: &RestoreOutcome<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns the fingerprint that the user knows for the key that signs `backup`. The restore fails
+    /// if it is another one. With `is_required`, it also fails without one, because it would write a
+    /// backup of unverified origin from a bucket to a cluster or server.
+    fn confirmed_fingerprint(
+        &self,
+        _backup: &OpenedPoint,
+        _is_required: bool,
+    ) -> Result<Option<KeyFingerprint>> {
+        Ok(None)
+    }
+
+    /// Returns the instruction for selecting the backup `id` instead, for use in remedies.
+    fn how_to_select(&self, id: &str) -> String {
+        format!("select backup {id}")
+    }
+
+    /// Returns the command that repeats this restore with the backup `id`. Flags may be appended
+    /// to it, including `--on-conflict` if the policy is `fail`.
+    fn restore_command(&self, id: &str) -> String {
+        format!("strongroom restore {id}")
+    }
+
+    /// Returns the command that repeats this restore with the backup that [`before_deletion()`]
+    /// finds, which is currently `id`. It is called only for the error of a restore that found
+    /// nothing to restore in the newest backup.
+    fn before_deletion_command(&self, id: &str) -> String {
+        self.restore_command(id)
+    }
+
+    /// Returns the arguments to repeat in the commands that install the agent.
+    fn repeated_args(&self) -> RepeatedArgs {
+        RepeatedArgs::default()
+    }
+}
+
+impl RestoreObserver for () {}
+
+impl Client {
+    /// Restores a backup without an observer. See [`restore`].
+    pub async fn restore(
+        &self,
+        backup: &BackupLocation,
+        key: &PointKey,
+        request: RestoreRequest,
+    ) -> Result<RestoreReport> {
+        restore(&self.session, backup, key, request, &()).await
+    }
+}
+
+/// Restores a backup, compares the targets with it, and returns the report.
+///
+/// It fails unless every selected item was restored or skipped as requested. A restore of whole
+/// sources also fails if one of them is incomplete in the backup, and even a preview fails if it skips
+/// terminating objects. A restore from the coordinators is recorded in their audit log. The future is
+/// not `Send`.
+pub async fn restore(
+    session: &Session,
+    backup: &BackupLocation,
+    key: &PointKey,
+    request: RestoreRequest,
+    observer: &dyn RestoreObserver,
+) -> Result<RestoreReport> {
+    RestoreContext::new(session, backup, key, request, observer)?.run(None).await
+}
+
+/// The inputs that all steps of a restore share.
+struct RestoreContext<'a> {
+    session: &'a Session,
+    backup: &'a BackupLocation,
+    key: &'a PointKey,
+    request: RestoreRequest,
+    options: RestoreOptions,
+    observer: &'a dyn RestoreObserver,
+    /// Earlier backups with the selection, if the chosen one is empty or follows a loss.
+    before_loss: Vec<BackupBeforeLoss>,
+}
+
+impl<'a> RestoreContext<'a> {
+    fn new(
+        session: &'a Session,
+        backup: &'a BackupLocation,
+        key: &'a PointKey,
+        request: RestoreRequest,
+        observer: &'a dyn RestoreObserver,
+    ) -> Result<Self> {
+        let options = request.options()?;
+        Ok(Self { session, backup, key, request, options, observer, before_loss: Vec::new() })
+    }
+
+    /// Runs the whole restore. `recorder` holds the user's review, if there is one.
+    async fn run(mut self, recorder: Option<&SummaryRecorder<'_>>) -> Result<RestoreReport> {
+        let (session, mode) = (self.session, self.request.mode);
+        let found = locate::find(&self).await?;
+        let store = found.store.clone();
+        let connection = session.last_connection().filter(|_| self.has_coordinators());
+        let audit =
+            RestoreAudit::new(session, connection, store.point(), &self.request.targets, mode);
+        // Set once the plan has been shown, so that every later error reports the writes.
+        let mut log: Option<WriteLog> = None;
+        let mut undo: Option<UndoCommand> = None;
+        let steps = async {
+            // Open the backup, and resolve the selection against it.
+            let mut opened = found.open(self.key, session).await?;
+            origin::confirm(&self, &mut opened)?;
+            self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
+            self.before_loss = selection::held_backups::find(&opened, &self).await;
+            self.before_loss.iter().for_each(|backup| session.observer().warn(&backup.warning()));
+            selection::objects::select(&mut self, &opened).await?;
+
+            // Build, validate and show the plan. These steps are the same in every mode.
+            let plan = self.plan(&opened).await?;
+            let caveats = PlanCaveats::find(&self, &opened, &plan).await?;
+            if let Some(recorder) = recorder {
+                recorder.check_review(PlanReview::of(&plan).await?)?;
+            }
+            self.observer.planned(&opened, &plan, &caveats.notes(&self))?;
+
+            // Write the targets, unless this is a preview.
+            let outcome = match mode {
+                RestoreMode::DryRun | RestoreMode::Diff => {
+                    plan.preview(mode == RestoreMode::Diff).await?
+                }
+                RestoreMode::Apply => {
+                    let log = log.insert(WriteLog::default());
+                    let journal = JournalWriter::new(&self, &opened);
+                    let outcome = self.write_targets(&opened, plan, &audit, log, &journal).await;
+                    undo = journal.finish(outcome.as_ref().ok(), log);
+                    outcome?
+                }
+            };
+            audit.set_outcome(&outcome);
+
+            // Report the result, and fail if the restore is incomplete.
+            selection::missing::note_if_unchanged(&opened, outcome.plan.matches_targets(), session);
+            let has_written = log.as_ref().is_some_and(|log| !log.snapshot().is_empty());
+            let advice = caveats.complete_backup_advice(&self);
+            let mut report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
+            report.undo.clone_from(&undo);
+            self.observer.finished(&report, &outcome)?;
+            if let Err(error) = advice::verdict::check(&self, &opened, &outcome, advice).await {
+                return Err(selection::missing::explain_remains(error, &self, &opened).await);
+            }
+            require_intact(&opened).map(|()| report)
+        };
+        let done: Result<RestoreReport> = steps.await;
+        audit.record_result(done.as_ref().err().map(Error::code)).await;
+        let mut error = match done {
+            Ok(report) => return Ok(report),
+            Err(error) => selection::held_backups::advise(error, &self),
+        };
+        if !self.backup.is_file() {
+            error = advice::absent::explain(error, store.point(), &self).await;
+        }
+        if let Some(undo) = undo {
+            error = error.and_remedy(&undo.instruction());
+        }
+        Err(match log {
+            Some(log) => error.with_writes(log.snapshot()),
+            None => error,
+        })
+    }
+
+    /// Returns whether the backup comes from the coordinators.
+    fn has_coordinators(&self) -> bool {
+        !self.backup.is_file() && self.session.bucket().is_none()
+    }
+
+    /// Builds the plan, and asks the targets to validate it. Changes nothing.
+    async fn plan<'p>(&'p self, opened: &'p OpenedPoint) -> Result<RestorePlan<'p>> {
+        TrustView::of(opened).warn_of_problems(self.session.observer());
+        if let Err(error) = selection::missing::check_source(opened, self.request.source.as_deref())
+        {
+            return Err(selection::missing::explain_no_match(error, self, opened).await);
+        }
+        let mut plan = match RestorePlan::make(opened, &self.options, &self.request.targets).await {
+            Ok(plan) => plan,
+            Err(error @ RestoreError::NothingFor { .. }) => return Err(error.into()),
+            Err(error) => {
+                return Err(selection::missing::explain_no_match(error.into(), self, opened).await);
+            }
+        };
+        advice::later_backups::attach_later_backups(self, opened, &mut plan).await?;
+        cluster_keys::attach_current_keys(self, opened, &mut plan).await;
+        let bar = self.session.observer().start_progress(ProgressUnit::Items);
+        let progress = {
+            let bar = bar.clone();
+            move |event: ProgressEvent| bar.update("validating", event.items, event.items_changed)
+        };
+        let validated = plan.validate(&RestoreRun::with_progress(Arc::new(progress))).await;
+        bar.finish();
+        validated?;
+        Ok(plan)
+    }
+
+    /// Saves the data that the plan replaces, writes the targets, and compares them with the backup.
+    async fn write_targets<'p>(
+        &self,
+        opened: &OpenedPoint,
+        plan: RestorePlan<'p>,
+        audit: &RestoreAudit<'_>,
+        log: &WriteLog,
+        journal: &JournalWriter<'_>,
+    ) -> Result<RestoreOutcome<'p>> {
+        self.observer.writing(log);
+        self.session.set_interrupt_message(
+            "the restore was interrupted; run the same command again to resume",
+        )?;
+        audit.record_start(&plan).await;
+        let newest = safety_backup::find_or_take(self, opened, &plan).await;
+        let (bar, progress) = self.session.byte_progress();
+        let run =
+            RestoreRun { progress, newest: newest.as_ref(), fence: None, writes: log.clone() };
+        let outcome = plan.apply(opened, Some(&self.options.choice), &run, Some(journal)).await;
+        bar.finish();
+        Ok(outcome.inspect_err(|_| self.observer.stopped(&log.snapshot()))?)
+    }
+}

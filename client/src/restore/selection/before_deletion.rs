@@ -1,0 +1,271 @@
+//! Finds the backup from before the deletion of a restore's selection. `--at before-deletion` and
+//! the errors that recommend another backup use this one search.
+
+use point::OpenedPoint;
+use point::history::HistoryReader;
+use point::point_store::{PointInfo, PointSelector, RecencyClaim};
+use point::text::escape::plain;
+use proto::v1::ReadPurpose;
+use proto_types::{Code, Sequence, count};
+use source_kubernetes::KindCatalog;
+
+use super::deletion_timeline::{TimelineChoice, choose, is_known};
+use super::held_backups;
+use super::history::SelectionHistory;
+use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
+use super::missing::check_source;
+use crate::backup::store::reader::backup_id;
+use crate::backup::{BackupLocation, PointKey, find_backup};
+use crate::datetime::{self, BEFORE_DELETION};
+use crate::restore::{RestoreContext, RestoreRequest};
+use crate::{Error, Result, Session};
+
+/// The number of backups that are read before the first decision. Each later batch is twice as large.
+const FIRST_BATCH: usize = 16;
+
+/// The result of [`before_deletion`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct BackupBeforeDeletion {
+    pub cluster: String,
+    pub sequence: Sequence,
+    /// A sentence that names the backup and says why it was chosen.
+    pub reason: String,
+    /// Reasons why the user may want another backup.
+    pub warnings: Vec<String>,
+}
+
+impl BackupBeforeDeletion {
+    /// Returns the location to pass to [`restore`](crate::restore::restore()).
+    pub fn location(&self) -> BackupLocation {
+        let selector = PointSelector::Sequence(self.sequence);
+        BackupLocation::Fleet { cluster: self.cluster.clone(), selector, at: None }
+    }
+}
+
+/// Finds the newest backup of a cluster in which the request's selection exists and its deletion
+/// has not begun. If the selection was recreated, the backup precedes the deletion. If no backup
+/// records a deletion, it is the newest one.
+///
+/// Fails if the request selects everything, or if there is no such backup. The future is not `Send`.
+pub async fn before_deletion(
+    session: &Session,
+    cluster: &str,
+    key: &PointKey,
+    request: &RestoreRequest,
+) -> Result<BackupBeforeDeletion> {
+    if !has_selection(request) {
+        return Err(Error::usage(format!(
+            "{BEFORE_DELETION} needs to know which items were deleted"
+        ))
+        .with_remedy(
+            "select them with KIND/NAME, -n, -l, --kind, --helm-release, --include or --source. \
+                 To find recent deletions, run `strongroom changes`",
+        ));
+    }
+    let located = find_backup(session, cluster, PointSelector::Newest, ReadPurpose::Read).await?;
+    let newest = located.open(key, session).await?;
+    let found = search(BackupSearch { session, key, request }, &newest).await?;
+    let Some(backup) = found.backup.as_ref().filter(|backup| backup.is_intact()) else {
+        check_source(&newest, request.source.as_deref())?;
+        return Err(found.not_found(cluster));
+    };
+    let (reason, warnings) = found.explain(backup, session);
+    let sequence = Sequence::new(backup.sequence);
+    Ok(BackupBeforeDeletion { cluster: cluster.to_owned(), sequence, reason, warnings })
+}
+
+/// Returns whether a request selects particular items.
+pub(crate) fn has_selection(request: &RestoreRequest) -> bool {
+    let query = &request.objects;
+    let lists =
+        [&request.include, &query.kinds, &query.namespaces, &query.selector, &query.helm_releases];
+    request.source.is_some() || !query.names.is_empty() || lists.iter().any(|it| !it.is_empty())
+}
+
+/// The result of a search.
+pub(crate) struct DeletionSearch {
+    history: SelectionHistory,
+    choice: TimelineChoice,
+    /// The chosen backup, which has been decrypted and checked.
+    pub(crate) backup: Option<Recommendation>,
+}
+
+/// Searches for a backup to recommend instead of `opened`, in which a restore found nothing to
+/// restore. A failure is only a warning.
+pub(crate) async fn search_instead_of(
+    context: &RestoreContext<'_>,
+    opened: &OpenedPoint,
+) -> Option<DeletionSearch> {
+    if context.backup.is_file() {
+        return None;
+    }
+    let warn = |error: &Error| {
+        context.session.observer().warn(&format!("could not search the other backups: {error:#}"));
+    };
+    let mut found = search(BackupSearch::of(context), opened).await.inspect_err(warn).ok()?;
+    found.backup.take_if(|backup| backup.sequence == opened.info().sequence.get());
+    if let Some(backup) = &mut found.backup {
+        backup.is_before_deletion =
+            has_selection(&context.request) && opened.store().offered_as() == RecencyClaim::Newest;
+    }
+    Some(found)
+}
+
+/// Searches backward from `opened`. If that finds nothing, the selection may be in later backups.
+async fn search(search: BackupSearch<'_>, opened: &OpenedPoint) -> Result<DeletionSearch> {
+    let (info, repository) = (opened.info(), search.session.repository()?);
+    let all = repository.point_infos(&info.cluster_name, None).await?;
+    let findings = held_backups::open_losses(search, &info.cluster_name).await.unwrap_or_default();
+    let first_held = findings.iter().flat_map(|it| it.held_points.iter().copied()).min();
+    let heads = repository.heads()?;
+    let reader = HistoryReader::with(opened, vec![search.key.opener()], &heads);
+    let mut catalog = KindCatalog::default();
+    catalog.add_backup(opened).await?;
+    let needs_all = !search.request.objects.names.is_empty();
+    let scan = async |mut backups: &[PointInfo], catalog: &KindCatalog| -> Result<DeletionSearch> {
+        let mut history = SelectionHistory::new(search.request, opened, catalog, first_held)?;
+        let mut size = FIRST_BATCH;
+        loop {
+            let (batch, older) = backups.split_at(size.min(backups.len()));
+            history.read(&reader, batch, search.session).await?;
+            let choice = choose(&history.states, needs_all);
+            if older.is_empty() || matches!(choice, TimelineChoice::Deleted { is_final: true, .. })
+            {
+                return Ok(DeletionSearch { history, choice, backup: None });
+            }
+            (backups, size) = (older, size * 2);
+        }
+    };
+    let later = all.iter().position(|it| it.sequence == info.sequence).unwrap_or(0);
+    let mut found = scan(&all[later..], &catalog).await?;
+    if !found.history.states.iter().all(|states| is_known(states)) {
+        // The short names of a deleted CRD are only in older backups.
+        let current = catalog.clone();
+        if !catalog.is_empty() {
+            catalog.add_history(&reader, &all).await?;
+        }
+        if later > 0 && found.choice == TimelineChoice::NeverExisted {
+            found = scan(&all, &catalog).await?;
+        } else if catalog != current {
+            found = scan(&all[later..], &catalog).await?;
+        }
+    }
+    // Manifests do not show a deletion by an owner or a CRD, nor any that an older agent recorded.
+    if let TimelineChoice::Deleted { part, .. } = found.choice
+        && found.history.backups[0].sequence == info.sequence
+        && !found.history.states[part][0].contents.items.is_empty()
+    {
+        let survey = intact_backup::survey(search.request, opened).await?;
+        if !survey.selected.is_empty() && survey.terminating.len() == survey.selected.len() {
+            found.choice = TimelineChoice::NotDeleted { index: 0, largest: None };
+        }
+    }
+    if let TimelineChoice::Deleted { index, .. } | TimelineChoice::NotDeleted { index, .. } =
+        found.choice
+    {
+        let start = SearchStart::Listed(found.history.backups[index].sequence.get());
+        found.backup = intact_backup::find(search, opened, start).await?;
+    }
+    Ok(found)
+}
+
+impl DeletionSearch {
+    /// Returns why the backup was chosen, and the warnings.
+    fn explain(&self, backup: &Recommendation, session: &Session) -> (String, Vec<String>) {
+        let (backups, mut warnings) = (&self.history.backups, Vec::new());
+        let id = |index: usize| backup_id(&backups[index]);
+        let explanation = match self.choice {
+            TimelineChoice::Deleted { part, deletion, .. } => {
+                let (label, states) = (self.history.label(part), &self.history.states[part]);
+                let size = |index: usize| states[index].contents.items.len();
+                if size(0) > 0 {
+                    warnings.push(format!(
+                        "{label} has {} in the newest backup, {}. If you are looking for a \
+                         deletion after that backup, restore from it instead",
+                        count(size(0) as u64, "item"),
+                        id(0)
+                    ));
+                }
+                format!(
+                    "{label} went from {} to {} by {}, committed {}",
+                    count(size(deletion.before) as u64, "item"),
+                    size(deletion.after),
+                    id(deletion.after),
+                    datetime::local(backups[deletion.after].committed_ms, session.time_zone())
+                )
+            }
+            TimelineChoice::NotDeleted { index: 0, largest }
+                if backups[0].sequence.get() == backup.sequence =>
+            {
+                warnings.extend(largest.map(|removal| {
+                    format!(
+                        "{} has {} that the newest backup lacks. To restore such items, select \
+                         them by name, or restore from that backup",
+                        id(removal.before),
+                        count(removal.lost as u64, "selected item")
+                    )
+                }));
+                "it is the newest backup, and no earlier deletion of the selection remains to be undone"
+                    .to_owned()
+            }
+            _ => "in later backups, selected items are missing or being deleted".to_owned(),
+        };
+        let unread = self.history.unread.iter().filter(|it| it.0.get() > backup.sequence);
+        if let Some((sequence, cause)) = unread.clone().next() {
+            warnings.push(format!(
+                "{} could not be checked, for example number {sequence}: {cause}",
+                count(unread.count() as u64, "later backup")
+            ));
+        }
+        let reason = format!(
+            "{BEFORE_DELETION} is {}, committed {}: {explanation}",
+            backup.point, backup.committed
+        );
+        (plain(&reason), warnings.iter().map(|warning| plain(warning)).collect())
+    }
+
+    fn not_found(&self, cluster: &str) -> Error {
+        let (message, remedy) = match &self.backup {
+            Some(Recommendation { point, flags, .. }) => (
+                "the selection was already being deleted in the backups that have it".to_owned(),
+                format!(
+                    "to recreate the terminating objects, pass --point {point}{flags} instead of --at"
+                ),
+            ),
+            None => (self.describe_absence(cluster, "no backup"), self.remedy(cluster)),
+        };
+        Error::new(Code::NothingMatches, plain(&message)).with_remedy(plain(&remedy))
+    }
+
+    /// Says why no backup was found. `none` is the subject, such as "no other backup".
+    pub(crate) fn describe_absence(&self, cluster: &str, none: &str) -> String {
+        let states = &self.history.states;
+        let unknown = states.iter().position(|it| !is_known(it));
+        let label = match (&self.choice, unknown) {
+            (TimelineChoice::NeverExisted, Some(part)) => self.history.label(part),
+            _ => "the whole selection",
+        };
+        match self.history.unread.first() {
+            None => format!("{none} of {cluster} contains {label}"),
+            Some((_, cause)) => format!(
+                "{none} of {cluster} that was read contains {label}; {} could not be read: {cause}",
+                count(self.history.unread.len() as u64, "backup")
+            ),
+        }
+    }
+
+    /// Returns the next step if no backup was found.
+    pub(crate) fn remedy(&self, cluster: &str) -> String {
+        match self.choice {
+            TimelineChoice::NeverTogether => {
+                "the selected items existed at different times; restore them in separate commands"
+                    .to_owned()
+            }
+            _ => format!(
+                "check the names, the namespace and the target. To search by name, run \
+                 `strongroom backup history NAME --cluster {cluster}`"
+            ),
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Decides which backup precedes the deletion of a selection. Performs no I/O.
+//!
+//! A deletion removes at least half of the selected items, in one backup or in a series. Smaller
+//! removals are routine, such as a finished Job. All slices of backups are ordered newest first.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use proto_types::LogTime;
+
+/// A longer pause between two removals ends a series.
+const PAUSE_MILLIS_MAX: u64 = 5 * 60_000;
+/// A selection that has existed again for this long is no longer considered deleted.
+const RECREATED_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
+
+/// A selected item whose deletion has not begun. Names and contents are hashes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LiveItem {
+    pub(crate) content: u64,
+    pub(crate) namespace: Option<u64>,
+}
+
+/// The live items of one part of a selection, such as a namespace or a pattern.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PartContents {
+    pub(crate) items: HashMap<u64, LiveItem>,
+    /// All live namespaces, whether selected or not.
+    pub(crate) namespaces: HashSet<u64>,
+    /// Whether anything matches, including directories and terminating items.
+    pub(crate) is_listed: bool,
+}
+
+/// One part of a selection in one backup.
+#[derive(Debug, Clone)]
+pub(crate) struct PartState {
+    pub(crate) taken: LogTime,
+    /// Whether an open finding reports a loss that began with this backup or an earlier one. Such a
+    /// loss may be slow, so pauses do not end a series.
+    pub(crate) is_in_loss: bool,
+    pub(crate) contents: Arc<PartContents>,
+}
+
+/// The removal of items between two backups, which are given by their indexes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Removal {
+    pub(crate) before: usize,
+    pub(crate) after: usize,
+    /// The number of removed items that the newest backup still lacks.
+    pub(crate) lost: usize,
+    /// Whether older backups cannot extend the series.
+    is_final: bool,
+}
+
+/// The result of [`choose`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum TimelineChoice {
+    /// No backup has the selection.
+    NeverExisted,
+    /// Each part is in some backup, but no backup from before the deletion has all of them.
+    NeverTogether,
+    /// No deletion is recorded. `largest` is the removal that came closest.
+    NotDeleted { index: usize, largest: Option<Removal> },
+    /// `part` was deleted first. `is_final` is set if older backups cannot change the choice.
+    Deleted { index: usize, part: usize, deletion: Removal, is_final: bool },
+}
+
+/// Returns whether any backup lists the part.
+pub(crate) fn is_known(states: &[PartState]) -> bool {
+    states.iter().any(|state| state.contents.is_listed)
+}
+
+/// Chooses the newest backup that has every part and precedes their deletions. Unless `needs_all`
+/// is set, parts that never existed are ignored.
+pub(crate) fn choose(parts: &[Vec<PartState>], needs_all: bool) -> TimelineChoice {
+    let known: Vec<_> = parts.iter().filter(|states| is_known(states)).collect();
+    if known.is_empty() || needs_all && known.len() < parts.len() {
+        return TimelineChoice::NeverExisted;
+    }
+    let (mut deletions, mut others) = (Vec::new(), Vec::new());
+    for (part, states) in parts.iter().enumerate() {
+        deletions.extend(last_deletion(states, &mut others).map(|deletion| (part, deletion)));
+    }
+    let is_final = deletions.len() == parts.len() && deletions.iter().all(|it| it.1.is_final);
+    // A part that is back does not justify an older version of a part that is missing.
+    if deletions.iter().any(|it| it.1.lost > 0) {
+        deletions.retain(|it| it.1.lost > 0);
+    }
+    let first = deletions.into_iter().max_by_key(|it| it.1.before);
+    let has_items = |state: &PartState| !state.contents.items.is_empty();
+    let exists = |states: &[PartState], index: usize| {
+        has_items(&states[index])
+            || states[index].contents.is_listed && !states.iter().any(has_items)
+    };
+    let mut candidates = first.map_or(0, |it| it.1.before)..known[0].len();
+    let Some(index) = candidates.find(|index| known.iter().all(|states| exists(states, *index)))
+    else {
+        return TimelineChoice::NeverTogether;
+    };
+    match first {
+        Some((part, deletion)) => TimelineChoice::Deleted { index, part, deletion, is_final },
+        None => {
+            let largest = others.into_iter().rev().max_by_key(|it| it.lost);
+            TimelineChoice::NotDeleted { index, largest }
+        }
+    }
+}
+
+/// Returns the latest deletion that was not undone. Adds the removals that do not qualify, but
+/// whose items are lost, to `others`.
+fn last_deletion(states: &[PartState], others: &mut Vec<Removal>) -> Option<Removal> {
+    let items = |index: usize| &states[index].contents.items;
+    let mut after = 0;
+    while after + 1 < states.len() {
+        if Step::to(after, states).removed == 0 {
+            after += 1;
+            continue;
+        }
+        let (before, is_final) = start_of_series(states, after);
+        let removed = || items(before).iter().filter(move |it| !items(after).contains_key(it.0));
+        let lost = removed().filter(|it| !items(0).contains_key(it.0)).count();
+        let removal = Removal { before, after, lost, is_final };
+        let is_halved = |index: usize| 2 * items(index).len() <= items(before).len();
+        let is_current = items(after).is_empty() && is_halved(0)
+            || states[0].taken.millis_since(states[after].taken) <= RECREATED_MILLIS_MAX;
+        let is_restored =
+            |index: usize| removed().all(|(name, item)| items(index).get(name) == Some(item));
+        if is_halved(after) && is_current && !(0..after).any(is_restored) {
+            return Some(removal);
+        }
+        others.extend((lost > 0).then_some(removal));
+        after = before;
+    }
+    None
+}
+
+/// Returns the backup before the series of removals that ends in the backup `after`, and whether
+/// the start of the series was reached.
+fn start_of_series(states: &[PartState], after: usize) -> (usize, bool) {
+    let (mut before, mut before_namespace, mut is_final) = (after + 1, None, false);
+    for index in after..states.len() - 1 {
+        let step = Step::to(index, states);
+        let pause = states[before - 1].taken.millis_since(states[index].taken);
+        // Going back further would lose more changes than it recovers items.
+        let is_edit = step.changed > 0 && step.changed >= step.removed;
+        let is_late = pause > PAUSE_MILLIS_MAX && !states[index + 1].is_in_loss;
+        if index > after && (is_edit || is_late) {
+            is_final = true;
+            break;
+        }
+        if step.removed > 0 {
+            before = index + 1;
+        }
+        if step.deletes_namespace {
+            before_namespace = Some(index + 1);
+        }
+    }
+    // The few items that were removed before their namespace are not part of its deletion.
+    let size = |index: usize| states[index].contents.items.len();
+    (before_namespace.filter(|it| 2 * size(*it) > size(before)).unwrap_or(before), is_final)
+}
+
+/// The changes from one backup to the next.
+#[derive(Default)]
+struct Step {
+    removed: usize,
+    /// The number of added and modified items.
+    changed: usize,
+    deletes_namespace: bool,
+}
+
+impl Step {
+    fn to(index: usize, states: &[PartState]) -> Self {
+        let (new, old) = (&states[index].contents, &states[index + 1].contents);
+        if Arc::ptr_eq(new, old) {
+            return Self::default();
+        }
+        let removed = || old.items.iter().filter(|it| !new.items.contains_key(it.0));
+        Self {
+            removed: removed().count(),
+            changed: new.items.iter().filter(|it| old.items.get(it.0) != Some(it.1)).count(),
+            deletes_namespace: removed()
+                .filter_map(|it| it.1.namespace)
+                .any(|it| old.namespaces.contains(&it) && !new.namespaces.contains(&it)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses backups, oldest first and a second apart. A letter is an item, and its upper case is
+    /// another version. `n` is the namespace, `-` is nothing, and `~` is a terminating item. `+`
+    /// adds an hour before the backup, `*` adds 30 days, and `!` marks the start of a reported loss.
+    fn states(text: &str) -> Vec<PartState> {
+        let (mut millis, mut is_in_loss) = (0, false);
+        let state = |word: &str| {
+            millis += 1000 + 3_600_000 * u64::from(word.contains('+'));
+            millis += 30 * 24 * 3_600_000 * u64::from(word.contains('*'));
+            is_in_loss |= word.contains('!');
+            let item = |name: u8| {
+                let item = LiveItem { content: name.into(), namespace: Some(0) };
+                (u64::from(name.to_ascii_lowercase()), item)
+            };
+            let items: HashMap<_, _> =
+                word.bytes().filter(u8::is_ascii_alphabetic).map(item).collect();
+            let contents = PartContents {
+                is_listed: !items.is_empty() || word.contains('~'),
+                namespaces: word.contains('n').then_some(0).into_iter().collect(),
+                items,
+            };
+            PartState { taken: LogTime::from_millis(millis), is_in_loss, contents: contents.into() }
+        };
+        let mut states: Vec<_> = text.split(' ').map(state).collect();
+        states.reverse();
+        states
+    }
+
+    /// Returns the choice, with backups numbered from 1.
+    fn chosen(parts: &[&str], needs_all: bool) -> String {
+        let parts: Vec<_> = parts.iter().map(|text| states(text)).collect();
+        let number = |index: usize| parts[0].len() - index;
+        match choose(&parts, needs_all) {
+            TimelineChoice::Deleted { index, .. } => format!("deleted {}", number(index)),
+            TimelineChoice::NotDeleted { index, largest: None } => format!("{}", number(index)),
+            TimelineChoice::NotDeleted { index, largest: Some(it) } => {
+                format!("{}, more in {}", number(index), number(it.before))
+            }
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn choice_precedes_the_latest_deletion_that_was_not_undone() {
+        for (case, backups, expected) in [
+            ("deleted", "nabc nAbc nAbc ~ - *-", "deleted 3"),
+            ("recreated empty", "nabc ~ - n n", "deleted 1"),
+            ("recreated empty long ago", "nabc - n *n", "deleted 1"),
+            ("recreated between two backups", "nabc n", "deleted 1"),
+            ("recreated with other contents", "nabc - na nabC +nabC", "deleted 1"),
+            ("recreated, then a routine removal", "nabcd - nABCj nABC", "deleted 1"),
+            ("recreated long ago", "nabc - nAB *nAB", "4, more in 1"),
+            ("partly restored", "nabcd - nab", "deleted 1"),
+            ("restored, then edited", "nabc - nabc nAbc", "4"),
+            ("restored, edited and deleted again", "nabc - nabc nAbc -", "deleted 4"),
+            ("a series", "abcdef abcde abcde abc a -", "deleted 1"),
+            ("a series in a namespace", "nabcdef nabcd nab n", "deleted 1"),
+            ("a series, then the namespace", "nabcdef nabcd nab -", "deleted 1"),
+            ("one item, then the namespace", "nabcd nabc -", "deleted 2"),
+            ("a pause", "abcd abc +-", "deleted 2"),
+            ("a slow loss with a finding", "abcde !abcd +abc +ab +a +-", "deleted 2"),
+            ("an edit", "abcd abc Abc -", "deleted 3"),
+            ("routine removals", "nabcj nabck nabc", "3, more in 2"),
+            ("replaced items", "ab cd", "2, more in 1"),
+            ("never deleted", "- a A", "3"),
+            ("only terminating", "~ ~ -", "2"),
+            ("never existed", "- -", "NeverExisted"),
+        ] {
+            assert_eq!(chosen(&[backups], false), expected, "{case}: {backups}");
+        }
+    }
+
+    #[test]
+    fn choice_has_every_part_of_the_selection() {
+        for (parts, needs_all, expected) in [
+            (["a A - -", "b b B -"], true, "deleted 2"),
+            (["a a a -", "b B B B"], true, "deleted 3"),
+            (["a - A A", "b b b -"], true, "deleted 3"),
+            (["a - - -", "- - b -"], true, "NeverTogether"),
+            (["a a - -", "- - - -"], true, "NeverExisted"),
+            (["a a - -", "- - - -"], false, "deleted 2"),
+        ] {
+            assert_eq!(chosen(&parts, needs_all), expected, "{parts:?}");
+        }
+    }
+
+    #[test]
+    fn a_series_at_the_oldest_backup_is_not_final() {
+        for (backups, expected) in [("abc ab -", false), ("Abc abc ab -", true)] {
+            let choice = choose(&[states(backups)], false);
+            assert!(
+                matches!(choice, TimelineChoice::Deleted { is_final, .. } if is_final == expected),
+                "{backups}: {choice:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Suggests an earlier backup when the selected one is empty or was made after a data loss.
+
+use std::time::Duration;
+
+use point::OpenedPoint;
+use point::restore::is_empty_backup;
+use point::text::escape::plain;
+use proto::v1;
+use proto_types::Code;
+use serde::Serialize;
+
+use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
+use crate::restore::RestoreContext;
+use crate::{Error, Result};
+
+/// Maximum time spent listing the held backups.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An earlier backup with data that the chosen one lacks.
+#[derive(Debug, Clone, Serialize)]
+pub struct HeldBackup {
+    pub point: String,
+    /// The kind of the finding for the loss. Without one, it is the last backup before an empty one.
+    pub finding: Option<String>,
+    pub source: Option<String>,
+    /// The command that restores it.
+    pub command: String,
+}
+
+/// A checked backup from before a loss.
+pub(crate) struct BackupBeforeLoss {
+    backup: Recommendation,
+    finding: Option<v1::Finding>,
+    command: String,
+    advice: String,
+}
+
+impl BackupBeforeLoss {
+    pub(crate) fn view(&self) -> HeldBackup {
+        HeldBackup {
+            point: self.backup.point.clone(),
+            finding: self.finding.as_ref().map(|finding| finding.kind.clone()),
+            source: self.finding.as_ref().map(|finding| finding.subject.clone()),
+            command: self.command.clone(),
+        }
+    }
+
+    pub(crate) fn warning(&self) -> String {
+        let cause = match &self.finding {
+            Some(v1::Finding { subject, kind, .. }) => {
+                plain(&format!("source {subject} lost data before this backup was made ({kind})"))
+            }
+            None => "this backup is empty".to_owned(),
+        };
+        format!("{cause}; {}", self.advice)
+    }
+}
+
+/// Returns the earlier backups to recommend, oldest first. A failed lookup does not fail the
+/// restore.
+pub(crate) async fn find(
+    opened: &OpenedPoint,
+    context: &RestoreContext<'_>,
+) -> Vec<BackupBeforeLoss> {
+    if context.backup.is_file() {
+        return Vec::new();
+    }
+    if let Ok(Ok(held)) = tokio::time::timeout(TIMEOUT, look_up(opened, context)).await
+        && let Ok(checked) = check(held, opened, context).await
+    {
+        return checked;
+    }
+    context.session.observer().warn(
+        "cannot check whether this backup follows a loss of data; see `strongroom finding list`",
+    );
+    Vec::new()
+}
+
+/// Replaces each held backup with one that restores the selection. Older agents hold backups that
+/// were taken after a deletion had started.
+async fn check(
+    held: Vec<(u64, Option<v1::Finding>)>,
+    opened: &OpenedPoint,
+    context: &RestoreContext<'_>,
+) -> Result<Vec<BackupBeforeLoss>> {
+    let mut checked = Vec::new();
+    for (sequence, finding) in held {
+        let start = SearchStart::Held(sequence);
+        if let Some(backup) = intact_backup::find(BackupSearch::of(context), opened, start).await? {
+            let (command, advice) =
+                (backup.command(context.observer), backup.advice(context.observer));
+            checked.push(BackupBeforeLoss { backup, finding, command, advice });
+        }
+    }
+    checked.sort_by_key(|it| it.backup.sequence);
+    checked.dedup_by_key(|it| it.backup.sequence);
+    Ok(checked)
+}
+
+/// Returns the findings for data that the restored sources have lost.
+pub(crate) async fn open_losses(
+    search: BackupSearch<'_>,
+    cluster: &str,
+) -> Result<Vec<v1::Finding>> {
+    let mut findings = search.session.repository()?.findings(cluster).await?;
+    // A loss concerns a source. Its finding becomes informational when the data is back.
+    findings.retain(|it| {
+        !it.subject.is_empty()
+            && it.severity() != v1::Severity::Info
+            && search.request.source.as_ref().is_none_or(|source| *source == it.subject)
+    });
+    Ok(findings)
+}
+
+async fn look_up(
+    opened: &OpenedPoint,
+    context: &RestoreContext<'_>,
+) -> Result<Vec<(u64, Option<v1::Finding>)>> {
+    let (info, repository) = (opened.info(), context.session.repository()?);
+    let (cluster, chosen) = (&info.cluster_name, info.sequence.get());
+    let findings = open_losses(BackupSearch::of(context), cluster).await?;
+    let relevant = findings.iter().filter(|finding| !finding.held_points.contains(&chosen));
+    let held = relevant.flat_map(|it| it.held_points.iter().map(move |held| (*held, it)));
+    let mut held: Vec<_> = held.filter(|(held, _)| *held < chosen).collect();
+    held.sort_by_key(|(held, _)| *held);
+    held.dedup_by_key(|(held, _)| *held);
+    if held.is_empty() && is_empty_backup(opened, |_| true) {
+        let points = repository.points(cluster).await?;
+        let earlier = points.iter().find(|it| it.sequence < chosen && it.logical_bytes > 0);
+        return Ok(earlier.map(|it| (it.sequence, None)).into_iter().collect());
+    }
+    Ok(held.into_iter().map(|(held, finding)| (held, Some(finding.clone()))).collect())
+}
+
+/// Adds the command that restores a backup from before a loss to an error about finding nothing, unless the
+/// error has one.
+pub(crate) fn advise(error: Error, context: &RestoreContext<'_>) -> Error {
+    if error.code() != Code::NothingMatches || Recommendation::is_in(&error) {
+        return error;
+    }
+    // On a tie, the backup from before the first loss wins.
+    let held = context.before_loss.iter().rev();
+    match held.max_by_key(|it| (it.backup.is_intact(), it.backup.items)) {
+        Some(held) => held.backup.add_to(error, context.observer),
+        None => error,
+    }
+}

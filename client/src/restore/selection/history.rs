@@ -1,0 +1,233 @@
+//! Reads which items of a restore's selection each backup has. It reads manifests, and decrypts
+//! each version of an item only if a filter needs its content.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use bundle::{Item, ItemKind, Piece};
+use point::OpenedPoint;
+use point::history::{
+    self, BackupView, HistoryItemFilter, HistoryReader, SearchDepth, UnreadBackups,
+};
+use point::patterns::Patterns;
+use point::point_store::PointInfo;
+use point::restore::RestoreItemSelection;
+use source_kubernetes::{KindCatalog, ObjectFilter};
+
+use super::deletion_timeline::{LiveItem, PartContents, PartState};
+use super::missing::matches_item;
+use super::objects::ObjectSearch;
+use super::request::patterns;
+use crate::backup::items::targets::{defined_namespace, is_deleted, object_name};
+use crate::restore::{ObjectQuery, RestoreRequest};
+use crate::{Result, Session};
+
+/// A part of a selection that can be deleted separately: a named object, a Helm release, a
+/// namespace or a pattern.
+struct SelectionPart {
+    label: String,
+    choice: RestoreItemSelection,
+    object: Option<ObjectSearch>,
+    has_several_sources: bool,
+    /// Whether it is a whole Helm release, which is deleted once its records are.
+    needs_record: bool,
+}
+
+impl SelectionPart {
+    fn all(
+        request: &RestoreRequest,
+        backup: &OpenedPoint,
+        catalog: &KindCatalog,
+    ) -> Result<Vec<Self>> {
+        let (query, whole) = (&request.objects, request.options()?.choice);
+        let part = |label: String, query: &ObjectQuery, include: &[String]| -> Result<Self> {
+            let include = patterns("--include", Patterns::new(include))?;
+            let mut choice = RestoreItemSelection { include, ..whole.clone() };
+            query.apply_catalog(&mut choice, backup, catalog.clone())?;
+            let has_several_sources = backup.manifest().proofs.len() > 1;
+            Ok(Self { label, choice, object: None, has_several_sources, needs_record: false })
+        };
+        if !query.names.is_empty() {
+            let named = |object: ObjectSearch| -> Result<Self> {
+                let any = part(object.reference.to_string(), &ObjectQuery::default(), &[])?;
+                Ok(Self { object: Some(object), ..any })
+            };
+            ObjectSearch::all(request, catalog)?.into_iter().map(named).collect()
+        } else if !query.helm_releases.is_empty() {
+            let filters = [&request.include, &request.exclude, &query.kinds, &query.selector];
+            let needs_record = filters.iter().all(|filter| filter.is_empty());
+            let release = |name: &String| -> Result<Self> {
+                let query = ObjectQuery { helm_releases: vec![name.clone()], ..query.clone() };
+                let release = part(format!("Helm release {name}"), &query, &request.include)?;
+                Ok(Self { needs_record, ..release })
+            };
+            query.helm_releases.iter().map(release).collect()
+        } else if query.namespaces.len() > 1 {
+            let namespace = |name: &String| {
+                let query = ObjectQuery { namespaces: vec![name.clone()], ..query.clone() };
+                part(format!("the selection in namespace {name}"), &query, &request.include)
+            };
+            query.namespaces.iter().map(namespace).collect()
+        } else if !request.include.is_empty() {
+            let pattern = |glob: &String| part(glob.clone(), query, std::slice::from_ref(glob));
+            request.include.iter().map(pattern).collect()
+        } else {
+            Ok(vec![part("the selection".to_owned(), query, &[])?])
+        }
+    }
+
+    /// Applies all criteria except those that need the item's content.
+    fn matches_name(&self, item: &Item) -> bool {
+        let RestoreItemSelection { include, exclude, .. } = &self.choice;
+        !item.key.path.is_empty()
+            && self.choice.matches_name(item)
+            && self.object.as_ref().is_none_or(|object| object.matches(item))
+            && (include.is_empty() || matches_item(item, include, self.has_several_sources))
+            && !matches_item(item, exclude, self.has_several_sources)
+    }
+}
+
+/// The selection in the backups that have been read, newest first.
+pub(crate) struct SelectionHistory {
+    parts: Arc<Vec<SelectionPart>>,
+    /// The oldest backup that an open finding holds.
+    first_held: Option<u64>,
+    /// For each content that was decrypted, the parts whose filter it passes.
+    content_matches: HashMap<u64, Vec<bool>>,
+    pub(crate) backups: Vec<PointInfo>,
+    /// For each part, its state in each of `backups`.
+    pub(crate) states: Vec<Vec<PartState>>,
+    pub(crate) unread: UnreadBackups,
+}
+
+impl SelectionHistory {
+    pub(crate) fn new(
+        request: &RestoreRequest,
+        backup: &OpenedPoint,
+        catalog: &KindCatalog,
+        first_held: Option<u64>,
+    ) -> Result<Self> {
+        let parts = SelectionPart::all(request, backup, catalog)?;
+        Ok(Self {
+            states: vec![Vec::new(); parts.len()],
+            parts: Arc::new(parts),
+            first_held,
+            content_matches: HashMap::new(),
+            backups: Vec::new(),
+            unread: Vec::new(),
+        })
+    }
+
+    /// Returns the name of a part, for messages.
+    pub(crate) fn label(&self, part: usize) -> &str {
+        &self.parts[part].label
+    }
+
+    /// Adds older backups.
+    pub(crate) async fn read(
+        &mut self,
+        reader: &HistoryReader<'_>,
+        backups: &[PointInfo],
+        session: &Session,
+    ) -> Result<()> {
+        let parts = self.parts.clone();
+        let wanted: HistoryItemFilter = Arc::new(move |item: &Item| {
+            parts.iter().any(|part| part.matches_name(item)) || defined_namespace(item).is_some()
+        });
+        let (bar, listener) = session.manifest_progress();
+        let found =
+            history::search(reader, backups, (&wanted, SearchDepth::Beginning), &listener).await;
+        bar.finish();
+        let found = found?;
+        self.unread.extend(found.unread);
+        for view in found.seen {
+            match self.filter_contents(reader, &view).await? {
+                None => self.add(view),
+                Some(reason) => self.unread.push((view.info.sequence, reason)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the filters to the contents that are new. Returns the reason if one is unreadable.
+    async fn filter_contents(
+        &mut self,
+        reader: &HistoryReader<'_>,
+        view: &BackupView,
+    ) -> Result<Option<String>> {
+        let is_new = |item: &&Item| {
+            self.parts.iter().any(|part| part.choice.needs_content() && part.matches_name(item))
+                && !self.content_matches.contains_key(&content_hash(item))
+        };
+        let new: Vec<_> = view.items.iter().filter(is_new).map(|item| (&view.info, item)).collect();
+        let mut unreadable = None;
+        for ((_, item), content) in new.iter().zip(reader.contents(&new).await?) {
+            match content {
+                Ok(bytes) => {
+                    let matches = self.parts.iter().map(|part| part.choice.matches_content(&bytes));
+                    self.content_matches.insert(content_hash(item), matches.collect());
+                }
+                Err(reason) => unreadable = Some(reason),
+            }
+        }
+        Ok(unreadable)
+    }
+
+    fn add(&mut self, view: BackupView) {
+        let (mut namespaces, mut terminating) = (HashSet::new(), HashSet::new());
+        for item in view.items.iter() {
+            let set = if is_deleted(item) { &mut terminating } else { &mut namespaces };
+            set.extend(defined_namespace(item).map(|name| hash((&item.key.source, name))));
+        }
+        let is_in_loss = self.first_held.is_some_and(|held| held <= view.info.sequence.get());
+        for (index, (part, states)) in self.parts.iter().zip(&mut self.states).enumerate() {
+            let mut contents =
+                PartContents { namespaces: namespaces.clone(), ..Default::default() };
+            let mut exists = !part.needs_record;
+            for item in view.items.iter().filter(|item| part.matches_name(item)) {
+                let content = content_hash(item);
+                if self.content_matches.get(&content).is_some_and(|matches| !matches[index]) {
+                    continue;
+                }
+                contents.is_listed = true;
+                exists = exists || ObjectFilter::helm_release_of(item).is_some();
+                let namespace = object_name(item).and_then(|name| name.namespace);
+                let namespace = namespace.map(|name| hash((&item.key.source, name)));
+                let is_ending =
+                    is_deleted(item) || namespace.is_some_and(|it| terminating.contains(&it));
+                if !is_ending && item.kind != ItemKind::Directory {
+                    contents.items.insert(hash(&item.key), LiveItem { content, namespace });
+                }
+            }
+            // `helm uninstall` can leave objects behind.
+            if !exists {
+                contents.items.clear();
+            }
+            let contents = match states.last() {
+                Some(newer) if *newer.contents == contents => newer.contents.clone(),
+                _ => Arc::new(contents),
+            };
+            states.push(PartState { taken: view.info.taken_ms, is_in_loss, contents });
+        }
+        self.backups.push(view.info);
+    }
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Returns a hash that is equal for items with equal contents, wherever they are stored.
+fn content_hash(item: &Item) -> u64 {
+    let blob = |piece: &Piece| match piece {
+        Piece::Blob { id, .. } => Some(*id),
+        Piece::Hole { .. } => None,
+    };
+    let blobs: Vec<_> = item.content.iter().map(blob).collect();
+    // A record is described by its attributes.
+    let attributes: Vec<_> = item.xattrs.iter().map(|attribute| &attribute.value).collect();
+    hash((item.size, blobs, &item.link_target, attributes))
+}

@@ -1,0 +1,102 @@
+//! Restores the agent keys of a rebuilt cluster while the recovery key is at hand.
+
+use coordinator_core::State;
+use point::text::escape::plain;
+use proto_types::Code;
+use source_kubernetes::KubeApi;
+
+use super::options::RecoveryOptions;
+use super::view::RecoveredAgentView;
+use crate::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec};
+use crate::backup::PointKey;
+use crate::connection::operator_files::RECOVERY_PUB;
+use crate::keyring::recovery::LoadedRecoveryKey;
+use crate::restore::agent_reinstall::{self, AgentInstaller, AgentTarget};
+use crate::shell::quoted;
+use crate::{Client, Error, Result};
+
+const TOKEN_TTL_MS: u64 = 2 * 60 * 60 * 1000;
+
+/// A cluster of the verified state, and the Kubernetes cluster that replaces it.
+pub(super) struct AgentRecovery {
+    cluster: String,
+    target: AgentTarget,
+}
+
+impl AgentRecovery {
+    /// Resolves the option `cluster`. The clusters' own records are unsigned, so the name and the
+    /// signing key must come from `state`.
+    pub(super) async fn prepare(options: &RecoveryOptions, state: &State) -> Result<Option<Self>> {
+        let Some(name) = &options.cluster else { return Ok(None) };
+        let cluster = state.cluster_named(name).ok_or_else(|| {
+            let names: Vec<String> = state.clusters().map(|it| plain(&it.name)).collect();
+            Error::new(Code::ClusterNotFound, format!("the lost fleet has no cluster {name:?}"))
+                .with_remedy(format!("omit --cluster, or pass one of: {}", names.join(", ")))
+        })?;
+        let api = KubeApi::connect(&options.connection).await?;
+        let target = AgentTarget {
+            connection: options.connection.clone(),
+            into_cluster: Some(api.name().to_owned()),
+            signer: Some(cluster.signing_key.fingerprint()),
+        };
+        Ok(Some(Self { cluster: cluster.name.clone(), target }))
+    }
+
+    /// Returns the cluster's name in the fleet and in the kubeconfig.
+    pub(super) fn destination(&self) -> (String, String) {
+        (self.cluster.clone(), self.target.into_cluster.clone().unwrap_or_default())
+    }
+
+    /// Restores the keys and creates the agent's token. A failure is only a warning, because the fleet
+    /// is recovered.
+    pub(super) async fn run(
+        self,
+        admin: &Client,
+        key: LoadedRecoveryKey,
+    ) -> Option<RecoveredAgentView> {
+        let restored = Box::pin(self.restore(admin, key)).await;
+        restored
+            .inspect_err(|error| {
+                let (cluster, into) = self.destination();
+                admin.observer().warn(&format!(
+                    "cannot prepare the agent of {}: {}. To try again, run `strongroom cluster \
+                     enroll {} --again --shares --into-cluster {}`",
+                    plain(&cluster),
+                    error.cli_message(),
+                    quoted(&cluster),
+                    quoted(&into)
+                ));
+            })
+            .ok()
+    }
+
+    async fn restore(&self, admin: &Client, key: LoadedRecoveryKey) -> Result<RecoveredAgentView> {
+        let (public, connection) = (key.secret().public(), &self.target.connection);
+        let keys =
+            admin.restore_agent_keys(&self.cluster, &PointKey::from(key), &self.target).await?;
+        if !keys.is_restored {
+            let approve =
+                agent_reinstall::approve_command(&self.cluster, &keys.release, connection, &[]);
+            admin.observer().warn(&format!(
+                "the agent keeps the new keys that it has already created; a signer approves them \
+                 with `{approve}`"
+            ));
+        }
+        let pinned = admin.session().operator_dir()?.join(RECOVERY_PUB);
+        let issuer =
+            EnrollTokenIssuer::new(admin.clone(), Some((pinned.as_path(), public))).await?;
+        let wanted = EnrollTokenSpec {
+            cluster: self.cluster.clone(),
+            again: true,
+            count: 1,
+            ttl_ms: TOKEN_TTL_MS,
+            ..EnrollTokenSpec::default()
+        };
+        let token = issuer.issue(&wanted).await?.token;
+        Ok(RecoveredAgentView {
+            cluster: self.cluster.clone(),
+            install_command: agent_reinstall::install_command(&keys.release, connection, &token),
+            needs_manifests: matches!(keys.release.installer, AgentInstaller::Manifests { .. }),
+        })
+    }
+}

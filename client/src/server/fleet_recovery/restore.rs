@@ -1,0 +1,114 @@
+//! Claims the bucket, merges its catalog into the lost fleet's state, and restores the result.
+
+use coordinator_core::{ACCESS_DIRECTORY, AccessRecord, AccessRecordName, AccessSubject};
+use coordinator_snapshot::{RestorableSnapshot, SnapshotCatalog};
+use futures::{StreamExt, TryStreamExt, stream};
+use point::text::escape::plain;
+use proto_types::Code;
+
+use super::liveness::{OTHER_RECOVERY, PlannedClaim};
+use super::options::RecoveryOptions;
+use super::source::{RecoverySource, read_newest_claim};
+use crate::connection::bucket_reader::{DAMAGED_RECORD_REMEDY, ObjectClient};
+use crate::name_list::first_names;
+use crate::server::snapshots;
+use crate::server::snapshots::catalog;
+use crate::{Client, Error, Observer, Result};
+
+const RECORDS_AT_ONCE: usize = 16;
+
+/// Restores the fleet through `first`, and describes the parts that were left out.
+pub(super) async fn run(
+    first: &Client,
+    bucket: &ObjectClient,
+    source: &RecoverySource,
+    claim: PlannedClaim,
+    options: &RecoveryOptions,
+) -> Result<Vec<String>> {
+    let objects = catalog::read_records(first, Some(claim.after)).await.map_err(|error| {
+        let remedy = match error.code() {
+            Code::Conflict => OTHER_RECOVERY,
+            _ => {
+                "check the new coordinator's bucket settings, which must allow writes, then run \
+                  this command again"
+            }
+        };
+        Error::from(error).with_remedy(remedy)
+    })?;
+    // Only reads that follow the claim are safe from the old fleet's deletes (invariant B7).
+    if read_newest_claim(bucket).await? < claim.least {
+        let message = format!("the new coordinator's claim is not listed in {}", bucket.url());
+        return Err(Error::new(Code::Conflict, message).with_remedy(
+            "check that the coordinator uses this bucket, and that listings are not cached",
+        ));
+    }
+    let mut left_out = Vec::new();
+    let (mut found, listed) = match &options.snapshot {
+        Some(file) => {
+            let (env, partial) = (first.env(), options.partial);
+            let found = snapshots::damage::open(file, partial, env, &()).await?;
+            if found.state_sha256 != source.found.state_sha256 {
+                return Err(Error::new(Code::Conflict, "the snapshot changed during the recovery"));
+            }
+            if found.damage.as_ref().is_some_and(|damage| !damage.state_is_proved) {
+                left_out.push("a verified state, because the snapshot is truncated".to_owned());
+            }
+            let listed = SnapshotCatalog::decode(&found, objects)?;
+            (found, listed)
+        }
+        None => {
+            let record = source.reload_record(bucket, options, first.session()).await?;
+            let listed = SnapshotCatalog::of_fleet_record(&record, objects)?;
+            let incomplete = record.incomplete_clusters(listed.intact());
+            left_out.extend(incomplete.iter().map(|it| format!("backups of {}", it.name)));
+            (RestorableSnapshot::from_fleet_record(&record), listed)
+        }
+    };
+    let (merged, mut state) = catalog::add_backups(first, &listed, &mut found).await?;
+    left_out.extend(merged.rejected);
+    if !left_out.is_empty() && !options.partial {
+        let message = format!(
+            "nothing was restored, because records in the catalog are missing, damaged or forged. \
+             The fleet would lack {}",
+            plain(&first_names(&left_out))
+        );
+        return Err(Error::new(Code::Partial, message).with_remedy(format!(
+            "{DAMAGED_RECORD_REMEDY}, then run this command again. To recover everything else, add \
+             --partial"
+        )));
+    }
+    if options.snapshot.is_none() {
+        state = Some(found.add_key_packages(&read_key_records(bucket, first.observer()).await?));
+    }
+    let restored = first.restore_in_bucket(found, state, options.snapshot.as_deref()).await;
+    restored.map_err(|error| match error.code() {
+        code if code.is_retryable() => error.with_remedy(super::REPEAT),
+        _ => error,
+    })?;
+    Ok(left_out)
+}
+
+/// Reads the intact records of the readers' keys.
+async fn read_key_records(
+    bucket: &ObjectClient,
+    observer: &dyn Observer,
+) -> Result<Vec<(AccessRecordName, Vec<u8>)>> {
+    let listed = bucket.list(ACCESS_DIRECTORY).await?;
+    let names = listed.iter().filter_map(|name| name.parse::<AccessRecordName>().ok());
+    let reads = names.filter(|name| name.subject != AccessSubject::Log).map(|name| async move {
+        let bytes = bucket.read(&name.to_string()).await?;
+        Ok::<_, Error>(bytes.map(|bytes| (name, bytes)))
+    });
+    let read: Vec<_> = stream::iter(reads).buffered(RECORDS_AT_ONCE).try_collect().await?;
+    let mut records = Vec::new();
+    for (name, bytes) in read.into_iter().flatten() {
+        match AccessRecord::decode_keys(name, &bytes) {
+            Ok(_) => records.push((name, bytes)),
+            Err(error) => observer.warn(&format!(
+                "skipping {name}: {error}. If a personal key cannot decrypt a backup, run \
+                 `strongroom access sync` with the shares"
+            )),
+        }
+    }
+    Ok(records)
+}

@@ -1,0 +1,6 @@
+//! Handlers for the fleet as a whole: initialization, feature levels and time.
+
+mod backup_times;
+pub(crate) mod init;
+pub(crate) mod levels;
+pub(crate) mod time;

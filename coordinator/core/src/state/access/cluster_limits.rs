@@ -1,0 +1,79 @@
+//! Queries on users' cluster limits.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use proto_types::ClusterId;
+
+use crate::model::{
+    Cluster, ClusterLimit, FindingScope, LIMITED_GENERATION_MIN, PendingChange, PrincipalId,
+    Refusal,
+};
+use crate::state::State;
+
+impl State {
+    /// Returns a user's cluster limit. To authorize a request, use [`State::caller_limit`].
+    pub fn cluster_limit(&self, user: &str) -> Option<&Arc<ClusterLimit>> {
+        self.cluster_limits.get(user)
+    }
+
+    /// Returns the cluster limit of a user who presents a certificate of this generation.
+    ///
+    /// # Errors
+    /// Fails if the user enrolled under a limit and this state lacks that enrollment, because it was
+    /// restored from an older snapshot or has not applied the enrollment yet.
+    pub fn caller_limit(
+        &self,
+        user: &str,
+        generation: u32,
+    ) -> Result<Option<&Arc<ClusterLimit>>, Refusal> {
+        if generation >= LIMITED_GENERATION_MIN {
+            let row = self.principal(&PrincipalId::Operator(user.to_owned()));
+            // Each enrollment sets `least`. A snapshot restore advances `issued`, so it proves nothing.
+            if row.is_none_or(|row| row.least < generation) {
+                return Err(Refusal::EnrollmentUnknown);
+            }
+        }
+        Ok(self.cluster_limit(user))
+    }
+
+    /// Returns the state for a user who may see only the clusters that `is_visible` accepts. It is
+    /// for reading, never for `apply`.
+    ///
+    /// Rows that are found through a cluster, such as backups, stay in place, so the cost does not
+    /// depend on their number.
+    pub fn with_visible_clusters(&self, is_visible: impl Fn(&Cluster) -> bool) -> Self {
+        let clusters = filtered(&self.clusters, |_, row| is_visible(row));
+        let is_kept = |cluster: &ClusterId| clusters.contains_key(cluster);
+        let findings = filtered(&self.findings, |key, _| match &key.scope {
+            FindingScope::Cluster(cluster) => is_kept(cluster),
+            FindingScope::Fleet | FindingScope::Node(_) => false,
+        });
+        let reads = filtered(&self.reads, |_, lease| is_kept(&lease.cluster));
+        let pending_changes = filtered(&self.pending_changes, |_, row| match &row.what {
+            PendingChange::DeleteCluster { cluster } | PendingChange::SetLabels { cluster, .. } => {
+                is_kept(cluster)
+            }
+            PendingChange::ShortenDelay { .. } | PendingChange::SetPolicies { .. } => true,
+        });
+        Self {
+            clusters,
+            findings,
+            reads,
+            pending_changes,
+            erasures: OrdMap::new(),
+            enrol_tokens: OrdMap::new(),
+            join_tokens: OrdMap::new(),
+            waiting: OrdMap::new(),
+            ..self.clone()
+        }
+    }
+}
+
+fn filtered<K: Ord + Clone, V: Clone>(
+    map: &OrdMap<K, V>,
+    is_kept: impl Fn(&K, &V) -> bool,
+) -> OrdMap<K, V> {
+    let kept = map.iter().filter(|(key, value)| is_kept(key, value));
+    kept.map(|(key, value)| (key.clone(), value.clone())).collect()
+}

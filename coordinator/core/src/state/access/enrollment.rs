@@ -1,0 +1,124 @@
+//! Queries on enrollment tokens, principals and revoked certificates.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use proto_types::{ClusterId, LogTime};
+
+use crate::model::{EnrollToken, EnrollmentRecord, PendingEnrollment, PrincipalId, PrincipalRow};
+use crate::state::State;
+
+/// The status of an earlier enrollment request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EnrollmentStatus {
+    /// The principal is enrolled and can be issued a certificate.
+    Done {
+        party: PrincipalId,
+        /// The generation of its certificates.
+        generation: u32,
+    },
+    /// The agent is waiting for approval.
+    Waits {
+        /// The cluster's ID once it is approved.
+        cluster: ClusterId,
+    },
+    /// The request was rejected, or the principal has since been revoked.
+    Refused,
+}
+
+/// A snapshot of the certificate revocation state, which is cheap to clone and to compare.
+#[derive(Debug, Clone, Default)]
+pub struct Revocations {
+    parties: OrdMap<PrincipalId, Arc<PrincipalRow>>,
+    least_authority: u32,
+}
+
+impl Revocations {
+    /// Returns whether a certificate is revoked according to [`State::is_certificate_revoked`], or was issued by a
+    /// CA that is no longer trusted.
+    pub fn is_certificate_revoked(
+        &self,
+        party: &PrincipalId,
+        generation: u32,
+        authority: u32,
+    ) -> bool {
+        is_void(&self.parties, party, generation) || authority < self.least_authority
+    }
+
+    /// Returns `true` only if no certificate was recorded or revoked between the two snapshots.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.parties.ptr_eq(&other.parties) && self.least_authority == other.least_authority
+    }
+}
+
+impl State {
+    /// Returns all stored enrollment tokens by the SHA-256 hash of their secret, including used and
+    /// expired ones.
+    pub fn enroll_tokens(&self) -> impl Iterator<Item = (&[u8; 32], &EnrollToken)> {
+        self.enrol_tokens.iter().map(|(hash, token)| (hash, token.as_ref()))
+    }
+
+    /// Returns the enrollment token with this hash.
+    pub fn enroll_token(&self, hash: &[u8; 32]) -> Option<&EnrollToken> {
+        self.enrol_tokens.get(hash).map(AsRef::as_ref)
+    }
+
+    /// Returns all principals whose certificates were recorded or revoked.
+    pub fn principals(&self) -> impl Iterator<Item = (&PrincipalId, &PrincipalRow)> {
+        self.parties.iter().map(|(party, row)| (party, row.as_ref()))
+    }
+
+    /// Returns a principal's certificate state.
+    pub fn principal(&self, party: &PrincipalId) -> Option<&PrincipalRow> {
+        self.parties.get(party).map(AsRef::as_ref)
+    }
+
+    /// Returns whether a certificate of this principal and generation is revoked. This does not
+    /// cover the removal of a coordinator.
+    pub fn is_certificate_revoked(&self, party: &PrincipalId, generation: u32) -> bool {
+        is_void(&self.parties, party, generation)
+    }
+
+    /// Returns a snapshot of the revocation state.
+    pub fn revocations(&self) -> Revocations {
+        Revocations { parties: self.parties.clone(), least_authority: self.least_authority() }
+    }
+
+    /// Returns the pending and rejected agent enrollments.
+    pub fn pending_enrollments(&self) -> impl Iterator<Item = (&ClusterId, &PendingEnrollment)> {
+        self.waiting.iter().map(|(cluster, waiting)| (cluster, waiting.as_ref()))
+    }
+
+    /// Returns the status of an earlier request with this token and key, if there was one.
+    pub fn enrollment_status(
+        &self,
+        token: &[u8; 32],
+        key: &[u8; 32],
+        now: LogTime,
+    ) -> Option<EnrollmentStatus> {
+        let same = |enrolled: &EnrollmentRecord| {
+            enrolled.token == *token && enrolled.key == *key && now < enrolled.until
+        };
+        let done = self.parties.iter().find(|(_, row)| row.enrolled.as_ref().is_some_and(same));
+        if let Some((party, row)) = done {
+            return Some(if row.is_revoked() {
+                EnrollmentStatus::Refused
+            } else {
+                EnrollmentStatus::Done { party: party.clone(), generation: row.issued }
+            });
+        }
+        let (cluster, waits) = self.waiting.iter().find(|(_, row)| same(&row.enrolled))?;
+        Some(match waits.rejected {
+            true => EnrollmentStatus::Refused,
+            false => EnrollmentStatus::Waits { cluster: *cluster },
+        })
+    }
+}
+
+fn is_void(
+    parties: &OrdMap<PrincipalId, Arc<PrincipalRow>>,
+    party: &PrincipalId,
+    generation: u32,
+) -> bool {
+    parties.get(party).is_some_and(|row| generation < row.least)
+}

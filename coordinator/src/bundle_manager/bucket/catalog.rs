@@ -1,0 +1,450 @@
+//! Writes and reads the bucket catalog, an index of each cluster's backups in the object store that
+//! survives the loss of all coordinators (decision 0030).
+//!
+//! The coordinator that takes a commit writes a head record before it answers. The leader replaces
+//! those with one full record per cluster. It deletes only records that [`super::catalog_check`] has
+//! compared with its state.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use coordinator_core::finding_kinds::BUCKET_UNREACHABLE;
+use coordinator_core::{
+    BundleLocation, CATALOG_LEVEL, CatalogRecord, Cluster, FindingHandle, FindingScope,
+    PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State, limits,
+};
+use futures::StreamExt;
+use proto::ApiError;
+use proto_types::{BundleId, ClusterId, Code, LogIndex, Severity, Sha256, SignedHeader};
+use storage::bucket::{Bucket, BucketError, PART_BYTES, PutOutcome};
+use storage::bundles::{BundleError, BundleStore};
+
+use crate::bundle_manager::{BundleManager, BundleManagerInner, store_error};
+use crate::errors::error_chain;
+use crate::state::applied::AppliedStateView;
+
+pub(crate) const DIRECTORY: &str = "catalog";
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const BACKOFF: Duration = Duration::from_secs(10);
+/// How long a commit waits for its head record. After that, the leader writes the record.
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// The catalog is listed at least this often, so that deleted records are written again.
+pub(crate) const RELIST_MS: u64 = 300_000;
+/// A full record is rewritten after this long at the earliest, plus one millisecond per byte.
+const REWRITE_MS: u64 = 5_000;
+/// Interval between rounds while the catalog is ahead of the state.
+pub(crate) const AHEAD_RELIST_MS: u64 = 10_000;
+/// Number of names to try for a record. Each history of the fleet can have taken one.
+const NAMES_MAX: usize = 16;
+pub(crate) const CONCURRENT_CLUSTERS: usize = 8;
+
+/// Hashes of the parts of the state that a cluster's full record is made of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Fingerprint {
+    /// Changes that make the previous record point to deleted objects, or outdate its keys or
+    /// the backups that findings hold.
+    urgent: u64,
+    routine: u64,
+}
+
+impl Fingerprint {
+    fn of(state: &State, cluster: &Cluster) -> Self {
+        let (mut urgent, mut routine) = (DefaultHasher::new(), DefaultHasher::new());
+        let agent =
+            state.principal(&PrincipalId::Agent(cluster.id)).map(|row| (row.least, row.issued));
+        (state.location().changed.get(), cluster.lineage, agent).hash(&mut urgent);
+        let mut wraps = BundleId::ZERO;
+        for point in state.points(&cluster.id) {
+            (point.sequence.get(), point.committed.as_millis()).hash(&mut routine);
+            if std::mem::replace(&mut wraps, point.wraps) != wraps {
+                wraps.hash(&mut urgent);
+            }
+        }
+        for (sequence, hold) in state.holds_of(&cluster.id) {
+            (sequence.get(), hold.until.as_millis()).hash(&mut routine);
+        }
+        for (sequence, ..) in state.finding_holds(&cluster.id) {
+            sequence.get().hash(&mut urgent);
+        }
+        for (key, _) in state.findings_of(FindingScope::Cluster(cluster.id)) {
+            (&key.kind, &key.subject).hash(&mut routine);
+        }
+        Self { urgent: urgent.finish(), routine: routine.finish() }
+    }
+}
+
+/// The last full record that this leader wrote for a cluster.
+#[derive(Clone, Copy)]
+struct WrittenRecord {
+    name: RecordName,
+    fingerprint: Fingerprint,
+    rewrite_after_ms: u64,
+    /// The last log index at which the record matched the state.
+    matched: LogIndex,
+}
+
+/// The leader's catalog state between rounds.
+#[derive(Default)]
+struct CatalogSync {
+    /// The fleet's generation, the last change of the storage location, whether records are written, and
+    /// whether those of earlier generations are kept.
+    phase: (u32, u64, bool, bool),
+    written: BTreeMap<ClusterId, WrittenRecord>,
+    /// The fingerprints of all clusters at the last complete round.
+    synced: Vec<(ClusterId, Fingerprint)>,
+    /// Elapsed time at which the next round is due even if nothing changed.
+    next_round_ms: u64,
+}
+
+/// Keeps the catalog current while this node is the leader, until the future is dropped.
+pub(crate) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
+    let mut sync = CatalogSync::default();
+    let mut has_failed = false;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let view = bundle_manager.inner.raft.local();
+        let (state, location) = (&view.state, view.state.location());
+        let was_used = location.changed.get() != 0;
+        // A trial shares the bucket with a running fleet, and a new fleet may await its restore.
+        if is_trial
+            || bundle_manager.inner.bucket.is_none()
+            || !bundle_manager.inner.raft.status().is_leader
+            || (!was_used && state.clusters().next().is_none())
+            || bundle_manager.require_not_superseded().is_err()
+        {
+            sync = CatalogSync::default();
+            continue;
+        }
+        let is_written = state.level() >= CATALOG_LEVEL && was_used && location.settled;
+        let generation = state.fleet().map_or(0, |fleet| fleet.generation);
+        let phase =
+            (generation, location.changed.get(), is_written, state.keeps_earlier_generations());
+        if sync.phase != phase {
+            sync = CatalogSync { phase, ..CatalogSync::default() };
+        }
+        let result = sync.round(bundle_manager, &view, is_written).await;
+        if result.is_ok() && is_written {
+            let index = sync.matched_index(view.applied);
+            bundle_manager.inner.cataloged_index.fetch_max(index.get(), Ordering::SeqCst);
+        }
+        bundle_manager.update_catalog_findings().await;
+        // One failure may be a lost request or a change of leader.
+        if result.is_ok() || has_failed {
+            bundle_manager.report_blocked_deletion(result.as_ref().err()).await;
+        }
+        has_failed = result.is_err();
+        if let Err(error) = result {
+            if location.to == BundleLocation::Bucket {
+                tracing::warn!(%error, "cannot update the catalog in the bucket; will retry");
+            }
+            if was_used {
+                tokio::time::sleep(BACKOFF).await;
+            }
+        }
+    }
+}
+
+impl CatalogSync {
+    /// Returns a log index whose changes every full record includes, after a complete round for the
+    /// state at `applied`. In a busy fleet, the records are never all current at once.
+    fn matched_index(&mut self, applied: LogIndex) -> LogIndex {
+        for (id, fingerprint) in &self.synced {
+            if let Some(last) = self.written.get_mut(id).filter(|it| it.fingerprint == *fingerprint)
+            {
+                last.matched = applied;
+            }
+        }
+        self.written.values().map(|last| last.matched).min().unwrap_or(applied)
+    }
+
+    async fn round(
+        &mut self,
+        bundle_manager: &BundleManager,
+        view: &AppliedStateView,
+        is_written: bool,
+    ) -> Result<(), ApiError> {
+        let state = view.state.clone();
+        let in_bucket = is_written && state.location().to == BundleLocation::Bucket;
+        let current = bundle_manager.blocking("fingerprint-clusters", move |_| {
+            let of = |cluster| match in_bucket {
+                true => Fingerprint::of(&state, cluster),
+                false => Fingerprint { urgent: 0, routine: 0 },
+            };
+            Ok(state.clusters().map(|cluster| (cluster.id, of(cluster))).collect::<Vec<_>>())
+        });
+        let current = current.await?;
+        let now_ms = bundle_manager.inner.env.clock.elapsed_millis();
+        if current == self.synced && now_ms < self.next_round_ms {
+            return Ok(());
+        }
+        let state = &view.state;
+        if state.location().changed.get() == 0 {
+            // A bucket that the fleet has never used has no marker, unless the fleet was rolled back.
+            (self.synced, self.next_round_ms) = (current.clone(), now_ms + RELIST_MS);
+        } else {
+            bundle_manager.check_bucket().await?;
+        }
+        let names = bundle_manager.list_catalog(None).await?;
+        // A cluster whose records cannot be read must not keep the others out of the catalog.
+        let checked = bundle_manager.check_catalog(&names).await;
+        let checks = bundle_manager.last_checks(state);
+        let generation = self.phase.0;
+        let is_obsolete = |name: &RecordName| {
+            let is_ours = checks.is_known(name) && name.generation == generation;
+            let is_unused = !in_bucket && (is_ours || checks.is_merged(name));
+            is_written && (state.was_deleted(&name.cluster) || is_unused)
+        };
+        let obsolete: Vec<RecordName> = names.iter().copied().filter(is_obsolete).collect();
+        let deleted = bundle_manager
+            .blocking("delete-catalog-records", move |inner| delete(inner, &obsolete))
+            .await;
+        let has_leftovers = deleted.is_err();
+        match deleted {
+            // These are the records of deleted clusters, which a recovery ignores.
+            Err(error) if in_bucket => {
+                tracing::warn!(%error, "cannot delete a deleted cluster's catalog record; will retry");
+            }
+            deleted => deleted?,
+        }
+        self.written.retain(|id, _| in_bucket && state.cluster(id).is_some());
+
+        let mut next_round_ms = if in_bucket { now_ms + RELIST_MS } else { u64::MAX };
+        if checks.is_ahead() || has_leftovers {
+            next_round_ms = now_ms + AHEAD_RELIST_MS;
+        }
+        let log_time = bundle_manager.inner.raft.log_time_now().await;
+        let mut due = Vec::new();
+        for (id, fingerprint) in current.iter().copied().filter(|_| in_bucket) {
+            let is_own = |name: &RecordName| name.cluster == id && checks.is_known(name);
+            let own: Vec<RecordName> = names.iter().copied().filter(is_own).collect();
+            let due_ms = match self.written.get(&id).filter(|last| own.contains(&last.name)) {
+                Some(last) if last.fingerprint == fingerprint => continue,
+                Some(last) if last.fingerprint.urgent == fingerprint.urgent => {
+                    match state.newest_point(&id) {
+                        // Its head record is still being written, or the write failed.
+                        Some(head) if own.iter().all(|name| name.head != head.sequence) => {
+                            now_ms
+                                + REWRITE_MS.saturating_sub(log_time.millis_since(head.committed))
+                        }
+                        _ => last.rewrite_after_ms,
+                    }
+                }
+                _ => now_ms,
+            };
+            if due_ms <= now_ms {
+                due.push((id, fingerprint, own));
+            } else {
+                next_round_ms = next_round_ms.min(due_ms);
+            }
+        }
+        if !due.is_empty() {
+            bundle_manager.confirm_not_superseded().await?;
+        }
+        let writes = due.into_iter().map(|(id, fingerprint, own)| {
+            let (state, index) = (view.state.clone(), view.applied);
+            bundle_manager.blocking("write-full-record", move |inner| {
+                let (name, bytes) = write(inner, &state, index, &id, RecordExtent::Full)?;
+                let mut older = own;
+                let keeps_earlier = state.keeps_earlier_generations();
+                older.retain(|other| match other.generation < generation {
+                    true => !keeps_earlier,
+                    false => *other < name,
+                });
+                // The newest of this generation's older records stays, in case this one gets damaged.
+                if let Some(at) = older.iter().rposition(|other| other.generation == generation) {
+                    older.remove(at);
+                }
+                // A retention policy may protect them. The next rewrite tries again.
+                if let Err(error) = delete(inner, &older) {
+                    tracing::debug!(%error, "cannot delete a replaced catalog record");
+                }
+                let rewrite_after_ms = now_ms + REWRITE_MS + bytes;
+                Ok((id, WrittenRecord { name, fingerprint, rewrite_after_ms, matched: index }))
+            })
+        });
+        let results = futures::stream::iter(writes).buffer_unordered(CONCURRENT_CLUSTERS);
+        let results: Vec<_> = results.collect().await;
+        self.written.extend(results.iter().flatten().copied());
+        results.into_iter().try_for_each(|result| result.map(drop))?;
+        checked?;
+        (self.synced, self.next_round_ms) = (current, next_round_ms);
+        Ok(())
+    }
+}
+
+impl BundleManager {
+    /// Raises a finding while a catalog error keeps released objects in the bucket, and clears it afterward.
+    async fn report_blocked_deletion(&self, error: Option<&ApiError>) {
+        let state = self.inner.raft.local().state;
+        let outage = FindingHandle::of_node(&BUCKET_UNREACHABLE, self.inner.this);
+        let finding = FindingHandle::of_fleet(&BUCKET_UNREACHABLE);
+        let is_unreported = error.is_some()
+            && state.level() >= RECOVERY_LEVEL
+            && state.location().to == BundleLocation::Bucket
+            && outage.open_finding(&state).is_none()
+            && state.objects_to_delete().next().is_some();
+        let due = error.filter(|_| is_unreported).map(|error| {
+            let mut message = format!(
+                "cannot update the catalog, so pruned objects are not deleted: {}. If the bucket \
+                 is full, add space",
+                error.message()
+            );
+            message.truncate(message.floor_char_boundary(limits::FINDING_TEXT_BYTES_MAX));
+            finding.raise_as(Severity::Warning, message)
+        });
+        if let Some(command) = finding.reconcile(&state, due) {
+            self.record_finding(command).await;
+        }
+    }
+
+    /// Records a cluster's newest backup in the catalog. The backup is committed already, so a failure
+    /// is only logged: the leader retries.
+    pub(crate) async fn write_head_record(&self, view: &AppliedStateView, cluster: ClusterId) {
+        let (state, index) = (view.state.clone(), view.applied);
+        if state.location().to != BundleLocation::Bucket || state.level() < CATALOG_LEVEL {
+            return;
+        }
+        let writing = self.blocking("write-head-record", move |inner| {
+            inner.check_bucket_marker()?;
+            write(inner, &state, index, &cluster, RecordExtent::Head)
+        });
+        let error = match tokio::time::timeout(HEAD_TIMEOUT, writing).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(%cluster, error, "the backup is not in the bucket's catalog yet");
+    }
+
+    /// Returns the names of the catalog records of one cluster or of all, sorted.
+    pub(crate) async fn list_catalog(
+        &self,
+        cluster: Option<ClusterId>,
+    ) -> Result<Vec<RecordName>, ApiError> {
+        self.blocking("list-catalog", move |inner| {
+            inner.check_bucket_marker()?;
+            let directory = cluster.map_or(DIRECTORY.to_owned(), |id| format!("{DIRECTORY}/{id}"));
+            let listed = bucket(inner)?.list(&directory).map_err(|error| failed(&error))?;
+            let parse = |path: &str| path.split_once('/')?.1.parse().ok();
+            let mut names: Vec<RecordName> =
+                listed.iter().filter_map(|object| parse(&object.name)).collect();
+            names.sort_unstable();
+            Ok(names)
+        })
+        .await
+    }
+
+    /// Returns the bytes of a record, or `None` if it was deleted after the listing.
+    pub(crate) async fn read_record(&self, name: RecordName) -> Result<Option<Vec<u8>>, ApiError> {
+        self.try_read_record(name).await?.map_err(|error| failed(&error))
+    }
+
+    /// Like [`Self::read_record`], but an archived record is empty, so that it counts as damaged.
+    /// The leader then replaces it.
+    pub(crate) async fn read_record_unless_archived(
+        &self,
+        name: RecordName,
+    ) -> Result<Option<Vec<u8>>, ApiError> {
+        match self.try_read_record(name).await? {
+            Err(error) if error.is_archived() => Ok(Some(Vec::new())),
+            read => read.map_err(|error| failed(&error)),
+        }
+    }
+
+    async fn try_read_record(
+        &self,
+        name: RecordName,
+    ) -> Result<Result<Option<Vec<u8>>, BucketError>, ApiError> {
+        let bytes_max = usize::try_from(limits::RESTORE_BYTES_MAX).unwrap_or(usize::MAX);
+        self.blocking("read-catalog-record", move |inner| {
+            Ok(match bucket(inner)?.read_range(&path(name), 0, bytes_max) {
+                Err(error) if error.is_not_found() => Ok(None),
+                read => read.map(Some),
+            })
+        })
+        .await
+    }
+
+    /// Returns the signed header of an object, or `None` if the object is missing or has no
+    /// readable header.
+    pub(crate) async fn object_header(
+        &self,
+        bundle: BundleId,
+        generation: LogIndex,
+    ) -> Result<Option<SignedHeader>, ApiError> {
+        self.blocking("read-object-header", move |inner| {
+            match inner.objects(generation)?.header(&bundle) {
+                Ok(header) => Ok(Some(header)),
+                Err(BundleError::NotFound { .. } | BundleError::Header { .. }) => {
+                    inner.check_bucket_marker().map(|()| None)
+                }
+                Err(error) => Err(store_error(error)),
+            }
+        })
+        .await
+    }
+}
+
+/// Writes a record and reads it back. Returns its name and size.
+///
+/// A fleet that was rolled back reuses log indexes, so the name may belong to a record of its other
+/// history. That record stays, and this one takes the next index.
+fn write(
+    inner: &BundleManagerInner,
+    state: &State,
+    index: LogIndex,
+    cluster: &ClusterId,
+    extent: RecordExtent,
+) -> Result<(RecordName, u64), ApiError> {
+    let bucket = bucket(inner)?;
+    for index in (index.get()..).take(NAMES_MAX).map(LogIndex::new) {
+        let record = CatalogRecord::of(state, index, cluster, extent)
+            .ok_or_else(|| ApiError::new(Code::ClusterNotFound, "the cluster was deleted"))?;
+        let (path, bytes) = (path(record.name()), record.encode());
+        let (digest, size) = (Sha256::digest(&bytes), bytes.len() as u64);
+        let existed = put_new(&bucket, &path, bytes)? == PutOutcome::Existed;
+        if bucket.digest(&path).map_err(|error| failed(&error))? == (digest, size) {
+            return Ok((record.name(), size));
+        }
+        if !existed {
+            delete(inner, &[record.name()])?;
+            let message = format!("{path} has a wrong checksum after writing");
+            return Err(ApiError::new(Code::Damaged, message));
+        }
+    }
+    Err(ApiError::new(Code::Conflict, "other catalog records have taken this record's name"))
+}
+
+/// Writes an object of any size, unless one with this name exists.
+pub(crate) fn put_new(bucket: &Bucket, path: &str, bytes: Vec<u8>) -> Result<PutOutcome, ApiError> {
+    if bytes.len() <= PART_BYTES {
+        return bucket.put_new(path, bytes).map_err(|error| failed(&error));
+    }
+    if bucket.size(path).map_err(|error| failed(&error))?.is_some() {
+        return Ok(PutOutcome::Existed);
+    }
+    let mut writer = bucket.writer(path, bytes.len() as u64).map_err(|error| failed(&error))?;
+    writer.write_all(&bytes).map_err(|error| failed(&error))?;
+    writer.finish().map_err(|error| failed(&error))?;
+    Ok(PutOutcome::Created)
+}
+
+fn delete(inner: &BundleManagerInner, names: &[RecordName]) -> Result<(), ApiError> {
+    let bucket = bucket(inner)?;
+    names.iter().try_for_each(|name| bucket.delete(&path(*name)).map_err(|error| failed(&error)))
+}
+
+pub(crate) fn bucket(inner: &BundleManagerInner) -> Result<Bucket, ApiError> {
+    Ok(inner.objects(LogIndex::new(0))?.bucket().clone())
+}
+
+fn path(name: RecordName) -> String {
+    format!("{DIRECTORY}/{name}")
+}
+
+pub(crate) fn failed(error: &dyn std::error::Error) -> ApiError {
+    ApiError::new(Code::Unavailable, error_chain(error))
+}

@@ -1,0 +1,8 @@
+//! Moves bundles between this node and agents, users and peers.
+
+mod claim;
+mod fan_out;
+mod read;
+mod read_back;
+pub(crate) mod receive;
+mod upload;

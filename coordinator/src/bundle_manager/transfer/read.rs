@@ -1,0 +1,240 @@
+//! Streams bundles to clients and peers, after verifying this node's copy or the bucket's.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::{ApiError, v1};
+use proto_types::{BundleId, Code, LogIndex};
+use storage::bundles::{BundleError, BundleStore};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::bundle_manager::disk::errors::is_damage;
+use crate::bundle_manager::{BundleManager, BundleManagerInner, lock, store_error};
+use crate::errors::error_chain;
+use crate::streams::ReceiverStreamOf;
+use crate::telemetry;
+
+/// Payload size of one message.
+const PIECE_BYTES: usize = 256 << 10;
+/// Maximum size of a bundle that is read and verified whole for every request.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+/// Number of messages buffered between disk and network.
+const PIECES_IN_FLIGHT: usize = 2;
+/// How long a verified copy is served without being verified again. It is short so that the next
+/// read detects bit rot. A client detects any other corruption when it decrypts a blob.
+const VERIFIED_MS: u64 = 10_000;
+/// Number of cached verifications at which expired ones are evicted.
+const VERIFIED_MAX: usize = 1024;
+
+impl BundleManager {
+    /// Streams a range of a bundle. A missing or damaged local copy is first fetched from a peer
+    /// (invariant B3).
+    pub(crate) async fn read(
+        self,
+        bundle: BundleId,
+        offset: u64,
+        length: u64,
+    ) -> Result<ReceiverStreamOf<v1::ReadBundleResponse>, ApiError> {
+        let small = self.read_small(bundle).await;
+        let (total, object) = match &small {
+            Some(bytes) => (bytes.len() as u64, None),
+            None => self.ensure_intact_copy(bundle).await?,
+        };
+        if offset > total {
+            return Err(ApiError::new(
+                Code::InvalidArgument,
+                format!("offset {offset} is past the end of the bundle ({total} bytes)"),
+            ));
+        }
+        let end = match length {
+            0 => total,
+            length => offset.saturating_add(length).min(total),
+        };
+        let message = move |data| v1::ReadBundleResponse { data, total_bytes: total };
+        let Some(bytes) = small else {
+            return Ok(self.stream(bundle, object, (offset, end), message));
+        };
+        telemetry::read_bytes(end - offset);
+        let (sender, receiver) = mpsc::channel(1);
+        // This cannot fail, because the channel is open and empty.
+        let _ = sender.try_send(Ok(message(bytes.slice(offset as usize..end as usize))));
+        Ok(ReceiverStream::new(receiver))
+    }
+
+    /// Reads and verifies a small local bundle in one step. Returns `None` if it is large, missing
+    /// or damaged.
+    async fn read_small(&self, bundle: BundleId) -> Option<Bytes> {
+        let bytes = self.inner.raft.local().state.bundle(&bundle)?.facts.bytes;
+        if bytes > SMALL_BYTES_MAX as u64 {
+            return None;
+        }
+        let read = self.blocking("read-piece", move |inner| {
+            let content = inner.store.read_range(&bundle, 0, SMALL_BYTES_MAX + 1).ok();
+            Ok(content.filter(|content| BundleId::of(content) == bundle))
+        });
+        read.await.ok()?.map(Bytes::from)
+    }
+
+    /// Streams this node's copy to a peer for repair. The peer checks the digest. A damaged copy is
+    /// reported here and not sent.
+    pub(crate) async fn send_copy(
+        self,
+        bundle: BundleId,
+    ) -> Result<ReceiverStreamOf<v1::FetchBundleResponse>, ApiError> {
+        if !self.holds(bundle).await? || !self.verify(bundle).await? {
+            self.wake();
+            return Err(ApiError::new(
+                Code::BundleNotFound,
+                format!(
+                    "coordinator {} has no intact copy of bundle {}",
+                    self.inner.this,
+                    bundle.short()
+                ),
+            ));
+        }
+        let total = self.length(bundle).await?;
+        Ok(self.stream(bundle, None, (0, total), move |data| v1::FetchBundleResponse {
+            data,
+            total_bytes: total,
+        }))
+    }
+
+    async fn length(&self, bundle: BundleId) -> Result<u64, ApiError> {
+        self.blocking("read-length", move |inner| {
+            inner
+                .store
+                .size(&bundle)
+                .and_then(|size| size.ok_or(BundleError::NotFound { id: bundle }))
+                .map_err(store_error)
+        })
+        .await
+    }
+
+    /// Ensures that an intact copy is on this node or in the bucket. Returns its size and the
+    /// generation of its object, if any.
+    async fn ensure_intact_copy(
+        &self,
+        bundle: BundleId,
+    ) -> Result<(u64, Option<LogIndex>), ApiError> {
+        let now = self.inner.env.clock.elapsed_millis();
+        let fresh = lock(&self.inner.verified)
+            .get(&bundle)
+            .is_some_and(|at| now.saturating_sub(*at) < VERIFIED_MS);
+        let here = self.holds(bundle).await?;
+        let state = self.inner.raft.local().state;
+        let row = state.bundle(&bundle).filter(|row| !row.depends_on_disks());
+        let object = row.and_then(|row| row.object);
+        if !(here && (fresh || self.verify(bundle).await?)) {
+            if let Some(generation) = object {
+                return Ok((self.require_intact_object(bundle, generation).await?, object));
+            }
+            self.repair_or_wait(bundle).await?;
+        }
+        Ok((self.length(bundle).await?, object))
+    }
+
+    /// Verifies a bundle's digest, and quarantines the bundle if it is damaged.
+    pub(crate) async fn verify(&self, bundle: BundleId) -> Result<bool, ApiError> {
+        let damage = self
+            .blocking("verify-bundle", move |inner| match inner.store.verify(&bundle) {
+                Ok(()) => Ok(None),
+                Err(error) if is_damage(&error) => inner.quarantine_if_damaged(bundle, &error),
+                Err(error) => Err(store_error(error)),
+            })
+            .await?;
+        match damage {
+            None => {
+                self.inner.remember_verified(bundle);
+                Ok(true)
+            }
+            Some(error) => {
+                lock(&self.inner.verified).remove(&bundle);
+                telemetry::damage_on_read(bundle, &error);
+                Ok(false)
+            }
+        }
+    }
+
+    fn stream<M: Send + 'static>(
+        &self,
+        bundle: BundleId,
+        object: Option<LogIndex>,
+        (offset, end): (u64, u64),
+        message: impl Fn(Bytes) -> M + Send + 'static,
+    ) -> ReceiverStreamOf<M> {
+        let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
+        let bundle_manager = self.clone();
+        // Use a task, with a blocking thread only for each read. A stalled reader must not occupy
+        // one of the few hundred threads that do all disk work.
+        self.inner.env.spawn.task(
+            "read-bundle",
+            Box::pin(async move {
+                let mut at = offset;
+                // An empty range still reports the size.
+                loop {
+                    let length =
+                        usize::try_from(end - at).map_or(PIECE_BYTES, |l| l.min(PIECE_BYTES));
+                    let read = move |inner: &Arc<BundleManagerInner>| {
+                        match (inner.store.read_range(&bundle, at, length), object) {
+                            // The bundle may have just moved to the bucket.
+                            (Err(BundleError::NotFound { .. }), Some(generation)) => {
+                                let objects = inner.objects(generation)?;
+                                objects.read_range(&bundle, at, length).map_err(|error| {
+                                    inner.object_read_error((bundle, generation), error)
+                                })
+                            }
+                            (read, _) => read.map_err(store_error),
+                        }
+                    };
+                    let piece = bundle_manager.blocking("read-piece", read).await;
+                    let got = piece.as_ref().map_or(0, |p| p.len() as u64);
+                    let last = got == 0 || at + got >= end;
+                    telemetry::read_bytes(got);
+                    let item = piece.map(|p| message(Bytes::from(p))).map_err(Status::from);
+                    // Stop if the reader has disconnected.
+                    if sender.send(item).await.is_err() || last {
+                        return;
+                    }
+                    at += got;
+                }
+            }),
+        );
+        ReceiverStream::new(receiver)
+    }
+}
+
+impl BundleManagerInner {
+    /// Verifies a suspect copy again, quarantines it if it is damaged, and returns the problem.
+    /// Returns `None` if it is intact, because another reader may have had it repaired and the new
+    /// copy must stay.
+    fn quarantine_if_damaged(
+        self: &Arc<Self>,
+        bundle: BundleId,
+        found: &BundleError,
+    ) -> Result<Option<String>, ApiError> {
+        // The bundle is being rewritten, so it is not usable yet and must not be touched.
+        let Ok(_writing) = self.begin_write(bundle) else { return Ok(Some(error_chain(found))) };
+        match self.store.verify(&bundle) {
+            Ok(()) => Ok(None),
+            Err(BundleError::NotFound { .. }) => Ok(Some(error_chain(found))),
+            Err(error) if is_damage(&error) => {
+                self.check_write(self.store.quarantine(&bundle))?;
+                self.check_ledger(self.ledger.remove_bundle(&bundle))?;
+                Ok(Some(error_chain(&error)))
+            }
+            Err(error) => Err(store_error(error)),
+        }
+    }
+
+    /// Caches a successful verification.
+    pub(crate) fn remember_verified(&self, bundle: BundleId) {
+        let now = self.env.clock.elapsed_millis();
+        let mut verified = lock(&self.verified);
+        if verified.len() >= VERIFIED_MAX {
+            verified.retain(|_, at| now.saturating_sub(*at) < VERIFIED_MS);
+        }
+        verified.insert(bundle, now);
+    }
+}

@@ -1,0 +1,5 @@
+//! Interprets the items of a backup: their content, their records and whether they are secret.
+
+pub mod document;
+pub mod records;
+pub mod secret_objects;

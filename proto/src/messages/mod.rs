@@ -1,0 +1,6 @@
+//! Converts, formats and signs the content of individual API messages and records.
+
+pub mod backup_use;
+pub mod drill;
+pub mod record_signature;
+mod verdict;

@@ -1,0 +1,389 @@
+//! The directory restore target, which writes backup items from any source as files.
+//!
+//! It inspects the existing files, saves those it will overwrite, writes without following symbolic
+//! links, and compares the result with the backup.
+
+mod apply;
+mod compare;
+mod diff;
+mod error;
+mod journal;
+mod links;
+mod plan;
+mod privileges;
+mod report;
+mod reviewed_state;
+mod safety;
+mod tree;
+mod undo;
+mod undo_plan;
+mod write_records;
+mod xattrs;
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use bundle::{Item, ItemKind, Manifest};
+
+pub use error::DirectoryError;
+pub use links::resolve_item;
+use point::opened::OpenedPoint;
+use point::progress::{Phase, ProgressEvent};
+use point::restore::{
+    ConflictPolicy, DanglingLink, ItemDifference, JournalRecord, PlannedItemView, RestoreAction,
+    RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
+    ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
+};
+use point::text::escape;
+pub use undo::plan_undo;
+
+use compare::{ObservedState, TargetObserver};
+use plan::{ActionReason, TreePlan, TreePlanItem};
+use privileges::ProcessPrivileges;
+use tree::{TargetTree, full_path};
+use write_records::{UnappliedByPath, VerifiedFiles};
+
+/// A directory to restore into. It is created if it does not exist. If the backup has several
+/// sources, each gets its own subdirectory, unless only one of them is restored here.
+#[derive(Debug, Clone)]
+pub struct DirectoryTarget {
+    /// Path of the directory.
+    pub to: PathBuf,
+}
+
+impl RestoreTarget for DirectoryTarget {
+    fn kind(&self) -> &'static str {
+        "directory"
+    }
+
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy != ConflictPolicy::Recreate
+    }
+
+    fn fit(&self, _item: &Item) -> TargetFit {
+        TargetFit::Copy
+    }
+
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
+        Box::pin(async move {
+            let files = self.plan_files(point, &request).await?;
+            Ok(Box::new(files) as Box<dyn TargetRestore>)
+        })
+    }
+}
+
+impl DirectoryTarget {
+    /// Inspects the directory and plans an action for every selected item. Changes nothing.
+    ///
+    /// # Errors
+    /// Fails if nothing matches, an item is unsafe, or the directory cannot be read. Conflicts are
+    /// recorded in the plan and are not errors.
+    pub async fn plan_files<'p>(
+        &self,
+        point: &'p OpenedPoint,
+        request: &RestoreOptions,
+    ) -> Result<DirectoryRestore<'p>, RestoreError> {
+        let places = request.choice.selected_indexes(point).await?;
+        let (manifest, keyring) = (point.manifest().clone(), point.keyring().clone());
+        let (to, choice, on_conflict) =
+            (self.to.clone(), request.choice.clone(), request.on_conflict);
+        let planned = point.env().blocking("plan a restore", move || {
+            let mut chosen = plan::select_items(&manifest, &choice.selection(), places.as_ref())?;
+            if let Some(source) = only_source(&choice, &manifest) {
+                plan::strip_source_prefix(&mut chosen, source);
+            }
+            let failed = |path: &[u8], source| DirectoryError::Observe {
+                path: full_path(&to, path),
+                source,
+            };
+            let mut observer =
+                TargetObserver::new(&to, &keyring, ProcessPrivileges::of_this_process())
+                    .map_err(|error| failed(b"", error.source))?;
+            let mut items = Vec::with_capacity(chosen.len());
+            for chosen in chosen {
+                let item = &manifest.items[chosen.index];
+                let failed = |error: error::ObserveError| failed(&chosen.path, error.source);
+                let observed = observer.observe(&chosen.path, item).map_err(failed)?;
+                let (action, reason) = plan::decide(observed, on_conflict, chosen.parent_only);
+                let changes = match reason {
+                    ActionReason::AttributesDiffer => {
+                        observer.changes(&chosen.path, item).map_err(failed)?
+                    }
+                    _ => Vec::new(),
+                };
+                items.push(TreePlanItem {
+                    kind: kind(item),
+                    changes,
+                    action,
+                    reason,
+                    bytes: item.size,
+                    parent_only: chosen.parent_only,
+                    is_fixed: plan::is_fixed(observed),
+                    index: chosen.index,
+                    path: chosen.path,
+                });
+            }
+            plan::block_children(&mut items);
+            Ok::<_, RestoreError>(TreePlan::new(items))
+        });
+        Ok(DirectoryRestore {
+            point,
+            to: self.to.clone(),
+            safety_directory: request.safety_directory.clone(),
+            plan: Arc::new(planned.await??),
+            locked: None,
+            written: None,
+            bytes_written: 0,
+            recorded: OnceLock::new(),
+            warnings: Vec::new(),
+            skipped_terminating: Vec::new(),
+            next_commands: Vec::new(),
+        })
+    }
+}
+
+/// Returns the selected source if exactly one of several is selected. It is restored directly into
+/// the target, without a subdirectory.
+fn only_source<'c>(choice: &'c RestoreItemSelection, manifest: &Manifest) -> Option<&'c str> {
+    let mut sources = choice.sources.as_ref().filter(|_| manifest.proofs.len() > 1)?.iter();
+    sources.next().filter(|_| sources.next().is_none()).map(String::as_str)
+}
+
+const fn kind(item: &Item) -> &'static str {
+    match item.kind {
+        ItemKind::File => "file",
+        ItemKind::Directory => "directory",
+        ItemKind::Symlink => "symlink",
+        ItemKind::Object => "object",
+        ItemKind::Record | ItemKind::Other(_) => "other",
+    }
+}
+
+/// A planned restore into a directory.
+pub struct DirectoryRestore<'p> {
+    point: &'p OpenedPoint,
+    to: PathBuf,
+    safety_directory: Option<PathBuf>,
+    plan: Arc<TreePlan>,
+    /// The target tree, once it is locked against other restores.
+    locked: Option<TargetTree>,
+    /// The target tree, once everything has been written.
+    written: Option<Arc<TargetTree>>,
+    bytes_written: u64,
+    /// The changes in the journal, once they are recorded.
+    recorded: OnceLock<Arc<journal::TreeChanges>>,
+    /// Warnings to show with the plan.
+    pub warnings: Vec<String>,
+    /// The selected items that the caller omitted because they were being deleted.
+    pub skipped_terminating: Vec<String>,
+    /// The shell commands that put the restored files to use.
+    pub next_commands: Vec<String>,
+}
+
+impl DirectoryRestore<'_> {
+    async fn open(&self) -> Result<TargetTree, RestoreError> {
+        let (to, random) = (self.to.clone(), self.point.env().random.clone());
+        let open = move || TargetTree::open(&to, ProcessPrivileges::of_this_process(), &*random);
+        Ok(self.point.env().blocking("open the target", open).await??)
+    }
+
+    async fn save_overwritten(
+        &mut self,
+        run: &RestoreRun<'_>,
+    ) -> Result<Option<SafetyCopy>, RestoreError> {
+        let totals = self.plan.totals;
+        // A missing target is created only after all targets have saved their existing data.
+        if totals.changes_nothing() || !self.to.exists() {
+            return Ok(None);
+        }
+        let mut tree = self.open().await?;
+        let mut kept = None;
+        if totals.overwrite > 0 {
+            let directory = self.safety_directory.as_deref();
+            let safety =
+                safety::create(self.point, &self.plan, &self.to, directory, &run.progress).await?;
+            tree.set_saved_files(safety.kept);
+            kept = Some(SafetyCopy::File(safety.path));
+        }
+        self.locked = Some(tree);
+        Ok(kept)
+    }
+
+    /// Applies the plan. Fails if a write fails or the target changed after planning.
+    pub async fn write(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
+        if self.plan.totals.changes_nothing() {
+            return Ok(());
+        }
+        let tree = match self.locked.take() {
+            Some(tree) => tree,
+            None => self.open().await?,
+        };
+        // On failure, dropping the tree removes partially written files.
+        let tree = Arc::new(tree);
+        self.bytes_written = apply::apply(self.point, &self.plan, &tree, run).await?;
+        self.written = Some(tree);
+        Ok(())
+    }
+
+    /// Reads back every item that the plan did not skip and compares it with the manifest.
+    /// Mismatches are recorded in the report and are not errors.
+    pub async fn verify(&mut self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
+        let tree = self.written.take();
+        let noted = tree.as_ref().map(|tree| (tree.unapplied(), tree.read_back()));
+        let compared = self.compare_with(noted.unwrap_or_default(), run).await;
+        if let Some(tree) = tree {
+            self.point
+                .env()
+                .blocking("restore directory permissions", move || tree.apply_deferred_modes())
+                .await??;
+        }
+        compared
+    }
+
+    async fn compare_with(
+        &self,
+        (unapplied_by_path, read_back): (UnappliedByPath, VerifiedFiles),
+        run: &RestoreRun<'_>,
+    ) -> Result<TargetReport, RestoreError> {
+        let (manifest, keyring) = (self.point.manifest().clone(), self.point.keyring().clone());
+        let (plan, to, shown) = (self.plan.clone(), self.to.clone(), run.progress.clone());
+        let privileges = ProcessPrivileges::of_this_process();
+        let mut report = report::initial_report(&unapplied_by_path, privileges.owners);
+        let compared = self.point.env().blocking("compare", move || {
+            let failed = |path: &[u8], source| DirectoryError::Observe {
+                path: full_path(&to, path),
+                source,
+            };
+            let mut observer = TargetObserver::new(&to, &keyring, privileges)
+                .map_err(|e| failed(b"", e.source))?;
+            observer = observer.ignoring_unapplied(unapplied_by_path).trusting_read_back(read_back);
+            let mut event = ProgressEvent {
+                bytes_total: plan.items.iter().map(|item| item.bytes).sum(),
+                ..ProgressEvent::begin(Phase::Comparing)
+            };
+            let mut unequal = Vec::new();
+            for planned in plan.items.iter().filter(|item| item.action != RestoreAction::Skip) {
+                let observed = observer
+                    .observe(&planned.path, &manifest.items[planned.index])
+                    .map_err(|error| failed(&planned.path, error.source))?;
+                event.items += 1;
+                event.bytes_done += planned.bytes;
+                if let Some(what) = difference(observed, planned.parent_only) {
+                    unequal.push(report::unequal(&planned.path, what));
+                }
+                shown.on(event);
+            }
+            Ok::<_, DirectoryError>((event.items, unequal))
+        });
+        (report.compared, report.items) = compared.await??;
+        report.bytes_written = self.bytes_written;
+        report::add_next_commands(&mut report, &self.next_commands);
+        Ok(report)
+    }
+}
+
+const fn difference(observed: ObservedState, parent_only: bool) -> Option<&'static str> {
+    match observed {
+        ObservedState::Same => None,
+        // The directory is only an ancestor of selected items, so its attributes are not restored.
+        ObservedState::Attributes | ObservedState::Times | ObservedState::EmptyTarget
+            if parent_only =>
+        {
+            None
+        }
+        ObservedState::Absent => Some("missing"),
+        ObservedState::Content => Some("content differs"),
+        ObservedState::Attributes | ObservedState::EmptyTarget => Some("attributes differ"),
+        ObservedState::Times | ObservedState::RoundedTime => Some("timestamps differ"),
+        ObservedState::Unreadable => Some("cannot be compared: no read permission"),
+        ObservedState::Other | ObservedState::FullDirectory | ObservedState::Special => {
+            Some("file type differs")
+        }
+    }
+}
+
+impl TargetRestore for DirectoryRestore<'_> {
+    fn target(&self) -> &'static str {
+        "directory"
+    }
+
+    fn destination(&self) -> String {
+        self.to.to_string_lossy().into_owned()
+    }
+
+    fn display_location(&self, path: &[u8]) -> String {
+        escape::path(full_path(&self.to, path))
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.plan.items.iter().map(TreePlanItem::planned))
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        Box::pin(diff::diff(self.point, &self.plan, &self.to))
+    }
+
+    fn skipped_terminating(&self) -> Vec<String> {
+        self.skipped_terminating.clone()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.clone()
+    }
+
+    fn dangling(&self) -> Vec<DanglingLink> {
+        let exists =
+            |path: &Vec<u8>| self.to.join(OsStr::from_bytes(path)).symlink_metadata().is_ok();
+        let left = links::dangling_links(self.point.manifest(), &self.plan).into_iter();
+        let left = left.filter_map(|mut link| {
+            link.needs.retain(|path| !exists(path));
+            let shown = |path: &Vec<u8>| escape::path(OsStr::from_bytes(path));
+            let needs: Vec<String> = link.needs.iter().map(shown).collect();
+            (!needs.is_empty()).then(|| DanglingLink { link: shown(&link.path), needs })
+        });
+        left.collect()
+    }
+
+    fn logs_writes(&self) -> bool {
+        true
+    }
+
+    fn unvalidated_reason(&self) -> Option<String> {
+        None
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let (plan, to) = (self.plan.clone(), self.to.clone());
+        let read = move || reviewed_state::read(&plan, &to);
+        Box::pin(async move { Ok(self.point.env().blocking("read the target", read).await?) })
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(self.save_overwritten(run))
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { self.record_plan().await.map(Some) })
+    }
+
+    fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(self.record_result())
+    }
+
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(self.write(run))
+    }
+
+    fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(self.verify(run))
+    }
+}

@@ -1,0 +1,199 @@
+//! Loss detection rules for Kubernetes objects. Only the data of Secrets and ConfigMaps can count
+//! as overwritten, so rollouts and changed labels or annotations never do.
+
+use std::collections::BTreeMap;
+
+use bundle::{Item, ItemKind};
+use point::source::loss::{Comparison, Damage, GroupScope, Groups, LossRules, compare};
+use serde::Deserialize;
+
+use crate::objects::name::ObjectName;
+
+pub(crate) const RULES: LossRules = LossRules {
+    comparison,
+    groups,
+    is_stream: false,
+    is_terminating: crate::objects::terminating::is_marked,
+    containers,
+    rotation_id,
+};
+
+/// Path prefixes of objects that controllers create and delete in normal operation.
+const TRANSIENT: [&str; 15] = [
+    "core/Pod/",
+    "core/Endpoints/",
+    "discovery.k8s.io/EndpointSlice/",
+    "apps/ReplicaSet/",
+    "apps/ControllerRevision/",
+    "batch/Job/",
+    "acme.cert-manager.io/",
+    "cert-manager.io/CertificateRequest/",
+    "argoproj.io/Workflow/",
+    "tekton.dev/PipelineRun/",
+    "tekton.dev/TaskRun/",
+    "aquasecurity.github.io/",
+    "reports.kyverno.io/",
+    "wgpolicyk8s.io/",
+    "karpenter.sh/NodeClaim/",
+];
+/// Name prefix of the Secrets in which Helm keeps its release history.
+const HELM_RELEASE: &str = "sh.helm.release.v1.";
+/// The base64 encoding of `-----BEGI`.
+const PEM: &str = "LS0tLS1CRUdJ";
+
+fn comparison(item: &Item) -> Option<Comparison> {
+    let path = &item.key.path[..];
+    let name = path.rsplit(|byte| *byte == b'/').next()?;
+    if item.kind != ItemKind::Object
+        || name.starts_with(HELM_RELEASE.as_bytes())
+        || TRANSIENT.iter().any(|prefix| path.starts_with(prefix.as_bytes()))
+    {
+        None
+    } else if path.starts_with(b"core/Secret/") {
+        Some(Comparison::Document(compare_secrets))
+    } else if path.starts_with(b"core/ConfigMap/") {
+        Some(Comparison::Document(compare_config_maps))
+    } else {
+        Some(Comparison::Presence)
+    }
+}
+
+/// Returns the object's groups: its kind, its namespace, and its kind within that namespace.
+fn groups(path: &[u8]) -> Groups {
+    let Some(ObjectName { kind, namespace, name }) = ObjectName::parse(path) else {
+        return Vec::new();
+    };
+    let mut groups = vec![(kind.to_string().into_bytes(), GroupScope::Broad)];
+    if let Some(namespace) = namespace {
+        groups.push((format!("{kind}/{namespace}").into_bytes(), GroupScope::Narrow));
+        groups.push((namespace.into_bytes(), GroupScope::Broad));
+    } else if kind.is("", "Namespace") {
+        groups.push((name.into_bytes(), GroupScope::Broad));
+    }
+    groups
+}
+
+/// Returns the object's namespace, and its CRD under each regular plural of its kind.
+fn containers(path: &[u8]) -> Vec<Vec<u8>> {
+    let Some(ObjectName { kind, namespace, .. }) = ObjectName::parse(path) else {
+        return Vec::new();
+    };
+    let mut paths = Vec::from_iter(namespace.map(|name| format!("core/Namespace/{name}")));
+    if kind.group.contains('.') {
+        let (one, group) = (kind.kind.to_lowercase(), &kind.group);
+        let stem = one.trim_end_matches('y');
+        let plurals = [format!("{one}s"), format!("{one}es"), format!("{stem}ies"), one];
+        let crd = |name| format!("apiextensions.k8s.io/CustomResourceDefinition/{name}.{group}");
+        paths.extend(plurals.map(crd));
+    }
+    paths.into_iter().map(String::into_bytes).collect()
+}
+
+/// Objects in different namespaces are copies if they have the same name and the same data before
+/// and after a change. Removing a value is not a rotation.
+fn rotation_id(path: &[u8], old: &[u8], new: &[u8]) -> Option<[u8; 32]> {
+    let (ObjectName { kind, name, .. }, old, new) =
+        (ObjectName::parse(path)?, data(old)?, data(new)?);
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(format!("{kind}/{name}").as_bytes());
+    for (key, value) in &old {
+        let now = new.get(key).filter(|now| !now.0.is_empty() || value.0.is_empty())?;
+        for part in [key, &value.0, &now.0] {
+            hasher.update(&[0]).update(part.as_bytes());
+        }
+    }
+    Some(hasher.finalize().into())
+}
+
+#[derive(Deserialize, zeroize::ZeroizeOnDrop)]
+struct DataValue(String);
+
+type Data = BTreeMap<String, DataValue>;
+
+fn data(object: &[u8]) -> Option<Data> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Object {
+        data: Option<Data>,
+        binary_data: Option<Data>,
+    }
+    let Object { data, binary_data } = serde_json::from_slice(object).ok()?;
+    Some(data.into_iter().chain(binary_data).flatten().collect())
+}
+
+/// A Secret is overwritten when at least half of its values are. A renewed certificate or key is an edit.
+fn compare_secrets(old: &[u8], new: &[u8]) -> Option<Damage> {
+    compare_data(old, new, |old, new| {
+        (!(old.starts_with(PEM) && new.starts_with(PEM))).then_some(Damage::Replaced)
+    })
+}
+
+/// Each value of a ConfigMap is compared like a file. Hashes and IDs replace each other in every release.
+fn compare_config_maps(old: &[u8], new: &[u8]) -> Option<Damage> {
+    compare_data(old, new, |old, new| {
+        let is_id = |value: &str| value.len() <= 72 && !value.trim().contains([' ', '\n']);
+        let damage = compare(old.as_bytes(), new.as_bytes());
+        damage.filter(|damage| *damage == Damage::Corrupted || !(is_id(old) && is_id(new)))
+    })
+}
+
+fn compare_data(
+    old: &[u8],
+    new: &[u8],
+    compare_values: fn(&str, &str) -> Option<Damage>,
+) -> Option<Damage> {
+    let (old, new) = (data(old)?, data(new)?);
+    let damage = |(key, value): (&String, &DataValue)| match new.get(key) {
+        _ if new.values().any(|kept| kept.0 == value.0) => None,
+        Some(now) if !now.0.is_empty() => compare_values(&value.0, &now.0),
+        _ => Some(Damage::Replaced),
+    };
+    let damaged: Vec<Damage> = old.iter().filter_map(damage).collect();
+    if damaged.is_empty() || damaged.len() * 2 < old.len() {
+        return None;
+    }
+    Some(if damaged.contains(&Damage::Corrupted) { Damage::Corrupted } else { Damage::Replaced })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn object(version: u32, data: Value) -> Vec<u8> {
+        json!({"metadata": {"labels": {"chart": version}}, "data": data}).to_string().into_bytes()
+    }
+
+    #[test]
+    fn loss_rules_recognize_copies_by_name_and_data() {
+        let id = |path: &str, old: &str, new: &str| {
+            let [old, new] = [old, new].map(|value| object(1, json!({"token": value})));
+            rotation_id(format!("core/Secret/{path}").as_bytes(), &old, &new)
+        };
+        let rotation = id("shop/pull", "YQ==", "Yg==").unwrap();
+        assert_eq!(id("bank/pull", "YQ==", "Yg=="), Some(rotation));
+        assert_ne!(id("shop/push", "YQ==", "Yg=="), Some(rotation));
+        assert_ne!(id("bank/pull", "Yw==", "Yg=="), Some(rotation));
+        assert_eq!(id("bank/pull", "YQ==", ""), None);
+    }
+
+    #[test]
+    fn loss_rules_count_overwritten_data_but_not_metadata() {
+        let secret = |old, new| compare_secrets(&object(1, old), &object(2, new));
+        assert_eq!(secret(json!({"a": "YQ=="}), json!({"a": "YQ=="})), None);
+        assert_eq!(secret(json!({"a": "YQ=="}), json!({"a": "YQ==", "b": "Yg=="})), None);
+        assert_eq!(secret(json!({"a": "YQ=="}), json!({"a": "Yg=="})), Some(Damage::Replaced));
+        assert_eq!(secret(json!({"a": "YQ=="}), Value::Null), Some(Damage::Replaced));
+        let certificate = |body: &str| json!({"tls.crt": format!("{PEM}{body}")});
+        assert_eq!(secret(certificate("AAAA"), certificate("BBBB")), None);
+
+        let map = |old: &str, new: &str| {
+            compare_config_maps(&object(1, json!({"a": old})), &object(2, json!({"a": new})))
+        };
+        let hash = |text: &str| blake3::hash(text.as_bytes()).to_hex().to_string();
+        assert_eq!(map("1.2.3", "1.3.0"), None);
+        assert_eq!(map(&hash("one"), &hash("two")), None);
+        assert_eq!(map("log_level: info", &hash("two")), Some(Damage::Corrupted));
+    }
+}

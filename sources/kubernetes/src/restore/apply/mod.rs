@@ -1,0 +1,610 @@
+//! Applies a Kubernetes restore plan in waves (batches in dependency order), and compares the
+//! cluster with the backup.
+
+pub(crate) mod admission;
+pub(crate) mod compare;
+mod crd_validation;
+mod create;
+mod deletions;
+mod field_ownership;
+mod owners;
+pub(crate) mod pause;
+mod prerequisites;
+mod recreate;
+pub(crate) mod recreate_journal;
+pub(crate) mod rejections;
+pub(crate) mod related_objects;
+pub(crate) mod server_defaults;
+pub(crate) mod status;
+pub(crate) mod validation;
+mod write_log;
+mod writer;
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt, stream};
+use point::progress::{Phase as Shown, ProgressEvent};
+use point::restore::{
+    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreRun, TargetReport,
+};
+use serde_json::Value;
+use tokio::sync::{Mutex, RwLock, Semaphore};
+use zeroize::Zeroizing;
+
+use super::apply::admission::MissingObjects;
+use super::apply::compare::{ObjectObservation, owner_uids};
+use super::apply::deletions::DeletionResults;
+use super::apply::prerequisites::EarlierWrites;
+use super::apply::recreate::Dependent;
+use super::apply::rejections::{NO_PERMISSION, describe_failure, explain, is_immutable};
+use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
+
+use super::apply::validation::Prediction;
+use super::apply::writer::KubeObjectWriter;
+use crate::api::kinds::{ServedKind, ServedKinds};
+use crate::api::{ApiFailure, KubeApi};
+use crate::objects::name::ObjectName;
+use crate::objects::{json_fields, normalize};
+use crate::restore::rules::decide::LiveObjectState;
+use crate::restore::rules::order::KubeRestorePhase;
+
+/// Maximum number of concurrent writes in a wave. Higher concurrency lets etcd batch more writes
+/// per sync.
+pub(super) const MAX_CONCURRENT_WRITES: usize = 128;
+/// Maximum total size of concurrent writes, in KiB. An object can be 1.5 MiB and is held in memory
+/// several times.
+const MAX_CONCURRENT_KIB: u32 = 16 << 10;
+/// Timeout for a new CRD to be served, which normally takes seconds.
+const SERVED_DEADLINE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The results of applying a plan.
+pub(super) struct AppliedPlan {
+    /// Keyed by the object's index in the plan.
+    pub(super) done: BTreeMap<usize, ObjectResult>,
+    /// The served kinds, including those of restored CRDs.
+    pub(super) kinds: ServedKinds,
+    pub(super) started: Instant,
+    pub(super) deletions: DeletionResults,
+}
+
+/// Applies a plan. With `dry_run`, the server validates each object and persists nothing.
+pub(super) async fn apply(
+    plan: &KubePlan,
+    policy: ConflictPolicy,
+    dry_run: bool,
+    run: &RestoreRun<'_>,
+) -> Result<AppliedPlan, RestoreError> {
+    let started = Instant::now();
+    let work = PlanExecutor {
+        api: &plan.api,
+        sender: KubeObjectWriter::new(&plan.api, dry_run),
+        plan,
+        policy,
+        dry_run,
+        kinds: RwLock::new(plan.kinds.clone()),
+        uids: RwLock::default(),
+        room_kib: Semaphore::new(MAX_CONCURRENT_KIB as usize),
+        ranges_since: OnceLock::new(),
+        owned: Mutex::default(),
+        earlier: RwLock::default(),
+    };
+    let mut done: BTreeMap<usize, ObjectResult> = BTreeMap::new();
+    let total = plan.objects.iter().filter(|object| object.action.writes()).count() as u64;
+    let mut event =
+        ProgressEvent { items_changed: total, ..ProgressEvent::begin(Shown::Restoring) };
+    let mut missing = None;
+    let mut begun = None;
+    let mut deletions = DeletionResults::default();
+    let mut pause_failures = Vec::new();
+    if !plan.deletions.is_empty() || !plan.status_pauses.is_empty() {
+        run.check_fence().await?;
+        pause_failures = work.pause_related().await;
+        deletions.run(plan, DeletionTime::BeforeWrites, dry_run).await;
+        work.wait_for_operators().await;
+    }
+    for (phase, places) in &plan.waves {
+        run.check_fence().await?;
+        if begun.is_none() {
+            begun = Some(work.resume_recreations().await);
+        }
+        if *phase == KubeRestorePhase::Guards && missing.is_none() {
+            // Finish deferred writes first, because an admission webhook may reject requests while
+            // its backend is not running.
+            missing = Some(work.run_deferred_steps(&mut done).await);
+        }
+        let mut wave = stream::iter(places.iter().copied())
+            .map(|place| {
+                let (work, object) = (&work, &plan.objects[place]);
+                let missing = missing.as_ref().filter(|_| object.action.writes());
+                let waits = missing.and_then(|missing| missing.postpone_reason(object));
+                async move {
+                    let done = match waits {
+                        Some(reason) => ObjectResult::postponed(&reason),
+                        None => work.restore_object(object).await,
+                    };
+                    (place, done)
+                }
+            })
+            .buffer_unordered(MAX_CONCURRENT_WRITES);
+        while let Some((place, result)) = wave.next().await {
+            event.items += u64::from(plan.objects[place].action.writes());
+            if !dry_run {
+                run.progress.on(event);
+            }
+            done.insert(place, result);
+        }
+        if dry_run {
+            let mut earlier = work.earlier.write().await;
+            for place in places.iter().filter(|place| plan.objects[**place].action.writes()) {
+                match &done[place].prediction.rejection {
+                    Some((_, failure)) if failure.is_connection_failure() => {
+                        return Err(failure.clone().into());
+                    }
+                    _ if done[place].outcome == ItemOutcome::Failed => {}
+                    _ => earlier.add(&plan.objects[*place]),
+                }
+            }
+        } else if *phase == KubeRestorePhase::Definitions {
+            work.wait_until_served(places).await;
+        }
+    }
+    if missing.is_none() {
+        run.check_fence().await?;
+        let _ = work.run_deferred_steps(&mut done).await;
+    }
+    if let Some(begun) = begun.filter(|begun| !begun.is_empty()) {
+        run.check_fence().await?;
+        work.finish_recreations(begun, &mut done).await;
+    }
+    work.resume_paused(&mut done).await;
+    work.resume_related(pause_failures, &mut done).await;
+    let kinds = work.kinds.read().await.clone();
+    // A conflict occurs only in a dry run, which then validates the deletions as usual.
+    let is_conflict = |place: usize| plan.objects[place].action == RestoreAction::Conflict;
+    match done.iter().any(|(place, result)| result.outcome.is_bad() && !is_conflict(*place)) {
+        true => deletions.cancel_pruning(plan),
+        false => deletions.run(plan, DeletionTime::AfterWrites, dry_run).await,
+    }
+    Ok(AppliedPlan { done, kinds, started, deletions })
+}
+
+impl AppliedPlan {
+    /// Returns the objects that were written or already matched the backup.
+    pub(super) fn restored<'p>(&self, plan: &'p KubePlan) -> Vec<&'p PlannedObject> {
+        let restored = self
+            .done
+            .iter()
+            .filter(|(_, it)| !matches!(it.outcome, ItemOutcome::Skipped | ItemOutcome::Failed));
+        restored.map(|(index, _)| &plan.objects[*index]).collect()
+    }
+
+    /// Builds the report. `compared` is the number of objects that were read back.
+    pub(super) fn report(mut self, plan: &KubePlan, compared: u64) -> TargetReport {
+        let waves = plan.wave_of_each();
+        let mut report = TargetReport { compared, ..TargetReport::default() };
+        let waiting = self.done.iter().filter(|(_, result)| result.waits);
+        let waiting: Vec<String> =
+            waiting.map(|(place, _)| plan.objects[*place].backup_path()).collect();
+        for (place, object) in plan.objects.iter().enumerate() {
+            let Some(done) = self.done.remove(&place) else { continue };
+            let ObjectResult { outcome, note, lacks, expected, .. } = done;
+            let notes = Some(note).filter(|note| !note.is_empty()).into_iter().chain(lacks);
+            let notes = notes.chain(object.left_behind.iter().cloned());
+            let note = notes.collect::<Vec<_>>().join("; ");
+            let path = object.path.clone();
+            report.bytes_written += expected.map_or(0, |(_, bytes)| bytes.len() as u64);
+            report.items.push(ItemReport { path, outcome, note, wave: waves[place] });
+        }
+        self.deletions.add_to(&mut report);
+        report.advice = advice(&report, &waiting);
+        if !waiting.is_empty() {
+            report.details.insert("waiting".to_owned(), waiting.into());
+        }
+        report
+    }
+}
+
+/// Returns troubleshooting advice for objects that were not restored.
+fn advice(report: &TargetReport, waiting: &[String]) -> Vec<String> {
+    let mut advice = Vec::new();
+    if !waiting.is_empty() {
+        let names: String = waiting.iter().map(|name| format!(" --include {name}")).collect();
+        advice.push(format!(
+            "to restore the postponed admission controls without waiting for other objects, run the \
+             restore with{names}"
+        ));
+    }
+    let forbidden = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);
+    let forbidden = forbidden.filter(|item| item.note.contains(NO_PERMISSION));
+    let kinds: BTreeSet<_> =
+        forbidden.filter_map(|item| Some(ObjectName::parse(item.path.as_bytes())?.kind)).collect();
+    if !kinds.is_empty() {
+        let flags: String = kinds.iter().map(|kind| format!(" --exclude '{kind}/**'")).collect();
+        advice.push(format!(
+            "ask a cluster administrator for the missing permissions, or omit those kinds with{flags}"
+        ));
+    }
+    let is_denied = |item: &ItemReport| {
+        ["denied the request", "denied request"].iter().any(|denied| item.note.contains(denied))
+    };
+    if report.first_bad().is_some_and(is_denied) {
+        advice.push(
+            "if an admission policy or webhook rejects objects that are older than it, delete it and \
+             restore both: it is restored last"
+                .to_owned(),
+        );
+    }
+    advice
+}
+
+/// The result of restoring one object.
+pub(super) struct ObjectResult {
+    pub(super) outcome: ItemOutcome,
+    pub(super) note: String,
+    /// The expected content after the write.
+    pub(super) expected: Option<(ServedKind, Arc<Zeroizing<Vec<u8>>>)>,
+    /// The owner UIDs that the object was written with.
+    pub(super) owners: Vec<String>,
+    /// Human-readable notes on parts that were omitted, such as owner references.
+    pub(super) lacks: Vec<String>,
+    /// See [`PlannedObject::is_unfinished`].
+    pub(super) is_unfinished: bool,
+    /// Whether the object's admission settings, or the whole object, are postponed until the
+    /// objects that they affect exist.
+    pub(super) waits: bool,
+    /// Whether reverting the temporary patch has been attempted.
+    pub(super) is_resumed: bool,
+    pub(super) prediction: Prediction,
+}
+
+impl ObjectResult {
+    pub(super) fn failed(note: impl Into<String>) -> Self {
+        Self::new(ItemOutcome::Failed, note)
+    }
+
+    pub(super) fn new(outcome: ItemOutcome, note: impl Into<String>) -> Self {
+        Self {
+            outcome,
+            note: note.into(),
+            expected: None,
+            owners: Vec::new(),
+            lacks: Vec::new(),
+            is_unfinished: false,
+            waits: false,
+            is_resumed: false,
+            prediction: Prediction::default(),
+        }
+    }
+}
+
+pub(super) struct PlanExecutor<'a> {
+    pub(super) api: &'a KubeApi,
+    pub(super) sender: KubeObjectWriter<'a>,
+    pub(super) plan: &'a KubePlan,
+    pub(super) policy: ConflictPolicy,
+    pub(super) dry_run: bool,
+    /// The served kinds, updated when CRDs are restored.
+    pub(super) kinds: RwLock<ServedKinds>,
+    /// UIDs of objects that were created or looked up. `None` means that the object does not exist.
+    pub(super) uids: RwLock<HashMap<ObjectName, Option<String>>>,
+    room_kib: Semaphore,
+    /// The time since which Services have waited for a ServiceCIDR that this restore created.
+    pub(super) ranges_since: OnceLock<Instant>,
+    /// Cached objects with owner references, by the namespace searched.
+    pub(super) owned: Mutex<HashMap<Option<String>, Arc<Vec<Dependent>>>>,
+    /// In a dry run, the writes of the waves so far.
+    pub(super) earlier: RwLock<EarlierWrites>,
+}
+
+impl PlanExecutor<'_> {
+    /// Performs the deferred steps once all possible objects exist. Returns the objects that are
+    /// still missing.
+    async fn run_deferred_steps(
+        &self,
+        done: &mut BTreeMap<usize, ObjectResult>,
+    ) -> MissingObjects<'_> {
+        self.create_schema_violating(done).await;
+        self.update_owner_references(done).await;
+        let missing = MissingObjects::after(self, done).await;
+        self.finish(&missing, done).await;
+        self.resume_paused(done).await;
+        missing
+    }
+
+    async fn restore_object(&self, object: &PlannedObject) -> ObjectResult {
+        let outcome = match object.action {
+            RestoreAction::Create if object.is_unfinished => {
+                let made = ObjectResult::new(ItemOutcome::Created, "");
+                return ObjectResult { is_unfinished: true, ..made };
+            }
+            // Defer the update until the objects that its admission settings affect are restored.
+            RestoreAction::Overwrite if admission::adds_admission_settings(object) => {
+                let later = match self.dry_run {
+                    true => self.write(object).await,
+                    false => ObjectResult::new(ItemOutcome::Overwritten, ""),
+                };
+                return ObjectResult { is_unfinished: !later.outcome.is_bad(), ..later };
+            }
+            RestoreAction::Create | RestoreAction::Overwrite | RestoreAction::Adjust => {
+                return self.write(object).await;
+            }
+            RestoreAction::Unchanged if self.is_stale(object).await => {
+                return self.refresh_references(object).await;
+            }
+            RestoreAction::Unchanged => {
+                let mut done = ObjectResult::new(ItemOutcome::Unchanged, "");
+                // An earlier restore was interrupted before these steps.
+                if let (true, Some(kind)) = (object.lacks_status, &object.kind) {
+                    self.write_status(object, kind, None, &mut done).await;
+                }
+                if let (true, Some(kind)) = (object.is_owned_by_restore, &object.kind) {
+                    self.restore_field_managers(object, kind, None, &mut done).await;
+                }
+                return done;
+            }
+            RestoreAction::Skip => ItemOutcome::Skipped,
+            RestoreAction::Conflict | RestoreAction::Refused => ItemOutcome::Failed,
+        };
+        ObjectResult::new(outcome, object.reason.clone())
+    }
+
+    pub(super) async fn write(&self, object: &PlannedObject) -> ObjectResult {
+        match self.dry_run {
+            true => self.predict_write(object).await,
+            false => self.send_object(object).await,
+        }
+    }
+
+    /// Sends the requests that write an object.
+    pub(super) async fn send_object(&self, object: &PlannedObject) -> ObjectResult {
+        let kib = u32::try_from(object.bytes.len() >> 10).unwrap_or(u32::MAX);
+        // The semaphore is never closed, so this cannot fail.
+        let _room = self.room_kib.acquire_many(kib.clamp(1, MAX_CONCURRENT_KIB)).await;
+        let kind = match &object.kind {
+            Some(kind) => kind.clone(),
+            None => match served(&*self.kinds.read().await, object) {
+                Some(kind) => kind,
+                None => {
+                    return ObjectResult::failed("the API server did not start serving its CRD");
+                }
+            },
+        };
+        let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        value["apiVersion"] = kind.api_version().into();
+        // A dry run validates the final form.
+        let pause = object.adapted.pause.as_ref().filter(|_| !self.dry_run);
+        pause.filter(|patch| patch.is_applied).inspect(|patch| patch.apply(&mut value));
+        let mut notes = Vec::new();
+        if object.action == RestoreAction::Create && !object.remark.is_empty() {
+            notes.push(object.remark.to_owned());
+        }
+        let mut lacks = self.resolve_owners_with_notes(object, &mut value).await;
+        let owners = owner_uids(&value);
+        let add_status = |value: &mut Value| {
+            // Without a status subresource, the status is an ordinary field.
+            if let (false, Some(status)) = (kind.has_status, &object.status) {
+                value["status"] = serde_json::from_slice(status).unwrap_or_default();
+            }
+        };
+        let mut object = Cow::Borrowed(object);
+        let mut whole = None;
+        if object.action == RestoreAction::Create {
+            whole = admission::defer_admission_settings(&kind.name, &mut value);
+            if whole.is_some() {
+                object.to_mut().is_unfinished = true;
+            }
+            add_status(&mut value);
+        }
+        let object = &*object;
+        if object.action == RestoreAction::Create && object.uid.is_some() {
+            // This restore has already created the object, and its controller may own these fields now.
+            for pointer in &object.adapted.volatile {
+                json_fields::remove(&mut value, pointer);
+            }
+        }
+        let mut result = self.send_with_retries(object, &kind, &mut value, &mut notes, false).await;
+        let mut outcome = match object.action {
+            RestoreAction::Create => ItemOutcome::Created,
+            _ => ItemOutcome::Overwritten,
+        };
+        if let (Err(ApiFailure::Invalid(message)), Some(live)) = (&result, &object.live)
+            && is_immutable(message)
+        {
+            outcome = ItemOutcome::Recreated;
+            pause.inspect(|patch| patch.apply(&mut value));
+            add_status(&mut value);
+            let made = self.recreate(object, &kind, live, &mut value, &mut notes, message).await;
+            result = match made {
+                Ok(made) => made,
+                Err(mut done) => {
+                    if done.outcome == ItemOutcome::Failed {
+                        let failure = ApiFailure::Invalid(done.note.clone());
+                        done.prediction.rejection = Some((outcome, failure));
+                    }
+                    return done;
+                }
+            };
+        }
+        match result {
+            Ok(written) => {
+                if let Some(uid) = written["metadata"]["uid"].as_str() {
+                    self.uids.write().await.insert(object.name.clone(), Some(uid.to_owned()));
+                    let is_new = object.live.as_ref().is_some_and(|live| live.uid != uid);
+                    if is_new && outcome == ItemOutcome::Overwritten {
+                        notes.push("it was deleted after planning, and has a new UID".to_owned());
+                    }
+                }
+                if self.dry_run {
+                    lacks.extend(validation::altered_fields(&kind, &value, &written));
+                }
+                let is_unfinished = whole.is_some();
+                let mut value = whole.unwrap_or(value);
+                pause.inspect(|patch| patch.revert(&mut value));
+                normalize::normalize(&kind.name, &mut value, false);
+                let bytes = normalize::encode(&value);
+                // The bytes almost always equal the planned ones, so share that allocation.
+                let is_as_planned = bytes == *object.bytes;
+                let bytes = if is_as_planned { object.bytes.clone() } else { Arc::new(bytes) };
+                let expected = Some((kind.clone(), bytes));
+                let done = ObjectResult::new(outcome, notes.join("; "));
+                let mut done = ObjectResult { expected, owners, lacks, is_unfinished, ..done };
+                let mut existing = Some(written);
+                if outcome != ItemOutcome::Overwritten || object.lacks_status {
+                    let metadata =
+                        existing.as_ref().and_then(|existing| existing.get("metadata")).cloned();
+                    if self.write_status(object, &kind, metadata, &mut done).await {
+                        existing = None;
+                    }
+                }
+                // An unfinished object keeps the field manager that identifies it.
+                if !self.dry_run && !is_unfinished {
+                    self.restore_field_managers(object, &kind, existing, &mut done).await;
+                }
+                done
+            }
+            Err(failure) => {
+                let mut done = ObjectResult::failed(explain(object, &failure));
+                done.prediction.rejection = Some((outcome, failure));
+                done
+            }
+        }
+    }
+
+    /// Returns ownership of a written object's fields to their original managers.
+    pub(super) async fn restore_field_managers(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        existing: Option<Value>,
+        done: &mut ObjectResult,
+    ) {
+        if self.dry_run {
+            return done.prediction.steps.push("its field managers are restored".to_owned());
+        }
+        let before = object.live.as_ref().and_then(|live| live.managers.as_ref());
+        let wanted = object.managers.as_deref().or(before);
+        let given = self.sender.return_ownership(&object.name, kind, existing, wanted).await;
+        if let Err(failure) = given
+            && failure != ApiFailure::NotFound
+        {
+            done.lacks.push(format!(
+                "its field managers (managedFields) could not be restored, which can cause apply conflicts: {failure}; \
+                 restore it again"
+            ));
+        }
+    }
+
+    /// Writes the backed-up status through the status subresource, if the kind has one. Returns
+    /// whether a write was attempted.
+    async fn write_status(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        metadata: Option<Value>,
+        done: &mut ObjectResult,
+    ) -> bool {
+        let status = object.status.as_ref().filter(|it| kind.has_status && it[..] != *b"{}");
+        let Some(status) = status else { return false };
+        if self.dry_run {
+            done.prediction.steps.push("its status is restored".to_owned());
+            return false;
+        }
+        let written = self.sender.write_status(object, kind, status, metadata).await;
+        if let Err(failure) = written {
+            done.outcome = ItemOutcome::NotEqual;
+            done.note = format!("its status could not be restored: {}", describe_failure(&failure));
+        }
+        true
+    }
+
+    /// Waits until the server serves the kinds of these CRDs.
+    async fn wait_until_served(&self, places: &[usize]) {
+        let waited = places.iter().map(|place| &self.plan.objects[*place]);
+        if !waited.into_iter().any(|object| object.action.writes()) {
+            return;
+        }
+        let missing = |kinds: &ServedKinds| {
+            let mut objects = self.plan.objects.iter().filter(|object| object.kind.is_none());
+            objects.any(|object| object.action.writes() && kinds.get(&object.name.kind).is_none())
+        };
+        let begun = Instant::now();
+        while begun.elapsed() < SERVED_DEADLINE {
+            if let Ok(kinds) = ServedKinds::discover(self.api).await {
+                let is_missing = missing(&kinds);
+                *self.kinds.write().await = kinds;
+                if !is_missing {
+                    return;
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Reads back all written and unchanged objects and compares them with the expected content. A read
+/// failure is recorded for its object, so the report of the writes is never lost.
+pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
+    let AppliedPlan { done, kinds, .. } = applied;
+    let mut places = Vec::new();
+    let mut expected = Vec::new();
+    for (place, result) in done.iter() {
+        let planned = &plan.objects[*place];
+        let mut object = planned.clone();
+        // An object that is still paused does not match the backup.
+        object.adapted.pause = None;
+        match &result.expected {
+            Some((kind, bytes)) => {
+                (object.kind, object.bytes) = (Some(kind.clone()), bytes.clone());
+            }
+            None if result.is_resumed && result.outcome == ItemOutcome::Failed => continue,
+            None if planned.action == RestoreAction::Unchanged => {}
+            None => continue,
+        }
+        places.push(*place);
+        expected.push(object);
+    }
+    let mut looks = compare::observe(&plan.api, &expected).await;
+    server_defaults::ignore_new_defaults(
+        &plan.api,
+        kinds,
+        &mut expected,
+        &mut looks,
+        ConflictPolicy::Skip,
+    )
+    .await;
+    let mut compared = 0;
+    for ((place, object), look) in places.iter().zip(&expected).zip(looks) {
+        let Some(result) = done.get_mut(place) else { continue };
+        let (outcome, difference) = match look {
+            Ok(ObjectObservation { found: LiveObjectState::Same, .. }) => {
+                compared += 1;
+                continue;
+            }
+            Ok(ObjectObservation { live: Some(live), .. }) => {
+                let fields = live.differing_fields(object).join(", ");
+                (ItemOutcome::NotEqual, format!("it differs in {fields}"))
+            }
+            Ok(ObjectObservation { found: LiveObjectState::Ending, .. }) => {
+                (ItemOutcome::NotEqual, "it is being deleted".to_owned())
+            }
+            Ok(_) => (ItemOutcome::NotEqual, "it no longer exists".to_owned()),
+            Err(failure) => {
+                let did = match result.outcome {
+                    ItemOutcome::Unchanged => "it matched the backup",
+                    _ => "it was written",
+                };
+                let cause = describe_failure(&failure);
+                (ItemOutcome::NotCompared, format!("{did}, but cannot be read now: {cause}"))
+            }
+        };
+        compared += u64::from(outcome == ItemOutcome::NotEqual);
+        result.outcome = outcome;
+        let between = if result.note.is_empty() { "" } else { "; " };
+        result.note = format!("{difference}{between}{}", result.note);
+    }
+    compared
+}

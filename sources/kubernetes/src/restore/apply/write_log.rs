@@ -1,0 +1,49 @@
+//! Records each request that changes an object, so that an interrupted restore can report it.
+
+use std::cell::Cell;
+
+use http::Method;
+use point::restore::WriteResult;
+use serde_json::Value;
+
+use crate::api::{ApiFailure, KubeApi, RequestDescription};
+use crate::objects::name::ObjectName;
+
+impl KubeApi {
+    /// Sends a request that changes an object, and records it in the client's write log.
+    pub(crate) async fn write(
+        &self,
+        name: &ObjectName,
+        asked: &RequestDescription,
+        request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
+    ) -> Result<Value, ApiFailure> {
+        let Some(log) = &self.write_log else { return self.request(asked, request).await };
+        let (path, attempts, is_deletion) = (name.path(), Cell::new(0), Cell::new(false));
+        let logged = || {
+            request().inspect(|request| {
+                if !request.uri().query().is_some_and(|query| query.contains("dryRun=")) {
+                    attempts.set(attempts.get() + 1);
+                    is_deletion.set(request.method() == Method::DELETE);
+                    log.begin(&path);
+                }
+            })
+        };
+        let response: Result<Value, ApiFailure> = self.request(asked, logged).await;
+        match (&response, attempts.get()) {
+            (_, 0) => {}
+            (Ok(_), _) if is_deletion.get() => log.finish(&path, WriteResult::Deleted),
+            (Ok(_), _) => log.finish(&path, WriteResult::Written),
+            (Err(failure), 1) if !is_result_unknown(failure) => {
+                log.finish(&path, WriteResult::Unchanged);
+            }
+            // The server may have processed an attempt whose response was lost.
+            (Err(_), _) => {}
+        }
+        response
+    }
+}
+
+/// Returns whether a write may have taken effect despite this failure.
+pub(crate) const fn is_result_unknown(failure: &ApiFailure) -> bool {
+    matches!(failure, ApiFailure::OutOfReach(_) | ApiFailure::Failed(_) | ApiFailure::Answer(_))
+}

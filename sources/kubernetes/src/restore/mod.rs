@@ -1,0 +1,479 @@
+//! The Kubernetes restore target. It plans each object, saves those it will overwrite, writes them
+//! in waves and compares each with the backup.
+
+mod agent_keys;
+mod apply;
+mod diff;
+pub(crate) mod manifests;
+mod plan;
+mod planner;
+mod prune;
+mod reference;
+pub(crate) mod rules;
+mod scratch;
+mod tokens;
+pub(crate) mod transform;
+mod undo;
+mod wait;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bundle::{Item, ItemKind, Keyring};
+use point::opened::{OpenedPoint, PointError};
+use point::progress::{Phase, ProgressEvent};
+use point::restore::{
+    ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, JournalRecord, MissingAgent,
+    PlannedItemView, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep,
+    RestoreTarget, ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
+    TerminatingItem, contents, hold,
+};
+use proto_types::Code;
+use serde_json::Value;
+
+pub(crate) use self::planner::dependencies::collect_references;
+pub(crate) use self::tokens::remove_generated_keys;
+use super::CLUSTER_ITEM;
+use super::api::ApiFailure;
+use crate::{KubeConnection, OperatorRules, RestoreTransforms};
+pub use agent_keys::{agent_location, write_agent_keys};
+use apply::AppliedPlan;
+use plan::KubePlan;
+pub use plan::PlannedObject;
+pub use planner::own_releases::agent_release;
+pub use planner::terminating_objects::terminating_items;
+pub use prune::ExtraObjectPolicy;
+pub use reference::{ObjectReference, default_namespace};
+pub use scratch::ScratchCluster;
+pub use undo::plan_undo;
+pub(crate) use undo::safety::PointObjects;
+pub use wait::readiness_summary;
+
+/// A Kubernetes cluster to restore into.
+#[derive(Debug, Clone, Default)]
+pub struct KubernetesTarget {
+    pub connection: KubeConnection,
+    /// A mapping from namespaces in the backup to namespaces in the target.
+    pub namespaces: BTreeMap<String, String>,
+    /// The kubeconfig name of the target cluster, which permits restoring into a cluster other than
+    /// the one backed up.
+    pub into_cluster: Option<String>,
+    pub transforms: RestoreTransforms,
+    /// Rules in addition to the built-in ones.
+    pub rules: OperatorRules,
+    /// How long to wait for the objects to become ready. `None` does not check readiness.
+    pub wait: Option<Duration>,
+    /// How to handle objects that are not in the backup.
+    pub extras: ExtraObjectPolicy,
+    /// Whether an agent runs the restore. It then never uses `~/.kube/config`.
+    pub is_automatic: bool,
+}
+
+/// The options of a Kubernetes restore.
+#[derive(Debug, Clone)]
+struct KubeOptions {
+    connection: KubeConnection,
+    choice: RestoreItemSelection,
+    namespaces: BTreeMap<String, String>,
+    on_conflict: ConflictPolicy,
+    into_cluster: Option<String>,
+    transforms: RestoreTransforms,
+    rules: OperatorRules,
+    is_automatic: bool,
+}
+
+impl RestoreTarget for KubernetesTarget {
+    fn kind(&self) -> &'static str {
+        "kubernetes"
+    }
+
+    fn supports_policy(&self, _policy: ConflictPolicy) -> bool {
+        true
+    }
+
+    fn fit(&self, item: &Item) -> TargetFit {
+        match item.kind {
+            ItemKind::Object => TargetFit::Home,
+            _ => TargetFit::Never,
+        }
+    }
+
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
+        Box::pin(async move {
+            let objects = self.plan_objects(point, request).await?;
+            Ok(Box::new(objects) as Box<dyn TargetRestore>)
+        })
+    }
+
+    fn terminating_items<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        selected: &'a [usize],
+    ) -> RestoreStep<'a, Vec<TerminatingItem>> {
+        Box::pin(terminating_items(point, selected))
+    }
+}
+
+impl KubernetesTarget {
+    /// Returns the backup's sources that were read from the cluster with this UID.
+    pub async fn sources_in(
+        point: &OpenedPoint,
+        uid: &str,
+    ) -> Result<BTreeSet<String>, PointError> {
+        let items = &point.manifest().items;
+        let is_about = |place: &usize| items[*place].key.path == CLUSTER_ITEM;
+        let places: Vec<usize> = (0..items.len()).filter(is_about).collect();
+        let is_it = |bytes: &[u8]| {
+            serde_json::from_slice::<Value>(bytes).is_ok_and(|about| about["kubeSystemUid"] == uid)
+        };
+        let found = contents(point, &places).await?.into_iter().filter(|(_, bytes)| is_it(bytes));
+        Ok(found.map(|(place, _)| items[place].key.source.clone()).collect())
+    }
+
+    /// Inspects the cluster and plans an action for every selected object. Changes nothing.
+    pub async fn plan_objects<'p>(
+        &self,
+        point: &'p OpenedPoint,
+        request: RestoreOptions,
+    ) -> Result<KubernetesRestore<'p>, RestoreError> {
+        let RestoreOptions { mut choice, on_conflict, safety_directory } = request;
+        // Objects are not in directories, so a pattern with a trailing `/` also matches them.
+        choice.exclude = choice.exclude.without_directory_only();
+        let options = KubeOptions {
+            connection: self.connection.clone(),
+            choice,
+            namespaces: self.namespaces.clone(),
+            on_conflict,
+            into_cluster: self.into_cluster.clone(),
+            transforms: self.transforms.clone(),
+            rules: self.rules.clone(),
+            is_automatic: self.is_automatic,
+        };
+        let mut plan = planner::plan(point, &options).await?;
+        let kept_extras = prune::plan_extras(&mut plan, point, &options, self.extras).await;
+        Ok(KubernetesRestore {
+            point,
+            kept_extras,
+            plan,
+            on_conflict,
+            safety_directory,
+            wait: self.wait,
+            applied: None,
+            kubeconfig: self.connection.kubeconfig.clone(),
+        })
+    }
+}
+
+/// A planned restore into a Kubernetes cluster.
+pub struct KubernetesRestore<'p> {
+    point: &'p OpenedPoint,
+    pub plan: KubePlan,
+    /// The objects that are not in the backup and are not deleted.
+    kept_extras: Vec<ExtraItem>,
+    on_conflict: ConflictPolicy,
+    safety_directory: Option<PathBuf>,
+    wait: Option<Duration>,
+    applied: Option<AppliedPlan>,
+    kubeconfig: Option<PathBuf>,
+}
+
+impl KubernetesRestore<'_> {
+    /// Returns the note on the cluster key, if the plan restores it. `verb` sets the tense.
+    fn cluster_key_note(&self, verb: &str) -> Option<String> {
+        let secret = &self.plan.objects[self.plan.key_secret_index()?];
+        Some(format!(
+            "The cluster key {verb} restored to {}. The agent's certificate is not in backups. \
+             If it is lost too, the agent needs a new token from `strongroom cluster enroll {} \
+             --again`.",
+            secret.path,
+            point::text::escape::plain(&self.point.info().cluster_name)
+        ))
+    }
+}
+
+impl TargetRestore for KubernetesRestore<'_> {
+    fn target(&self) -> &'static str {
+        "kubernetes"
+    }
+
+    fn destination(&self) -> String {
+        self.plan.cluster.clone()
+    }
+
+    fn context(&self) -> Option<&str> {
+        self.plan.api.context()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.plan.planned())
+    }
+
+    fn extras(&self) -> Vec<ExtraItem> {
+        let deleted = self.plan.deletions.iter().map(plan::PlannedDeletion::view);
+        let mut extras: Vec<ExtraItem> = deleted.chain(self.kept_extras.iter().cloned()).collect();
+        extras.sort_by(|a, b| a.path.cmp(&b.path));
+        extras
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        Box::pin(async move { Ok(diff::diff(&self.plan)) })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let is_key_secret =
+            |object: &&plan::PlannedObject| object.reason == planner::agent_secrets::PERSONAL_KEY;
+        let skipped = self.plan.objects.iter().filter(is_key_secret);
+        skipped
+            .map(|secret| format!("{} is not restored: {}", secret.path, secret.reason))
+            .chain(self.plan.own_releases.warnings.iter().cloned())
+            .chain(self.plan.warnings.iter().cloned())
+            .chain(self.plan.validation.warnings.iter().cloned())
+            .chain(self.cluster_key_note("will be"))
+            .chain(self.plan.own_releases.notes.iter().cloned())
+            .collect()
+    }
+
+    fn applied_rules(&self) -> Vec<String> {
+        let usage = planner::adapt::usage(&self.plan.objects).into_iter();
+        usage
+            .map(|(name, objects)| format!("{name} ({})", proto_types::count(objects, "object")))
+            .collect()
+    }
+
+    fn restores_cluster_keys(&self) -> bool {
+        self.plan.key_secret_index().is_some()
+    }
+
+    fn set_cluster_keys(&mut self, keyring: Option<&Keyring>) {
+        self.plan.set_cluster_keys(keyring);
+    }
+
+    fn missing_agent(&self) -> Option<&MissingAgent> {
+        self.plan.own_releases.missing_agent.as_ref()
+    }
+
+    fn is_live(&self) -> bool {
+        true
+    }
+
+    fn is_saved_in(&self, newest: &OpenedPoint) -> bool {
+        undo::safety::contains_overwritten(newest, &self.plan)
+    }
+
+    fn dry_run<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<TargetReport>> {
+        Box::pin(async move {
+            apply::validation::validate(&mut self.plan, self.on_conflict, run).await.map(Some)
+        })
+    }
+
+    fn unvalidated_reason(&self) -> Option<String> {
+        self.plan.validation.unvalidated_reason.clone()
+    }
+
+    fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
+        let mut state = ReviewedState::default();
+        for object in self.plan.overwritten() {
+            if let Some(live) = &object.live {
+                state.insert(object.path.as_bytes(), &live.reviewed_form(Some(object)));
+            }
+        }
+        for deletion in &self.plan.deletions {
+            state.insert(&deletion.name.path(), &deletion.live.reviewed_form(None));
+        }
+        Box::pin(async move { Ok(state) })
+    }
+
+    fn logs_writes(&self) -> bool {
+        true
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(async move {
+            if undo::safety::objects_to_save(&self.plan).next().is_none() {
+                return Ok(None);
+            }
+            if let Some(newest) = run.newest.filter(|newest| self.is_saved_in(newest))
+                && hold(newest).await
+            {
+                let info = newest.info();
+                return Ok(Some(SafetyCopy::Point(format!(
+                    "{}@{}",
+                    info.cluster_name, info.sequence
+                ))));
+            }
+            let directory = self.safety_directory.as_deref().unwrap_or(Path::new("."));
+            let file = undo::safety::create_safety_file(self.point, &self.plan, directory).await?;
+            Ok(Some(SafetyCopy::File(file)))
+        })
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { self.record_plan().await.map(Some) })
+    }
+
+    fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async { Ok(self.record_result().await) })
+    }
+
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(async move {
+            self.plan.api.write_log = Some(run.writes.clone());
+            self.applied = Some(apply::apply(&self.plan, self.on_conflict, false, run).await?);
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(async move {
+            run.progress.on(ProgressEvent::begin(Phase::Comparing));
+            // There is nothing to compare if the plan was not applied.
+            let Some(mut applied) = self.applied.take() else { return Ok(TargetReport::default()) };
+            let compared = apply::compare(&self.plan, &mut applied).await;
+            let restored = applied.restored(&self.plan);
+            let (mut readiness, mut notes) = (None, Vec::new());
+            if let Some(timeout) = self.wait {
+                let waiter = wait::ReadinessWaiter {
+                    api: &self.plan.api,
+                    kinds: &applied.kinds,
+                    started: applied.started,
+                };
+                notes = readiness_summary(
+                    readiness.insert(waiter.wait(restored, timeout, &*run.progress).await),
+                );
+            } else {
+                notes.push("Readiness was not checked. To check it, pass --wait.".to_owned());
+            }
+            let mut report =
+                TargetReport { readiness, notes, ..applied.report(&self.plan, compared) };
+            if let Some(secret) =
+                self.plan.key_secret_index().map(|index| &self.plan.objects[index])
+                && report
+                    .items
+                    .iter()
+                    .any(|item| item.path == secret.path && item.outcome == ItemOutcome::Created)
+            {
+                report.notes.extend(self.cluster_key_note("was"));
+            }
+            report.notes.extend_from_slice(&self.plan.own_releases.notes);
+            Ok(report)
+        })
+    }
+}
+
+/// An error that prevents a Kubernetes restore from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum KubeRestoreError {
+    /// The backup could not be read.
+    #[error(transparent)]
+    Point(#[from] PointError),
+    /// A Kubernetes API request failed.
+    #[error(transparent)]
+    Api(#[from] ApiFailure),
+    /// A transform or rule cannot be applied to an object.
+    #[error("{0}; nothing was changed")]
+    Transform(String),
+    #[error("no object in the backup matches the selection")]
+    NothingMatches,
+    #[error(
+        "--map-namespace maps the namespace {namespace}, but no selected object is in it; nothing was changed"
+    )]
+    NothingMoved { namespace: String },
+    #[error("item {index} of the backup is not a valid Kubernetes object")]
+    NotAnObject {
+        /// The item's index in the manifest.
+        index: usize,
+    },
+    #[error(
+        "two objects would both be restored as {path}: map their namespaces to different names, or select \
+         one --source"
+    )]
+    Collision { path: String },
+    #[error(
+        "the kubeconfig points to cluster {name:?}, which is not the cluster that was backed up (its \
+         kube-system UID is {found}, not {expected}); nothing was changed. Select another --context, or \
+         pass --into-cluster {name} to restore into this cluster"
+    )]
+    OtherCluster {
+        /// The `kube-system` UID in the backup.
+        expected: String,
+        /// The `kube-system` UID of the target.
+        found: String,
+        /// The target's name in the kubeconfig.
+        name: String,
+    },
+    #[error(
+        "cannot verify that {name:?} is the cluster that was backed up, because {cause}; nothing was \
+         changed. If it is the right cluster, pass --into-cluster {name}"
+    )]
+    Unidentified {
+        /// The target's name in the kubeconfig.
+        name: String,
+        cause: &'static str,
+    },
+    #[error(
+        "--into-cluster is {expected:?}, but the kubeconfig points to cluster {found:?}: correct \
+         --into-cluster, or use another kubeconfig context"
+    )]
+    OtherName {
+        /// The value of `--into-cluster`.
+        expected: String,
+        /// The target's name in the kubeconfig.
+        found: String,
+    },
+}
+
+impl KubeRestoreError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Point(error) => error.code(),
+            Self::Api(error) => error.code(),
+            Self::NothingMatches => Code::NothingMatches,
+            Self::NotAnObject { .. } => Code::Damaged,
+            Self::Transform(_) | Self::Collision { .. } | Self::NothingMoved { .. } => {
+                Code::InvalidArgument
+            }
+            Self::OtherCluster { .. } | Self::OtherName { .. } | Self::Unidentified { .. } => {
+                Code::WrongCluster
+            }
+        }
+    }
+}
+
+impl From<ApiFailure> for RestoreError {
+    fn from(failure: ApiFailure) -> Self {
+        KubeRestoreError::Api(failure).into()
+    }
+}
+
+impl From<KubeRestoreError> for RestoreError {
+    fn from(error: KubeRestoreError) -> Self {
+        match error {
+            KubeRestoreError::Point(error) => Self::Point(error),
+            KubeRestoreError::NothingMatches => Self::NothingMatches,
+            KubeRestoreError::Transform(_)
+            | KubeRestoreError::NothingMoved { .. }
+            | KubeRestoreError::Collision { .. }
+            | KubeRestoreError::OtherCluster { .. }
+            | KubeRestoreError::Unidentified { .. }
+            | KubeRestoreError::OtherName { .. } => {
+                Self::Target { code: error.code(), remedy: None, source: Box::new(error) }
+                    .with_flags()
+            }
+            error => {
+                let remedy = match &error {
+                    KubeRestoreError::Api(failure) => failure.remedy(),
+                    _ => None,
+                };
+                Self::Target { code: error.code(), remedy, source: Box::new(error) }
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Restores NeuVector's store Secret with the keys that decrypt the backup's configuration, and
+//! never while its controllers are running.
+//!
+//! The controllers encrypt their certificates with that Secret and do not notice a change. After
+//! their next restart, their admission webhooks admit everything.
+
+use neuvector_format::StoreSecret;
+use point::items::records::attribute;
+use point::opened::{OpenedPoint, PointError};
+use point::patterns::Patterns;
+use point::restore::{RestoreAction, contents};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use crate::CLUSTER_ITEM;
+use crate::api::KubeApi;
+use crate::objects::name::{KindName, ObjectName};
+use crate::objects::normalize;
+use crate::restore::plan::{PlannedObject, SelectedObject};
+use crate::restore::{KubeOptions, KubernetesTarget};
+use crate::vendor::{NEUVECTOR_LABELS, NEUVECTOR_STORE_SECRET};
+
+/// The item in which a NeuVector source keeps the Secret that it verified against its export.
+const VERIFIED_ITEM: &[u8] = b"store-secret.json";
+
+const SKIPPED_REASON: &str = "replacing it while NeuVector's controllers run breaks their admission webhooks (--to-neuvector replaces \
+ it safely)";
+
+/// A NeuVector source's copy of the store Secret. The Kubernetes source of the same cluster has its
+/// own copy, which is useless or absent if the live Secret was replaced or deleted.
+pub(crate) struct VerifiedStoreSecret {
+    /// The manifest index of that Kubernetes source's [`CLUSTER_ITEM`].
+    cluster_item: usize,
+    name: ObjectName,
+    bytes: Zeroizing<Vec<u8>>,
+}
+
+impl VerifiedStoreSecret {
+    /// Returns the verified copies of the store Secrets that the restore selects.
+    pub(crate) async fn selected(
+        point: &OpenedPoint,
+        options: &KubeOptions,
+    ) -> Result<Vec<Self>, PointError> {
+        let (items, mut all) = (&point.manifest().items, Vec::new());
+        for (index, item) in items.iter().enumerate().filter(|(_, of)| of.key.path == VERIFIED_ITEM)
+        {
+            let root = items.iter().find(|root| root.key.source == item.key.source);
+            let about = root.and_then(|root| attribute(root, "installation")).unwrap_or_default();
+            let about: Value = serde_json::from_slice(about).unwrap_or_default();
+            let [Some(uid), Some(namespace)] =
+                ["cluster", "namespace"].map(|of| about[of].as_str())
+            else {
+                continue;
+            };
+            let name = ObjectName {
+                kind: KindName::new("", "Secret"),
+                namespace: Some(namespace.to_owned()),
+                name: NEUVECTOR_STORE_SECRET.to_owned(),
+            };
+            let sources = KubernetesTarget::sources_in(point, uid).await?;
+            for (cluster_item, of) in items.iter().enumerate() {
+                if of.key.path != CLUSTER_ITEM || !sources.contains(&of.key.source) {
+                    continue;
+                }
+                let mut object = of.clone();
+                (object.kind, object.key.path) = (bundle::ItemKind::Object, name.path());
+                if options.choice.matches_source(&object)
+                    && options.choice.selection().chooses(&object.key.path)
+                    && options.choice.matches_name(&object)
+                {
+                    let bytes = contents(point, &[index]).await?.remove(&index).unwrap_or_default();
+                    all.push(Self { cluster_item, name: name.clone(), bytes });
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// Selects the Secret if `include` names it, but the Kubernetes source does not have it.
+    pub(crate) fn add_if_missing(&self, chosen: &mut Vec<SelectedObject>, include: &Patterns) {
+        if is_named(include) && chosen.iter().all(|object| object.name != self.name) {
+            let (place, name) = (self.cluster_item, self.name.clone());
+            chosen.push(SelectedObject { place, name, for_others: false });
+        }
+    }
+
+    /// Gives a selected object the verified keys if it is this Secret and lacks any of them.
+    /// Returns whether it did.
+    pub(crate) fn correct(
+        &self,
+        point: &OpenedPoint,
+        (index, name): (usize, &ObjectName),
+        bytes: &mut Zeroizing<Vec<u8>>,
+    ) -> bool {
+        let source = |index: usize| &point.manifest().items[index].key.source;
+        if *name != self.name || source(index) != source(self.cluster_item) {
+            return false;
+        }
+        let [own, verified] =
+            [&*bytes, &self.bytes].map(|of| StoreSecret::read(of).unwrap_or_default());
+        if own.union(&verified).is_ok_and(|both| both == own) {
+            return false;
+        }
+        let [mut object, mut verified] = [&*bytes, &self.bytes]
+            .map(|of| serde_json::from_slice::<Value>(of).unwrap_or_default());
+        match index == self.cluster_item || !object.is_object() {
+            true => object = verified,
+            false => object["data"] = verified["data"].take(),
+        }
+        *bytes = normalize::encode(&object);
+        true
+    }
+}
+
+fn is_named(include: &Patterns) -> bool {
+    include.expanded().any(|glob| glob.ends_with(NEUVECTOR_STORE_SECRET))
+}
+
+impl PlannedObject {
+    /// Returns whether the plan would replace NeuVector's store Secret.
+    pub(crate) fn replaces_store_secret(&self) -> bool {
+        self.name.kind.is("", "Secret")
+            && self.name.name == NEUVECTOR_STORE_SECRET
+            && matches!(self.action, RestoreAction::Overwrite | RestoreAction::Conflict)
+    }
+}
+
+/// Skips the store Secret if controller Pods may be running, unless it is selected by name.
+pub(crate) async fn skip_if_in_use(
+    api: &KubeApi,
+    objects: &mut [PlannedObject],
+    include: &Patterns,
+) {
+    if is_named(include) {
+        return;
+    }
+    for object in objects.iter_mut().filter(|object| object.replaces_store_secret()) {
+        let namespace = object.name.namespace.clone().unwrap_or_default();
+        if !api.pods(&namespace, NEUVECTOR_LABELS).await.is_ok_and(|pods| pods.is_empty()) {
+            object.skip(SKIPPED_REASON);
+        }
+    }
+}

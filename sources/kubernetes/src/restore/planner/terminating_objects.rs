@@ -1,0 +1,134 @@
+//! Skips and reports objects that were being deleted at the time of the backup, unless they are
+//! selected by name.
+
+use std::collections::{HashMap, HashSet};
+
+use bundle::ItemKind;
+use point::opened::OpenedPoint;
+use point::restore::{OmissionReason, RestoreAction, RestoreError, TerminatingItem, contents};
+use proto_types::LogTime;
+use serde_json::Value;
+
+use crate::objects::name::{KindName, ObjectName};
+use crate::objects::terminating::{self, DeletionCandidate};
+use crate::restore::plan::{KubePlan, PlannedObject, is_definition};
+use crate::restore::rules::order;
+
+/// Skips objects that were being deleted, directly or by cascade. If `are_named` is set, they are
+/// restored with a note instead.
+pub(crate) fn skip_terminating(objects: &mut [PlannedObject], are_named: bool) {
+    let kept = |object: &PlannedObject| -> Option<Value> {
+        object.was_ending.then(|| serde_json::from_slice(&object.bytes).unwrap_or_default())
+    };
+    let kept = objects.iter().map(|object| DeletionCandidate {
+        name: &object.name,
+        owners: &object.owners,
+        ending: kept(object),
+    });
+    let reasons = terminating::reasons(&kept.collect::<Vec<_>>());
+    for (object, reason) in objects.iter_mut().zip(reasons) {
+        object.was_ending = reason.is_some();
+        let Some(reason) = reason.filter(|_| object.action != RestoreAction::Unchanged) else {
+            continue;
+        };
+        // An object that is skipped for another reason would not be restored from any backup.
+        if !are_named && object.left_out.is_none() {
+            object.skip(reason);
+            object.left_out = Some(OmissionReason::Ending);
+        } else if are_named && object.remark.is_empty() {
+            object.remark = reason;
+        }
+    }
+}
+
+impl KubePlan {
+    /// Skips the terminating objects although patterns name them, and returns their number.
+    pub(crate) fn skip_named_terminating(&mut self) -> usize {
+        let objects = self.objects.iter_mut();
+        let skipped = objects.filter(|it| it.was_ending && it.action != RestoreAction::Unchanged);
+        let mut number = 0;
+        for object in skipped {
+            object.skip("it was about to be deleted at the time of the backup");
+            number += 1;
+        }
+        number
+    }
+}
+
+/// Returns the objects among the `selected` manifest indexes that were being deleted, directly or
+/// by cascade.
+pub async fn terminating_items(
+    point: &OpenedPoint,
+    selected: &[usize],
+) -> Result<Vec<TerminatingItem>, RestoreError> {
+    let selected: HashSet<usize> = selected.iter().copied().collect();
+    let items = point.manifest().items.iter().enumerate();
+    let mut names: Vec<(usize, ObjectName)> = items
+        .filter(|(_, item)| item.kind == ItemKind::Object)
+        .filter_map(|(index, item)| Some((index, ObjectName::parse(&item.key.path)?)))
+        .collect();
+    // As in a plan, add the namespaces and the CRDs of the selected objects.
+    let chosen = || names.iter().filter(|(index, _)| selected.contains(index)).map(|it| &it.1);
+    let namespaces: HashSet<ObjectName> = chosen().filter_map(namespace_of).collect();
+    let groups: HashSet<String> = chosen().map(|name| name.kind.group.clone()).collect();
+    names.retain(|(index, name)| {
+        let defines_group = name.name.split_once('.').is_some_and(|it| groups.contains(it.1));
+        selected.contains(index)
+            || namespaces.contains(name)
+            || is_definition(&name.kind) && defines_group
+    });
+    let indexes: Vec<usize> = names.iter().map(|(index, _)| *index).collect();
+    let mut contents = contents(point, &indexes).await?;
+    let (mut owners, mut ending) = (Vec::new(), Vec::new());
+    for (index, name) in &names {
+        let bytes = contents.remove(index).unwrap_or_default();
+        let object: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        owners.push(order::owners(name, &object));
+        ending.push(terminating::deletion_timestamp(&object).map(|_| object));
+    }
+    let candidates: Vec<DeletionCandidate<'_>> = names
+        .iter()
+        .zip(&owners)
+        .zip(ending)
+        .map(|(((_, name), owners), ending)| DeletionCandidate { name, owners, ending })
+        .collect();
+    let started: HashMap<&ObjectName, LogTime> = candidates
+        .iter()
+        .filter_map(|it| Some((it.name, start_of(it.ending.as_ref()?)?)))
+        .collect();
+    // Any other cascade started with one of these deletions, so the latest is an upper bound.
+    let latest = started.values().max().copied().unwrap_or(point.info().taken_ms);
+    let mut found = Vec::new();
+    for ((index, object), reason) in
+        indexes.iter().zip(&candidates).zip(terminating::reasons(&candidates))
+    {
+        if reason.is_none() || !selected.contains(index) {
+            continue;
+        }
+        let own = started.get(object.name).copied();
+        let of_namespace = namespace_of(object.name).and_then(|it| started.get(&it).copied());
+        let of_owners = object.owners.iter().filter_map(|it| started.get(it).copied()).max();
+        let since = own.into_iter().chain(of_namespace).min().or(of_owners).unwrap_or(latest);
+        let namespace = object.name.namespace.as_ref().filter(|_| of_namespace == Some(since));
+        let group_pattern = namespace.map(|namespace| format!("/*/*/{namespace}/*"));
+        found.push(TerminatingItem { index: *index, since, group_pattern });
+    }
+    Ok(found)
+}
+
+fn namespace_of(name: &ObjectName) -> Option<ObjectName> {
+    let kind = KindName::new("", "Namespace");
+    Some(ObjectName { kind, namespace: None, name: name.namespace.clone()? })
+}
+
+fn start_of(object: &Value) -> Option<LogTime> {
+    let since: jiff::Timestamp = terminating::deletion_timestamp(object)?.as_str()?.parse().ok()?;
+    u64::try_from(since.as_millisecond()).ok().map(LogTime::from_millis)
+}
+
+impl PlannedObject {
+    /// Returns whether the object was about to be deleted at the time of the backup.
+    pub const fn was_terminating(&self) -> bool {
+        self.was_ending
+    }
+}

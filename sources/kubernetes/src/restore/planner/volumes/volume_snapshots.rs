@@ -1,0 +1,162 @@
+//! Restores VolumeSnapshots. Missing ones are recreated as pre-provisioned snapshots that refer to
+//! the existing snapshot in the storage system.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bundle::ItemKind;
+use futures::{StreamExt, stream};
+use point::opened::OpenedPoint;
+use point::restore::{RestoreAction, contents};
+use serde_json::Value;
+
+use crate::api::KubeApi;
+use crate::api::kinds::ServedKinds;
+use crate::objects::name::ObjectName;
+use crate::objects::normalize;
+use crate::objects::volume_snapshot::{
+    self as snapshot, SnapshotProvisioning, SnapshotRestoreAction,
+};
+use crate::restore::plan::{PlannedObject, SelectedObject};
+use crate::restore::{KubeOptions, KubeRestoreError};
+
+/// Maximum number of concurrent lookups.
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
+
+/// Returns the VolumeSnapshotContents of the selected VolumeSnapshots. They are cluster-scoped, so
+/// a namespace filter does not select them.
+pub(crate) async fn required_contents(
+    point: &OpenedPoint,
+    options: &KubeOptions,
+    objects: &[PlannedObject],
+) -> Result<Vec<SelectedObject>, KubeRestoreError> {
+    if !objects.iter().any(|object| snapshot::is_snapshot(&object.name.kind)) {
+        return Ok(Vec::new());
+    }
+    let mut found = Vec::new();
+    for (place, item) in point.manifest().items.iter().enumerate() {
+        let of_source = options.choice.matches_source(item);
+        let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object);
+        let name = name.filter(|name| snapshot::is_content(&name.kind));
+        if let Some(name) =
+            name.filter(|_| of_source && !options.choice.exclude.matches(&item.key.path))
+            && !objects.iter().any(|object| object.name == name)
+        {
+            found.push(SelectedObject { place, name, for_others: true });
+        }
+    }
+    let places: Vec<usize> = found.iter().map(|chosen| chosen.place).collect();
+    let contents = contents(point, &places).await?;
+    let is_of_chosen = |chosen: &SelectedObject| {
+        let bytes = contents.get(&chosen.place).map(|bytes| bytes.as_slice()).unwrap_or_default();
+        let value: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let of = snapshot::snapshot_of_content(&value);
+        // Compare with the original namespace if the snapshot is mapped to another one.
+        of.is_some_and(|of| {
+            objects.iter().any(|object| {
+                let (was, is) = (object.copied_from.as_ref(), object.name.namespace.as_ref());
+                object.name.kind == of.kind
+                    && object.name.name == of.name
+                    && was.or(is) == of.namespace.as_ref()
+            })
+        })
+    };
+    found.retain(is_of_chosen);
+    Ok(found)
+}
+
+/// The reason for skipping each affected object.
+pub(crate) type SkippedSnapshots = HashMap<ObjectName, &'static str>;
+
+/// Decides how to restore each snapshot and its content, based on the live objects.
+pub(crate) async fn plan_snapshots(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    objects: &mut [PlannedObject],
+) -> SkippedSnapshots {
+    let mut values: HashMap<usize, Value> = HashMap::new();
+    for (place, object) in objects.iter().enumerate() {
+        if snapshot::is_snapshot(&object.name.kind) || snapshot::is_content(&object.name.kind) {
+            values.insert(place, serde_json::from_slice(&object.bytes).unwrap_or_default());
+        }
+    }
+    values.retain(|_, value| SnapshotProvisioning::of(value) == SnapshotProvisioning::Taken);
+    let names = values.keys().map(|place| (*place, objects[*place].name.clone()));
+    let look = |(place, name): (usize, ObjectName)| async move {
+        // The comparison reports read failures.
+        let live = kinds.get(&name.kind)?.read(api, &name).await.ok()?;
+        Some((place, SnapshotProvisioning::of(&live)))
+    };
+    let looks = names.collect::<Vec<_>>();
+    let live: HashMap<usize, SnapshotProvisioning> = stream::iter(looks)
+        .map(look)
+        .buffer_unordered(MAX_CONCURRENT_LOOKUPS)
+        .filter_map(async |l| l)
+        .collect()
+        .await;
+    let is_content = |place: &usize| snapshot::is_content(&objects[*place].name.kind);
+    let contents: HashMap<ObjectName, usize> = values
+        .iter()
+        .filter(|(place, _)| is_content(place))
+        .filter_map(|(place, value)| Some((snapshot::snapshot_of_content(value)?, *place)))
+        .collect();
+    let snapshots: HashMap<ObjectName, usize> = values
+        .keys()
+        .filter(|place| !is_content(place))
+        .map(|place| (objects[*place].name.clone(), *place))
+        .collect();
+    let mut left = SkippedSnapshots::new();
+    let pairs = snapshots.iter().map(|(name, place)| (Some(*place), contents.get(name).copied()));
+    let alone = contents.iter().filter(|(of, _)| !snapshots.contains_key(of));
+    let pairs: Vec<_> = pairs.chain(alone.map(|(_, place)| (None, Some(*place)))).collect();
+    for (taken, content) in pairs {
+        let of_content = content
+            .map(|place| (objects[place].snapshot_handle.is_some(), live.get(&place).copied()));
+        let ways = snapshot::restore_actions(
+            taken.and_then(|place| live.get(&place).copied()),
+            of_content,
+        );
+        let content_name = content.map(|place| objects[place].name.clone());
+        for (place, way) in [(taken, ways.0), (content, ways.1)] {
+            let Some(place) = place else { continue };
+            let object = &mut objects[place];
+            match way {
+                SnapshotRestoreAction::AsItWas => {}
+                SnapshotRestoreAction::Left(reason) => {
+                    drop(left.insert(object.name.clone(), reason))
+                }
+                SnapshotRestoreAction::Preprovisioned => {
+                    let Some(mut value) = values.remove(&place) else { continue };
+                    match (&object.snapshot_handle, &content_name) {
+                        (Some(handle), _) => {
+                            snapshot::make_content_preprovisioned(&mut value, handle)
+                        }
+                        (None, Some(content)) => {
+                            snapshot::make_snapshot_preprovisioned(&mut value, &content.name);
+                            object.owners.push(content.clone());
+                        }
+                        (None, None) => {}
+                    }
+                    object.bytes = Arc::new(normalize::encode(&value));
+                }
+            }
+        }
+    }
+    left
+}
+
+/// Skips snapshots that cannot be restored faithfully. If `are_named` is set, they are restored
+/// with a note instead.
+pub(crate) fn skip_unrestorable(
+    objects: &mut [PlannedObject],
+    left: &SkippedSnapshots,
+    are_named: bool,
+) {
+    for object in objects.iter_mut().filter(|object| object.action != RestoreAction::Unchanged) {
+        match left.get(&object.name) {
+            Some(reason) if are_named => object.remark = reason,
+            Some(reason) => object.skip(reason),
+            None => {}
+        }
+    }
+}

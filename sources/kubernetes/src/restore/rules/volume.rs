@@ -1,0 +1,179 @@
+//! Preserves the live size and the `Retain` policy of volumes and PVCs during a restore. An
+//! expanded disk cannot shrink, and an older policy must not cause retained data to be deleted.
+//! Performs no I/O.
+
+use serde_json::Value;
+
+use super::assigned_fields;
+use crate::objects::name::KindName;
+use crate::objects::volume_snapshot;
+
+/// Returns whether objects of this kind have live settings that a restore must preserve.
+pub(crate) fn has_preserved_settings(kind: &KindName) -> bool {
+    kind.is("", "PersistentVolume")
+        || kind.is("", "PersistentVolumeClaim")
+        || volume_snapshot::is_content(kind)
+}
+
+/// Copies the settings to preserve from the live object `there` into its replacement `wanted`, and
+/// returns notes for the user.
+///
+/// If the user selected the object explicitly (`is_named`), the reclaim policy from the backup is
+/// applied and a note reports the change.
+pub(crate) fn preserve_live_settings(
+    kind: &KindName,
+    live: &Value,
+    wanted: &mut Value,
+    is_named: bool,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    let capacity = "/spec/capacity/storage";
+    let requested = "/spec/resources/requests/storage";
+    if kind.is("", "PersistentVolume") && live["spec"]["claimRef"].is_object() {
+        // The capacity of a bound volume reflects the actual disk size.
+        notes.extend(preserve_size(capacity, live, wanted, |live, wanted| live != wanted));
+    }
+    if kind.is("", "PersistentVolumeClaim") && live["spec"]["volumeName"].is_string() {
+        notes.extend(preserve_size(requested, live, wanted, |live, wanted| {
+            bytes(live).zip(bytes(wanted)).is_some_and(|(live, wanted)| live > wanted)
+        }));
+    }
+    let mut kept = live.clone();
+    let mut keeping = wanted.clone();
+    // Detect the case where the live object retains its data and the replacement would not.
+    if !assigned_fields::retain_data(kind, &mut kept)
+        && assigned_fields::retain_data(kind, &mut keeping)
+    {
+        if is_named {
+            notes.push(
+                "its reclaim policy changes from Retain to the policy in the backup".to_owned(),
+            );
+        } else {
+            *wanted = keeping;
+            let reason = "the policy in the backup would delete the data with the volume";
+            notes.push(format!("keeps the reclaim policy Retain: {reason}"));
+        }
+    }
+    notes
+}
+
+/// Copies the live size at `field` into `wanted` if `stays` returns true, and returns a note about
+/// it.
+fn preserve_size(
+    field: &str,
+    live: &Value,
+    wanted: &mut Value,
+    stays: impl Fn(&str, &str) -> bool,
+) -> Option<String> {
+    let live = live.pointer(field)?.as_str()?;
+    let wanted = wanted.pointer_mut(field)?;
+    if !stays(live, wanted.as_str()?) {
+        return None;
+    }
+    let was = std::mem::replace(wanted, live.into());
+    let was = was.as_str().unwrap_or_default();
+    Some(format!("keeps its current size of {live}; the backup has {was}"))
+}
+
+/// Parses a Kubernetes quantity into a number of bytes.
+fn bytes(quantity: &str) -> Option<f64> {
+    let end = quantity.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(quantity.len());
+    let (number, unit) = quantity.split_at(end);
+    let (small, large) = ("kMGTPE", "KMGTPE");
+    let power = |units: &str, unit: &str| i32::try_from(units.find(unit)? + 1).ok();
+    let factor = match (unit, unit.strip_suffix('i')) {
+        ("", _) => 1.0,
+        (_, Some(unit)) if unit.len() == 1 => 1024_f64.powi(power(large, unit)?),
+        (unit, _) if unit.len() == 1 => 1000_f64.powi(power(small, unit)?),
+        // Exponent notation, such as 4e9.
+        _ => return quantity.parse().ok(),
+    };
+    Some(number.parse::<f64>().ok()? * factor)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn kubernetes_quantities_parse_to_bytes() {
+        for (quantity, expected) in [
+            ("4Gi", Some(4_294_967_296.0)),
+            ("4G", Some(4e9)),
+            ("4e9", Some(4e9)),
+            ("4E", Some(4e18)),
+            ("1.5Ki", Some(1536.0)),
+            ("100k", Some(1e5)),
+            ("12", Some(12.0)),
+            ("", None),
+            ("4X", None),
+            ("Gi", None),
+        ] {
+            assert_eq!(bytes(quantity), expected, "{quantity}");
+        }
+    }
+
+    #[test]
+    fn kubernetes_volumes_keep_live_size_and_retain_policy() {
+        let volume = |size: &str, policy: &str, claim: Value| {
+            json!({"spec": {"capacity": {"storage": size}, "claimRef": claim,
+                "persistentVolumeReclaimPolicy": policy}})
+        };
+        let bound = || json!({"name": "data", "namespace": "shop"});
+        let claim = |size: &str| json!({"spec": {"volumeName": "disk", "resources": {"requests": {"storage": size}}}});
+        let content = |policy: &str| json!({"spec": {"deletionPolicy": policy}});
+        let storage = "snapshot.storage.k8s.io";
+        for (group, kind, live, wanted, expected, notes) in [
+            (
+                "",
+                "PersistentVolume",
+                volume("4Gi", "Retain", bound()),
+                volume("2Gi", "Delete", bound()),
+                volume("4Gi", "Retain", bound()),
+                2,
+            ),
+            (
+                "",
+                "PersistentVolume",
+                volume("4Gi", "Delete", bound()),
+                volume("4Gi", "Retain", bound()),
+                volume("4Gi", "Retain", bound()),
+                0,
+            ),
+            // An unbound volume gets the size from the backup.
+            (
+                "",
+                "PersistentVolume",
+                volume("4Gi", "Delete", Value::Null),
+                volume("2Gi", "Delete", Value::Null),
+                volume("2Gi", "Delete", Value::Null),
+                0,
+            ),
+            ("", "PersistentVolumeClaim", claim("4Gi"), claim("2048Mi"), claim("4Gi"), 1),
+            ("", "PersistentVolumeClaim", claim("2Gi"), claim("4Gi"), claim("4Gi"), 0),
+            (
+                storage,
+                "VolumeSnapshotContent",
+                content("Retain"),
+                content("Delete"),
+                content("Retain"),
+                1,
+            ),
+        ] {
+            let (kind, mut kept) = (KindName::new(group, kind), wanted.clone());
+            assert_eq!(
+                preserve_live_settings(&kind, &live, &mut kept, false).len(),
+                notes,
+                "{live} {wanted}"
+            );
+            assert_eq!(kept, expected, "{live} {wanted}");
+        }
+        // An explicitly selected object gets the policy from the backup, with a note.
+        let kind = KindName::new(storage, "VolumeSnapshotContent");
+        let mut wanted = content("Delete");
+        assert_eq!(preserve_live_settings(&kind, &content("Retain"), &mut wanted, true).len(), 1);
+        assert_eq!(wanted, content("Delete"));
+    }
+}

@@ -1,0 +1,256 @@
+//! Plans a partial restore of a NeuVector configuration and builds the reduced export that applies
+//! it.
+//!
+//! The reduced export purges nothing. Its order lists are the live lists with the restored rules
+//! reinserted.
+
+mod rule_ids;
+mod sensor;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde_json::Value;
+
+use crate::endpoint::{self, PER_GROUP};
+use crate::export::order;
+use crate::export::{CRD_DEFINED, FEDERATED, cfg_type_of};
+use crate::{Export, ExportPair, FieldDecryptor, Header, KeyComparison};
+
+/// The reason why a key is included in a partial restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum InclusionReason {
+    /// The user selected the key.
+    Chosen,
+    /// The key belongs to a selected group.
+    OfGroup,
+    /// The key is a missing dependency of another restored key.
+    Needed,
+}
+
+/// One key of a partial restore.
+#[derive(Debug, Clone)]
+pub struct PartialRestoreEntry {
+    /// The key in the backup.
+    pub key: String,
+    /// The key to restore to. It differs from `key` if the rule's ID has been reused.
+    pub target: String,
+    pub reason: InclusionReason,
+    /// Comparison with the live value. The pseudo-field `place` is a rule's position in its list,
+    /// and `rules` are a sensor's rules.
+    pub likeness: KeyComparison,
+    /// The reason why an import cannot restore this key, if any.
+    pub obstacle: Option<&'static str>,
+}
+
+/// The plan for a partial restore.
+pub struct PartialRestore {
+    /// Keys to restore, sorted by key.
+    pub pieces: Vec<PartialRestoreEntry>,
+    /// The backed-up configuration, with every restored key moved to its target.
+    pub wanted: Export,
+}
+
+impl PartialRestore {
+    /// Selects the keys that match `is_chosen`, with their related keys and dependencies, except
+    /// those that match `is_excluded`.
+    pub fn of(
+        backup: &Export,
+        live: &Export,
+        [is_chosen, is_excluded]: [&dyn Fn(&str) -> bool; 2],
+        opener: &mut FieldDecryptor,
+    ) -> Self {
+        let reasons = reasons(backup, live, is_chosen, is_excluded);
+        let targets = rule_ids::targets(backup, live, reasons.keys());
+        let piece = |(key, reason): (String, InclusionReason)| PartialRestoreEntry {
+            target: targets.get(&key).unwrap_or(&key).clone(),
+            obstacle: obstacle(&key, backup, live),
+            likeness: KeyComparison::Equal,
+            key,
+            reason,
+        };
+        let pieces = reasons.into_iter().map(piece).collect();
+        let mut part = Self { pieces, wanted: rule_ids::renumbered(backup, &targets) };
+        let all = part.compare_entries(live, opener);
+        part.pieces.iter_mut().zip(all).for_each(|(piece, likeness)| piece.likeness = likeness);
+        part
+    }
+
+    /// Compares each restored key with its value in `found`.
+    pub fn compare_entries(
+        &self,
+        found: &Export,
+        opener: &mut FieldDecryptor,
+    ) -> Vec<KeyComparison> {
+        let mut misplaced = BTreeSet::new();
+        for (list, ids) in by_list(self.pieces.iter()) {
+            let [live, backup] = [found, &self.wanted].map(|of| order::heads(of, &list));
+            let moved = order::out_of_place(&live, &backup, &ids);
+            misplaced.extend(moved.into_iter().map(|id| (list.clone(), id)));
+        }
+        let of = |PartialRestoreEntry { target, .. }: &PartialRestoreEntry| {
+            let lacks_rules =
+                |holder| sensor::put_rules(&mut found.value(holder), &self.wanted, target);
+            let more = match order::list_of(target) {
+                Some(rule) => misplaced.contains(&rule).then_some("place"),
+                None => sensor::holder_of(target).is_some_and(lacks_rules).then_some("rules"),
+            };
+            match (ExportPair { wanted: &self.wanted, found }.compare_key(target, opener), more) {
+                (KeyComparison::Equal, Some(more)) => KeyComparison::Differs(vec![more.to_owned()]),
+                (KeyComparison::Differs(fields), Some(more)) => {
+                    KeyComparison::Differs([fields, vec![more.to_owned()]].concat())
+                }
+                (likeness, _) => likeness,
+            }
+        };
+        self.pieces.iter().map(of).collect()
+    }
+
+    /// Builds an export that writes only the `written` keys into `live`.
+    pub fn reduced(&self, written: &[&PartialRestoreEntry], live: &Export) -> Export {
+        let pair = |piece: &&PartialRestoreEntry| self.wanted.pairs.get_key_value(&piece.target);
+        let pairs = written.iter().filter_map(pair);
+        let mut pairs: BTreeMap<String, String> =
+            pairs.map(|(key, value)| (key.clone(), value.clone())).collect();
+        for (list, ids) in by_list(written.iter().copied()) {
+            let [now, backup] = [live, &self.wanted].map(|of| order::heads(of, &list));
+            let moved = order::out_of_place(&now, &backup, &ids);
+            if !moved.is_empty() {
+                pairs.insert(list, order::text(&order::merged(&now, &backup, &moved)));
+            }
+        }
+        let mut holders = BTreeMap::new();
+        for PartialRestoreEntry { target, .. } in written {
+            let Some(holder) = sensor::holder_of(target) else { continue };
+            let value = holders.entry(holder).or_insert_with(|| live.value(holder));
+            if sensor::put_rules(value, &self.wanted, target) {
+                pairs.insert(holder.to_owned(), value.to_string());
+            }
+        }
+        let exported_from_role = live.header.exported_from_role.clone();
+        let header =
+            Header { sections: Vec::new(), exported_from_role, ..self.wanted.header.clone() };
+        Export { header, pairs, remarks: Vec::new() }
+    }
+
+    /// Returns the list position and the predecessor's ID of each active rule in `written`.
+    pub fn rule_positions(
+        &self,
+        written: &[&PartialRestoreEntry],
+        live: &Export,
+    ) -> HashMap<String, (usize, Option<u64>)> {
+        let mut by_id = HashMap::new();
+        for (list, ids) in by_list(written.iter().copied()) {
+            let [now, backup] = [live, &self.wanted].map(|of| order::heads(of, &list));
+            let mut last = None;
+            let merged = order::merged(&now, &backup, &order::out_of_place(&now, &backup, &ids));
+            for (place, head) in merged.into_iter().enumerate() {
+                by_id.insert((list.clone(), head.id), (place, last.replace(head.id)));
+            }
+        }
+        let of = |piece: &&PartialRestoreEntry| {
+            Some((piece.target.clone(), *by_id.get(&order::list_of(&piece.target)?)?))
+        };
+        written.iter().filter_map(of).collect()
+    }
+
+    /// Returns the keys of `found` that are in the same order list as `piece` and are not in
+    /// `before`.
+    pub fn new_keys_in_same_list<'e>(
+        piece: &PartialRestoreEntry,
+        before: &Export,
+        found: &'e Export,
+    ) -> Vec<&'e String> {
+        let list = |key: &str| order::list_of(key).map(|(list, _)| list);
+        let new = found.pairs.keys().filter(|key| !before.pairs.contains_key(*key));
+        new.filter(|key| list(key) == list(&piece.target)).collect()
+    }
+}
+
+fn by_list<'p>(
+    pieces: impl Iterator<Item = &'p PartialRestoreEntry>,
+) -> BTreeMap<String, BTreeSet<u64>> {
+    let mut lists = BTreeMap::<String, BTreeSet<u64>>::new();
+    for (list, id) in pieces.filter_map(|piece| order::list_of(&piece.target)) {
+        lists.entry(list).or_default().insert(id);
+    }
+    lists
+}
+
+fn obstacle(key: &str, backup: &Export, live: &Export) -> Option<&'static str> {
+    let makers = [backup, live].map(|of| cfg_type_of(&of.value(key)));
+    match endpoint::split(key).0 {
+        "federation" => Some(
+            "imports do not write federation settings; restore them through the controllers' \
+         persistent volume",
+        ),
+        name if name == "crd" || makers.contains(&CRD_DEFINED) => {
+            Some("managed by a custom resource; restore that resource with --to-kubernetes")
+        }
+        _ if makers[0] == FEDERATED && live.header.exported_from_role != "master" => {
+            Some("the object is federated, and this cluster is not the primary")
+        }
+        _ => endpoint::of_key(key).is_none().then_some("not used by this version"),
+    }
+}
+
+/// Returns the groups that a rule references.
+fn groups_of(key: &str, value: &Value) -> Vec<String> {
+    let fields: &[&str] = match endpoint::split(key).0 {
+        "policy" => &["from", "to"],
+        "response_rule" => &["group"],
+        _ => &[],
+    };
+    fields.iter().filter_map(|field| value[field].as_str()).map(str::to_owned).collect()
+}
+
+fn reasons(
+    backup: &Export,
+    live: &Export,
+    is_chosen: &dyn Fn(&str) -> bool,
+    is_excluded: &dyn Fn(&str) -> bool,
+) -> BTreeMap<String, InclusionReason> {
+    // Order lists are merged instead, and unset values cannot be written.
+    let can_be = |key: &str| {
+        backup.pairs.get(key).is_some_and(|value| !value.is_empty())
+            && !order::is_list(key)
+            && sensor::holder_of(key) != Some(key)
+            && !is_excluded(key)
+    };
+    let all = || backup.pairs.keys().filter(|key| can_be(key));
+    let lists: BTreeSet<&String> =
+        backup.pairs.keys().filter(|key| order::is_list(key) && is_chosen(key)).collect();
+    let is_listed = |key: &str| order::list_of(key).is_some_and(|(list, _)| lists.contains(&list));
+    let chosen = all().filter(|key| is_chosen(key) || is_listed(key));
+    let mut reasons: BTreeMap<String, InclusionReason> =
+        chosen.map(|key| (key.clone(), InclusionReason::Chosen)).collect();
+    let groups: BTreeSet<String> =
+        reasons.keys().filter_map(|key| key.strip_prefix("group/")).map(str::to_owned).collect();
+    for key in all().filter(|_| !groups.is_empty()) {
+        let (endpoint, name) = endpoint::split(key);
+        let is_its = PER_GROUP.contains(&endpoint) && groups.contains(name)
+            || groups_of(key, &backup.value(key)).iter().any(|group| groups.contains(group));
+        if is_its && obstacle(key, backup, live).is_none() {
+            reasons.entry(key.clone()).or_insert(InclusionReason::OfGroup);
+        }
+    }
+    let mut left: Vec<String> = reasons.keys().cloned().collect();
+    while let Some(key) = left.pop() {
+        let (value, (endpoint, name)) = (backup.value(&key), endpoint::split(&key));
+        let mut groups = groups_of(&key, &value);
+        groups.extend(PER_GROUP.contains(&endpoint).then(|| name.to_owned()));
+        groups.retain(|group| !live.pairs.contains_key(&format!("group/{group}")));
+        let of_groups = groups.iter().flat_map(|group| PER_GROUP.map(|of| format!("{of}/{group}")));
+        let in_namespaces =
+            value["role_domains"].as_object().into_iter().flat_map(|roles| roles.keys());
+        let roles = value["role"].as_str().into_iter().chain(in_namespaces.map(String::as_str));
+        let role = roles.map(|role| format!("user_role/{role}"));
+        for needed in of_groups.chain(sensor::used_by(&key, &value)).chain(role) {
+            let is_missing = !live.pairs.contains_key(&needed) && !reasons.contains_key(&needed);
+            if is_missing && can_be(&needed) {
+                reasons.insert(needed.clone(), InclusionReason::Needed);
+                left.push(needed);
+            }
+        }
+    }
+    reasons
+}

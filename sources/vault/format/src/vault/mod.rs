@@ -1,0 +1,35 @@
+//! Offline decryption of Vault's storage.
+//!
+//! The unseal keys combine into a key that decrypts the root key. The root key decrypts the
+//! keyring, whose keys decrypt all other entries. `outline` provides the information that is
+//! readable without keys, and `catalog` the decrypted contents.
+
+mod barrier;
+mod catalog;
+mod changes;
+mod config_item;
+mod identity;
+mod inventory;
+mod keys;
+mod kv;
+mod metadata;
+mod mounts;
+mod namespaces;
+mod roles;
+mod seal_key;
+mod secret;
+mod unseal;
+
+pub use barrier::SealWrappedValue;
+pub use catalog::{DecryptedVault, VaultCatalog};
+pub use changes::{FieldChange, changes, field_changes, is_same};
+pub use config_item::{ConfigFields, ConfigItem, ConfigItemKind, config_changes, is_unset};
+pub use identity::IdentityAlias;
+pub use inventory::{InventoryChange, InventoryItem, RestoreEffect, VaultInventory};
+pub use keys::{UnsealKeyParseError, UnsealKeySet, UnsealKeyShare};
+pub use metadata::{VaultOutline, VaultSealConfig};
+pub use mounts::VaultMount;
+pub use roles::normalize_role;
+pub use seal_key::{SealError, SealKey};
+pub use secret::{KvSecret, KvSecretVersion, KvSettings, KvVersionState};
+pub use unseal::VaultDecryptError;

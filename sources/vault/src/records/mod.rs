@@ -1,0 +1,155 @@
+//! Records that describe Vault mounts, secrets and configuration items in a backup. They hold
+//! names, versions and timestamps, but never values. Performs no I/O.
+
+pub(crate) mod diff;
+pub(crate) mod document;
+
+use bundle::Item;
+use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
+use proto_types::count;
+use source_http::SnapshotEntryRecord;
+use vault_format::Product;
+use vault_format::vault::{
+    ConfigItem, KvSecret, KvVersionState, VaultCatalog, VaultMount, VaultOutline,
+};
+
+/// Secrets count toward a mass loss, grouped by mount. A secret whose newest version is deleted counts as deleted.
+pub(super) const LOSS_RULES: LossRules = LossRules {
+    comparison: |item| {
+        let has_value = is_secret(item) && version_to_restore(item) == RestorableVersion::Whole;
+        has_value.then_some(Comparison::Value)
+    },
+    groups: |path| top_folder(path, "", GroupScope::Broad),
+    ..FILE_RULES
+};
+
+/// Prefixes of the record of a secret, and of a versioned secret.
+const SECRET: &str = "secret";
+const VERSIONS: &str = "secret, versions ";
+/// Prefix of the record of a KV engine.
+const KV_MOUNT: &str = "mount of kv version ";
+
+/// Returns the description of the whole Vault.
+pub(super) fn about(outline: &VaultOutline) -> String {
+    format!("Vault, opened by {} of generation {}", outline.seal, outline.short_generation())
+}
+
+pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {
+    let about = match secret.versions_text() {
+        _ if secret.kv_version == 1 => SECRET.to_owned(),
+        versions if versions.is_empty() => format!("{SECRET} without versions"),
+        versions => format!("{VERSIONS}{versions}"),
+    };
+    SnapshotEntryRecord {
+        of: Some(Product::Vault),
+        about,
+        mark: secret.mark,
+        modified_ms: secret.updated_ms,
+    }
+}
+
+/// Returns whether an item is the record of a secret.
+pub(super) fn is_secret(item: &Item) -> bool {
+    source_http::is_record_of(item, Product::Vault)
+        && point::items::records::record_summary(item)
+            .is_some_and(|about| about.starts_with(SECRET))
+}
+
+/// Returns whether an item is the record of a mount that is not a KV engine.
+pub(super) fn is_other_engine(item: &Item) -> bool {
+    source_http::is_record_of(item, Product::Vault)
+        && item.key.path.ends_with(b"/")
+        && point::items::records::record_summary(item)
+            .is_some_and(|about| !about.starts_with(KV_MOUNT))
+}
+
+pub(super) fn config_item_record(item: &ConfigItem) -> SnapshotEntryRecord {
+    let (about, mark) = (item.description(), item.mark());
+    SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None }
+}
+
+/// Returns whether an item is the record of a secret, policy, role, entity or group.
+pub(super) fn has_fields(item: &Item) -> bool {
+    source_http::is_record_of(item, Product::Vault) && !item.key.path.ends_with(b"/")
+}
+
+/// Which version of a secret can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestorableVersion {
+    /// The secret can be restored as it is.
+    Whole,
+    /// The newest version is deleted or destroyed. This is the newest version with a value, and it
+    /// must be requested explicitly.
+    Version(u64),
+    /// All versions are destroyed.
+    Nothing,
+}
+
+/// Returns the version that a restore must request. This is [`RestorableVersion::Whole`] except for
+/// secrets whose newest version is deleted or destroyed.
+pub fn version_to_restore(item: &Item) -> RestorableVersion {
+    let about =
+        point::items::records::record_summary(item).filter(|_| is_secret(item)).unwrap_or_default();
+    about.strip_prefix(VERSIONS).map_or(RestorableVersion::Whole, restorable)
+}
+
+/// Parses the output of [`KvSecret::versions_text`].
+fn restorable(versions: &str) -> RestorableVersion {
+    if versions.ends_with(|last: char| last.is_ascii_digit()) {
+        return RestorableVersion::Whole;
+    }
+    let run = versions.rsplit(", ").find(|run| !run.ends_with(KvVersionState::Destroyed.as_str()));
+    let number = run.and_then(|run| run.split(' ').next()?.rsplit('-').next()?.parse().ok());
+    number.map_or(RestorableVersion::Nothing, RestorableVersion::Version)
+}
+
+fn mount_record(mount: &VaultMount) -> SnapshotEntryRecord {
+    let (about, mark) = match mount.kv_version {
+        // The secrets of a KV mount have their own records.
+        Some(version) => (format!("{KV_MOUNT}{version}"), mount.mark),
+        None if mount.is_volatile() => (format!("mount of {}", mount.engine), Default::default()),
+        None => {
+            (format!("mount of {}, {}", mount.engine, count(mount.entries, "item")), mount.mark)
+        }
+    };
+    SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None }
+}
+
+/// Returns the records of all mounts, secrets and configuration items, with their Vault paths.
+pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, SnapshotEntryRecord)> {
+    let mounts = catalog.mounts.iter().map(|mount| (mount.path.as_str(), mount_record(mount)));
+    let items = catalog.config_items.iter();
+    mounts
+        .chain(items.map(|(path, item)| (path.as_str(), config_item_record(item))))
+        .chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), secret_record(secret))))
+}
+
+#[cfg(test)]
+mod tests {
+    use vault_format::vault::KvSecretVersion;
+
+    use super::*;
+
+    #[test]
+    fn vault_a_deleted_secret_restores_its_newest_readable_version() {
+        use KvVersionState::{Deleted, Destroyed, There};
+        for (states, expected) in [
+            (&[Deleted, There][..], RestorableVersion::Whole),
+            (&[There, Deleted, Deleted], RestorableVersion::Version(3)),
+            (&[There, There, Destroyed], RestorableVersion::Version(2)),
+            (&[There, Deleted, Destroyed, Destroyed], RestorableVersion::Version(2)),
+            (&[Destroyed], RestorableVersion::Nothing),
+        ] {
+            let version = |(number, state): (u64, &KvVersionState)| KvSecretVersion {
+                number,
+                created_ms: None,
+                state: *state,
+                is_expiring: false,
+                data: None,
+            };
+            let versions = (1..).zip(states).map(version).collect();
+            let secret = KvSecret { kv_version: 2, versions, ..KvSecret::default() };
+            assert_eq!(restorable(&secret.versions_text()), expected, "{states:?}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Tests of a running agent: its configuration, its connections and its local API.
+
+mod config;
+mod coordinators;
+mod duplicate;
+mod local_api;
+mod reload;
+mod sandbox;

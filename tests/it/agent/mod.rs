@@ -1,0 +1,13 @@
+//! Tests of the agent and its directory and command sources.
+
+mod backup;
+mod daemon;
+mod fixture;
+mod keys;
+mod mass_loss;
+mod memory;
+mod restore;
+mod sources;
+mod tree;
+mod unprivileged;
+mod upload;

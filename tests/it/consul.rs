@@ -1,4 +1,0 @@
-//! Tests of Consul backup and restore.
-
-mod guards;
-mod restore;

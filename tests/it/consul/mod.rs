@@ -1,0 +1,4 @@
+//! Tests of Consul backup and restore.
+
+mod restore;
+mod safety_checks;

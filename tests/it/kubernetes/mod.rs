@@ -1,0 +1,13 @@
+//! Tests of Kubernetes backup and restore, against real API servers.
+
+mod agent_pod;
+mod auto_restore;
+pub(crate) mod backup;
+mod cluster_key;
+mod diffs;
+mod faults;
+mod field_managers;
+mod lost_cluster;
+mod objects;
+pub(crate) mod restore;
+pub(crate) mod shell;

@@ -1,0 +1,8 @@
+//! Tests of restoring files.
+
+mod errors;
+mod incomplete_backup;
+mod interrupted;
+mod round_trip;
+mod selection;
+mod undo;
