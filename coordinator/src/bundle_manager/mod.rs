@@ -140,7 +140,7 @@ struct BundleManagerInner {
 
 /// Marks a bundle as being written until the last reference is dropped. The writer thread holds
 /// one, so that a retry of a canceled request cannot write concurrently.
-struct BundleWriteGuard {
+pub(crate) struct BundleWriteGuard {
     inner: Arc<BundleManagerInner>,
     bundle: BundleId,
 }

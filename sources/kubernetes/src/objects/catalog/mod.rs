@@ -273,7 +273,7 @@ fn without_version(group: &str, separator: char) -> &str {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use serde_json::json;
 
     use super::*;

@@ -240,7 +240,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                 .backup
                 .token
                 .as_ref()
-                .or(self.consul.backup.first())
+                .or(self.consul.backup_tokens.first())
                 .or(self.consul.token.as_ref());
             match take_live_snapshot(&self.consul, token).await {
                 Ok(now) => {

@@ -123,7 +123,7 @@ pub(crate) async fn plan_snapshots(
             match way {
                 SnapshotRestoreAction::AsItWas => {}
                 SnapshotRestoreAction::Left(reason) => {
-                    drop(left.insert(object.name.clone(), reason))
+                    left.insert(object.name.clone(), reason);
                 }
                 SnapshotRestoreAction::Preprovisioned => {
                     let Some(mut value) = values.remove(&place) else { continue };
