@@ -11,9 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bundle::{Kek, RecoveryPublic, SigningKey};
-use point::files::git_ignore;
 use point::files::{
-    io, load_key, make_directory, move_durably, replace, sync_directory, write_new,
+    git_ignore, io, load_key, make_directory, move_durably, replace, sync_directory, write_new,
 };
 use proto_types::env::Random;
 use proto_types::{BundleId, Code, KeyFingerprint, SessionId, Sha256, SigningPublicKey};

@@ -11,8 +11,7 @@ use anyhow::{Result, bail};
 
 use crate::etcd::{self, EtcdBinaries};
 use crate::memory::MemoryPeaks;
-use crate::process::interrupt;
-use crate::process::{self, POLL_INTERVAL, ServerProcess};
+use crate::process::{self, POLL_INTERVAL, ServerProcess, interrupt};
 use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, StrongroomBinary};

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use coordinator_core::{AuditSender, Outcome, SnapshotRow};
-use metrics::Unit;
-use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
+use metrics::{
+    Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+};
 use proto::log_throttle::LogThrottle;
 use proto::metric::{BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, as_f64, seconds};
 use proto_types::{

@@ -4,10 +4,9 @@
 //! The log, the snapshot store and the other components open their own subdirectories.
 //! `docs/formats-storage.md` specifies the contents of the `HOME` file and the write order.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
 
 use proto_types::{Code, Level};
 

@@ -1,9 +1,8 @@
 //! Thread creation through the injected [`Spawn`] trait, so that simulations can run without
 //! threads. It does not cover async tasks.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 /// A closure to run on a dedicated thread.
 pub type Task = Box<dyn FnOnce() + Send + 'static>;

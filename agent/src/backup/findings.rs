@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bundle::ProofState;
 use point::source::findings::{clear, raise};
-use point::source::source_finding_kinds;
-use point::source::{IssueScope, SourceError, SourceIssue};
+use point::source::{IssueScope, SourceError, SourceIssue, source_finding_kinds};
 use point::text::stored_text;
 use proto::v1;
 use proto_types::{FindingEnd, Sequence, Severity};

@@ -3,7 +3,8 @@
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use point::keys::pin_store::KnownHeads;
-use proto::v1::{self, fleet_client::FleetClient};
+use proto::v1::fleet_client::FleetClient;
+use proto::v1::{self};
 use proto_types::{ClusterId, SigningPublicKey};
 use tokio::runtime::Runtime;
 

@@ -27,8 +27,7 @@ use storage::raft::types::{SnapshotMeta, log_id};
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
-use super::agents;
-use super::{CLUSTER_COUNT, snapshot_save};
+use super::{CLUSTER_COUNT, agents, snapshot_save};
 use crate::process::interrupt;
 use crate::strongroom::{BenchFleet, NODES};
 

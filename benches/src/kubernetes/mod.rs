@@ -12,12 +12,11 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::backups::{alternate, bytes};
-use crate::files;
 use crate::memory::MemoryPeaks;
-use crate::process;
 use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{AgentProcess, BenchFleet, StrongroomBinary};
+use crate::{files, process};
 use load::KubernetesLoad;
 use server::BenchApiServer;
 pub(crate) use storage::measure_storage;

@@ -11,8 +11,7 @@ use proto_types::{BundleFormat, BundleId, BundleKind, ClearHeader};
 
 use crate::encoding::{Decoder, Encoder, Encoding};
 use crate::identity::BundleExpectation;
-use crate::key_bundle::keyring_wire;
-use crate::key_bundle::{KeyBundle, KeyBundleSecrets, open_secret, record_key};
+use crate::key_bundle::{KeyBundle, KeyBundleSecrets, keyring_wire, open_secret, record_key};
 use crate::keyring::Keyring;
 use crate::keys::ContentKey;
 use crate::keys::key_file::{KEK_KIND, RECOVERY_SECRET_KIND, SIGNING_KIND};

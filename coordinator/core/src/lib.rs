@@ -37,13 +37,10 @@ pub use catalog::merge::{CatalogMerge, RecoveredCluster};
 pub use catalog::{CatalogRecord, RecordExtent, RecordName};
 pub use codec::audit_chain::ChainError;
 pub use command::*;
-pub use levels::ACCESS_CATALOG_LEVEL;
-pub use levels::DEFAULT_SNAPSHOTS_LEVEL;
-pub use levels::RECOVERY_LEVEL;
-pub use levels::SNAPSHOT_KEYS_LEVEL;
 pub use levels::{
-    ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, MANAGEMENT_LEVEL, PROTECTION_LEVEL,
-    RETENTION_LEVEL, TIME_CORRECTION_LEVEL, UNREADABLE_LEVEL,
+    ACCESS_CATALOG_LEVEL, ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, DEFAULT_SNAPSHOTS_LEVEL,
+    MANAGEMENT_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, SNAPSHOT_KEYS_LEVEL,
+    TIME_CORRECTION_LEVEL, UNREADABLE_LEVEL,
 };
 pub use model::*;
 pub use retention::rules::{KeepReason, RetentionCandidate, evaluate_rules};

@@ -24,15 +24,14 @@ use coordinator_core::{RETENTION_LEVEL, State, limits};
 use proto_types::{ByteCount, Code, FleetId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
-pub use audit::entry_name as audit_entry_name;
-pub use audit::{SnapshotAuditSummary, audit_entries};
+pub use audit::{SnapshotAuditSummary, audit_entries, entry_name as audit_entry_name};
 pub use catalog::SnapshotCatalog;
 pub use coordinator_core::RecoveredCluster;
 pub use header::{HEADER_FILE_BYTES, SnapshotHeader, peek_state};
 pub use partial_recovery::{RestorableSnapshot, SnapshotDamage, intact_entries, salvage};
-pub use reader::Sha256Reader;
 pub use reader::{
-    SnapshotFileEntry, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts, entries, inspect,
+    Sha256Reader, SnapshotFileEntry, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
+    entries, inspect,
 };
 pub use verifying_writer::{VerifiedSnapshot, VerifyingSnapshotWriter, WrittenSnapshot};
 use writer::SnapshotArchiveWriter;

@@ -8,14 +8,13 @@ use coordinator_core::{State, codec};
 use proto_types::{BundleId, Sha256};
 
 use super::container::parity::ParityCorrectingReader;
-use super::damage_scan;
 use super::reader::{
     Sha256Reader, SnapshotFileEntry, SnapshotInspection, SnapshotRowCounts, TEXT_BYTES_MAX,
     damaged, inspect, read_meta,
 };
 use super::{
     BUNDLES, ChecksumList, FORMAT, META, SEAL, STATE, SUMS, SnapshotFileError, SnapshotFileMeta,
-    SnapshotFileSeal, VERSION_WITHOUT_AUDIT,
+    SnapshotFileSeal, VERSION_WITHOUT_AUDIT, damage_scan,
 };
 
 /// Maximum size of `SHA256SUMS`, enough for millions of bundles.

@@ -10,12 +10,10 @@ use coordinator_core::{
     Command, FindingHandle, FindingScope, Outcome, PrincipalId, PrincipalRow, RecordCertificate,
     State,
 };
-use proto::ApiError;
 use proto::authority::CertificateTerms;
 use proto::env::Env;
-use proto::renewal;
-use proto::tls::TlsMaterial;
-use proto::tls::reload;
+use proto::tls::{TlsMaterial, reload};
+use proto::{ApiError, renewal};
 use proto_types::{Code, LogTime, Severity};
 
 use crate::auth::authority::Authority;

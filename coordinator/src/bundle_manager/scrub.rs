@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::{BundleRow, State};
-use proto::v1;
-use proto::{ApiError, env::Env};
+use proto::env::Env;
+use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LogIndex, LogTime};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

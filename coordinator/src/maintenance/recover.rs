@@ -25,8 +25,7 @@ use crate::errors::error_chain;
 use crate::peers::Peers;
 use crate::peers::feature_levels::FeatureLevelRange;
 use crate::raft::{ReplayedState, replay, single_voter_entries};
-use crate::server::load_tls;
-use crate::server::startup_checks;
+use crate::server::{load_tls, startup_checks};
 use crate::state::divergence;
 use coordinator_config::{Config, Member};
 

@@ -47,12 +47,10 @@ use tonic::{Request, Status};
 use tower::layer::util::{Identity, Stack};
 
 use crate::agents::active::AgentHeartbeatRegistry;
-use crate::audit;
 use crate::auth::authority::Authority;
 use crate::auth::request_limiter::{RequestLimiter, WRAPPED_KEYS_REQUEST_BYTES_MAX};
-use crate::auth::require_certificate;
 use crate::auth::revocation::RevocationService;
-use crate::auth::{ca_rotation, certificates};
+use crate::auth::{ca_rotation, certificates, require_certificate};
 use crate::bundle_manager::{
     BundleManager, NodeStores, classify_disk_full_exit, maintain_bucket, run_erasures,
     run_housekeeping,
@@ -73,7 +71,7 @@ use crate::service::{
     UpdatesService, UploadAdmission,
 };
 use crate::state::inline_bundles::InlineBundleWriter;
-use crate::{scheduled_snapshots, telemetry};
+use crate::{audit, scheduled_snapshots, telemetry};
 use coordinator_config::Config;
 
 /// The error that stopped a coordinator or prevented it from starting.

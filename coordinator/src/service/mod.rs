@@ -46,7 +46,6 @@ use crate::auth::authority::Authority;
 use crate::auth::{Caller, ClientCertificateCache};
 use crate::bundle_manager::BundleManager;
 use crate::errors::refusal_error;
-use crate::initialization;
 use crate::peers::Peers;
 use crate::peers::external_addresses::{ClientAddress, ExternalAddresses};
 use crate::peers::feature_levels::FeatureLevelRange;
@@ -56,7 +55,7 @@ use crate::state::audit_store::AuditStore;
 use crate::state::generation;
 use crate::state::update_feed::UpdateFeed;
 use crate::streams::ReceiverStreamOf;
-use crate::telemetry;
+use crate::{initialization, telemetry};
 use coordinator_config::Config;
 
 use request::cluster_limit::LimitedUsers;

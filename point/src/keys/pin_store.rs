@@ -13,8 +13,7 @@ use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, Sequence, Signing
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use crate::files::io_code;
-use crate::files::json_checksum;
+use crate::files::{io_code, json_checksum};
 
 const VERSION: u32 = 1;
 

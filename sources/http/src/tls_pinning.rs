@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::crypto;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, Error};
+use rustls::{ClientConfig, Error, crypto};
 
 #[derive(Debug)]
 struct PinnedCertVerifier {

@@ -12,8 +12,7 @@ use source_kubernetes::{ApiFailure, KubeApi};
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
 
 use super::api::login::{self, VaultLogin};
-use super::api::snapshot;
-use super::api::{ActiveVaultNode, FORCE, SNAPSHOT, VaultEndpoints, has_capabilities};
+use super::api::{ActiveVaultNode, FORCE, SNAPSHOT, VaultEndpoints, has_capabilities, snapshot};
 use super::binding::{ConsulBackend, Unsealer, VaultServer};
 use super::cluster::VaultKubernetesAccess;
 use super::key_file::{KeyFile, read_keys, read_keys_or_root_token};

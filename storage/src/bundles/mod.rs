@@ -9,9 +9,8 @@ mod bucket;
 mod file;
 mod pending_journal;
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
 use proto_types::{BundleId, ByteCount, Code, HeaderError, SignedHeader};
 

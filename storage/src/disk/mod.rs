@@ -14,9 +14,8 @@ mod real;
 mod reserved;
 
 use std::ffi::OsString;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 pub use read_only::ReadOnlyDisk;
 pub use real::{METRIC_SYNC_SECONDS, RealDisk};

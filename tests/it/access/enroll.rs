@@ -7,13 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use prost::Message;
-use proto::ApiError;
 use proto::authority::{PrivateKey, certificate_digest, certificates_of};
 use proto::identity::Principal as Who;
 use proto::tls::{ClientTls, TlsFiles};
-use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::join_client::JoinClient;
+use proto::{ApiError, v1};
 use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
 use proto_types::{ClusterId, Code, FleetId, NodeId, enroll_token_hash};
 use serde_json::Value;

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::json;
-use tests::cli::TableTestFailures;
-use tests::cli::terminal;
+use tests::cli::{TableTestFailures, terminal};
 use tests::host::binary::workspace;
 use tests::host::ports::Port;
 use tests::servers::http_helpers;

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::sim::scenario::{self, programs::SimServer};
+use crate::sim::scenario::programs::SimServer;
+use crate::sim::scenario::{self};
 use crate::wait::{WAIT_TIMEOUT, until_with_timeout};
 
 /// Maximum time for a graceful shutdown. The last of two voters tries to transfer leadership, waits

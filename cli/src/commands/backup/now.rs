@@ -4,8 +4,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use client::backup::PointView;
-use client::backup::{self, BackupOptions, BackupReport};
+use client::backup::{self, BackupOptions, BackupReport, PointView};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 

@@ -18,9 +18,8 @@ use proto::v1;
 use proto_types::{Code, LogTime, Sequence, count};
 use sources::history::{BackupComparison, ComparedBackup, DiffDetail, Timeline};
 
-use crate::backup::PointKey;
 use crate::backup::store::reader::ClusterBackups;
-use crate::backup::{DiffOptions, ItemFilter, Repository};
+use crate::backup::{DiffOptions, ItemFilter, PointKey, Repository};
 use crate::selector::{Selector, unknown_cluster};
 use crate::{Client, Error, Result};
 
@@ -65,22 +64,22 @@ struct ChangesQuery<'a> {
 /// The changes found in one cluster.
 pub(crate) struct ClusterChanges {
     /// Contains only the steps in the requested time range.
-    timeline: Timeline,
+    pub(super) timeline: Timeline,
     /// The diff of each pair in each timeline step.
-    rendered: Vec<Vec<RenderedChange>>,
+    pub(super) rendered: Vec<Vec<RenderedChange>>,
     /// Commit time of the cluster's latest backup.
-    newest: LogTime,
-    unread: UnreadBackups,
+    pub(super) newest: LogTime,
+    pub(super) unread: UnreadBackups,
     /// Backups that were pruned while being read.
-    removed: Vec<Sequence>,
-    is_origin_proven: bool,
+    pub(super) removed: Vec<Sequence>,
+    pub(super) is_origin_proven: bool,
     /// Whether the cluster has or had any requested item.
-    has_any: bool,
+    pub(super) has_any: bool,
     /// The `-n` values that match a current or former item.
-    namespaces: BTreeSet<String>,
+    pub(super) namespaces: BTreeSet<String>,
     /// Sources that are stateful servers. A change-triggered backup carries them over without
     /// reading them.
-    servers: Vec<String>,
+    pub(super) servers: Vec<String>,
 }
 
 impl Client {

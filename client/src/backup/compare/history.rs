@@ -24,8 +24,7 @@ use sources::history::{
 
 use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use crate::backup::items::targets;
-use crate::backup::{DiffOptions, ItemFilter, ItemId, Repository};
-use crate::backup::{PointKey, open_export_file};
+use crate::backup::{DiffOptions, ItemFilter, ItemId, PointKey, Repository, open_export_file};
 use crate::selector::Selector;
 use crate::shell::restore_command;
 use crate::{Client, Error, Result, Session, datetime};

@@ -6,8 +6,7 @@ use super::{
     ClusterProblem, ClusterReport, DrillReport, DrillSignature, FleetReport, MissingCluster,
     RpoReport, RpoResult,
 };
-use crate::datetime::duration;
-use crate::datetime::rfc3339_to_local as local;
+use crate::datetime::{duration, rfc3339_to_local as local};
 use crate::fleet::findings::FindingView;
 
 pub const RPO_NOTE: &str = "Each cluster's current RPO is applied to the whole period.";

@@ -3,8 +3,7 @@
 use jiff::tz::TimeZone;
 use point::text::escape::plain;
 
-use super::cells;
-use super::{ClusterProblem, ClusterReport, FleetReport, RpoResult};
+use super::{ClusterProblem, ClusterReport, FleetReport, RpoResult, cells};
 use crate::datetime::rfc3339_to_local as local;
 
 const STYLE: &str = include_str!("report.css");

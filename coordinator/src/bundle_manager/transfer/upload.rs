@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordinator_core::Voters;
-use coordinator_core::majority;
+use coordinator_core::{Voters, majority};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::env::BoxFuture;

@@ -15,9 +15,8 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use proto::ApiError;
 use proto::env::Env;
-use proto::v1;
+use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 use storage::raft::types::{Member, TypeConfig as C};
 use tokio_stream::wrappers::ReceiverStream;

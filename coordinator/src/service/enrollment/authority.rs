@@ -7,8 +7,7 @@ use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
 use super::list;
-use crate::auth::Caller;
-use crate::auth::ca_rotation;
+use crate::auth::{Caller, ca_rotation};
 use crate::service::request::pagination::Paginator;
 use crate::service::request::{cluster_limit, convert};
 use crate::service::{ServiceContext, members};

@@ -20,10 +20,9 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, NodeId, SigningPublicKey};
 use tonic::Request;
 
-use super::ServiceContext;
-use super::members;
 use super::request::adapter::grpc_service;
 use super::request::{cluster_limit, convert, selection};
+use super::{ServiceContext, members};
 use crate::auth::access_review;
 use crate::raft::core_request;
 use crate::streams::ReceiverStreamOf;

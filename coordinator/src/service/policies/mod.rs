@@ -18,8 +18,7 @@ use tonic::Request;
 
 use super::ServiceContext;
 use super::request::adapter::grpc_service;
-use super::request::selection;
-use super::request::{cluster_limit, convert};
+use super::request::{cluster_limit, convert, selection};
 use crate::state::applied::AppliedStateView;
 
 use crate::streams::ReceiverStreamOf;

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use ::kube::core::discovery::v2::APIGroupDiscovery;
 use serde_json::Value;
 
-use super::discovery;
 use super::stored_versions::EarlierStoredVersion;
-use super::{ApiFailure, KubeApi, RequestDescription};
+use super::{ApiFailure, KubeApi, RequestDescription, discovery};
 use crate::objects::catalog::{ApiResource, KindCatalog};
 use crate::objects::name::{ANY_KIND, KindName, ObjectName};
 

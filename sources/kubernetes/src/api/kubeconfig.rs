@@ -8,8 +8,7 @@ use proto::input_file::{self, InputLimit};
 use proto_types::file_text;
 use zeroize::Zeroizing;
 
-use super::ApiFailure;
-use super::error_messages;
+use super::{ApiFailure, error_messages};
 use crate::KubeConnection;
 
 /// The environment variable for the home directory.

@@ -16,8 +16,7 @@ use tokio::sync::Mutex;
 
 use super::kubeconfig::{self, KubeconfigLocation};
 use super::{ApiFailure, KubeApi, RequestDescription};
-use crate::KubeConnection;
-use crate::api;
+use crate::{KubeConnection, api};
 
 /// Minimum time between two loads of the kubeconfig, each of which may run a credential plugin.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);

@@ -12,8 +12,7 @@ use zeroize::Zeroizing;
 
 use super::kinds::{ServedKind, name_of};
 use super::list::{ListEvent, ListSelector, Lister};
-use super::pruned_fields;
-use super::{ApiFailure, KubeApi};
+use super::{ApiFailure, KubeApi, pruned_fields};
 use crate::objects::name::ObjectName;
 use crate::objects::normalize;
 

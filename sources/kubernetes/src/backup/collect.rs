@@ -17,9 +17,8 @@ use super::source::{
 use crate::api::crds::{CrdTracker, NOT_SERVED, discovery_backoff, is_missing};
 use crate::api::kinds::{ServedKind, ServedKinds, name_of};
 use crate::api::list::{ListEvent, Lister};
-use crate::api::storage_version;
 use crate::api::stored_versions::EarlierVersionObjects;
-use crate::api::{ApiFailure, KubeApi};
+use crate::api::{ApiFailure, KubeApi, storage_version};
 use crate::objects::catalog::KindCatalog;
 use crate::objects::name::{ANY_KIND, KindName};
 use crate::objects::normalize;

@@ -6,8 +6,7 @@ use std::collections::HashMap;
 use proto_types::count;
 use serde_json::Value;
 
-use crate::export::order;
-use crate::export::{CRD_DEFINED, FEDERATED, LEARNED, cfg_type_of};
+use crate::export::{CRD_DEFINED, FEDERATED, LEARNED, cfg_type_of, order};
 use crate::{Export, endpoint};
 
 /// Returns all keys in export order, except that rules are in evaluation order, each with its

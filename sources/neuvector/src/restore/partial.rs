@@ -15,14 +15,13 @@ use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
 
 use super::super::import::{ImportOutcome, import};
-use super::TARGET_NAME;
 use super::backup_contents::NeuVectorRestoreInput;
 use super::connection::{
     ControllerLoginState, ControllerSession, NeuVectorConnection, RequiredAccess, key_conflict,
     with_remedy,
 };
-use super::lines;
 use super::rest_api::RestApiRestore;
+use super::{TARGET_NAME, lines};
 
 const IMPORTS_MAX: u32 = 3;
 

@@ -11,8 +11,9 @@ use source_http::{
 };
 use vault_format::vault::{DecryptedVault, VaultOutline};
 
-use super::super::api::snapshot;
-use super::super::api::{FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration};
+use super::super::api::{
+    FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration, snapshot,
+};
 use super::connection::{VaultConnection, is_same_vault};
 use super::stuck_nodes::RestartReason;
 

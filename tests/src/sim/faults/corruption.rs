@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator_core::{PointRow, State};
 use proto_types::{BundleId, ClusterId};
 
-use crate::sim::checks::bundle_path;
-use crate::sim::checks::verdict;
+use crate::sim::checks::{bundle_path, verdict};
 use crate::sim::operator::SimAdminRequest;
 use crate::sim::wait_until;
 use crate::sim::world::SimWorld;

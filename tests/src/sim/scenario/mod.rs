@@ -27,8 +27,7 @@ use proto_types::env::{Clock, SystemClock};
 use tokio::task::LocalSet;
 
 use self::programs::SimServer;
-use super::host::SimHost;
-use super::host::{telemetry, trace};
+use super::host::{SimHost, telemetry, trace};
 use super::net::{HostId, STEP, SimNetwork};
 
 /// The host that runs the test and its CLI commands.

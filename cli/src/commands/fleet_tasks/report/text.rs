@@ -1,7 +1,6 @@
 //! Renders the report as tables for a terminal.
 
-use client::fleet::report::FleetReport;
-use client::fleet::report::cells;
+use client::fleet::report::{FleetReport, cells};
 use client::fleet::verdict::verdict_cell;
 use jiff::tz::TimeZone;
 use point::text::escape::plain;

@@ -12,8 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::Value;
 
-use super::crd_validation;
-use super::{ObjectResult, PlanExecutor};
+use super::{ObjectResult, PlanExecutor, crd_validation};
 use crate::api::KubeApi;
 use crate::api::kinds::{ServedKinds, name_of};
 use crate::api::list::{ListEvent, ListSelector, Lister};

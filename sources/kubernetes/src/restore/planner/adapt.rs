@@ -22,8 +22,7 @@ use crate::restore::apply::pause::is_patched;
 use crate::restore::plan::{ObjectAdaptation, PlannedObject, TemporaryPatch};
 use crate::restore::rules::decide;
 use crate::restore::rules::helm_record::{self, HelmRecord};
-use crate::restore::transform;
-use crate::restore::{KubeOptions, KubeRestoreError};
+use crate::restore::{KubeOptions, KubeRestoreError, transform};
 
 /// The inputs for adapting the objects of one restore.
 pub(crate) struct ObjectAdapter<'a> {

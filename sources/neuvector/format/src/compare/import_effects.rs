@@ -6,8 +6,7 @@ use serde_json::Value;
 use crate::compare::{
     changes_after, is_from_resource, is_unset, remove_generated_entries, survives_import,
 };
-use crate::export::order;
-use crate::export::{LEARNED, cfg_type_of};
+use crate::export::{LEARNED, cfg_type_of, order};
 use crate::{ExportPair, FieldDecryptor, KeyComparison, endpoint};
 
 /// A change that a full import makes to a key that is not reported as different.

@@ -10,8 +10,7 @@ use serde_json::Value;
 
 use crate::compare::resource_policy::MODE_FIELDS;
 use crate::compare::volatile::{is_volatile_key, remove_volatile_fields};
-use crate::export::order;
-use crate::export::{CRD_DEFINED, LEARNED, cfg_type_of, parsed};
+use crate::export::{CRD_DEFINED, LEARNED, cfg_type_of, order, parsed};
 use crate::{Export, FieldDecryptor, endpoint};
 
 /// A field that differs between two values.

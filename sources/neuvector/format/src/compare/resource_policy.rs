@@ -7,8 +7,7 @@ use serde_json::Value;
 
 use crate::compare::volatile::remove_volatile_fields;
 use crate::compare::{is_from_resource, is_unset, walk};
-use crate::export::order;
-use crate::export::{CRD_DEFINED, LEARNED, cfg_type_of};
+use crate::export::{CRD_DEFINED, LEARNED, cfg_type_of, order};
 use crate::{Export, ExportPair, endpoint};
 
 /// The fields that hold the mode of a group, of its profiles or of admission control.

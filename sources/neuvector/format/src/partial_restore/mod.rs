@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde_json::Value;
 
 use crate::endpoint::{self, PER_GROUP};
-use crate::export::order;
-use crate::export::{CRD_DEFINED, FEDERATED, cfg_type_of};
+use crate::export::{CRD_DEFINED, FEDERATED, cfg_type_of, order};
 use crate::{Export, ExportPair, FieldDecryptor, Header, KeyComparison};
 
 /// The reason why a key is included in a partial restore.

@@ -19,11 +19,10 @@ use proto_types::{Code, Sequence, count};
 use source_http::{ServerPlanEntry, refusal};
 
 use super::super::import::{ImportOutcome, import};
-use super::TARGET_NAME;
 use super::backup_contents::NeuVectorRestoreInput;
 use super::connection::{ControllerLoginState, NeuVectorConnection, RequiredAccess, with_remedy};
-use super::lines;
 use super::resources::{self, NeuVectorResources, ResourcePhase};
+use super::{TARGET_NAME, lines};
 pub(super) use plan::plan;
 
 /// Maximum number of import attempts. An import that fails to get a lock still reports `done`, and
