@@ -43,7 +43,7 @@ impl Error {
 
     /// Converts an API error. Unlike `From`, it does not assume that coordinators are running.
     pub fn from_api(error: ApiError) -> Self {
-        Self::with_inner(error.with_details_from_text())
+        Self::with_inner(error.with_os_error_from_text())
     }
 
     fn with_inner(inner: ApiError) -> Self {
@@ -457,8 +457,6 @@ mod tests {
         let error = over_grpc(ApiError::new(Code::ClusterNotFound, unknown));
         assert_eq!(error.cli_message(), "there is no cluster \"a\"");
         assert_eq!(error.cli_remedy(), Some(Code::ClusterNotFound.remedy()));
-        let error = over_grpc(ApiError::new(Code::Unavailable, "check the [bucket] section"));
-        assert_eq!(error.detail(detail::CONFIG_SECTION), Some("bucket"));
     }
 
     #[test]
@@ -472,8 +470,7 @@ mod tests {
     #[test]
     fn details_choose_the_remedy_and_words_do_not() {
         let unavailable = || ApiError::new(Code::Unavailable, "check the [bucket] section");
-        let local = Error::new(Code::Unavailable, unavailable().message());
-        assert_eq!(local.cli_remedy(), Some(Code::Unavailable.remedy()));
+        assert_eq!(over_grpc(unavailable()).cli_remedy(), Some(Code::Unavailable.remedy()));
         let detailed = unavailable().with_metadata(detail::CONFIG_SECTION, "snapshots");
         let in_restore = RestoreError::Point(StoreError::Api(detailed.clone()).into());
         for error in [over_grpc(detailed), in_restore.into()] {

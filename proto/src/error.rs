@@ -101,15 +101,9 @@ impl ApiError {
         }
         self
     }
-    /// Adds the details that a server's error has only in its text: the config section, which
-    /// older releases send in brackets, and the number of an operating system error.
+    /// Adds the number of an operating system error, which a server may send only in the message.
     #[must_use]
-    pub fn with_details_from_text(mut self) -> Self {
-        let is_named = |section: &&str| self.message.contains(&format!("[{section}]"));
-        let section = ["bucket", "snapshots"].into_iter().find(is_named);
-        if let (None, Some(section)) = (self.metadata(detail::CONFIG_SECTION), section) {
-            self = self.with_metadata(detail::CONFIG_SECTION, section);
-        }
+    pub fn with_os_error_from_text(self) -> Self {
         match os_error_number(&self.message) {
             Some(number) => self.with_metadata(detail::OS_ERROR, number),
             None => self,
