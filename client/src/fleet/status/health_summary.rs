@@ -164,16 +164,11 @@ fn unreachable_node_help(address: &str, page: &str) -> String {
 
 fn finding_problem(finding: &FindingView, zone: &TimeZone) -> HealthProblem {
     let since = datetime::local(LogTime::from_millis(finding.since_ms), zone);
-    let help = match finding.remedy.contains("`strongroom ") {
-        true => finding.remedy.clone(),
-        false => {
-            format!("{}; for details, run `strongroom explain {}`", finding.remedy, finding.kind)
-        }
-    };
+    let FindingView { remedy, kind, .. } = finding;
     HealthProblem {
         severity: finding.severity,
         what: format!("{}, since {since}: {}", finding.name(), finding.message),
-        help,
+        help: format!("{remedy}; for details, run `strongroom explain {kind}`"),
         place: (2, finding.since_ms),
     }
 }
