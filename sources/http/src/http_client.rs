@@ -20,7 +20,7 @@ use vault_format::{Product, Snapshot, SnapshotBytes};
 use zeroize::Zeroizing;
 
 use super::active_node::{ActiveNodeRetry, TimeoutBudget};
-use super::{Spool, blocking, tls_trust};
+use super::{Spool, blocking, tls_pinning, tls_trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for requests that a server can answer from local state.
@@ -79,7 +79,7 @@ pub enum ServerError {
     Config(String),
     /// The server did not respond, or the response was incomplete.
     #[error("cannot reach {address}: {why}")]
-    Silent { address: String, why: String },
+    Silent { address: String, why: String, is_pin_mismatch: bool },
     /// The server's TLS certificate was rejected. Waiting does not help.
     #[error("cannot connect to {address}: {why}")]
     Certificate { address: String, why: String },
@@ -322,7 +322,7 @@ impl ServerClient {
 
     fn stalled(&self, what: &str, after: Duration) -> ServerError {
         let why = format!("{what} for {} s", after.as_secs());
-        ServerError::Silent { address: self.address().to_owned(), why }
+        ServerError::Silent { address: self.address().to_owned(), why, is_pin_mismatch: false }
     }
 }
 
@@ -338,9 +338,11 @@ fn unreachable_error(
     error: &(dyn std::error::Error + 'static),
 ) -> ServerError {
     let address = endpoint.address.clone();
+    let tls_error = proto::certificate_time::find_tls_error(error);
+    let is_pin_mismatch = tls_error == Some(&tls_pinning::mismatch_error());
     match tls_trust::explain(error) {
         Some(why) => ServerError::Certificate { address, why },
-        None => ServerError::Silent { address, why: cause(error) },
+        None => ServerError::Silent { address, why: cause(error), is_pin_mismatch },
     }
 }
 

@@ -25,6 +25,13 @@ pub(super) fn pinned_client_config(pem: &str) -> Option<ClientConfig> {
     Some(builder.with_custom_certificate_verifier(Arc::new(pin)).with_no_client_auth())
 }
 
+/// Returns the error for a certificate that is not pinned.
+pub(super) fn mismatch_error() -> Error {
+    let message = "the server's TLS certificate does not match the one in its Secret, which \
+                   strongroom read from Kubernetes";
+    Error::General(message.into())
+}
+
 impl ServerCertVerifier for PinnedCertVerifier {
     fn verify_server_cert(
         &self,
@@ -36,11 +43,7 @@ impl ServerCertVerifier for PinnedCertVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.certificates.iter().any(|pinned| pinned == shown) {
             true => Ok(ServerCertVerified::assertion()),
-            false => Err(Error::General(
-                "the server's TLS certificate does not match the one in its Secret, which \
-                 strongroom read from Kubernetes"
-                    .into(),
-            )),
+            false => Err(mismatch_error()),
         }
     }
 

@@ -27,7 +27,7 @@ pub(super) const IMPORTING: &str = "cannot export the NeuVector configuration, b
 
 /// Returns whether the error is that of a controller whose certificate is not trusted.
 pub(super) fn is_untrusted(error: &ServerError) -> bool {
-    matches!(error, ServerError::Silent { why, .. } if why.contains("certificate"))
+    matches!(error, ServerError::Silent { is_pin_mismatch: true, .. })
 }
 
 /// Returns whether the error concerns only the controller that was asked.

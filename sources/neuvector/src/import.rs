@@ -116,7 +116,8 @@ async fn wait_for_import(
                 "the import has been stuck at {percentage}% for {} s",
                 STALLED_MAX.as_secs()
             );
-            return Err(ServerError::Silent { address: controller.address().to_owned(), why });
+            let address = controller.address().to_owned();
+            return Err(ServerError::Silent { address, why, is_pin_mismatch: false });
         }
     }
 }

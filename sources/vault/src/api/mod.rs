@@ -316,7 +316,8 @@ impl ActiveVaultNode {
             return Ok(false);
         }
         let address = self.server.address().to_owned();
-        Err(ServerError::Silent { address, why: "only standby nodes respond".to_owned() })
+        let why = "only standby nodes respond".to_owned();
+        Err(ServerError::Silent { address, why, is_pin_mismatch: false })
     }
 }
 

@@ -165,7 +165,7 @@ impl FullVaultRestore<'_> {
         };
         let remedy = match status {
             Some(300..400) => "pass the address of each Vault node with --vault-address",
-            _ if !is_refused || text.contains("timeout") => READ_TIMEOUT_REMEDY,
+            _ if !is_refused || error.to_string().contains("timeout") => READ_TIMEOUT_REMEDY,
             _ => "check the Vault log, then run the same command again",
         };
         refusal(error.code(), text, remedy)
