@@ -61,8 +61,8 @@ pub enum ApiFailure {
     Unauthenticated(String),
     /// An RBAC permission is missing.
     #[error(
-        "no permission to {verb} {resource}: grant it; `strongroom agent rbac` prints the \
-         required RBAC rules"
+        "{}{verb} {resource}: grant it; `strongroom agent rbac` prints the required RBAC rules",
+        NO_PERMISSION
     )]
     Forbidden {
         /// The RBAC verb.
@@ -137,6 +137,8 @@ impl ApiFailure {
     }
 }
 
+/// The start of every message about a missing RBAC permission.
+pub(crate) const NO_PERMISSION: &str = "no permission to ";
 /// Timeout message for the API server or an aggregated API server behind it.
 const TIMEOUT_MESSAGE: &str = "timed out after 60 s";
 /// Server-side apply errors for objects that the server otherwise accepts: a list has a duplicate

@@ -39,13 +39,13 @@ use super::apply::compare::{ObjectObservation, owner_uids};
 use super::apply::deletions::DeletionResults;
 use super::apply::prerequisites::EarlierWrites;
 use super::apply::recreate::Dependent;
-use super::apply::rejections::{NO_PERMISSION, describe_failure, explain, is_immutable};
+use super::apply::rejections::{describe_failure, explain, is_immutable};
 use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 
 use super::apply::validation::Prediction;
 use super::apply::writer::KubeObjectWriter;
 use crate::api::kinds::{ServedKind, ServedKinds};
-use crate::api::{ApiFailure, KubeApi};
+use crate::api::{ApiFailure, KubeApi, NO_PERMISSION};
 use crate::objects::name::ObjectName;
 use crate::objects::{json_fields, normalize};
 use crate::restore::rules::decide::LiveObjectState;

@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::PlanExecutor;
 use super::create::is_denied;
 use super::write_log::is_result_unknown;
-use crate::api::ApiFailure;
 use crate::api::kinds::ServedKind;
+use crate::api::{ApiFailure, NO_PERMISSION};
 use crate::objects::name::KindName;
 use crate::restore::plan::PlannedObject;
 use crate::restore::rules::assigned_fields;
@@ -22,8 +22,6 @@ const QUOTA_DEADLINE: Duration = Duration::from_secs(30);
 /// Timeout for a new admission policy to become visible to binding validation, which normally takes
 /// under a second.
 const POLICY_DEADLINE: Duration = Duration::from_secs(10);
-/// The start of every message about a missing RBAC permission.
-pub(crate) const NO_PERMISSION: &str = "no permission to ";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl PlanExecutor<'_> {

@@ -11,10 +11,10 @@ use proto_types::count;
 use serde_json::Value;
 
 use super::pause::is_patched;
-use super::rejections::{NO_PERMISSION, describe_failure};
+use super::rejections::describe_failure;
 use super::{AppliedPlan, ObjectResult, PlanExecutor};
 use crate::api::kinds::ServedKind;
-use crate::api::{ApiFailure, storage_version};
+use crate::api::{ApiFailure, NO_PERMISSION, storage_version};
 use crate::objects::name::ObjectName;
 use crate::objects::normalize;
 use crate::restore::apply;
