@@ -255,6 +255,11 @@ impl Agent {
         listed.filter(|finding| finding["cluster"] == *self.cluster).cloned().collect()
     }
 
+    /// Returns whether the cluster has a finding of this kind.
+    pub async fn has_finding(&self, kind: &str) -> bool {
+        self.findings().await.as_array().expect("a list").iter().any(|found| found["kind"] == kind)
+    }
+
     /// Requests a backup once and returns the result, whether or not it succeeds.
     pub async fn try_backup(&self) -> CliOutput {
         let config = self.config();

@@ -26,6 +26,7 @@ pub use cli::runbook::Runbook;
 pub use fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
 pub use fleet::shared::SharedFleet;
 pub use fleet::{Fleet, TestFleetSettings};
+pub use host::test_directory::text;
 pub use protocol::client::{GrpcResultExt, TestPrincipal};
 pub use protocol::raw_cluster::RawCluster;
 pub use servers::kube::KubeServer;

@@ -13,7 +13,7 @@ use tests::protocol::client::assert_refused;
 use tests::protocol::raw_cluster::read_bundle;
 use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings, TestPrincipal};
+use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings, TestPrincipal, text};
 
 use crate::raft::restart::bundles_of;
 
@@ -21,10 +21,6 @@ use crate::raft::restart::bundles_of;
 const SEGMENT_ENTRIES: u64 = 1024;
 /// An item name that must be visible only with a key (K1).
 const ITEM: &str = "very-secret-item-name";
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
 
 /// Returns a CLI for a user with `role` that connects to one node.
 fn cli_at(fleet: &Fleet, node: u64, role: Role) -> Cli {

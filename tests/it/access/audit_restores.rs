@@ -11,9 +11,7 @@ use proto::identity::Role;
 use proto_types::Code;
 use serde_json::Value;
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, SharedFleet};
-
-use crate::access::enroll::text;
+use tests::{Agent, Cli, Fleet, SharedFleet, text};
 
 const ITEM: &str = "very-secret-item-name";
 

@@ -10,11 +10,9 @@ use proto_types::Code;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use serde_json::Value;
 use tests::wait::{until, until_true};
-use tests::{BootstrappedFleet, GrpcResultExt, Runbook, TestPrincipal};
+use tests::{BootstrappedFleet, GrpcResultExt, Runbook, TestPrincipal, text};
 
-use crate::access::enroll::{
-    EnrolledAgent, cluster_token, enroll_operator, loopback, operate, text,
-};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate};
 
 /// Issues an admin certificate with a CA key stolen from a coordinator.
 fn forge_admin_certificate(fleet: &BootstrappedFleet, authority: &(String, String)) -> TlsFiles {
@@ -57,8 +55,7 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     let contents = std::fs::read_to_string(&config).expect("coordinator.toml");
     let lives = "\n[certificates]\nagent_seconds = 120\n";
     std::fs::write(&config, contents + lives).expect("coordinator.toml");
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let mut agents = ["harbour", "quay"].map(|name| EnrolledAgent::in_directory(&fleet, name));
     let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
     fleet.join_and_promote(1).await;

@@ -6,9 +6,9 @@ use proto_types::Code;
 use tests::host::process::Process;
 use tests::skip::{clock_ahead, clock_behind, faketime, skip};
 use tests::wait::until_true;
-use tests::{BootstrappedFleet, Cli};
+use tests::{BootstrappedFleet, Cli, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, loopback, text};
+use crate::access::enroll::{EnrolledAgent, cluster_token, loopback};
 
 /// Returns whether a message names the local clock and shows its wrong date.
 fn names_clock(message: &str, hours: i64) -> bool {

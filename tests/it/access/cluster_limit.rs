@@ -9,12 +9,10 @@ use proto::{ApiError, v1};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::wait::WAIT_TIMEOUT;
-use tests::{BootstrappedFleet, GrpcResultExt, TestPrincipal};
+use tests::{BootstrappedFleet, GrpcResultExt, TestPrincipal, text};
 use tonic::Streaming;
 
-use crate::access::enroll::{
-    EnrolledAgent, cluster_token, enroll_operator, loopback, operate, text,
-};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate};
 
 /// The cluster within the limit.
 pub(crate) const OWN: &str = "harbour";

@@ -23,7 +23,7 @@ use tests::host::binary::strongroom;
 use tests::host::process::Process;
 use tests::protocol::client::assert_refused;
 use tests::wait::{until, until_true};
-use tests::{BootstrappedFleet, CoordinatorHost, GrpcResultExt, Runbook, TestPrincipal};
+use tests::{BootstrappedFleet, CoordinatorHost, GrpcResultExt, Runbook, TestPrincipal, text};
 use tonic::Status;
 use tonic_prost::ProstCodec;
 
@@ -31,10 +31,6 @@ const REFUSED: &str = "the token is not valid: ask an admin for a new one";
 
 pub(crate) fn loopback(count: u64) -> impl FnOnce(&Path) -> Vec<CoordinatorHost> {
     move |root| (1..=count).map(|number| CoordinatorHost::on_loopback(root, number)).collect()
-}
-
-pub(crate) fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
 }
 
 /// An agent set up by `agent enroll`.
@@ -83,9 +79,14 @@ impl EnrolledAgent {
                 &format!("\n[[sources]]\nkind = \"directory\"\npath = {:?}\n", text(&source));
             std::fs::write(&config, config_text).expect("agent.toml");
         }
+        self.start_process().await;
+    }
+
+    /// Starts the agent with its config as it is, and waits until its socket answers.
+    pub(crate) async fn start_process(&mut self) {
         let mut command = Command::new(strongroom());
         command.args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"]);
-        command.arg(&config);
+        command.arg(self.directory.join("agent.toml"));
         clear_inherited_env(&mut command);
         self.process =
             Some(Process::start("agent", &mut command, &self.directory.join("log.json")));
@@ -433,8 +434,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     assert_eq!(is_revoked().await, false);
     // A revocation is part of the replicated state, so it survives a coordinator restart.
     assert!(fleet.hosts[0].stop().await.success());
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let refused = operate(&bob, &["status"]).await;
     refused.assert_refused("after a restart", Code::Unauthenticated, &["revoked"]);
 }
@@ -566,8 +566,7 @@ async fn renewal_of_all_certificates_needs_no_restart() {
     let lives = "\n[certificates]\nagent_seconds = 36\noperator_seconds = 36\n\
                  coordinator_seconds = 36\n";
     std::fs::write(&config, config_text + lives).expect("coordinator.toml");
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let token = cluster_token(&fleet, &["harbour"]).await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
@@ -693,8 +692,7 @@ async fn certificates_expired_are_recovered_by_runbook() {
     stopped.run(&renew).await.assert_refused("while it runs", Code::Busy, &["in use"]);
     drop(page);
     let _ = stopped.run(&renew).await.success();
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let done = until("the agent is let in again", async || {
         let done = agent.backup().await;
         (done.exit == 0).then_some(done)

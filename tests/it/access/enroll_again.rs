@@ -1,11 +1,11 @@
 //! Tests agents on new hosts that enroll for an existing cluster, with and without its keys.
 
 use proto_types::Code;
-use tests::BootstrappedFleet;
 use tests::cli::Cli;
 use tests::wait::until_true;
+use tests::{BootstrappedFleet, text};
 
-use super::enroll::{EnrolledAgent, cluster_token, loopback, text};
+use super::enroll::{EnrolledAgent, cluster_token, loopback};
 
 /// Returns a fleet whose cluster has a backup, and the stopped agent that made it.
 async fn fleet_with_lost_agent() -> (BootstrappedFleet, EnrolledAgent) {

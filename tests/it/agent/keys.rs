@@ -107,15 +107,20 @@ fn write_source(story: &AgentFixture, text: &str) {
     tree::write(&story.source(), "secrets/token", format!("secret of {text}").as_bytes());
 }
 
+async fn with_first_backup() -> AgentFixture {
+    let mut story = AgentFixture::begin().await;
+    write_source(&story, "first");
+    story.backup().await;
+    story
+}
+
 fn kek_path(story: &AgentFixture) -> PathBuf {
     story.path("state/kek.key")
 }
 
 #[tests::simulated]
 async fn invariant_b4_manually_replaced_kek_decrypts_next_backup() {
-    let mut story = AgentFixture::begin().await;
-    write_source(&story, "first");
-    story.backup().await;
+    let mut story = with_first_backup().await;
     let phases =
         [Phase::Scanning, Phase::Sealing, Phase::Uploading, Phase::Committing, Phase::Done];
     for (phase, number) in phases.into_iter().zip(1..) {
@@ -135,9 +140,7 @@ async fn invariant_b4_manually_replaced_kek_decrypts_next_backup() {
 
 #[tests::simulated]
 async fn invariant_b4_kek_lost_during_upload_is_regenerated() {
-    let mut story = AgentFixture::begin().await;
-    write_source(&story, "first");
-    story.backup().await;
+    let mut story = with_first_backup().await;
     write_source(&story, "second");
     let path = kek_path(&story);
     backup_with(&mut story.engine, Phase::Uploading, move || std::fs::remove_file(&path).unwrap())
@@ -148,9 +151,7 @@ async fn invariant_b4_kek_lost_during_upload_is_regenerated() {
 
 #[tests::simulated]
 async fn invariant_b4_rotation_requested_mid_backup_applies_next() {
-    let mut story = AgentFixture::begin().await;
-    write_source(&story, "first");
-    story.backup().await;
+    let mut story = with_first_backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
     write_source(&story, "second");
     let point = backup_suspended_for(&mut story, Phase::Sealing, async |story| {
@@ -189,9 +190,7 @@ async fn data_key_rotates_after_thirty_days() {
 /// effect, and the stored KEK still decrypts the newest backup (E1).
 #[tests::simulated]
 async fn invariant_b4_fenced_agent_changes_no_key() {
-    let mut story = AgentFixture::begin().await;
-    write_source(&story, "first");
-    story.backup().await;
+    let mut story = with_first_backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
     request_rotation(&story, false).await;
     story.start_agent();
@@ -212,9 +211,7 @@ async fn invariant_b4_fenced_agent_changes_no_key() {
 /// new KEK.
 #[tests::simulated]
 async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
-    let mut story = AgentFixture::begin().await;
-    write_source(&story, "first");
-    story.backup().await;
+    let mut story = with_first_backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
     request_rotation(&story, false).await;
     story.proxy.inject("CommitPoint", CallFault::LoseResponse(Code::Unavailable), usize::MAX);
@@ -253,9 +250,7 @@ async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
 /// The agent encrypts nothing to a recovery key that the coordinators substitute (K3).
 #[tests::simulated]
 async fn invariant_k3_unsigned_recovery_key_is_rejected() {
-    let mut story = AgentFixture::begin().await;
-    write_source(&story, "first");
-    story.backup().await;
+    let mut story = with_first_backup().await;
     let random = &SystemRandom;
     let (stranger, other) =
         (bundle::RecoverySecret::generate(random), bundle::RecoverySecret::generate(random));

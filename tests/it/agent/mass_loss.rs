@@ -9,13 +9,11 @@ use serde_json::{Value, json};
 use tests::faults::crash_points::noise;
 use tests::fleet::NODES;
 use tests::servers::consul::Consul;
-use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, SharedFleet, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, SharedFleet, TestFleetSettings, text};
 
 use crate::kubernetes::backup::start_cluster;
-use crate::retention::pruning::text;
-use crate::vault::backup::{back_up_complete, enroll_agent, table};
+use crate::vault::backup::{back_up_complete, enroll_agent, start_vault};
 
 const DELETION: &str = "source-mass-deletion";
 const OVERWRITE: &str = "source-mass-overwrite";
@@ -161,8 +159,7 @@ async fn mass_deletion_uses_a_timed_hold_below_level_8() {
     for id in NODES {
         fleet.node(id).edit_config("[limits]", "[upgrade]\nlevel_max = 7\n[limits]");
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let agent = agent_with_files(&fleet, "harbour").await;
     delete(&agent, 0..8);
     agent.backup().await;
@@ -304,12 +301,8 @@ async fn mass_truncation_counts_as_missing_data_until_restored() {
 
 #[tokio::test]
 async fn mass_loss_in_vault_is_found() {
-    let Some(vault) =
-        Vault::start("mass_loss_in_vault_is_found", VaultClusterOptions::default()).await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let test = "mass_loss_in_vault_is_found";
+    let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
     let put = async |numbers: Range<u32>, value: &str| {
         for number in numbers {
             vault.put(&format!("secret/plan-{number}"), json!({"password": value})).await;
@@ -381,8 +374,7 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
         fleet.node(id).edit_config("[raft]", "policy = \"policy.yaml\"\n[raft]");
         crate::retention::pruning::without_grace(&fleet, id);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut agent = agent_with_files(&fleet, "harbour").await;
     for day in 0..5 {
         delete(&agent, day * 4..day * 4 + 4);

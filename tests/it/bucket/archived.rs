@@ -5,11 +5,10 @@ use std::time::Duration;
 use proto_types::Code;
 use tests::faults::crash_points::noise;
 use tests::wait::until_with_timeout;
-use tests::{Agent, S3, until};
+use tests::{Agent, S3, text, until};
 
 use crate::bucket::store::{fleet_with_more, is_settled, objects, wait_for_bundle_status};
 use crate::neuvector::backup::find_finding;
-use crate::vault::backup::text;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn archived_backup_is_unreadable_until_it_is_moved_back() {

@@ -76,8 +76,7 @@ async fn azure_container_stores_and_restores_backups() {
          credentials = {file:?}\n[limits]"
     );
     fleet.node(1).edit_config("[limits]", &section);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
     wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
 

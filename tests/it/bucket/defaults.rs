@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
 use tests::wait::until_true;
-use tests::{Cli, Fleet, TestFleetSettings, until};
+use tests::{Cli, Fleet, TestFleetSettings, text, until};
 
 use super::recovery::{assert_newest, restore_snapshot};
-use crate::retention::pruning::{agent_of, change_and_back_up, text};
+use crate::retention::pruning::{agent_of, change_and_back_up};
 
 fn section(bucket: &Path) -> String {
     format!("[bucket]\nurl = \"file://{}\"\n", text(bucket))
@@ -24,8 +24,7 @@ fn prepare(section: String) -> Fleet {
 /// Starts a new fleet, and waits for its first scheduled snapshot.
 async fn new_fleet(section: String) -> Fleet {
     let mut fleet = prepare(section);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     until("a snapshot is saved", async || fleet.status(1).await.last_good_snapshot).await;
     fleet
 }

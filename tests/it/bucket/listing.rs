@@ -33,8 +33,7 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
         with_bucket_in_endpoint(&s3.config("to", "snapshots")),
     );
     std::fs::write(&config, text).expect("written");
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
 
     let moved = fleet.run_as_admin(0, &["fleet", "bundles", "--to", "bucket"]).await;
     let (config, out) = (config.to_str().expect("UTF-8"), directory.path().join("out"));

@@ -9,9 +9,8 @@ use serde_json::json;
 use tempfile::TempDir;
 use tests::fleet::TestFleetSettings;
 use tests::wait::until_true;
-use tests::{Agent, Fleet};
+use tests::{Agent, Fleet, text};
 
-use crate::access::enroll::text;
 use crate::bucket::recovery::{files, move_to_bucket};
 use crate::keys::personal::{User, back_up, enroll, share_flags};
 
@@ -30,8 +29,7 @@ impl GrantedFleet {
         let mut fleet = Fleet::prepare(TestFleetSettings::single());
         let section = format!("[bucket]\nurl = \"file://{}\"\n[raft]", text(bucket.path()));
         fleet.node(1).edit_config("[raft]", &section);
-        fleet.start_all();
-        fleet.ready().await;
+        fleet.start_and_wait().await;
         move_to_bucket(&fleet).await;
         let (harbour, admin, alice) = tokio::join!(
             enroll(&fleet, "harbour", "env=prod"),

@@ -12,10 +12,10 @@ use tests::host::released::LEVEL_0_2_0;
 use tests::host::tree::{Tree, assert_same};
 use tests::servers::s3::S3Operation;
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, KubeServer, S3, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, KubeServer, S3, TestFleetSettings, text};
 
 use crate::bucket::recovery::{files, move_to_bucket};
-use crate::retention::pruning::{agent_of, change_and_back_up, text};
+use crate::retention::pruning::{agent_of, change_and_back_up};
 
 /// A machine that has only a bucket's URL and credentials.
 struct BareMachine {
@@ -290,8 +290,7 @@ async fn bucket_of_a_release_is_readable() {
     for release in releases.filter(|release| release.level >= LEVEL_0_2_0) {
         let mut fleet = Fleet::prepare(TestFleetSettings::single());
         fleet.node_mut(1).set_program(&release.program);
-        fleet.start_all();
-        fleet.ready().await;
+        fleet.start_and_wait().await;
         let (cli, source) =
             (fleet.admin_cli().with_program(&release.program), fleet.scratch("source"));
         let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");

@@ -10,12 +10,12 @@ use tests::cli::CliOutput;
 use tests::fleet::NODES;
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, Fleet};
+use tests::{Agent, Fleet, text};
 
 use crate::bucket::store::{is_settled, wait_for_bundle_status};
 use crate::retention::pruning::{
     agent_of, assert_restores, backup_sequences, change_and_back_up, start_fleet_keeping_last_two,
-    text, until_left,
+    until_left,
 };
 
 /// Starts a fleet that keeps its last two backups and uses a directory as its bucket.
@@ -45,8 +45,7 @@ async fn lose_coordinators(fleet: &mut Fleet) {
     for id in NODES {
         std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
 }
 
 pub(super) async fn restore_snapshot(fleet: &Fleet, file: &Path, flags: &[&str]) -> CliOutput {

@@ -9,11 +9,11 @@ use tests::faults::crash_points::{copy_tree, noise};
 use tests::host::released::{self, LEVEL_0_2_0};
 use tests::host::tree::Tree;
 use tests::wait::until_true;
-use tests::{Agent, Fleet, TestFleetSettings};
+use tests::{Agent, Fleet, TestFleetSettings, text};
 
 use super::recovery::{assert_newest, files, move_to_bucket, restore_snapshot, save_snapshot};
 use super::store::{is_settled, wait_for_bundle_status};
-use crate::retention::pruning::{agent_of, assert_restores, backup_sequences, text};
+use crate::retention::pruning::{agent_of, assert_restores, backup_sequences};
 
 pub(super) fn fleet_with_bucket(bucket: &Path) -> Fleet {
     let url = format!("file://{}", text(bucket));
@@ -22,8 +22,7 @@ pub(super) fn fleet_with_bucket(bucket: &Path) -> Fleet {
 }
 
 pub(super) async fn start(fleet: &mut Fleet) {
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
 }
 
 pub(super) async fn take_image(fleet: &mut Fleet) {

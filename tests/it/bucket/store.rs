@@ -22,6 +22,7 @@ use tests::{Agent, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
 
 use tests::faults::crash_points::noise;
 
+use crate::raft::membership::assert_served;
 use crate::raft::restart::bundles_of;
 
 /// Starts a fleet whose coordinators are configured with a bucket on `s3`.
@@ -65,15 +66,8 @@ pub(crate) fn is_seen_since(answer: &Value, time: Timestamp) -> bool {
 
 /// Asserts that every running node serves every bundle of these backups.
 async fn assert_readable(fleet: &Fleet, points: &[v1::Point]) {
-    let viewer = fleet.operator(Role::Viewer);
     for node in fleet.running() {
-        for point in points {
-            for id in bundles_of(point) {
-                let bytes = read_bundle(&viewer, &fleet.address(node), id).await;
-                let bytes = bytes.unwrap_or_else(|e| panic!("node {node}: {}: {e}", e.code()));
-                assert_eq!(BundleId::of(&bytes), id);
-            }
-        }
+        assert_served(fleet, node, points).await;
     }
 }
 

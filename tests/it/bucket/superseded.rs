@@ -22,10 +22,6 @@ async fn fleet_in(bucket: &Path) -> Fleet {
     fleet
 }
 
-async fn has_finding(fleet: &Fleet, kind: &str) -> bool {
-    fleet.status(1).await.findings.iter().any(|finding| finding.kind == kind)
-}
-
 /// Returns whether a recovery would find the user revoked.
 fn is_revoked_in_record(bucket: &Path, user: &str) -> bool {
     let read = |path: &Path| {
@@ -56,12 +52,12 @@ async fn invariant_b7_claim_stops_backups_until_it_is_deleted() {
     // A coordinator lists the claims when it starts, and otherwise only twice a minute.
     fleet.stop_all().await;
     start(&mut fleet).await;
-    until_true("it is reported", async || has_finding(&fleet, "fleet-superseded").await).await;
+    until_true("it is reported", async || fleet.has_finding("fleet-superseded").await).await;
 
     std::fs::remove_file(&claim).expect("removed");
     fleet.stop_all().await;
     start(&mut fleet).await;
-    until_true("it is cleared", async || !has_finding(&fleet, "fleet-superseded").await).await;
+    until_true("it is cleared", async || !fleet.has_finding("fleet-superseded").await).await;
     harbour.open_session(&address).await.expect("a session");
     let point = harbour.backup(&address, &[TestFileContent::file("a", b"after")]).await;
     assert_eq!(point.sequence, 2);
@@ -80,10 +76,10 @@ async fn rolled_back_fleet_keeps_the_record_of_a_revocation() {
     roll_back(&mut fleet).await;
     // Another change is not recorded either, which is reported before its reply.
     RawCluster::register(&fleet, "harbour").await;
-    assert!(has_finding(&fleet, OUTDATED).await);
+    assert!(fleet.has_finding(OUTDATED).await);
     assert!(is_revoked_in_record(bucket.path(), "bob"));
 
     fleet.admin_cli().json(&["user", "revoke", "bob"]).await;
-    until_true("the record is current", async || !has_finding(&fleet, OUTDATED).await).await;
+    until_true("the record is current", async || !fleet.has_finding(OUTDATED).await).await;
     assert!(is_revoked_in_record(bucket.path(), "bob"));
 }

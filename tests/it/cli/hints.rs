@@ -7,9 +7,7 @@ use proto_types::Code;
 use rustix::process::{Pid, Signal, kill_process};
 use tests::cli::CliOutput;
 use tests::wait::until_true;
-use tests::{Agent, Cli, SharedFleet};
-
-use crate::access::enroll::text;
+use tests::{Agent, Cli, SharedFleet, text};
 
 async fn run_human_output(cli: &Cli, words: &[&str]) -> CliOutput {
     Cli::finish(cli.table_command(words)).await

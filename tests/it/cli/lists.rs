@@ -8,10 +8,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, RawCluster};
+use tests::{Agent, Cli, Fleet, RawCluster, text};
 use tokio::io::{AsyncBufReadExt, BufReader};
-
-use crate::vault::backup::text;
 
 /// The sorted values at `pointer` in each row of a list.
 fn column(rows: &Value, pointer: &str) -> Vec<String> {
@@ -149,8 +147,7 @@ async fn lists_verify_all_continues_after_failures() {
     }
     fleet.stop_all().await;
     (1..=3).for_each(|node| fleet.node(node).flip_bit(bundle));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let done = cli.run(&["backup", "verify", "--all"]).await;
     done.assert_refused("every copy is damaged", Code::Damaged, &["harbour"]);
     assert_eq!(results(done.json()), [1, 1, 1]);

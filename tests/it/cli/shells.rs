@@ -8,9 +8,7 @@ use std::process::{Command, Stdio};
 use proto::identity::Role;
 use tests::skip::{shells, skip};
 use tests::wait::until_true;
-use tests::{Agent, Cli, SharedFleet};
-
-use crate::access::enroll::text;
+use tests::{Agent, Cli, SharedFleet, text};
 
 /// Builds a command that uses `home` as its home and working directory, with `strongroom` on its
 /// `PATH`.

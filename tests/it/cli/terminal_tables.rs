@@ -10,10 +10,10 @@ use tests::host::binary::workspace;
 use tests::host::ports::Port;
 use tests::servers::http_helpers;
 use tests::wait::until_true;
-use tests::{BootstrappedFleet, Cli};
+use tests::{BootstrappedFleet, Cli, text};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, loopback, text};
+use crate::access::enroll::{EnrolledAgent, cluster_token, loopback};
 
 /// The commands to test. `DIR` is replaced with the test's directory. Commands that change the
 /// fleet are run separately, and `cluster erased` is tested in `keys/erasure.rs`.

@@ -1,14 +1,8 @@
 //! Tests handling of files written by a newer version, as after a downgrade. They must be reported
 //! as newer, and never treated as damaged and repaired.
 
-use std::path::Path;
-
 use proto_types::{BundleId, Code, Sha256};
-use tests::{Agent, SharedFleet};
-
-fn path_str(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
+use tests::{Agent, SharedFleet, text};
 
 async fn agent(fleet: &SharedFleet) -> Agent {
     let source = fleet.scratch("source");
@@ -31,7 +25,7 @@ async fn newer_agent_files_are_left_unchanged() {
         let path = agent.directory().join(name);
         let before = std::fs::read(&path).expect("it is there");
         std::fs::write(&path, newer).expect("written");
-        let done = agent.cli.run(&["agent", "run", "--config", path_str(&agent.config())]).await;
+        let done = agent.cli.run(&["agent", "run", "--config", text(&agent.config())]).await;
         done.assert_refused(name, Code::UnsupportedVersion, &[name]);
         assert_eq!(std::fs::read_to_string(&path).expect("it is there"), newer);
         std::fs::write(&path, before).expect("written");
@@ -87,7 +81,7 @@ async fn newer_exports_are_distinguished_from_damaged_ones() {
     let fleet = SharedFleet::fleet().await;
     let agent = agent(&fleet).await;
     let (file, point) = (fleet.scratch("out").join("point.srx"), format!("{}@1", agent.cluster));
-    agent.cli.json(&["backup", "export", "--point", &point, "--out", path_str(&file)]).await;
+    agent.cli.json(&["backup", "export", "--point", &point, "--out", text(&file)]).await;
     let good = entries(&std::fs::read(&file).expect("an export"));
 
     let mut version = good.clone();
@@ -103,8 +97,7 @@ async fn newer_exports_are_distinguished_from_damaged_ones() {
     replace(&mut format[0].1, old.as_bytes(), new.as_bytes());
 
     let (to, kek) = (fleet.scratch("out").join("to"), agent.kek());
-    let restore =
-        ["restore", "--from", path_str(&file), "--to", path_str(&to), "--kek", path_str(&kek)];
+    let restore = ["restore", "--from", text(&file), "--to", text(&to), "--kek", text(&kek)];
     for (what, entries) in [("another entry", &more), ("a bundle", &format)] {
         std::fs::write(&file, export(entries, entries)).expect("written");
         for partial in [&[][..], &["--partial"]] {

@@ -14,14 +14,10 @@ use tests::host::released::{LEVEL_0_2_0, ReleasedVersion};
 use tests::host::tree::{Tree, assert_same};
 use tests::skip::{faketime, skip};
 use tests::wait::until;
-use tests::{Agent, Cli, Fleet, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, TestFleetSettings, text};
 
 use crate::compatibility::upgrade::BackgroundWriter;
 use crate::retention::policy::first_policy_after;
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
 
 const NEWEST: [&str; 2] = ["--cluster", "harbour"];
 
@@ -57,8 +53,7 @@ async fn upgrade_from(release: &ReleasedVersion) {
     let old = release.program.as_path();
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let new_cli = fleet.admin_cli();
     let old_cli = new_cli.with_program(old);
     let source = fleet.scratch("source");
@@ -138,8 +133,7 @@ async fn upgrade_from(release: &ReleasedVersion) {
     for id in NODES {
         std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let key = fleet.recovery_files();
     let arguments = ["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)];
     new_cli.json(&arguments).await;

@@ -7,9 +7,7 @@ use tests::host::released;
 use tests::host::released::{LEVEL_0_2_0, ReleasedVersion};
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, Fleet, TestFleetSettings};
-
-use crate::retention::pruning::text;
+use tests::{Agent, Fleet, TestFleetSettings, text};
 
 const POLICY: &str = "version: 1\npolicies:\n  - {name: all, clusters: {}, keep: {daily: 7}}\n";
 
@@ -80,8 +78,7 @@ async fn save_at_level(level: u16, releases: &[ReleasedVersion]) {
     agent.kill();
     fleet.node_mut(1).kill();
     std::fs::remove_dir_all(fleet.node(1).data()).expect("removed");
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let key = fleet.recovery_files();
     let converted = if level == 7 { saved.first() } else { saved.last() }.expect("a snapshot");
     cli.json(&["snapshot", "restore", text(converted), "--recovery-key", text(&key)]).await;

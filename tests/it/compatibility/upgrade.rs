@@ -110,8 +110,7 @@ async fn rise_from_the_first_level(old: &Path) {
         TestFleetSettings { extra: LEVEL_CAP_CONFIG.to_owned(), ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings);
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let mut points =
         vec![cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await];
@@ -233,8 +232,7 @@ async fn rise_to_the_next_level(release: &ReleasedVersion) {
     let (newest, next) = (u32::from(Level::NEWEST.get()), u32::from(NEXT.get()));
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     until_true("the fleet reaches the release's level", async || {
         fleet.status(1).await.level == released
     })

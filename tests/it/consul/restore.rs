@@ -3,11 +3,11 @@
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::consul::{Consul, GOSSIP_KEY};
-use tests::{Agent, Cli};
+use tests::{Agent, Cli, text};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
-    restore, run_with_kek, show, text,
+    restore, restore_safety, show,
 };
 
 /// Changes one object of each type, checks the plan of a full restore, and runs it.
@@ -135,21 +135,7 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
     assert_eq!(consul.get("other").await.0, "Mg==");
     let (safety, directory) =
         (report["report"]["safety_file"].as_str().expect("a safety file"), fleet.scratch("safety"));
-    run_with_kek(
-        &agent,
-        &[
-            "restore",
-            "--from",
-            safety,
-            "--to-consul",
-            "--on-conflict",
-            "overwrite",
-            "--safety-dir",
-            text(&directory),
-        ],
-    )
-    .await
-    .success();
+    restore_safety(&agent, safety, "--to-consul", &directory).await;
     assert_eq!(consul.get("app/binary").await, (json!("Mg=="), json!(0)));
 
     Cli::finish(consul.command(&["snapshot", "restore", text(&out.join("consul.snap"))]))

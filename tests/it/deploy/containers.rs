@@ -1,21 +1,17 @@
 //! Tests of coordinators run as in a container: configured by environment variables and files, with
 //! the same command at every start.
 
-use std::path::Path;
-
 use proto_types::Code;
 use tests::fleet::metrics::scrape;
 use tests::host::ports::Port;
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli, CoordinatorHost};
 
-fn one_host(root: &Path) -> Vec<CoordinatorHost> {
-    vec![CoordinatorHost::on_loopback(root, 1)]
-}
+use crate::access::enroll::loopback;
 
 #[tokio::test]
 async fn container_init_from_environment_is_idempotent() {
-    let mut fleet = BootstrappedFleet::prepare(one_host).await;
+    let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
     let recovery = fleet.directory().join("keys/recovery.pub");
     let founding = |host: &CoordinatorHost, name: &str| {
         let mut command = host.command(&["--log", "json", "--log-level", "info"]);
@@ -44,15 +40,14 @@ async fn container_init_from_environment_is_idempotent() {
     let other = Cli::finish(founding(&fleet.hosts[0], "other")).await;
     other.assert_refused("another fleet's home", Code::WrongFleet, &["fleet home", "not other"]);
     // It is still the same fleet.
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let clusters = fleet.json(0, &["cluster", "list"]).await.to_string();
     assert!(clusters.contains("harbour"), "{clusters}");
 }
 
 #[tokio::test]
 async fn container_configures_coordinator_from_environment_only() {
-    let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     assert!(fleet.hosts[0].stop().await.success());
     let host_dir = fleet.hosts[0].directory().to_owned();
     std::fs::remove_file(host_dir.join("coordinator.toml")).expect("removed");

@@ -4,15 +4,15 @@ use std::path::Path;
 
 use client::access::tokens::enroll::EnrollToken;
 use serde_json::Value;
-use tests::BootstrappedFleet;
 use tests::cli::Cli;
 use tests::host::ports::Port;
 use tests::wait::until_true;
+use tests::{BootstrappedFleet, text};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::rustls::server::Acceptor;
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, loopback, text};
+use crate::access::enroll::{EnrolledAgent, cluster_token, loopback};
 
 const HOST: &str = "localhost";
 

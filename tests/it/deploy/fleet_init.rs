@@ -14,12 +14,9 @@ use proto_types::env::{Random, SystemRandom};
 use proto_types::{Code, FleetId, join_token_hash};
 use tests::protocol::client::assert_refused;
 use tests::wait::until_true;
-use tests::{BootstrappedFleet, Cli, CoordinatorHost, Fleet, GrpcResultExt, TestPrincipal};
+use tests::{BootstrappedFleet, Cli, Fleet, GrpcResultExt, TestPrincipal};
 
-/// Returns a factory for `count` hosts on the loopback interface.
-fn loopback(count: u64) -> impl FnOnce(&Path) -> Vec<CoordinatorHost> {
-    move |root| (1..=count).map(|number| CoordinatorHost::on_loopback(root, number)).collect()
-}
+use crate::access::enroll::loopback;
 
 fn files_below(directory: &Path) -> Vec<PathBuf> {
     walkdir::WalkDir::new(directory)
@@ -76,8 +73,7 @@ async fn fleet_init_starts_fleet_and_encrypts_root_key() {
     // The copy in the state is enough to recover the CA, so the file is no longer needed.
     std::fs::remove_file(host.join("tls/authority.sealed")).expect("removed");
     assert!(fleet.hosts[0].stop().await.success());
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let made = fleet.json(0, &["node", "token", "two", "--address", "two.example:7401"]).await;
     assert!(made["token"].as_str().is_some_and(|token| token.starts_with("strongroom-join-")));
     // The root key is never stored in plaintext, and the intermediate key only in its own file.
@@ -151,8 +147,7 @@ async fn join_builds_fleet_with_single_use_tokens() {
     );
     std::fs::write(&settings, text).expect("written");
     let _ = fleet.init(&["--settings", &settings.display().to_string()]).await.success();
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     fleet.join_and_promote(1).await;
     // Joined nodes inherit the settings, so that any future leader also saves snapshots.
     for host in &fleet.hosts[..2] {
@@ -328,8 +323,7 @@ async fn join_rejects_coordinator_of_another_fleet() {
     fleet.hosts[0].kill();
     std::fs::remove_dir_all(fleet.hosts[0].directory()).expect("removed");
     let _ = fleet.init(&[]).await.success();
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let done = fleet.join(1, &token).await;
     done.assert_refused("an impostor", Code::WrongFleet, &["CA", "strongroom node token"]);
     let done = fleet.join(1, &token[..token.len() - 1]).await;

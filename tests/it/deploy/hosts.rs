@@ -150,8 +150,7 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
     let settings = fleet.directory().join("settings.toml");
     std::fs::write(&settings, format!("[raft]\n{SLOW_ELECTIONS}")).expect("written");
     let _ = fleet.init(&["--settings", &settings.display().to_string()]).await.success();
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     fleet.join_and_promote(1).await;
     fleet.join_and_promote(2).await;
     let source = fleet.directory().join("source");

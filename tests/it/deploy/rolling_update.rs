@@ -30,8 +30,7 @@ async fn rolling_update_under_load_fails_no_write() {
     for node in NODES {
         fleet.node(node).edit_config(&member(fleet.address(3)), &member(service.address()));
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.make_leader(1).await;
 
     let source = fleet.scratch("source");

@@ -8,11 +8,9 @@ use proto_types::env::{Clock, SystemClock};
 use tests::host::binary::workspace;
 use tests::servers::peers::{client, clients_available, tied_to_stdin};
 use tests::wait::until_true;
-use tests::{BootstrappedFleet, Cli};
+use tests::{BootstrappedFleet, Cli, text};
 
-use crate::access::enroll::{
-    EnrolledAgent, cluster_token, enroll_operator, loopback, operate, text,
-};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate};
 
 /// Fetches the schema with Python's reflection library, which supports only `v1alpha`.
 const REFLECTION: &str = "\
@@ -40,8 +38,7 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     let config_text = std::fs::read_to_string(&config).expect("coordinator.toml");
     std::fs::write(&config, config_text + "\n[certificates]\noperator_seconds = 48\n")
         .expect("written");
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&cluster_token(&fleet, &["harbour"]).await, &[]).await.success();
     agent.start().await;
@@ -80,8 +77,7 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
         match round {
             2 => {
                 fleet.hosts[0].kill();
-                fleet.hosts[0].start();
-                fleet.wait_until_serving().await;
+                fleet.start_first_host().await;
             }
             3 => {
                 until_true("the first certificate has ended", async || {

@@ -4,9 +4,9 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use tests::host::binary::strongroom;
-use tests::{BootstrappedFleet, Cli};
+use tests::{BootstrappedFleet, Cli, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, loopback, text};
+use crate::access::enroll::{EnrolledAgent, cluster_token, loopback};
 
 #[tokio::test]
 async fn sdk_examples_work_against_a_fleet() {

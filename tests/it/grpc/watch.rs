@@ -216,8 +216,7 @@ async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
         let quick = "[raft]\nheartbeat_ms = 75\nelection_timeout_min_ms = 200\nelection_timeout_max_ms = 400";
         fleet.node(node).edit_config("[raft]", quick);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let admin = fleet.operator(Role::Admin);
     let client = admin.retrying_client(fleet.addresses());
     let register = async |n: usize| {

@@ -7,9 +7,9 @@ use std::time::Instant;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::{Agent, Cli, Fleet, SharedFleet};
+use tests::{Agent, Cli, Fleet, SharedFleet, text};
 
-use crate::vault::backup::{run_with_kek, text};
+use crate::vault::backup::run_with_kek;
 
 async fn with_keys(agents: &[&Agent], mut command: Command) -> CliOutput {
     command.args(agents.iter().flat_map(|agent| ["--kek".into(), agent.kek()]));

@@ -1,16 +1,13 @@
 //! Tests how `backup diff`, `backup history` and `changes` show differences between backups of
 //! Kubernetes, Vault, Consul and NeuVector, without revealing secret values.
 
-use counterpart::InitialState;
 use serde_json::{Value, json};
 use tests::servers::consul::Consul;
-use tests::servers::neuvector::NeuVector;
-use tests::servers::vault::{Vault, VaultClusterOptions};
-use tests::{Agent, KubeServer, SharedFleet};
+use tests::{Agent, KubeServer, SharedFleet, text};
 
 use crate::history::changes::{entry, point, run_human_output, run_json_output};
-use crate::neuvector::backup::{change, enrol_with};
-use crate::vault::backup::{back_up_complete, enroll_agent, table, text};
+use crate::neuvector::backup::{change, start_neuvector};
+use crate::vault::backup::{back_up_complete, enroll_agent, start_vault};
 
 /// Returns the versions of one item, newest first.
 async fn states(agent: &Agent, name: &str) -> Value {
@@ -111,15 +108,8 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
 
 #[tokio::test]
 async fn vault_changes_name_fields_and_suggest_working_restore() {
-    let Some(vault) = Vault::start(
-        "vault_changes_name_fields_and_suggest_working_restore",
-        VaultClusterOptions::default(),
-    )
-    .await
-    else {
-        return;
-    };
-    let (fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let test = "vault_changes_name_fields_and_suggest_working_restore";
+    let Some((vault, fleet, agent)) = start_vault(test).await else { return };
     vault.put("secret/shop/db", json!({"password": "hunter-1", "user": "hunter", "port": 1})).await;
     let first = back_up_complete(&agent).await;
     vault.put("secret/shop/db", json!({"password": "hunter-2", "user": "hunter", "host": 1})).await;
@@ -181,13 +171,8 @@ async fn consul_changes_name_the_key_and_never_its_value() {
 
 #[tokio::test]
 async fn neuvector_changes_show_only_policy_values() {
-    let Some(neuvector) =
-        NeuVector::install("neuvector_changes_show_only_policy_values", InitialState::Example)
-            .await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let test = "neuvector_changes_show_only_policy_values";
+    let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
     let first = back_up_complete(&agent).await;
     let encrypted = neuvector.controller().await.encrypt("hunter-2");
     change(&neuvector, "policy/default/rule/3", |rule| rule["comment"] = "for the till".into())

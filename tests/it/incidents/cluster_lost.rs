@@ -11,10 +11,10 @@ use tests::cli::{Cli, CliOutput, clear_inherited_env};
 use tests::host::binary::{strongroom, workspace};
 use tests::host::process::Process;
 use tests::wait::until;
-use tests::{BootstrappedFleet, KubeServer};
+use tests::{BootstrappedFleet, KubeServer, text};
 
 use super::installation::recommended;
-use crate::access::enroll::{loopback, text};
+use crate::access::enroll::loopback;
 
 /// The agent's release is `backup`, in the namespace `ops`.
 const AGENT: &str = "backup-strongroom-agent";

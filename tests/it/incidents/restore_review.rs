@@ -5,9 +5,8 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::Cli;
 use tests::ui::UiSession;
-use tests::{Agent, KubeServer};
+use tests::{Agent, KubeServer, text};
 
-use crate::access::enroll::text;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{arguments_by, restore};
 

@@ -7,9 +7,8 @@ use proto_types::Code;
 use serde_json::json;
 use tests::faults::crash_points::copy_tree;
 use tests::wait::until_true;
-use tests::{Fleet, GrpcResultExt};
+use tests::{Fleet, GrpcResultExt, text};
 
-use crate::access::enroll::text;
 use crate::keys::personal::{User, back_up, enroll, share_flags};
 
 async fn has_finding(user: &User, kind: &str) -> bool {
@@ -26,8 +25,7 @@ async fn assert_needs_review(user: &User, command: &str) {
 async fn lose_and_restore(fleet: &mut Fleet, snapshot: &str) {
     fleet.stop_all().await;
     std::fs::remove_dir_all(fleet.node(1).data()).unwrap();
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let key = fleet.recovery_files();
     let restore = ["snapshot", "restore", snapshot, "--recovery-key", text(&key)];
     let restored = fleet.admin_cli().json(&restore).await;

@@ -147,8 +147,7 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     assert_eq!(copies.len(), 2, "{shown}");
     // The other cluster is unaffected, even after a restart from the purged log.
     fleet.stop_all().await;
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     stays.start().await;
     std::fs::write(source.join("conf"), "something new\n").expect("a file");
     assert_eq!(stays.backup().await, 2);
@@ -179,8 +178,7 @@ async fn erasure_waits_three_days_on_real_clocks() {
     for (hours, left) in [(23, 1), (46, 1), (69, 1), (71, 1), (73, 0)] {
         fleet.stop_all().await;
         fleet.node_mut(1).set_clock_ahead(hours);
-        fleet.start_all();
-        fleet.ready().await;
+        fleet.start_and_wait().await;
         // Log time advances with each entry, including no-op entries.
         until("log time follows the clocks", async || {
             let request = v1::ClearFindingRequest {

@@ -1,8 +1,6 @@
 //! Tests that the real agent and CLI detect a malicious coordinator (K3). A proxy with a valid
 //! coordinator certificate tampers with the responses of an honest fleet.
 
-use std::path::Path;
-
 use prost::Message;
 use proto::identity::{Principal as Who, Role};
 use proto::v1;
@@ -14,14 +12,10 @@ use tests::faults::malicious_coordinator::MaliciousCoordinator;
 use tests::host::process::Process;
 use tests::protocol::test_bundles::{ParentBundles, PointFiles, TestFileContent};
 use tests::wait::until_true;
-use tests::{Agent, Fleet, GrpcResultExt, TestPrincipal};
+use tests::{Agent, Fleet, GrpcResultExt, TestPrincipal, text as path_str};
 
 const GET_POINT: &str = "/strongroom.v1.Catalog/GetPoint";
 const OPEN_SESSION: &str = "/strongroom.v1.Backup/OpenAgentSession";
-
-fn path_str(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
 
 async fn newest(fleet: &Fleet, cluster: &str, sequence: u64) -> v1::GetPointResponse {
     let request = v1::GetPointRequest {

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tests::cli::{CliOutput, clear_inherited_env};
 use tests::host::released;
 use tests::wait::{until, until_true};
-use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestPrincipal};
+use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestPrincipal, text};
 use tokio::io::AsyncWriteExt;
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, text};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
 
 /// A user with their own directory and a registered personal key.
 pub(crate) struct User {

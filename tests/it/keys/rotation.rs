@@ -11,11 +11,7 @@ use tests::agent::{KEY_CHECK_NEVER, text};
 use tests::cli::CliOutput;
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until;
-use tests::{Agent, Fleet};
-
-fn path_str(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
+use tests::{Agent, Fleet, text as path_str};
 
 fn source(fleet: &Fleet, name: &str) -> PathBuf {
     let source = fleet.scratch(name);

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use tests::BootstrappedFleet;
 use tests::fleet::metrics::scrape;
 use tests::host::ports::Port;
 use tests::wait::until_true;
+use tests::{BootstrappedFleet, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, text};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
 use crate::keys::validation::{contains, files_below, keys_in};
 
 /// A description and a byte string that must not appear anywhere.

@@ -12,7 +12,7 @@ use tests::fleet::metrics::scrape;
 use tests::protocol::client::assert_refused;
 use tests::protocol::raw_cluster::{RawUploadLease, read_bundle};
 use tests::protocol::test_bundles::{PointFiles, TestBundle, TestFileContent};
-use tests::{Agent, Fleet, GrpcResultExt, RawCluster, Runbook};
+use tests::{Agent, Fleet, GrpcResultExt, RawCluster, Runbook, text};
 
 use crate::raft::restart::bundles_of;
 
@@ -206,10 +206,6 @@ async fn invariant_e1_overtaken_commit_gets_stale_epoch() {
     assert!(overtaken > 0, "no commit was overtaken");
     assert_eq!(points(&fleet).await, 40 - overtaken);
     fleet.assert_no_logged_errors(&[]);
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
 }
 
 #[tokio::test]

@@ -10,9 +10,9 @@ use tests::cli::Cli;
 use tests::fleet::logs::ServerLog;
 use tests::host::process::Process;
 use tests::wait::{until, until_true};
-use tests::{BootstrappedFleet, KubeServer};
+use tests::{BootstrappedFleet, KubeServer, text};
 
-use crate::access::enroll::{loopback, text};
+use crate::access::enroll::loopback;
 use crate::kubernetes::backup::{account, apply};
 
 const KEY: &str = "/api/v1/namespaces/strongroom/secrets/agent-key";

@@ -2,6 +2,7 @@
 //! automatically after an outage. The tests use a real API server, and write the status that a
 //! kubelet and the controller manager would.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -196,6 +197,12 @@ fn source(proxy: &KubeProxy, controllers: &str) -> String {
     )
 }
 
+/// Enrolls an agent that guards the Deployment `controller`.
+async fn enroll_guard(fleet: &SharedFleet, proxy: &KubeProxy, directory: &Path) -> Agent {
+    let tables = source(proxy, GUARD_CONTROLLER_CONFIG);
+    Agent::enroll_with(fleet, fleet.cluster(), directory, &tables).await
+}
+
 /// Returns whether the controller has a finding of this kind.
 async fn has_finding(agent: &Agent, kind: &str, controller: &str) -> bool {
     let listed = agent.findings().await;
@@ -312,13 +319,7 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
         return;
     };
-    let agent = Agent::enroll_with(
-        &fleet,
-        fleet.cluster(),
-        &directory,
-        &source(&proxy, GUARD_CONTROLLER_CONFIG),
-    )
-    .await;
+    let agent = enroll_guard(&fleet, &proxy, &directory).await;
     lose_everything(&server, &agent).await;
     // Without the hold, retention could prune this backup in favor of later ones.
     until_with_timeout(DEADLINE, "the point that has it all is held", async || {
@@ -361,13 +362,7 @@ async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
         return;
     };
-    let mut agent = Agent::enroll_with(
-        &fleet,
-        fleet.cluster(),
-        &directory,
-        &source(&proxy, GUARD_CONTROLLER_CONFIG),
-    )
-    .await;
+    let mut agent = enroll_guard(&fleet, &proxy, &directory).await;
     lose_everything(&server, &agent).await;
     let resume = Arc::new(Notify::new());
     proxy.add(&["POST", "/configmaps?"], 1, KubeProxyFault::Held(resume.clone()));
@@ -442,13 +437,7 @@ async fn kubernetes_an_agent_without_state_restores_only_outages() {
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
         return;
     };
-    let mut agent = Agent::enroll_with(
-        &fleet,
-        fleet.cluster(),
-        &directory,
-        &source(&proxy, GUARD_CONTROLLER_CONFIG),
-    )
-    .await;
+    let mut agent = enroll_guard(&fleet, &proxy, &directory).await;
     lose_everything(&server, &agent).await;
     lose_the_volume(&mut agent).await;
     set_ready(&server, 3).await;

@@ -9,17 +9,13 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::Cli;
 use tests::wait::until;
-use tests::{Agent, Fleet, KubeServer, SharedFleet};
+use tests::{Agent, Fleet, KubeServer, SharedFleet, text};
 
 use crate::kubernetes::backup::{account, apply, newest, source};
 use crate::kubernetes::objects::terminating::{paste, recommended};
 use crate::kubernetes::restore::restore;
 
 const SECRET: &str = "/api/v1/namespaces/strongroom/secrets/strongroom-store-secret";
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
 
 /// Returns the decoded value of `key` in the Secret.
 async fn secret_value(server: &KubeServer, key: &str) -> Option<String> {

@@ -10,7 +10,7 @@ use tests::wait::{until, until_true, until_with_timeout};
 use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet};
 use tokio::sync::Notify;
 
-use crate::kubernetes::backup::{items, newest};
+use crate::kubernetes::backup::{items, newest, newest_contains};
 use crate::kubernetes::restore::{note, outcome, restore, restore_by};
 
 const SHOP: &str = "/api/v1/namespaces/shop";
@@ -36,10 +36,6 @@ async fn start_with_proxy(
 
 fn config_map(name: &str, value: &str) -> Value {
     json!({"metadata": {"name": name}, "data": {"k": value}})
-}
-
-async fn latest_backup_contains(agent: &Agent, path: &str) -> bool {
-    newest(agent).await > 0 && items(agent).await.iter().any(|(item, _)| item == path)
 }
 
 /// Returns the latest backup's JSON listing, which includes its status.
@@ -157,8 +153,7 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
         .await;
     until("the boat is read in the other version", async || {
         let done = agent.try_backup().await;
-        (done.exit == 0 && latest_backup_contains(&agent, "example.com/Boat/shop/one").await)
-            .then_some(())
+        (done.exit == 0 && newest_contains(&agent, "example.com/Boat/shop/one").await).then_some(())
     })
     .await;
     assert_eq!(proxy.seen(&["GET /apis/example.com/v2/boats"]), [""; 0], "it was to be converted");
@@ -259,7 +254,7 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
     assert!(lines.contains("example.com/Boat") && lines.contains("deleted"), "{lines}");
     assert_eq!(lines.lines().count(), 1, "{lines}");
     assert!(latest_backup_json(&agent).await.contains("unproved"));
-    assert!(latest_backup_contains(&agent, "core/ConfigMap/shop/fine").await);
+    assert!(newest_contains(&agent, "core/ConfigMap/shop/fine").await);
     // The next backup no longer discovers the kind and is complete.
     assert_eq!(agent.backup().await, 2);
     assert!(!latest_backup_json(&agent).await.contains("unproved"));
@@ -292,7 +287,7 @@ async fn kubernetes_watches_resume_or_relist_when_expired() {
     let maps = format!("{SHOP}/configmaps");
     server.create(&maps, &kept("first")).await;
     until("the first change is in a point", async || {
-        latest_backup_contains(&agent, "core/ConfigMap/shop/first").await.then_some(())
+        newest_contains(&agent, "core/ConfigMap/shop/first").await.then_some(())
     })
     .await;
 
@@ -332,8 +327,8 @@ async fn kubernetes_watches_resume_or_relist_when_expired() {
     server.delete(&format!("{maps}/first")).await;
     server.create(&maps, &kept("second")).await;
     until("the new list is in a point", async || {
-        let exists = latest_backup_contains(&agent, "core/ConfigMap/shop/second").await;
-        (exists && !latest_backup_contains(&agent, "core/ConfigMap/shop/first").await).then_some(())
+        let exists = newest_contains(&agent, "core/ConfigMap/shop/second").await;
+        (exists && !newest_contains(&agent, "core/ConfigMap/shop/first").await).then_some(())
     })
     .await;
     assert!(proxy.seen(&["GET", "/configmaps?", "limit=100"]).len() > lists + 1);
@@ -351,7 +346,7 @@ async fn kubernetes_watches_resume_or_relist_when_expired() {
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     server.create(services, &unavailable_api_service()).await;
     until_with_timeout(Duration::from_secs(120), "the boat is in a point", async || {
-        latest_backup_contains(&agent, "example.com/Boat/shop/one").await.then_some(())
+        newest_contains(&agent, "example.com/Boat/shop/one").await.then_some(())
     })
     .await;
     until_with_timeout(Duration::from_secs(120), "the silent group is named", async || {
@@ -376,7 +371,7 @@ async fn kubernetes_a_lost_connection_is_reported_and_reestablished() {
     let maps = format!("{SHOP}/configmaps");
     server.create(&maps, &config_map("first", "1")).await;
     until("the first change is in a point", async || {
-        latest_backup_contains(&agent, "core/ConfigMap/shop/first").await.then_some(())
+        newest_contains(&agent, "core/ConfigMap/shop/first").await.then_some(())
     })
     .await;
 
@@ -398,7 +393,7 @@ async fn kubernetes_a_lost_connection_is_reported_and_reestablished() {
     let renewed = KubeProxy::start(&server).await;
     assert_eq!(renewed.kubeconfig(), proxy.kubeconfig_path());
     until_with_timeout(Duration::from_secs(60), "it is followed again", async || {
-        latest_backup_contains(&agent, "core/ConfigMap/shop/second").await.then_some(())
+        newest_contains(&agent, "core/ConfigMap/shop/second").await.then_some(())
     })
     .await;
     assert!(!latest_backup_json(&agent).await.contains("unproved"));

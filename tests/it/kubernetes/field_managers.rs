@@ -7,9 +7,8 @@ use proto::identity::Role;
 use serde_json::{Value, json};
 use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};
 use tests::wait::until_true;
-use tests::{Agent, Cli, KubeServer, SharedFleet};
+use tests::{Agent, Cli, KubeServer, SharedFleet, text};
 
-use crate::access::enroll::text;
 use crate::history::changes::{run_human_output, run_json_output};
 use crate::kubernetes::backup::{newest, source, start_cluster};
 use crate::kubernetes::restore::arguments_by;

@@ -13,7 +13,7 @@ use tests::wait::until;
 use tests::{Agent, Cli, Fleet};
 
 use crate::neuvector::backup::find_finding;
-use crate::vault::backup::{back_up_complete, enroll_agent, table};
+use crate::vault::backup::{back_up_complete, enroll_agent, start_vault, table};
 
 /// Has the agent drill a backup, and returns the recorded depth and error.
 async fn drill(agent: &Agent, point: u64) -> (String, Value) {
@@ -154,8 +154,7 @@ async fn drill_of_incomplete_backup_fails_and_names_source() {
 #[tokio::test]
 async fn drill_opens_vault_snapshot_with_keys_from_backup() {
     let test = "drill_opens_vault_snapshot_with_keys_from_backup";
-    let Some(mut vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
-    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
     let good = back_up_complete(&agent).await;
     // The agent's key file is now wrong, so the next backup has no keys that decrypt its snapshot.
     vault.rekey().await;

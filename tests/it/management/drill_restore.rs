@@ -4,12 +4,11 @@ use proto::identity::{Principal, Role};
 use proto::v1::DrillDepth;
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::{Agent, Cli, Fleet, KubeServer};
+use tests::{Agent, Cli, Fleet, KubeServer, text};
 
 use crate::kubernetes::backup::source;
 use crate::management::drill::recorded_drills;
 use crate::neuvector::backup::find_finding;
-use crate::vault::backup::text;
 
 /// Creates one object of each kind that a drill holds back, and returns their paths.
 async fn create_workloads(server: &KubeServer) -> Vec<String> {

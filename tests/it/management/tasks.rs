@@ -142,8 +142,7 @@ async fn invariant_m1_policy_only_adds_to_the_agents_schedule() {
     let saved = std::fs::read_to_string(agent.directory().join("policy.json")).unwrap();
     assert!(saved.contains("* * * * *"), "{saved}");
     agent.start().await;
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     until_with_timeout(Duration::from_secs(180), "a scheduled backup", async || {
         (newest(&agent).await > before).then_some(())
     })
@@ -255,8 +254,7 @@ async fn task_runs_after_the_coordinators_are_restored() {
     for id in tests::fleet::NODES {
         std::fs::remove_dir_all(fleet.node(id).data()).unwrap();
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     cli.json(&["snapshot", "restore", snapshot, "--recovery-key", key]).await;
     let task = cli.json(&["backup", "now", "--cluster", "harbour"]).await;
     assert_eq!(states(&task), json!({"harbour": "succeeded"}));

@@ -237,8 +237,7 @@ async fn alerts_and_panels_reflect_live_fleet() {
     }
     let agent_metrics = Port::reserve();
     let mut watchers = PrometheusPair::start(&fleet, &agent_metrics);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let address = fleet.address(1);
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&address, &[TestFileContent::file("a", b"old")]).await;
@@ -248,8 +247,7 @@ async fn alerts_and_panels_reflect_live_fleet() {
 
     // Four days later, no snapshot has ever been saved, and a second cluster is backed up.
     NODES.into_iter().for_each(|node| fleet.node_mut(node).set_clock_behind(0));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     until("an admin says that the clocks are right", async || {
         let confirmed = fleet.admin_cli().run(&["fleet", "confirm-time"]).await;
         (confirmed.exit == 0 && confirmed.json()["was_frozen"] == true).then_some(())
@@ -352,8 +350,7 @@ async fn alerts_and_panels_reflect_live_fleet() {
     watchers.shows(state, &[("instance", &fleet.node(leader).metrics_address())], 0.0).await;
 
     watchers.look_back(RuleRanges::Short);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     // Missing metrics would also silence the alerts, so check that they are present.
     watchers.shows(may_fail, &[], 1.0).await;
     watchers.wait_until_no_alerts().await;

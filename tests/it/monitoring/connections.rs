@@ -13,8 +13,7 @@ async fn connections_near_limit_raise_finding_until_released() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     let limit = format!("[limits]\nconnections_max = {CONNECTIONS_MAX}");
     fleet.node(3).edit_config("[limits]", &limit);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let is_reported = async || {
         let findings = fleet.status(1).await.findings;
         findings.iter().any(|f| f.kind == "connections-scarce" && f.node_id == 3)

@@ -21,8 +21,7 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
     );
     write_program(&program, text.as_bytes());
     fleet.node_mut(3).set_program(&program);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     fleet.make_leader(1).await;
     fleet.caught_up(3).await;

@@ -9,12 +9,12 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::servers::neuvector::{NeuVector, RULES, SECRETS, STORE_SECRET, rule, secret};
-use tests::{Agent, Cli, SharedFleet, until};
+use tests::{Agent, Cli, SharedFleet, text, until};
 
 use crate::kubernetes::backup::account_with_permissions;
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, restore,
-    run_with_kek, show, text,
+    run_with_kek, show,
 };
 
 /// The `include` patterns that `docs/neuvector.md` gives for the Kubernetes source.
@@ -28,6 +28,13 @@ pub(crate) async fn table(neuvector: &NeuVector) -> String {
     format!(
         "[[sources]]\nkind = \"neuvector\"\napi_key_file = {reader:?}\nadmin_key_file = {admin:?}\n"
     )
+}
+
+/// Installs NeuVector with the example configuration, and enrolls an agent that backs it up.
+pub(crate) async fn start_neuvector(test: &str) -> Option<(NeuVector, SharedFleet, Agent)> {
+    let neuvector = NeuVector::install(test, InitialState::Example).await?;
+    let (fleet, agent) = enrol_with(&neuvector, "").await;
+    Some((neuvector, fleet, agent))
 }
 
 /// Enrolls an agent that backs up NeuVector and its Kubernetes objects, with only the permissions

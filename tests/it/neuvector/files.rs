@@ -7,11 +7,9 @@ use std::path::{Path, PathBuf};
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::Cli;
 use tests::cli::CliOutput;
 use tests::host::binary::workspace;
-
-use crate::vault::backup::text;
+use tests::{Cli, text};
 
 fn real_exports_dir() -> Option<PathBuf> {
     tests::skip::data("neuvector")

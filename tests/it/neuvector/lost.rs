@@ -7,15 +7,15 @@ use std::time::Duration;
 use counterpart::{EXAMPLE_PASSWORD, Fault, InitialState};
 use proto_types::Code;
 use serde_json::json;
-use tests::Runbook;
 use tests::servers::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
 use tests::wait::{until_true, until_with_timeout};
+use tests::{Runbook, text};
 
 use crate::kubernetes::backup::{account_with_permissions, items};
 use crate::neuvector::backup::{
     OBJECTS, change, enrol_with, find_finding, restore_to_neuvector, state,
 };
-use crate::vault::backup::{back_up_complete, enroll_agent, restore, text};
+use crate::vault::backup::{back_up_complete, enroll_agent, restore};
 
 /// Controllers count as stopped only after 15 s, each start takes seconds, and the test machine may
 /// be busy.

@@ -8,11 +8,11 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::neuvector::{NeuVector, SECRETS, STORE_SECRET};
 use tests::wait::until_true;
-use tests::{Agent, SharedFleet};
+use tests::{Agent, SharedFleet, text};
 
 use crate::kubernetes::backup::account_with_permissions;
 use crate::neuvector::backup::{change, enrol_with, restore_to_neuvector, state};
-use crate::vault::backup::{back_up_complete, failing_backup, restore, text};
+use crate::vault::backup::{back_up_complete, failing_backup, restore};
 
 const OVERWRITE: [&str; 2] = ["--on-conflict", "overwrite"];
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/neuvector/leases/strongroom-restore";

@@ -8,11 +8,13 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::neuvector::{NeuVector, RULES, STORE_SECRET, rule};
 use tests::wait::{until_true, until_with_timeout};
-use tests::{Agent, until};
+use tests::{Agent, text, until};
 
 use crate::kubernetes::backup::{self as kubernetes, items};
-use crate::neuvector::backup::{change, enrol_with, find_finding, restore_to_neuvector, state};
-use crate::vault::backup::{back_up_complete, outcome, restore, run_with_kek, text};
+use crate::neuvector::backup::{
+    change, enrol_with, find_finding, restore_to_neuvector, start_neuvector, state,
+};
+use crate::vault::backup::{back_up_complete, outcome, restore, run_with_kek};
 
 const GROUP: &str = "group/nv.pay";
 const RULE: &str = "policy/default/rule/110001";
@@ -183,8 +185,7 @@ async fn neuvector_retried_restore_finishes_newer_custom_resources() {
 #[tokio::test]
 async fn neuvector_store_secret_always_matches_the_configuration() {
     let test = "neuvector_store_secret_always_matches_the_configuration";
-    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
     let (good, admin) = (neuvector.keys().await, neuvector.admin());
     let await_backup = async |after: u64| {
         until("the change triggers a backup", async || {

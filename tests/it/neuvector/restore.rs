@@ -1,15 +1,16 @@
 //! Tests restoring into a running NeuVector: partial restores by import and through the REST API,
 //! and full restores with import faults.
 
-use counterpart::{Fault, InitialState};
+use counterpart::Fault;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::neuvector::NeuVector;
+use tests::text;
 
 use crate::neuvector::backup::{
-    change, enrol_with, missed_locks, restore_to_neuvector, state, table,
+    change, missed_locks, restore_to_neuvector, start_neuvector, state, table,
 };
-use crate::vault::backup::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, text};
+use crate::vault::backup::{back_up_complete, enroll_agent, outcome, restore, run_with_kek};
 
 const ORDER: &str = "policy/default/ziprules";
 const DENY: &str = "admission_control/default/rule/validate/deny/1000";
@@ -58,15 +59,8 @@ async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
 
 #[tokio::test]
 async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
-    let Some(neuvector) = NeuVector::install(
-        "neuvector_parts_restore_exactly_and_keep_newer_rules",
-        InitialState::Example,
-    )
-    .await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let test = "neuvector_parts_restore_exactly_and_keep_newer_rules";
+    let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
     let (point, then) = (back_up_complete(&agent).await, neuvector.controller().await.pairs());
     let part = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
     let assert_as_then = async |key: &str| {
@@ -180,15 +174,8 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
 
 #[tokio::test]
 async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
-    let Some(neuvector) = NeuVector::install(
-        "neuvector_parts_by_rest_keep_sessions_and_report_differences",
-        InitialState::Example,
-    )
-    .await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let test = "neuvector_parts_by_rest_keep_sessions_and_report_differences";
+    let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
     let (point, then) = (back_up_complete(&agent).await, state(&neuvector).await);
     let part = async |more: &[&str]| {
         restore_to_neuvector(&neuvector, &agent, point, &[&["--keep-sessions"], more].concat())
@@ -230,15 +217,8 @@ async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
 
 #[tokio::test]
 async fn neuvector_full_restore_retries_import_until_export_matches() {
-    let Some(neuvector) = NeuVector::install(
-        "neuvector_full_restore_retries_import_until_export_matches",
-        InitialState::Example,
-    )
-    .await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let test = "neuvector_full_restore_retries_import_until_export_matches";
+    let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
     let (point, then) = (back_up_complete(&agent).await, state(&neuvector).await);
     let whole = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
     assert_eq!(whole(&[]).await.success().json()["changed"], false);

@@ -62,8 +62,7 @@ async fn silent_connection_times_out() {
         let own = format!("address = \"{}\"", fleet.address(3));
         fleet.node(node).edit_config(&own, &format!("address = \"{}\"", proxy.address()));
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     fleet.make_leader(1).await;
     cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
@@ -116,8 +115,7 @@ async fn metrics_track_rejections_snapshots_elections_and_quorum() {
         ..TestFleetSettings::default()
     };
     let mut fleet = Fleet::prepare(settings);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let leader = fleet.leader().await;
     let admin = fleet.admin_cli();
     let rejected = "strongroom_raft_proposals_rejected_total{reason=\"ALREADY_EXISTS\"}";

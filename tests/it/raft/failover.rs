@@ -28,8 +28,7 @@ async fn failover_keeps_the_leader_when_followers_stall() {
     for node in Fleet::others(leader) {
         fleet.node(node).edit_config("[raft]", timeouts);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.make_leader(leader).await;
     // During the last stall, keepalive timeouts close the connections.
     for stall in [2, 6, 11].map(Duration::from_secs) {

@@ -12,8 +12,7 @@ async fn rise_of_feature_level_is_announced_first() {
     for id in [1, 2] {
         fleet.node(id).edit_config(pin, "");
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let warnings = [1, 2, 3].map(|id| fleet.node(id).log().named("level_will_rise").len());
     assert_eq!(warnings, [1, 1, 0]);
     assert_eq!(fleet.status(1).await.level, 8);

@@ -17,7 +17,7 @@ use tests::faults::crash_points::noise;
 use crate::raft::restart::bundles_of;
 
 /// Asserts that `node` serves every bundle of these backups from its own disk.
-async fn assert_served(fleet: &Fleet, node: u64, points: &[v1::Point]) {
+pub(crate) async fn assert_served(fleet: &Fleet, node: u64, points: &[v1::Point]) {
     let viewer = fleet.operator(Role::Viewer);
     for point in points {
         for id in bundles_of(point) {
@@ -30,14 +30,6 @@ async fn assert_served(fleet: &Fleet, node: u64, points: &[v1::Point]) {
 
 fn ids(nodes: &[v1::NodeStatus], of: impl Fn(&v1::NodeStatus) -> bool) -> Vec<u64> {
     nodes.iter().filter(|node| of(node)).map(|node| node.node_id).collect()
-}
-
-/// Waits for a node's process to exit and returns the tail of its log.
-async fn wait_for_exit(fleet: &mut Fleet, node: u64) -> String {
-    until(&format!("node {node} ends"), async || fleet.node_mut(node).exit_status()).await;
-    let tail = fleet.node(node).log().tail();
-    fleet.node_mut(node).forget();
-    tail
 }
 
 #[tests::simulated]
@@ -75,7 +67,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     for node in [1, 2] {
         let done = fleet.admin_cli().json(&["node", "remove", &node.to_string()]).await;
         assert_eq!(done["done"], true, "{done}");
-        let last = wait_for_exit(&mut fleet, node).await;
+        let last = fleet.wait_for_exit(node).await;
         assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
     }
     enough.store(true, Ordering::Relaxed);
@@ -100,7 +92,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
 
     // A removed node cannot rejoin by restarting.
     fleet.node_mut(1).start();
-    let last = wait_for_exit(&mut fleet, 1).await;
+    let last = fleet.wait_for_exit(1).await;
     assert!(last.contains("`strongroom node add`"), "{last}");
 }
 
@@ -116,7 +108,7 @@ async fn membership_below_three_voters_raises_finding_with_remedy() {
     assert_eq!(fleet.admin_cli().json(&["node", "remove", "3"]).await["done"], true);
     let advice = until("people hear of it", async || remedy(&fleet).await).await;
     assert!(advice.contains("strongroom node token"), "{advice}");
-    wait_for_exit(&mut fleet, 3).await;
+    fleet.wait_for_exit(3).await;
     assert_eq!(fleet.add_node().await, 4);
     until_true("they hear who waits to vote", async || {
         remedy(&fleet).await.is_some_and(|advice| advice.contains("node promote coordinator-4`"))
@@ -136,7 +128,7 @@ async fn membership_wiped_node_rejoins_with_new_id() {
     std::fs::remove_dir_all(fleet.node(3).data()).expect("the disk is lost");
     // A wiped node must not vote again under its old ID.
     fleet.node_mut(3).start();
-    let last = wait_for_exit(&mut fleet, 3).await;
+    let last = fleet.wait_for_exit(3).await;
     assert!(last.contains("error[DAMAGED]") && last.contains("rejoin"), "{last}");
 
     let cli = fleet.admin_cli();
@@ -247,7 +239,7 @@ async fn membership_change_without_quorum_waits_until_abandoned() {
     assert_eq!(done["done"], true, "{done}");
     // The node was down during its removal, and learns of it when it restarts.
     fleet.node_mut(lost).start();
-    let last = wait_for_exit(&mut fleet, lost).await;
+    let last = fleet.wait_for_exit(lost).await;
     assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
     harbour.backup(&fleet.address(mistaken), &[TestFileContent::file("a", b"and on still")]).await;
 }

@@ -6,7 +6,7 @@ mod failover;
 mod feature_level;
 pub(crate) mod in_process;
 mod initialization;
-mod membership;
+pub(crate) mod membership;
 mod outage;
 mod quorum;
 pub(crate) mod restart;

@@ -81,8 +81,7 @@ async fn restart_of_any_nodes_loses_no_acknowledged_data() {
 
     // Stop all nodes gracefully.
     fleet.stop_all().await;
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     assert_all_nodes_serve(&fleet, &cluster, &points).await;
 
     // Kill all nodes right after an acknowledgment, as in a power failure.
@@ -92,8 +91,7 @@ async fn restart_of_any_nodes_loses_no_acknowledged_data() {
     for node in NODES {
         fleet.node_mut(node).kill();
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     assert_all_nodes_serve(&fleet, &cluster, &points).await;
 
     // The cluster's sequence numbers continue.

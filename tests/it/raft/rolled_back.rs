@@ -19,8 +19,7 @@ fn image(fleet: &Fleet, node: u64) -> PathBuf {
 async fn take_images(fleet: &mut Fleet) {
     fleet.stop_all().await;
     RESTORED.into_iter().for_each(|id| copy_tree(fleet.node(id).data(), &image(fleet, id)));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
 }
 
 /// Stops all coordinators, and runs nodes 2 and 3 from their images until their term is the highest.

@@ -34,8 +34,7 @@ fn assert_near(off_ms: i64, expected_ms: i64) {
 async fn invariant_t1_skewed_leader_clock_has_no_effect() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     fleet.node_mut(1).set_clock_offset(HOUR);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.make_leader(1).await;
     assert_near(log_time_offset_ms(&fleet, 1).await, 0);
     // Once the skew is reported, make the clock slow instead of fast. Check with this node and with
@@ -192,16 +191,14 @@ async fn invariant_t1_enrollment_while_frozen_issues_valid_certificate() {
     for node in tests::fleet::NODES {
         fleet.node_mut(node).set_clock_offset(-200 * 24 * HOUR);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.log_time(1).await;
     fleet.stop_all().await;
     // Restart after 200 days, which is twice the lifetime of an agent certificate.
     for node in tests::fleet::NODES {
         fleet.node_mut(node).set_clock_offset(0);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("conf"), "something to keep\n").expect("a file");
@@ -223,8 +220,7 @@ async fn invariant_t1_snapshot_schedule_and_pruning_follow_log_time() {
     }
     // If the leader used its own clock, it would save one snapshot and then none for a year.
     fleet.node_mut(1).set_clock_offset(365 * 24 * HOUR);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.make_leader(1).await;
     let since = now_ms();
     let is_saved = |s: &v1::GetStatusResponse| {

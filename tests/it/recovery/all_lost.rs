@@ -16,11 +16,9 @@ use tests::host::ports::Port;
 use tests::host::process::Process;
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{BootstrappedFleet, Cli, CoordinatorHost, Runbook, until};
+use tests::{BootstrappedFleet, Cli, Runbook, text, until};
 
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
+use crate::access::enroll::loopback;
 
 /// A manually configured agent.
 struct ManualAgent {
@@ -101,8 +99,7 @@ impl ManualAgent {
 
 #[tokio::test]
 async fn operations_all_lost_runbook_works() {
-    let one = |root: &Path| vec![CoordinatorHost::on_loopback(root, 1)];
-    let mut fleet = BootstrappedFleet::bootstrap(one).await;
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let source = fleet.directory().join("source");
     std::fs::create_dir_all(source.join("keys")).expect("made");
     std::fs::write(source.join("keys/unseal"), "not for everybody").expect("made");
@@ -193,8 +190,7 @@ async fn operations_all_lost_runbook_works() {
 
     // The old fleet returns. It is listed first in both the agent's and a user's configuration.
     std::fs::rename(&away, fleet.hosts[0].directory()).expect("the host is back");
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     drop(agent.process.take());
     agent.start().await;
     assert_eq!(agent.backup().await, first_new + 1);

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::host::released::{self, LEVEL_0_2_0};
 use tests::wait::{until, until_true};
-use tests::{BootstrappedFleet, Cli, CoordinatorHost};
+use tests::{BootstrappedFleet, Cli, CoordinatorHost, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, text};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
 use crate::bucket::store::is_settled;
 use crate::retention::pruning::{LAST_TWO, backup_sequences, until_left};
 
@@ -47,8 +47,7 @@ impl BucketFleet {
     async fn start_with(coordinators: u64, sections: &str, policy: &str) -> Self {
         let (mut fleet, settings) = Self::prepare(coordinators, sections).await;
         let _ = fleet.init(&["--settings", text(&settings), "--policy", policy]).await.success();
-        fleet.hosts[0].start();
-        fleet.wait_until_serving().await;
+        fleet.start_first_host().await;
         for host in 1..fleet.hosts.len() {
             fleet.join_and_promote(host).await;
         }

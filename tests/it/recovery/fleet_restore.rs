@@ -16,13 +16,9 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::{until, until_true};
-use tests::{Agent, Cli, Fleet, GrpcResultExt, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, TestFleetSettings, text};
 
 use tests::faults::crash_points::noise;
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
 
 /// A fleet with one cluster, one backup that is in a snapshot, and one backup made after it.
 struct SnapshotFixture {

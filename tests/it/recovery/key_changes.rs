@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, TestFleetSettings, text};
 
 use crate::keys::personal::User;
 use crate::retention::pruning::{
-    agent_of, change_and_back_up, text, until_disks_hold_only_needed_bundles,
+    agent_of, change_and_back_up, until_disks_hold_only_needed_bundles,
 };
+
+const FINDING: &str = "snapshot-needs-previous-key";
 
 async fn save(fleet: &Fleet, name: &str) -> PathBuf {
     let file = fleet.scratch("snapshots").join(name);
@@ -36,11 +38,6 @@ async fn previous_key(cli: &Cli) -> Value {
     cli.json(&["key", "status"]).await["former"][0].take()
 }
 
-async fn has_finding(fleet: &Fleet) -> bool {
-    let findings = fleet.status(1).await.findings;
-    findings.iter().any(|finding| finding.kind == "snapshot-needs-previous-key")
-}
-
 /// Loses the coordinator but not its bundles, restores the snapshot, and checks the first backup.
 async fn assert_recovers(fleet: &mut Fleet, snapshot: &Path, key: &Path, expected: &Tree) {
     // Leave time for the garbage collection.
@@ -48,8 +45,7 @@ async fn assert_recovers(fleet: &mut Fleet, snapshot: &Path, key: &Path, expecte
     fleet.stop_all().await;
     let disk = fleet.scratch("lost").join("data");
     std::fs::rename(fleet.node(1).data(), &disk).unwrap();
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let (cli, key, to) = (fleet.admin_cli(), ["--recovery-key", text(key)], fleet.scratch("out"));
     let restore = ["snapshot", "restore", text(snapshot), "--bundles-from", text(&disk)];
     cli.json(&[&restore[..], &key].concat()).await;
@@ -88,12 +84,12 @@ async fn manual_snapshot_releases_the_previous_key() {
     change_and_back_up(&agent, 1).await;
     save(&fleet, "before").await;
     rotate(&fleet, &agent).await;
-    until_true("the finding is raised", async || has_finding(&fleet).await).await;
+    until_true("the finding is raised", async || fleet.has_finding(FINDING).await).await;
     assert_eq!(previous_key(&agent.cli).await["finished"], false);
 
     save(&fleet, "after").await;
     assert_eq!(previous_key(&agent.cli).await["finished"], true);
-    until_true("the finding clears", async || !has_finding(&fleet).await).await;
+    until_true("the finding clears", async || !fleet.has_finding(FINDING).await).await;
     until_disks_hold_only_needed_bundles(&fleet).await;
 }
 
@@ -103,8 +99,7 @@ async fn scheduled_snapshot_follows_the_last_rewrap() {
     let location = fleet.scratch("location");
     let section = format!("schedule = \"0 0 1 1 *\"\nto = \"file://{}\"", text(&location));
     fleet.node(1).edit_config("[limits]", &format!("[snapshots]\n{section}\n[limits]"));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let agent = agent_of(&fleet).await;
     change_and_back_up(&agent, 1).await;
     rotate(&fleet, &agent).await;
@@ -118,6 +113,6 @@ async fn scheduled_snapshot_follows_the_last_rewrap() {
     let state = coordinator::snapshot_file::inspect(file).unwrap().state;
     assert_eq!(state.former_recovery_keys().count(), 1);
     assert!(state.bundles().count() > 0 && state.outdated_wraps().next().is_none());
-    assert!(!has_finding(&fleet).await);
+    assert!(!fleet.has_finding(FINDING).await);
     until_disks_hold_only_needed_bundles(&fleet).await;
 }

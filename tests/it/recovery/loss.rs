@@ -3,24 +3,18 @@
 //! or all admins.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use proto::identity::{Principal as Who, Role};
 use proto_types::Code;
 use serde_json::Value;
-use tests::cli::clear_inherited_env;
-use tests::host::binary::strongroom;
 use tests::host::ports::Port;
-use tests::host::process::Process;
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{BootstrappedFleet, Cli, CoordinatorHost, Runbook, S3, until};
+use tests::{BootstrappedFleet, Cli, Runbook, S3, text};
 
 use tests::faults::crash_points::{copy_tree, noise};
 
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
+use crate::access::enroll::{EnrolledAgent, loopback};
 
 fn make_source(source: &Path) {
     std::fs::create_dir_all(source.join("keys")).expect("made");
@@ -39,10 +33,7 @@ fn token_in(printed: &str) -> String {
 }
 
 /// An enrolled agent process with a directory source.
-struct RunningAgent {
-    directory: PathBuf,
-    _process: Process,
-}
+struct RunningAgent(EnrolledAgent);
 
 impl RunningAgent {
     async fn start(directory: &Path, source: &Path) -> Self {
@@ -56,29 +47,13 @@ impl RunningAgent {
             text(source)
         );
         std::fs::write(&config, config_text).expect("agent.toml");
-        let mut command = Command::new(strongroom());
-        command.args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"]);
-        command.arg(&config);
-        clear_inherited_env(&mut command);
-        let process = Process::start("agent", &mut command, &directory.join("log.json"));
-        let socket = directory.join("state/agent.sock");
-        until("the agent's socket answers", async || {
-            std::os::unix::net::UnixStream::connect(&socket).ok().map(drop)
-        })
-        .await;
-        Self { directory: directory.to_owned(), _process: process }
+        let mut agent = EnrolledAgent { directory: directory.to_owned(), process: None };
+        agent.start_process().await;
+        Self(agent)
     }
 
     async fn backup(&self) -> Value {
-        let socket = self.directory.join("state/agent.sock");
-        let done = until("the agent takes a backup", async || {
-            let done =
-                Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
-            let is_busy = done.exit != 0 && done.error().0 == "BUSY";
-            (!is_busy).then_some(done)
-        })
-        .await;
-        done.success().json()
+        self.0.backup().await.success().json()
     }
 }
 
@@ -100,19 +75,11 @@ fn shares(fleet: &BootstrappedFleet) -> [PathBuf; 3] {
     [2, 3, 5].map(|number| fleet.directory().join(format!("keys/share-{number}-of-5.txt")))
 }
 
-fn one_host(root: &Path) -> Vec<CoordinatorHost> {
-    vec![CoordinatorHost::on_loopback(root, 1)]
-}
-
-fn three_hosts(root: &Path) -> Vec<CoordinatorHost> {
-    (1..=3).map(|number| CoordinatorHost::on_loopback(root, number)).collect()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let bucket = fleet.directory().join("bucket.toml");
     std::fs::write(&bucket, format!("\n[bucket]\n{}", s3.config("url", "bundles"))).expect("made");
     fleet.hosts[0].kill();
@@ -120,8 +87,7 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let sections = [&config, &bucket].map(std::fs::read_to_string);
     std::fs::write(&config, sections.map(|text| text.expect("readable")).concat())
         .expect("written");
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     fleet.json(0, &["fleet", "bundles", "--to", "bucket"]).await;
 
     let source = fleet.directory().join("source");
@@ -188,15 +154,14 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_both_histories_are_recovered_after_a_total_rollback() {
-    let mut fleet = BootstrappedFleet::prepare(one_host).await;
+    let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
     let root = fleet.directory().to_owned();
     let (settings, bucket) = (root.join("settings.toml"), root.join("bucket"));
     std::fs::create_dir(&bucket).expect("made");
     std::fs::write(&settings, format!("[bucket]\nurl = \"file://{}\"\n", text(&bucket)))
         .expect("written");
     let _ = fleet.init(&["--settings", text(&settings)]).await.success();
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     fleet.json(0, &["fleet", "bundles", "--to", "bucket"]).await;
     let source = root.join("source");
     make_source(&source);
@@ -213,8 +178,7 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
                 std::fs::remove_dir_all(&data).expect("removed");
                 copy_tree(&image, &data);
             }
-            fleet.hosts[0].start();
-            fleet.wait_until_serving().await;
+            fleet.start_first_host().await;
         }
         std::fs::write(source.join("app.yaml"), format!("replicas: {number}\n")).expect("written");
         agent.backup().await;
@@ -265,14 +229,13 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
 /// fleet's shared settings.
 #[tokio::test]
 async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
-    let mut fleet = BootstrappedFleet::prepare(three_hosts).await;
+    let mut fleet = BootstrappedFleet::prepare(loopback(3)).await;
     let (root, settings) = (fleet.directory().to_owned(), fleet.directory().join("settings.toml"));
     let schedule = "[snapshots]\nschedule = \"0 0 1 1 *\"\n";
     std::fs::write(&settings, format!("{schedule}to = \"file://{}\"\n", text(&root)))
         .expect("written");
     let _ = fleet.init(&["--settings", text(&settings)]).await.success();
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
+    fleet.start_first_host().await;
     for host in [1, 2] {
         fleet.join_and_promote(host).await;
     }
@@ -334,7 +297,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
 
 #[tokio::test]
 async fn operations_lost_cluster_is_restored_and_resumes_backups() {
-    let fleet = BootstrappedFleet::bootstrap(one_host).await;
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let source = fleet.directory().join("source");
     make_source(&source);
     let agent = start_enrolled_agent(&fleet, &source).await;
@@ -342,8 +305,8 @@ async fn operations_lost_cluster_is_restored_and_resumes_backups() {
     std::fs::write(source.join("app.yaml"), "replicas: 5\n").expect("changed");
     assert_eq!(agent.backup().await["sequence"], 2);
     let expected = Tree::read(&source);
-    let kek = std::fs::read_to_string(agent.directory.join("state/kek.key"));
-    let lost = agent.directory.clone();
+    let kek = std::fs::read_to_string(agent.0.directory.join("state/kek.key"));
+    let lost = agent.0.directory.clone();
     drop(agent);
     for directory in [&source, &lost] {
         std::fs::remove_dir_all(directory).expect("the cluster is gone");
@@ -388,7 +351,7 @@ async fn operations_lost_cluster_is_restored_and_resumes_backups() {
 
 #[tokio::test]
 async fn operations_export_and_shares_suffice_for_recovery() {
-    let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let source = fleet.directory().join("source");
     make_source(&source);
     let agent = start_enrolled_agent(&fleet, &source).await;
@@ -396,7 +359,7 @@ async fn operations_export_and_shares_suffice_for_recovery() {
     let expected = Tree::read(&source);
     let export = fleet.directory().join("harbour-1.srx");
     fleet.json(0, &["backup", "export", "--point", "harbour@1", "--out", text(&export)]).await;
-    let lost = agent.directory.clone();
+    let lost = agent.0.directory.clone();
     drop(agent);
     fleet.hosts[0].kill();
     let host = fleet.hosts[0].directory().to_owned();
@@ -438,7 +401,7 @@ async fn operations_export_and_shares_suffice_for_recovery() {
 
 #[tokio::test]
 async fn operations_shares_recover_lost_admin_access() {
-    let fleet = BootstrappedFleet::bootstrap(one_host).await;
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let stranger = fleet.certify("viewer", Who::Operator { name: "v".into(), role: Role::Viewer });
     let lost = fleet.directory().join("stolen");
     std::fs::rename(fleet.operator(), &lost).expect("it is lost, and somebody finds it");

@@ -13,15 +13,11 @@ use tests::host::ports::Port;
 use tests::host::tree::{Tree, assert_same};
 use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, Runbook, until};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, Runbook, text, until};
 
 use tests::faults::crash_points::noise;
 
 use crate::raft::restart::bundles_of;
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
 
 fn make_source(source: &Path) {
     std::fs::create_dir_all(source.join("conf")).expect("made");
@@ -246,14 +242,6 @@ async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
     refused.assert_refused("a damaged directory", Code::Damaged, &["backup export --offline"]);
 }
 
-/// Waits for a node's process to exit and returns the tail of its log.
-async fn wait_for_exit(fleet: &mut Fleet, node: u64) -> String {
-    until(&format!("node {node} ends"), async || fleet.node_mut(node).exit_status()).await;
-    let tail = fleet.node(node).log().tail();
-    fleet.node_mut(node).forget();
-    tail
-}
-
 #[tokio::test]
 async fn recover_from_one_node_excludes_the_lost_nodes() {
     let mut fleet = Fleet::start().await;
@@ -308,7 +296,7 @@ async fn recover_from_one_node_excludes_the_lost_nodes() {
         fleet.node_mut(id).start();
     }
     for (id, before) in [2, 3].into_iter().zip(before) {
-        let last = wait_for_exit(&mut fleet, id).await;
+        let last = fleet.wait_for_exit(id).await;
         assert!(last.contains("error[PERMISSION_DENIED]"), "node {id}: {last}");
         assert_eq!(elections(&fleet, id), before, "node {id} led: {last}");
     }

@@ -29,8 +29,7 @@ fn prepare_fleet(section: &str) -> Fleet {
 
 async fn fleet_with(section: &str) -> Fleet {
     let mut fleet = prepare_fleet(section);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet
 }
 
@@ -210,8 +209,7 @@ async fn schedule_rereads_credentials_for_each_snapshot() {
         for id in tests::fleet::NODES {
             fleet.node(id).edit_config(&from, &to);
         }
-        fleet.start_all();
-        fleet.ready().await;
+        fleet.start_and_wait().await;
         until("the fleet says whether it misses its schedule", async || {
             let status = fleet.status(1).await;
             (kinds(&status).contains(&unscheduled) == stands).then_some(())
@@ -237,8 +235,7 @@ async fn schedule_retries_promptly_after_brief_quorum_loss() {
     for node in Fleet::others(leader) {
         fleet.node(node).edit_config("[raft]", patient);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.make_leader(leader).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     // Store enough data that the snapshot can be interrupted.

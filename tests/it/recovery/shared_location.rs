@@ -7,9 +7,7 @@ use std::path::{Path, PathBuf};
 use proto_types::Code;
 use tests::cli::CliOutput;
 use tests::wait::{until, until_true};
-use tests::{Cli, Fleet, RawCluster, TestFleetSettings};
-
-use crate::retention::pruning::text;
+use tests::{Cli, Fleet, RawCluster, TestFleetSettings, text};
 
 const FINDING: &str = "snapshot-other-fleet";
 
@@ -21,8 +19,7 @@ fn section(location: &Path, keep_last: u32) -> String {
 async fn start_fleet(location: &Path, keep_last: u32) -> Fleet {
     let mut fleet = Fleet::prepare(TestFleetSettings::single());
     fleet.node(1).edit_config("[limits]", &format!("{}[limits]", section(location, keep_last)));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet
 }
 
@@ -42,10 +39,6 @@ fn snapshots(location: &Path) -> BTreeSet<PathBuf> {
     paths.filter(|path| text(path).ends_with(".snapshot")).collect()
 }
 
-async fn has_finding(fleet: &Fleet) -> bool {
-    fleet.status(1).await.findings.iter().any(|finding| finding.kind == FINDING)
-}
-
 async fn fetch(location: &Path) -> CliOutput {
     let directory = tempfile::tempdir().unwrap();
     let [config, out] = ["snapshots.toml", "out"].map(|name| directory.path().join(name));
@@ -58,7 +51,7 @@ async fn lost_fleet(location: &Path) -> Fleet {
     let mut fleet = start_fleet(location, 2).await;
     RawCluster::register(&fleet, "harbour").await;
     wait_for_snapshots(&fleet).await;
-    assert!(!has_finding(&fleet).await);
+    assert!(!fleet.has_finding(FINDING).await);
     fleet.stop_all().await;
     std::fs::remove_dir_all(fleet.node(1).data()).unwrap();
     fleet
@@ -74,15 +67,14 @@ async fn new_fleet_keeps_and_reports_lost_fleets_snapshots() {
     wait_for_snapshots(&fleet).await;
     let all = snapshots(location);
     assert!(theirs.is_subset(&all) && all.len() <= theirs.len() + 2, "{theirs:?} in {all:?}");
-    assert!(has_finding(&fleet).await);
+    assert!(fleet.has_finding(FINDING).await);
     fleet.stop_all().await;
     let fetched = fetch(location).await.success().json();
     assert_eq!(fetched["fleet_id"], lost.id.to_string(), "{fetched}");
     assert_eq!(fetched["skipped"].as_array().map(Vec::len), Some(1), "{fetched}");
 
     // Once both fleets have clusters, the user must choose.
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     RawCluster::register(&fleet, "harbour").await;
     wait_for_snapshots(&fleet).await;
     fleet.stop_all().await;
@@ -93,10 +85,9 @@ async fn new_fleet_keeps_and_reports_lost_fleets_snapshots() {
         &["--name", &ids[0], &ids[1]],
     );
 
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     theirs.iter().for_each(|path| std::fs::remove_file(path).unwrap());
-    until_true("the finding clears", async || !has_finding(&fleet).await).await;
+    until_true("the finding clears", async || !fleet.has_finding(FINDING).await).await;
 }
 
 /// Coordinators that keep their configs but lose their disks start a new fleet with the same ID.
@@ -106,10 +97,9 @@ async fn restored_fleet_keeps_newer_snapshots_until_reviewed() {
     let location = location.path();
     let mut fleet = lost_fleet(location).await;
     let theirs = snapshots(location);
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     wait_for_snapshots(&fleet).await;
-    assert!(theirs.is_subset(&snapshots(location)) && has_finding(&fleet).await);
+    assert!(theirs.is_subset(&snapshots(location)) && fleet.has_finding(FINDING).await);
     assert_eq!(fetch(location).await.success().json()["state"]["clusters"], 1);
 
     let mut by_time = Vec::from_iter(&theirs);
@@ -119,7 +109,7 @@ async fn restored_fleet_keeps_newer_snapshots_until_reviewed() {
     cli.json(&["snapshot", "restore", text(older), "--recovery-key", text(&key)]).await;
     wait_for_snapshots(&fleet).await;
     assert_eq!((older.exists(), newest.exists()), (false, true), "{:?}", snapshots(location));
-    assert!(!has_finding(&fleet).await);
+    assert!(!fleet.has_finding(FINDING).await);
     cli.json(&["finding", "clear", "--kind", "restored", "--subject", "1"]).await;
     until_true("all earlier snapshots are pruned", async || snapshots(location).len() == 2).await;
     assert!(!newest.exists());

@@ -8,11 +8,7 @@ use proto_types::Code;
 use proto_types::env::SystemRandom;
 use tests::cli::TableTestFailures;
 use tests::host::tree::{Tree, assert_same};
-use tests::{Agent, Cli, Fleet};
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
+use tests::{Agent, Cli, Fleet, text};
 
 /// Asserts that a rejected restore wrote nothing to its target.
 fn assert_untouched(what: &str, out: &Path) {

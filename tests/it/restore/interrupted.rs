@@ -8,9 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tests::cli::clear_inherited_env;
 use tests::wait::{until, until_true};
-use tests::{Agent, Fleet};
-
-use crate::access::enroll::text;
+use tests::{Agent, Fleet, text};
 
 /// Starts a restore and sends `signal` once the first files appear.
 async fn restore_and_signal(mut command: Command, to: &Path, signal: Signal) -> ExitStatus {

@@ -10,10 +10,9 @@ use serde_json::Value;
 use tests::cli::CliOutput;
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, SharedFleet};
+use tests::{Agent, Cli, Fleet, SharedFleet, text};
 
 use crate::access::audit_restores::restore_texts;
-use crate::access::enroll::text;
 
 /// Writes a file, and creates its directories.
 fn write(root: &Path, path: &str, content: &[u8]) {

@@ -11,11 +11,11 @@ use tests::fleet::NODES;
 use tests::fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
 use tests::skip::{clock_ahead, faketime, skip};
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, TestFleetSettings, until};
+use tests::{Agent, Cli, Fleet, TestFleetSettings, text, until};
 
 use crate::retention::pruning::{
-    assert_restores, backup_sequences, change_and_back_up, text,
-    until_disks_hold_only_needed_bundles, until_left, without_grace,
+    assert_restores, backup_sequences, change_and_back_up, until_disks_hold_only_needed_bundles,
+    until_left, without_grace,
 };
 
 const FLEET: &str = "\
@@ -53,8 +53,7 @@ pub(crate) async fn first_policy_after(old: &Path) {
     };
     let mut fleet = Fleet::prepare(settings);
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let (ann, bo) = (operator(&fleet, "ann", Role::Admin), operator(&fleet, "bo", Role::Admin));
     let source = fleet.scratch("source");
     let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
@@ -122,8 +121,7 @@ pub(crate) async fn first_policy_after(old: &Path) {
         // With SIGTERM, the last coordinator would wait to transfer leadership to a stopped one.
         NODES.into_iter().for_each(|id| fleet.node_mut(id).kill());
         NODES.into_iter().for_each(|id| fleet.node_mut(id).set_clock_ahead(23 * day));
-        fleet.start_all();
-        fleet.ready().await;
+        fleet.start_and_wait().await;
         // Write an entry to advance log time.
         until("it writes", async || {
             (ann.run(&["cluster", "label", "harbour", &format!("day={day}")]).await.exit == 0)

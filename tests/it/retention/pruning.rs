@@ -2,7 +2,7 @@
 //! that the kept backups can be restored.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use proto::identity::Role;
 use proto::v1;
@@ -12,7 +12,7 @@ use tests::faults::crash_points::noise;
 use tests::fleet::NODES;
 use tests::host::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, until};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, text, until};
 
 use crate::bucket::store::{is_settled, wait_for_bundle_status};
 use crate::raft::restart::bundles_of;
@@ -20,10 +20,6 @@ use crate::raft::restart::bundles_of;
 /// A policy that keeps exactly the last two backups, at any time of day.
 pub(crate) const LAST_TWO: &str =
     "version: 1\npolicies:\n  - name: all\n    clusters: {}\n    keep: {last: 2, yearly: 1}\n";
-
-pub(crate) fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
-}
 
 /// Disables a node's grace period, so that backups are pruned as soon as the policy allows.
 pub(crate) fn without_grace(fleet: &Fleet, node: u64) {
@@ -196,8 +192,7 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
         std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
         fleet.node(id).edit_config("policy = \"first.yaml\"", "");
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let key = fleet.recovery_files();
     cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
     assert_eq!(cli.json(&["policy", "show"]).await["in_force"]["file"], "first.yaml");
@@ -250,8 +245,7 @@ async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
         std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
         fleet.node(id).edit_config("[limits]", "[trial]\nbeside_running_fleet = true\n[limits]");
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let key = fleet.recovery_files();
     cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
     let is_back = |status: &Value| status["home"] == "disks" && status["settled"] == true;

@@ -183,9 +183,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     let agents = futures::future::join_all(trials).await;
 
     let policy = fleet.node(1).directory().join("first.yaml");
-    for arguments in
-        [&["status"][..], &["policy", "apply", crate::retention::pruning::text(&policy)]]
-    {
+    for arguments in [&["status"][..], &["policy", "apply", tests::text(&policy)]] {
         let warnings = Cli::finish(cli.table_command(arguments)).await.success().stderr;
         for (index, (cluster, _)) in agents.iter().enumerate() {
             let is_outdated = index > 0 && releases[index - 1].level < released::LEVEL_0_2_0;

@@ -220,8 +220,7 @@ async fn invariant_b3_damage_on_all_nodes_raises_finding() {
     for node in NODES {
         fleet.node(node).flip_bit(bundle);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let operator = fleet.operator(Role::Operator);
     let short = bundle.to_string()[..8].to_owned();
     for node in NODES {

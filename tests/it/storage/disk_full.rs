@@ -37,8 +37,7 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
         );
     };
     fleet.node_mut(3).move_data(&tmpfs.path().join("data"));
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"while there is room")]).await;
 
@@ -128,8 +127,7 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
 
     // With space, it starts despite the interrupted first start.
     std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"acknowledged")]).await;
     fleet.caught_up(3).await;
@@ -150,13 +148,7 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
             severity: v1::Severity::Warning.into(),
             ..Default::default()
         };
-        let request = v1::ReportFindingsRequest {
-            write_id: Some(cluster.party.write_id()),
-            epoch: cluster.epoch,
-            raise: vec![finding],
-            clear: Vec::new(),
-            ask: false,
-        };
+        let request = cluster.raise_request(finding);
         let mut backup = cluster.party.backup(&fleet.address(1));
         match backup.report_findings(request).await.answer() {
             Ok(_) => {}
@@ -217,8 +209,7 @@ async fn bad_input_externally_filled_disks_stop_no_coordinator() {
         fleet.node_mut(id).move_data(&tmpfs.path().join("data"));
         disks.push(tmpfs);
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"while there is room")]).await;
     let fill = || disks.iter().for_each(|disk| disk.fill("ballast"));
@@ -241,13 +232,7 @@ async fn bad_input_externally_filled_disks_stop_no_coordinator() {
             severity: v1::Severity::Warning.into(),
             ..Default::default()
         };
-        let request = v1::ReportFindingsRequest {
-            write_id: Some(cluster.party.write_id()),
-            epoch: cluster.epoch,
-            raise: vec![finding],
-            clear: Vec::new(),
-            ask: false,
-        };
+        let request = cluster.raise_request(finding);
         let mut backup = cluster.party.backup(&fleet.address(1));
         backup.report_findings(request).await.answer().expect("it fits into the log");
     }

@@ -15,8 +15,7 @@ async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
     for node in NODES {
         fleet.node(node).edit_config("[limits]\n", "[limits]\ncluster_bytes_max = 200000\n");
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(150_000, 1))]).await;
 

@@ -200,13 +200,7 @@ async fn too_large(fleet: &Fleet, cluster: &RawCluster) {
         severity: v1::Severity::Warning.into(),
         ..Default::default()
     };
-    let request = v1::ReportFindingsRequest {
-        write_id: Some(cluster.party.write_id()),
-        epoch: cluster.epoch,
-        raise: vec![finding],
-        clear: Vec::new(),
-        ask: false,
-    };
+    let request = cluster.raise_request(finding);
     let refused = cluster.party.backup(&address).report_findings(request).await.answer();
     assert_refused("a message over the limit", refused, Code::TooLarge, &["2097152"]);
     end_upload_lease(fleet, cluster, &lease).await;

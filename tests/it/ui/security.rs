@@ -7,9 +7,7 @@ use reqwest::Method;
 use tests::host::binary::write_program;
 use tests::host::process::Process;
 use tests::ui::{UiSession, send};
-use tests::{Agent, Cli, SharedFleet, until};
-
-use crate::vault::backup::text;
+use tests::{Agent, Cli, SharedFleet, text, until};
 
 const ACTIONS: [&str; 9] = [
     "/clusters/a/tasks",

@@ -2,18 +2,15 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use counterpart::InitialState;
 use serde_json::json;
 use tests::servers::consul::Consul;
-use tests::servers::neuvector::NeuVector;
-use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::ui::UiSession;
-use tests::{Agent, SharedFleet};
+use tests::{Agent, SharedFleet, text};
 
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::restore as restore_objects;
-use crate::neuvector::backup::{change, enrol_with};
-use crate::vault::backup::{back_up_complete, enroll_agent, table, text};
+use crate::neuvector::backup::{change, start_neuvector};
+use crate::vault::backup::{back_up_complete, enroll_agent, start_vault};
 
 /// Takes a backup, and returns a UI with the cluster's key and the path of the backup's page.
 async fn browse(agent: &Agent, flags: &[&str]) -> (UiSession, String) {
@@ -93,8 +90,7 @@ async fn helm_records_in_config_maps_are_hidden_like_secrets() {
 #[tokio::test]
 async fn ui_hides_and_restores_vault_secrets() {
     let test = "ui_hides_and_restores_vault_secrets";
-    let Some(vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
-    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
     let put = async |value| {
         for path in ["secret/shop/db", "secret/shop/db/replica"] {
             vault.put(path, json!({"password": value})).await;
@@ -144,8 +140,7 @@ async fn ui_hides_and_restores_consul_values() {
 #[tokio::test]
 async fn ui_shows_neuvector_rules_and_hides_credentials() {
     let test = "ui_shows_neuvector_rules_and_hides_credentials";
-    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
     change(&neuvector, "policy/default/rule/3", |rule| rule["comment"] = "checkout".into()).await;
     change(&neuvector, "registry/quay-hub", |registry| registry["username"] = "hunter".into())
         .await;

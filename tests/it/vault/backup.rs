@@ -6,7 +6,7 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::servers::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
-use tests::{Agent, Cli, SharedFleet};
+use tests::{Agent, Cli, SharedFleet, text};
 
 /// Returns the Vault policy from `docs/vault.md` that permits taking and restoring snapshots.
 pub(crate) fn policy() -> String {
@@ -17,10 +17,6 @@ pub(crate) fn policy() -> String {
         .and_then(|rest| rest.split("```").next())
         .expect("a policy")
         .to_owned()
-}
-
-pub(crate) fn text(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
 }
 
 /// Enrolls an agent with these `[[sources]]` tables in the shared fleet.
@@ -39,6 +35,19 @@ pub(crate) async fn table(vault: &Vault) -> String {
         vault.addresses(),
         vault.keys_file()
     )
+}
+
+/// Starts a default Vault and an agent that backs it up.
+pub(crate) async fn start_vault(test: &str) -> Option<(Vault, SharedFleet, Agent)> {
+    let vault = Vault::start(test, VaultClusterOptions::default()).await?;
+    let (fleet, agent) = enroll_agent(&table(&vault).await).await;
+    Some((vault, fleet, agent))
+}
+
+/// Restores a safety file to the target that the flag `to` selects, overwriting conflicts.
+pub(crate) async fn restore_safety(agent: &Agent, safety: &str, to: &str, safety_dir: &Path) {
+    let flags = ["--on-conflict", "overwrite", "--safety-dir", text(safety_dir)];
+    run_with_kek(agent, &[&["restore", "--from", safety, to][..], &flags].concat()).await.success();
 }
 
 /// Runs a CLI command with the agent's cluster key.

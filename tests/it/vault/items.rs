@@ -10,10 +10,9 @@ use tests::host::ports::Port;
 use tests::servers::http_helpers;
 use tests::servers::vault::stub::fixed_snapshot;
 use tests::servers::vault::{Vault, VaultClusterOptions, synthetic};
+use tests::text;
 
-use crate::vault::backup::{
-    back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
-};
+use crate::vault::backup::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, table};
 use crate::vault::snapshot_verification::start_stub_with_agent;
 
 const POLICY: &str = "path \"secret/*\" {\n  capabilities = [\"read\"]\n}\n";

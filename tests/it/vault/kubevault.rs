@@ -13,11 +13,11 @@ use tests::servers::consul::Consul;
 use tests::servers::vault::stub::{VaultStub, fixed_snapshot};
 use tests::servers::vault::{SAMPLE_POLICY, Vault, VaultClusterOptions};
 use tests::wait::until_true;
-use tests::{Agent, Cli, KubeServer, Runbook};
+use tests::{Agent, Cli, KubeServer, Runbook, text};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
-    restore, show, text,
+    restore, show,
 };
 
 pub(crate) const PREFIX: &str = "k8s.kubevault.com.demo.vault";

@@ -10,12 +10,10 @@ use tests::host::ports::Port;
 use tests::servers::http_helpers;
 use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until_true;
-use tests::{KubeServer, Runbook};
+use tests::{KubeServer, Runbook, text};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::vault::backup::{
-    back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
-};
+use crate::vault::backup::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, table};
 use crate::vault::kubevault::{
     KEYS, PREFIX, binding, cluster, put, put_all, secret, source, stored_unseal_keys,
 };

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::Runbook;
 use tests::host::ports::Port;
 use tests::servers::http_helpers;
 use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until;
+use tests::{Runbook, text};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::vault::backup::{back_up_complete, enroll_agent, policy, restore, text};
+use crate::vault::backup::{back_up_complete, enroll_agent, policy, restore};
 use crate::vault::kubevault::{PREFIX, binding, cluster, put, put_all, source};
 use crate::vault::lost::transit_seal;
 

@@ -3,8 +3,9 @@
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::vault::{Vault, VaultClusterOptions};
+use tests::text;
 
-use crate::vault::backup::{back_up, enroll_agent, restore, table, text};
+use crate::vault::backup::{back_up, enroll_agent, restore, table};
 
 fn strings<'v>(values: impl IntoIterator<Item = &'v Value>) -> Vec<&'v str> {
     values.into_iter().filter_map(Value::as_str).collect()

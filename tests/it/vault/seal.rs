@@ -4,7 +4,6 @@ use std::path::Path;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::Cli;
 use tests::cli::CliOutput;
 use tests::host::binary::workspace;
 use tests::host::ports::Port;
@@ -12,10 +11,11 @@ use tests::host::process::Process;
 use tests::servers::vault::{Vault, VaultClusterOptions, synthetic};
 use tests::servers::{http_helpers, peers};
 use tests::wait::{until, until_true};
+use tests::{Cli, text};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, item, restore, run_with_kek, show,
-    table, text,
+    table,
 };
 
 /// Runs `strongroom vault` in `directory`. `line` is split at spaces, and `more` is not.

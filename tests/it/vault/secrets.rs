@@ -2,23 +2,16 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::servers::vault::{Vault, VaultClusterOptions};
+use tests::text;
 
 use crate::vault::backup::{
-    back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
+    back_up_complete, outcome, restore, restore_safety, run_with_kek, start_vault,
 };
 
 #[tokio::test]
 async fn vault_secrets_restore_individually_without_touching_others() {
-    let Some(vault) = Vault::start(
-        "vault_secrets_restore_individually_without_touching_others",
-        VaultClusterOptions::default(),
-    )
-    .await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let test = "vault_secrets_restore_individually_without_touching_others";
+    let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
     for number in 1..=4 {
         vault.put("secret/shop/db", json!({"password": format!("hunter-{number}")})).await;
     }
@@ -110,21 +103,7 @@ async fn vault_secrets_restore_individually_without_touching_others() {
             && !looked.stdout.contains("hunter")
             && !looked.stdout.contains(&vault.root)
     );
-    run_with_kek(
-        &agent,
-        &[
-            "restore",
-            "--from",
-            safety,
-            "--to-vault",
-            "--on-conflict",
-            "overwrite",
-            "--safety-dir",
-            text(&directory),
-        ],
-    )
-    .await
-    .success();
+    restore_safety(&agent, safety, "--to-vault", &directory).await;
     assert_eq!(vault.get("legacy/mail").await["key"], "hunter-new");
     assert_eq!(vault.get("secret/shop/api").await["key"], "hunter-new");
 
@@ -195,15 +174,8 @@ async fn vault_secrets_restore_individually_without_touching_others() {
 
 #[tokio::test]
 async fn vault_secrets_written_after_planning_are_not_overwritten() {
-    let Some(vault) = Vault::start(
-        "vault_secrets_written_after_planning_are_not_overwritten",
-        VaultClusterOptions::default(),
-    )
-    .await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let test = "vault_secrets_written_after_planning_are_not_overwritten";
+    let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
     let paths = ["secret/first", "legacy/first"];
     vault.put(paths[1], json!({"is": "there"})).await;
     let point = back_up_complete(&agent).await;
@@ -224,15 +196,8 @@ async fn vault_secrets_written_after_planning_are_not_overwritten() {
 
 #[tokio::test]
 async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
-    let Some(vault) = Vault::start(
-        "vault_secrets_keep_versions_and_settings_or_report_loss",
-        VaultClusterOptions::default(),
-    )
-    .await
-    else {
-        return;
-    };
-    let (fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let test = "vault_secrets_keep_versions_and_settings_or_report_loss";
+    let Some((vault, fleet, agent)) = start_vault(test).await else { return };
     let metadata = async |path: &str| {
         vault.call("GET", &format!("secret/metadata/{path}"), Value::Null).await["data"].take()
     };

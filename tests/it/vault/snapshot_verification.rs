@@ -13,11 +13,10 @@ use serde_json::{Value, json};
 use tests::servers::http_helpers;
 use tests::servers::vault::stub::{StubSnapshotWriter, VaultStub, fixed_snapshot};
 use tests::servers::vault::{Vault, VaultClusterOptions, synthetic};
-use tests::{Agent, Cli, Fleet, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, TestFleetSettings, text};
 
 use crate::vault::backup::{
     assert_findings, back_up_complete, enroll_agent, failing_backup, item, restore, show, table,
-    text,
 };
 
 fn env_number(variable: &str, default: u64) -> u64 {

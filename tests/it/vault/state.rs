@@ -3,12 +3,12 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::Agent;
 use tests::cli::CliOutput;
 use tests::servers::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
+use tests::{Agent, text};
 
 use crate::vault::backup::{
-    back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text,
+    back_up_complete, enroll_agent, outcome, restore, restore_safety, start_vault, table,
 };
 
 async fn overwrite(agent: &Agent, point: u64, more: &[&str]) -> CliOutput {
@@ -21,15 +21,8 @@ fn write_requests(vault: &Vault) -> Vec<String> {
 
 #[tokio::test]
 async fn vault_state_restore_forces_only_for_older_keys() {
-    let Some(mut vault) = Vault::start(
-        "vault_state_restore_forces_only_for_older_keys",
-        VaultClusterOptions::default(),
-    )
-    .await
-    else {
-        return;
-    };
-    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let test = "vault_state_restore_forces_only_for_older_keys";
+    let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
     let point = back_up_complete(&agent).await;
     vault.put("secret/first", json!({"is": "newer"})).await;
     vault.put("legacy/later", json!({"is": "there"})).await;
@@ -70,21 +63,7 @@ async fn vault_state_restore_forces_only_for_older_keys() {
     assert_eq!(status, 404);
     let safety = report["report"]["safety_file"].as_str().expect("a safety file");
     let directory = agent.directory().join("safety");
-    run_with_kek(
-        &agent,
-        &[
-            "restore",
-            "--from",
-            safety,
-            "--to-vault",
-            "--on-conflict",
-            "overwrite",
-            "--safety-dir",
-            text(&directory),
-        ],
-    )
-    .await
-    .success();
+    restore_safety(&agent, safety, "--to-vault", &directory).await;
     assert_eq!(vault.get("legacy/later").await["is"], "there");
 
     let older = vault.rekey().await;

@@ -15,7 +15,7 @@ use storage_testing::steps;
 use crate::faults::strace::{TracedExit, TracedProcess, TracedStep};
 use crate::host::tree::{Tree, assert_same};
 use crate::wait::until_true;
-use crate::{Agent, Cli, Fleet, TestFleetSettings};
+use crate::{Agent, Cli, Fleet, TestFleetSettings, text};
 
 /// Counts how often a program was killed before each step.
 #[derive(Debug, Clone, Default)]
@@ -47,10 +47,6 @@ pub fn table(tallies: &[CrashPointTally]) -> String {
         let _ = writeln!(text, "| {} | {} | {} | 0 |", tally.program, tally.steps, tally.runs());
     }
     text
-}
-
-fn path(path: &Path) -> &str {
-    path.to_str().expect("test paths are UTF-8")
 }
 
 /// Returns a step's label in a tally, without the random parts of file names.
@@ -106,7 +102,7 @@ pub async fn restore(agent: &Agent, scratch: &Path, every: usize) -> CrashPointT
     let (to, safety) = (scratch.join("restored"), scratch.join("safety"));
     let kek = agent.kek();
     let arguments =
-        ["restore", "--cluster", &agent.cluster, "--kek", path(&kek), "--to", path(&to)];
+        ["restore", "--cluster", &agent.cluster, "--kek", text(&kek), "--to", text(&to)];
     at_each_step(
         "restore into a directory",
         &scratch.join("restore.log"),
@@ -121,7 +117,7 @@ pub async fn restore(agent: &Agent, scratch: &Path, every: usize) -> CrashPointT
             }
             for entry in walkdir::WalkDir::new(&to).into_iter().filter_map(Result::ok) {
                 let inside = entry.path().strip_prefix(&to).expect("below it");
-                if path(inside).contains(".strongroom-") {
+                if text(inside).contains(".strongroom-") {
                     // As documented, unfinished files have names of this form.
                     std::fs::remove_file(entry.path()).expect("removed");
                 } else if entry.file_type().is_file() {
@@ -132,7 +128,7 @@ pub async fn restore(agent: &Agent, scratch: &Path, every: usize) -> CrashPointT
                 }
             }
             std::fs::create_dir_all(&safety).expect("made");
-            let again = ["--on-conflict", "overwrite", "--safety-dir", path(&safety)];
+            let again = ["--on-conflict", "overwrite", "--safety-dir", text(&safety)];
             agent.cli.run(&[&arguments[..], &again].concat()).await.success().json();
             assert_same(&expected, &Tree::read(&to));
         },
@@ -227,7 +223,7 @@ pub async fn recover(every: usize) -> CrashPointTally {
     let (data, kept) = (fleet.node(1).data().to_owned(), fleet.scratch("kept").join("data"));
     copy_tree(&data, &kept);
     let config = fleet.node(1).config();
-    let arguments = ["coordinator", "recover", "--force-single", "--config", path(&config)];
+    let arguments = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let arguments = [&arguments[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
     let log = fleet.scratch("logs").join("recover.log");
     let tally = at_each_step(

@@ -225,6 +225,12 @@ impl BootstrappedFleet {
         self.run_as_admin(host, arguments).await.success().json()
     }
 
+    /// Starts the first coordinator and waits until the fleet serves requests.
+    pub async fn start_first_host(&mut self) {
+        self.hosts[0].start();
+        self.wait_until_serving().await;
+    }
+
     /// Waits until `status` succeeds for the first user. Panics if a coordinator exits.
     pub async fn wait_until_serving(&mut self) {
         until("the fleet serves", async || {

@@ -108,8 +108,7 @@ impl Fleet {
     /// Starts a fleet with custom settings and waits until every node serves requests.
     pub async fn start_with(settings: TestFleetSettings) -> Self {
         let mut fleet = Self::prepare(settings);
-        fleet.start_all();
-        fleet.ready().await;
+        fleet.start_and_wait().await;
         fleet
     }
 
@@ -201,6 +200,25 @@ impl Fleet {
                 node.start();
             }
         }
+    }
+
+    /// Starts the nodes that are not running and waits until every node serves requests.
+    pub async fn start_and_wait(&mut self) {
+        self.start_all();
+        self.ready().await;
+    }
+
+    /// Waits for a node's process to exit and returns the tail of its log.
+    pub async fn wait_for_exit(&mut self, node: u64) -> String {
+        until(&format!("node {node} ends"), async || self.node_mut(node).exit_status()).await;
+        let tail = self.node(node).log().tail();
+        self.node_mut(node).forget();
+        tail
+    }
+
+    /// Returns whether the status of node 1 has a finding of this kind.
+    pub async fn has_finding(&self, kind: &str) -> bool {
+        self.status(1).await.findings.iter().any(|finding| finding.kind == kind)
     }
 
     /// Starts a new fleet and waits until it is ready. If the configs have a bucket, it is added only

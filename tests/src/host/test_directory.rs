@@ -66,3 +66,8 @@ impl Drop for TestDirectory {
         }
     }
 }
+
+/// Returns a path as a command-line argument.
+pub fn text(path: &Path) -> &str {
+    path.to_str().expect("test paths are UTF-8")
+}

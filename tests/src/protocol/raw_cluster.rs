@@ -408,11 +408,14 @@ impl RawCluster {
         }
     }
 
-    /// Writes the cluster key in the agent's key file format, and returns the path.
-    pub fn kek_file(&self, directory: &std::path::Path) -> std::path::PathBuf {
-        let path = directory.join(format!("{}.kek.key", self.name));
-        std::fs::write(&path, self.kek.to_text().as_bytes()).expect("a file can be made");
-        path
+    /// Builds a request that raises one finding.
+    pub fn raise_request(&self, finding: v1::Finding) -> v1::ReportFindingsRequest {
+        v1::ReportFindingsRequest {
+            write_id: Some(self.party.write_id()),
+            epoch: self.epoch,
+            raise: vec![finding],
+            ..Default::default()
+        }
     }
 }
 

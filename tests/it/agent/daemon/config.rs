@@ -12,11 +12,6 @@ async fn points(agent: &Agent) -> Vec<Value> {
     listed.as_array().expect("a list").clone()
 }
 
-async fn has_finding(agent: &Agent, kind: &str) -> bool {
-    let findings = agent.findings().await;
-    findings.as_array().expect("a list").iter().any(|finding| finding["kind"] == kind)
-}
-
 fn source(name: &str, path: &Path, more: &str) -> String {
     format!("[[sources]]\nkind = \"directory\"\nname = \"{name}\"\npath = {path:?}\n{more}")
 }
@@ -31,7 +26,7 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
     let tables = without_schedule.to_owned() + &source("first", &first, "");
     let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &first, &tables).await;
     until_true("a point that nobody asked for", async || points(&agent).await.len() == 1).await;
-    until_true("a finding says so", async || has_finding(&agent, KIND).await).await;
+    until_true("a finding says so", async || agent.has_finding(KIND).await).await;
     assert!(agent.log().tail().contains("no backups"), "{}", agent.log().tail());
 
     // A new source is backed up without a request, and adding a schedule clears the finding.
@@ -47,7 +42,7 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
         (proofs == 2).then_some(())
     })
     .await;
-    until_true("the finding is over", async || !has_finding(&agent, KIND).await).await;
+    until_true("the finding is over", async || !agent.has_finding(KIND).await).await;
 }
 
 #[tests::simulated]
@@ -112,7 +107,7 @@ async fn agent_reports_emptied_source_and_holds_last_backup() {
     std::fs::remove_dir(files.join("volume")).expect("removed");
     std::fs::rename(&away, files.join("volume")).expect("moved");
     agent.backup().await;
-    assert!(!has_finding(&agent, KIND).await);
+    assert!(!agent.has_finding(KIND).await);
 
     // Once a user clears the finding, a restarted agent does not raise it again.
     unmount();
@@ -122,7 +117,7 @@ async fn agent_reports_emptied_source_and_holds_last_backup() {
     agent.kill();
     agent.start().await;
     agent.backup().await;
-    assert!(!has_finding(&agent, KIND).await);
+    assert!(!agent.has_finding(KIND).await);
     let notes = agent.directory().join("losses.json");
     let notes = std::fs::read_to_string(notes).expect("notes");
     assert!(!notes.contains("\"is_raised\""), "{notes}");

@@ -5,11 +5,6 @@ use proto_types::Code;
 use tests::wait::until_true;
 use tests::{Agent, SharedFleet};
 
-async fn has_copied_finding(agent: &Agent) -> bool {
-    let found = agent.findings().await;
-    found.as_array().expect("a list").iter().any(|finding| finding["kind"] == "agent-copied")
-}
-
 #[tests::simulated]
 async fn copied_agent_is_blocked_while_original_is_alive() {
     let fleet = SharedFleet::fleet().await;
@@ -21,7 +16,7 @@ async fn copied_agent_is_blocked_while_original_is_alive() {
     copy.start().await;
     let refused = copy.try_backup().await;
     refused.assert_refused("a copy", Code::Busy, &["127.0.0.1"]);
-    until_true("people are told of both", async || has_copied_finding(&agent).await).await;
+    until_true("people are told of both", async || agent.has_finding("agent-copied").await).await;
     // A restarted agent resumes immediately, although the copy is waiting to take over.
     agent.kill();
     agent.start().await;
@@ -30,8 +25,10 @@ async fn copied_agent_is_blocked_while_original_is_alive() {
     // Once the original's heartbeats stop, the copy becomes the cluster's agent.
     agent.kill();
     assert_eq!(copy.backup().await, 3);
-    until_true("there is nothing to tell any more", async || !has_copied_finding(&copy).await)
-        .await;
+    until_true("there is nothing to tell any more", async || {
+        !copy.has_finding("agent-copied").await
+    })
+    .await;
 }
 
 #[tests::simulated]
@@ -47,7 +44,7 @@ async fn overlapping_replacement_takes_over_without_a_timeout() {
     replacement.try_backup().await.assert_refused("the replacement", Code::Busy, &["standby"]);
     agent.stop().await;
     // On a slow machine, the two may have overlapped for long enough to count as duplicates.
-    if !has_copied_finding(&replacement).await {
+    if !replacement.has_finding("agent-copied").await {
         let output = replacement.try_backup().await;
         assert!(!output.stderr.contains("standby"), "{output:?}");
     }

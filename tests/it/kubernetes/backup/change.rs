@@ -7,11 +7,7 @@ use serde_json::{Value, json};
 use tests::wait::until;
 use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet};
 
-use crate::kubernetes::backup::{items, items_of, newest};
-
-async fn newest_contains(agent: &Agent, path: &str) -> bool {
-    newest(agent).await > 0 && items(agent).await.iter().any(|(item, _)| item == path)
-}
+use crate::kubernetes::backup::{items, items_of, newest, newest_contains};
 
 fn tables(server: &KubeServer) -> String {
     let kubeconfig = server.kubeconfig("admin");

@@ -2,9 +2,8 @@
 
 use serde_json::json;
 use tests::faults::crash_points::noise;
-use tests::{Agent, Cli, KubeServer, SharedFleet};
+use tests::{Agent, Cli, KubeServer, SharedFleet, text};
 
-use crate::access::enroll::text;
 use crate::history::changes::run_human_output;
 use crate::kubernetes::backup::{source, start_cluster};
 

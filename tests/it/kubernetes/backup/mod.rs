@@ -68,6 +68,11 @@ pub(crate) async fn items_of(agent: &Agent, sequence: u64) -> Vec<(String, bool)
     items.iter().map(|item| (text(item), item["secret"] == Value::Bool(true))).collect()
 }
 
+/// Returns whether there is a backup and the newest one has this item.
+pub(crate) async fn newest_contains(agent: &Agent, path: &str) -> bool {
+    newest(agent).await > 0 && items(agent).await.iter().any(|(item, _)| item == path)
+}
+
 #[tokio::test]
 async fn kubernetes_collects_user_objects_and_ignores_noise() {
     let keys = "keys = [\"core/Secret/shop/unseal\"]\nstatus = [\"core/Namespace/shop\"]\n";

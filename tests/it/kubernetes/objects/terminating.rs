@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::ui::UiSession;
 use tests::wait::until;
-use tests::{Cli, KubeProxy, KubeProxyFault, KubeServer};
+use tests::{Cli, KubeProxy, KubeProxyFault, KubeServer, text};
 
-use crate::access::enroll::text;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{arguments_by, note, outcome, restore};
 

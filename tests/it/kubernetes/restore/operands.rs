@@ -6,9 +6,8 @@ use proto::identity::Role;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::{Agent, Cli, KubeServer, SharedFleet};
+use tests::{Agent, Cli, KubeServer, SharedFleet, text};
 
-use crate::access::enroll::text;
 use crate::kubernetes::backup::start_cluster;
 
 const SHOP_DB: &str = "/api/v1/namespaces/shop/secrets/db";

@@ -191,8 +191,7 @@ async fn recover_fleet(fleet: &mut Fleet) {
             fleet.node_mut(node).resume();
         }
     }
-    fleet.start_all();
-    fleet.ready().await;
+    fleet.start_and_wait().await;
     fleet.leader().await;
 }
 

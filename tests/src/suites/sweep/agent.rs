@@ -10,15 +10,10 @@ use point::keys::pin_store::KnownHeads;
 use proto_types::ClusterId;
 use proto_types::env::SystemRandom;
 
-use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget};
+use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget, content};
 
 /// The small files that the agent reads at startup.
 const FILES: [&str; 5] = ["kek.key", "signing.key", "instance", "head.json", "access.json"];
-
-fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [SweepFileChange]) -> Option<&'a [u8]> {
-    let change = changes.iter().find(|(changed, _)| changed == path);
-    change.map_or(Some(whole), |(_, content)| content.as_deref())
-}
 
 /// Recreates the files in `to`, with `changes` applied.
 fn write_files(to: &Path, files: &[(PathBuf, Vec<u8>)], changes: &[SweepFileChange]) {

@@ -12,12 +12,7 @@ use point::point_store::{PointStore, SharedStore};
 use point::progress::NoProgress;
 use proto::env::Env;
 
-use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget};
-
-fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [SweepFileChange]) -> Option<&'a [u8]> {
-    let change = changes.iter().find(|(changed, _)| changed == path);
-    change.map_or(Some(whole), |(_, content)| content.as_deref())
-}
+use super::{CorruptionOutcome, SweepRow, SweepTarget, content};
 
 /// Sweeps an export. Any variant that is accepted must describe the same backup and bundles. Panics
 /// if the file is already damaged.

@@ -231,6 +231,12 @@ pub fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
+/// Returns a file's content after the changes, or `None` if they remove it.
+fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [SweepFileChange]) -> Option<&'a [u8]> {
+    let change = changes.iter().find(|(changed, _)| changed == path);
+    change.map_or(Some(whole), |(_, content)| content.as_deref())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
