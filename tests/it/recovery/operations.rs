@@ -611,7 +611,7 @@ fn operations_every_runbook_has_a_test() {
         "access/ca_rotation.rs",
         "keys/validation.rs",
         "access/enroll.rs",
-        "kubernetes/lost.rs",
+        "kubernetes/lost_cluster.rs",
         "recovery/loss.rs",
         "neuvector/lost.rs",
         "raft/rolled_back.rs",

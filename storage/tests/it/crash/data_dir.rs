@@ -60,7 +60,7 @@ pub(crate) fn data_dir_sync_requirement(number: usize) -> SyncRequirement {
         ),
         _ => SyncRequirement::Excused(
             "matters after a kill while the home is made: \
-             home_kill_before_last_sync_keeps_later_votes",
+             data_dir_kill_before_last_sync_keeps_later_votes",
         ),
     }
 }
