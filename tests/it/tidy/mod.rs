@@ -235,6 +235,16 @@ fn workspace_sources() -> BTreeMap<String, String> {
 }
 
 #[test]
+fn tidy_no_source_directory_exceeds_30_files() {
+    let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
+    for file in workspace_sources().keys() {
+        *counts.entry(Path::new(file).with_file_name("")).or_default() += 1;
+    }
+    counts.retain(|_, files| *files > 30);
+    assert!(counts.is_empty(), "group these files into directories by subject: {counts:#?}");
+}
+
+#[test]
 fn invariant_l1_openraft_stays_in_the_raft_modules() {
     for (path, text) in sources(&root().join("coordinator/src")) {
         let shown = path.strip_prefix(root()).expect("below the root").display().to_string();
