@@ -7,7 +7,8 @@
 //! A backup consists of four files:
 //! - a config bundle with the items' blobs ([`ConfigEncryptor`], [`BlobOpener`])
 //! - a manifest that lists the items ([`encrypt_manifest`], [`open_manifest`])
-//! - a key bundle with the keys and the sources' secrets ([`encrypt_key_bundle`], [`open_key_bundle`])
+//! - a key bundle with the keys and the sources' secrets ([`encrypt_key_bundle`],
+//!   [`open_key_bundle`])
 //! - the key bundle's wrapped keys ([`encrypt_wraps`], [`open_wraps_with_kek`],
 //!   [`open_wraps_with_recovery`])
 //!

@@ -52,7 +52,8 @@ impl RestoreJob {
     pub(crate) fn key_args(&self, options: &UiOptions) -> Vec<String> {
         let is_vault = self.form.get("target") == "to-vault";
         let seal = options.seal_args.iter().filter(|_| is_vault);
-        // The backup's key comes last, because other suggested commands repeat the rest of the line.
+        // The backup's key comes last, because other suggested commands repeat the rest of the
+        // line.
         seal.chain(&options.key_args[self.key_index]).cloned().collect()
     }
 

@@ -1,5 +1,6 @@
 //! An agent without sources, for benchmarks with thousands of clusters. It has its own certificate
-//! and connections, and makes the same calls as `agent/src/heartbeat.rs` and `agent/src/triggers/requests`.
+//! and connections, and makes the same calls as `agent/src/heartbeat.rs` and
+//! `agent/src/triggers/requests`.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -112,8 +112,8 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Identifies the caller from the connection's certificate, which [`crate::auth::revocation`] has
-    /// already parsed.
+    /// Identifies the caller from the connection's certificate, which [`crate::auth::revocation`]
+    /// has already parsed.
     pub(crate) fn of<T>(request: &Request<T>, fleet: FleetId) -> Result<Self, ApiError> {
         Self::of_connection(request.extensions().get(), &|| request.peer_certs(), fleet)
     }

@@ -1,5 +1,6 @@
 //! Builds the log entries that make a stopped node the only voter: a single-node membership, the
-//! bundles on its disk, and the command that removes all other nodes. `crate::maintenance::recover` writes them.
+//! bundles on its disk, and the command that removes all other nodes. `crate::maintenance::recover`
+//! writes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

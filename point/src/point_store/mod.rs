@@ -176,8 +176,8 @@ impl PointInfo {
         self.statement.is_some()
     }
 
-    /// Checks that a manifest written for backup `encrypted_for` belongs to this backup. Either it is
-    /// the backup's own, or `signer` has stated that the backup is unchanged from it (invariant
+    /// Checks that a manifest written for backup `encrypted_for` belongs to this backup. Either it
+    /// is the backup's own, or `signer` has stated that the backup is unchanged from it (invariant
     /// K3).
     pub fn check_manifest(
         &self,

@@ -5,7 +5,7 @@
 //! backup. An interrupted restore can be rerun, because items that are already equal are skipped.
 //!
 //! This module is independent of the target kinds. Each is implemented next to its source, as in
-//! `sources/directory/restore.rs` and `sources/kubernetes/restore.rs`.
+//! `sources/directory/src/restore` and `sources/kubernetes/src/restore`.
 
 mod agent_release;
 mod collapse;

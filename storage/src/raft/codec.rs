@@ -1,7 +1,7 @@
 //! Disk and wire encoding of openraft's types: a version byte followed by protobuf.
 //!
 //! The encoding is defined here so that changes inside openraft cannot affect it. Tags are never
-//! reused or renumbered. `raft_codec_tests.rs` pins the encoded bytes.
+//! reused or renumbered. `codec_tests.rs` pins the encoded bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
 //! Tests a bucket catalog that is ahead of the coordinators' state, after all disks were rolled back
-//! or a snapshot was restored without it. `tests/src/sim/faults/total_rollback.rs` covers more timings.
+//! or a snapshot was restored without it. `tests/src/sim/faults/total_rollback.rs` covers more
+//! timings.
 
 use std::path::Path;
 

@@ -2,8 +2,8 @@
 //! fleet.
 //!
 //! Two real Prometheus servers scrape the fleet, one with extra target labels, and both must return
-//! the same results. Every rule must fire during its fault and then clear. `tests::servers::prometheus`
-//! shortens each rule's wait to one second.
+//! the same results. Every rule must fire during its fault and then clear.
+//! `tests::servers::prometheus` shortens each rule's wait to one second.
 
 use std::collections::BTreeSet;
 use std::io::Write;

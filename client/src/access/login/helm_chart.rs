@@ -1,4 +1,5 @@
-//! The data that the pods of the Helm chart share with `login`: `pod.json` and the bootstrap Secret.
+//! The data that the pods of the Helm chart share with `login`: `pod.json` and the bootstrap
+//! Secret.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

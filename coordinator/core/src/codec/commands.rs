@@ -1,5 +1,5 @@
-//! Declares the wire messages of commands for the fleet, its members, clusters, leases and findings.
-//! Other commands are in the codec module of their subject.
+//! Declares the wire messages of commands for the fleet, its members, clusters, leases and
+//! findings. Other commands are in the codec module of their subject.
 
 use proto_types::NodeId;
 

@@ -99,7 +99,8 @@ macro_rules! wire_messages {
     ($(message $wire:ident for $first:ty $(=> $second:ty)? $(as $what:literal)? { $($fields:tt)* })*) => {
         $(wire_messages!(@fields ($wire [$($what)?] $first $(=> $second)?) $($fields)*);)*
     };
-    // Each `@fields` rule passes on the keys, the other fields, and how to split and build the value.
+    // Each `@fields` rule passes on the keys, the other fields, and how to split and build the
+    // value.
     (
         @fields ($wire:ident $($head:tt)*)
         $(#[key] $key_kind:ident $(<$key_of:ident>)? $key:ident = $key_tag:tt;)*

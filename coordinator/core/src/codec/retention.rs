@@ -1,5 +1,5 @@
-//! Encodes retention policies, label changes, pruning, holds and pending changes, in log entries and
-//! in the state.
+//! Encodes retention policies, label changes, pruning, holds and pending changes, in log entries
+//! and in the state.
 
 use proto_types::{ClusterId, LogIndex, LogTime, Sequence};
 

@@ -14,8 +14,8 @@ pub struct RecordHolders {
     pub present: Vec<BundleId>,
     /// Bundles that are missing or damaged on the node.
     pub absent: Vec<BundleId>,
-    /// The value of [`crate::BundleLocationState::changed`] that the node had applied when it checked. A copy
-    /// reported before the latest change may have been deleted since.
+    /// The value of [`crate::BundleLocationState::changed`] that the node had applied when it
+    /// checked. A copy reported before the latest change may have been deleted since.
     pub location: LogIndex,
 }
 

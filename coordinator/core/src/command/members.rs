@@ -22,7 +22,8 @@ pub struct BeginVoterChange {
     pub remove: Option<NodeId>,
 }
 
-/// Identifies the voter change for [`crate::Command::SealVoterChange`] and [`crate::Command::EndVoterChange`].
+/// Identifies the voter change for [`crate::Command::SealVoterChange`] and
+/// [`crate::Command::EndVoterChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterChangeRef {
     /// Log index at which the change started.

@@ -89,8 +89,8 @@ struct WrittenRecord {
 /// The leader's catalog state between rounds.
 #[derive(Default)]
 struct CatalogSync {
-    /// The fleet's generation, the last change of the storage location, whether records are written, and
-    /// whether those of earlier generations are kept.
+    /// The fleet's generation, the last change of the storage location, whether records are
+    /// written, and whether those of earlier generations are kept.
     phase: (u32, u64, bool, bool),
     written: BTreeMap<ClusterId, WrittenRecord>,
     /// The fingerprints of all clusters at the last complete round.

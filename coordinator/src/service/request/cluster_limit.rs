@@ -2,8 +2,8 @@
 //!
 //! A method refuses limited users unless its `grpc_service!` entry says [`LimitedUsers::Filtered`].
 //! In such a method, [`ServiceContext::view`] returns a state without the other clusters, so they
-//! look the same as clusters that do not exist. `crate::auth::revocation` ends a user's open streams when
-//! the limit changes.
+//! look the same as clusters that do not exist. `crate::auth::revocation` ends a user's open
+//! streams when the limit changes.
 
 use std::sync::Arc;
 

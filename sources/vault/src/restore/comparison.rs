@@ -18,8 +18,8 @@ pub(super) struct SnapshotComparison {
     pub(super) compared: u64,
 }
 
-/// Returns everything that restoring `backup` changes in `now`, apart from sealed namespaces. Returns
-/// `None` if either could not be decrypted.
+/// Returns everything that restoring `backup` changes in `now`, apart from sealed namespaces.
+/// Returns `None` if either could not be decrypted.
 ///
 /// Mounts come first and routine items last, because text output shows only the first changes.
 pub(super) fn changes<'s>(

@@ -33,8 +33,8 @@ fn risk(root: &str, checksums: Option<&str>, live: Option<&str>) -> Option<RootK
     }
 }
 
-/// Returns a warning if the root key of `backup` needs an older seal key version. If `writes` is set,
-/// fails if the restore could leave the `live` Vault unable to unseal.
+/// Returns a warning if the root key of `backup` needs an older seal key version. If `writes` is
+/// set, fails if the restore could leave the `live` Vault unable to unseal.
 pub(super) fn check(
     backup: &VaultOutline,
     live: Option<&VaultOutline>,

@@ -1,4 +1,5 @@
-//! Runs the snapshot consistency test in `tests::suites::canary`, and exits with code 1 on any violation.
+//! Runs the snapshot consistency test in `tests::suites::canary`, and exits with code 1 on any
+//! violation.
 
 use std::process::ExitCode;
 

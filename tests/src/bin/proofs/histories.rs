@@ -1,5 +1,5 @@
-//! Runs the linearizability test in `tests::suites::histories`. Exits with code 1 if a run fails or too
-//! many runs are inconclusive.
+//! Runs the linearizability test in `tests::suites::histories`. Exits with code 1 if a run fails or
+//! too many runs are inconclusive.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
