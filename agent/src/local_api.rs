@@ -308,6 +308,16 @@ impl LocalAgentService {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).engine.cluster
     }
 
+    /// Waits for the first session with the coordinators, and returns the cluster ID.
+    pub(crate) async fn wait_for_cluster(&self) -> ClusterId {
+        loop {
+            match self.cluster() {
+                Some(cluster) => return cluster,
+                None => tokio::time::sleep(Duration::from_secs(1)).await,
+            }
+        }
+    }
+
     /// Returns whether there is no backup, or the newest one lacks a source as it is now
     /// configured.
     pub(crate) fn lacks_a_source(&self) -> bool {

@@ -24,7 +24,7 @@ use crate::finding_kinds::{
 };
 use crate::health::findings;
 use crate::local_api::LocalAgentService;
-use crate::triggers::scheduled;
+use crate::triggers::scheduled::missing_schedule;
 use saved_state::{GuardStateFile, SavedGuardState};
 
 const GUARD_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -155,7 +155,7 @@ fn agent_findings(
     let too_old = is_old.then(|| findings::too_old(config.stale_after_hours, proved.is_some()));
     let failing = service.failing().map(|code| findings::failing(code.as_str()));
     let unscheduled =
-        scheduled::nothing_due(config).filter(|_| !service.assignment().has_schedule());
+        missing_schedule::finding(config).filter(|_| !service.assignment().has_schedule());
     let found = [too_old, failing, service.disk().finding(), unscheduled, service.config_finding()];
     found.into_iter().flatten()
 }

@@ -14,13 +14,10 @@ use crate::local_api::LocalAgentService;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
-const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the agent must stop, and returns the reason.
 pub(crate) async fn run(service: &LocalAgentService, env: &Env) -> BackupError {
-    while service.cluster().is_none() {
-        tokio::time::sleep(SESSION_POLL_INTERVAL).await;
-    }
+    service.wait_for_cluster().await;
     let mut assignment = service.assignment().subscribe();
     let failures = RetryLog::new("access log", env.clock.clone());
     let mut delays = retry_delays(RETRY_DELAY_MIN, RETRY_DELAY_MAX);

@@ -311,7 +311,7 @@ async fn run_tasks(
         error = Box::pin(key_polling::poll_key_changes(service, config.key_check)) => error,
         error = Box::pin(scheduled::run(service, config, env)) => error,
         error = Box::pin(requests::run(service, config, env)) => error,
-        error = Box::pin(crate::run::access::run(service, env)) => error,
+        error = Box::pin(access::run(service, env)) => error,
         error = Box::pin(guards::run_guards(service, config, (followers, points), env, &stop)) => error,
         () = loaded.maintain_certificate(mirror, env, &waiting) => return AgentError::Registered,
     })

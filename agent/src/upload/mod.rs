@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use bundle::EncryptedBundle;
 use bytes::Bytes;
-use futures::{Stream, stream};
 use proto::ApiError;
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
 use proto::v1::upload_bundle_request::Part;
 use proto::v1::{self, UploadBundleBegin, UploadBundleRequest};
 use proto_types::{BundleId, Code};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 pub(crate) use limiter::BandwidthLimiter;
@@ -176,7 +176,7 @@ impl Uploader {
         // The stream must own its data, because it runs in the connection's task.
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         let feeding = self.feed(begin, handle, bytes, &sending, sender, sent);
-        let upload = client.upload_bundle(from_channel(receiver));
+        let upload = client.upload_bundle(ReceiverStream::new(receiver));
         let watch = async {
             loop {
                 tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
@@ -255,14 +255,6 @@ impl UploadStreamState {
         let error = ApiError::new(Code::LocalIo, message);
         *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
     }
-}
-
-fn from_channel<T: Send + 'static>(
-    receiver: tokio::sync::mpsc::Receiver<T>,
-) -> impl Stream<Item = T> + Send + 'static {
-    stream::unfold(receiver, |mut receiver| async move {
-        receiver.recv().await.map(|message| (message, receiver))
-    })
 }
 
 fn open(file: &UploadFile) -> Result<File, ApiError> {

@@ -13,7 +13,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use client::Error;
 
-use crate::args::arg_kinds::ClassifiedArg;
+use self::arg_kinds::ClassifiedArg;
 use crate::commands::backup_sources::{consul, neuvector, source, vault};
 use crate::commands::control_plane::{coordinator, fleet, node, snapshot};
 use crate::commands::fleet_tasks::pending;

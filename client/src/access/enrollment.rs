@@ -20,7 +20,8 @@ use proto_types::Code;
 use serde::Serialize;
 
 use crate::access::tokens::enroll::EnrollToken;
-use crate::connection::operator_files::OperatorFiles;
+use crate::connection::config;
+use crate::connection::operator_files::{OperatorFiles, PENDING_TOKEN};
 use crate::files::staging::StagingDir;
 use crate::{Error, Result};
 
@@ -50,8 +51,8 @@ pub async fn operator(
     directory: &Path,
     env: &Env,
 ) -> Result<EnrolledOperator> {
-    StagingDir::recover(directory, crate::connection::config::FILE)?;
-    let again = directory.join(crate::connection::config::FILE).exists();
+    StagingDir::recover(directory, config::FILE)?;
+    let again = directory.join(config::FILE).exists();
     let (answer, certified) = if again {
         let files = crate::Config::load(directory)?.tls;
         require_fleet(token, &files)?;
@@ -61,11 +62,11 @@ pub async fn operator(
         replace(&files, &certified, &answer.certificate_pem, &key)?;
         (answer, certified)
     } else {
-        let staging = StagingDir::resume(directory, crate::connection::config::FILE)?;
+        let staging = StagingDir::resume(directory, config::FILE)?;
         let key = staging.load_or_generate_key(KEY)?;
         let answer = request(token, &key, v1::EnrolRequest::default(), env).await?;
         let certified = verify_response(token, &answer)?;
-        staging.clear_except(&[KEY, crate::connection::operator_files::PENDING_TOKEN])?;
+        staging.clear_except(&[KEY, PENDING_TOKEN])?;
         OperatorFiles {
             coordinators: answer.members.iter().map(|member| member.address.clone()).collect(),
             root: &certified.root,

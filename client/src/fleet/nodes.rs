@@ -7,6 +7,7 @@ use proto::v1::fleet_client::FleetClient;
 use proto_types::{Code, FleetId, LogTime};
 use serde::Serialize;
 
+use crate::access::tokens::issuer::require_same_root;
 use crate::access::tokens::join::JoinToken;
 use crate::fleet::status::StatusView;
 use crate::{Client, Error, ProgressUnit, Result, datetime};
@@ -312,15 +313,7 @@ impl Client {
         };
         let answer =
             rpc!(self, "creating the token", FleetClient::create_join_token, request).await?;
-        if answer.root_sha256[..] != root {
-            return Err(Error::new(
-                Code::WrongFleet,
-                "the fleet's root CA certificate differs from the one that you trust",
-            )
-            .with_remedy(
-                "compare the `ca` file in operator.toml with tls/ca.pem on the coordinators",
-            ));
-        }
+        require_same_root(&answer.root_sha256, &root)?;
         Ok(JoinTokenView {
             token: token.to_text().to_string(),
             name: name.to_owned(),

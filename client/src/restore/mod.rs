@@ -36,6 +36,7 @@ pub use source_kubernetes::{KubeContext, list_contexts};
 
 use self::advice::caveats::PlanCaveats;
 pub use self::advice::last_complete::CompleteBackup;
+use self::agent_reinstall::RepeatedArgs;
 pub(crate) use self::audit::RestoreAudit;
 pub use self::manifest_target::ManifestTarget;
 pub use self::report::{
@@ -55,7 +56,6 @@ pub use self::undo::journal::{
 use self::undo::journal_writer::JournalWriter;
 pub use self::undo::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, undo};
 use crate::backup::{BackupLocation, PointKey, TrustView, require_intact};
-use crate::restore::agent_reinstall::RepeatedArgs;
 use crate::{Client, Error, ProgressUnit, Result, Session};
 
 /// Follows the stages of a restore. Every method has a default, and `()` uses all of them.

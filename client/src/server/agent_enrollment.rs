@@ -93,10 +93,9 @@ pub async fn agent(
     };
     let answer = asking.until_approved(&note).await?;
     let certified = verify_response(token, &answer)?;
-    let Principal::Agent(cluster) = &certified.party else {
+    let Principal::Agent(cluster) = certified.party else {
         return Err(untrusted_response("a certificate for a different identity"));
     };
-    let cluster = *cluster;
     let is_key_replaced = is_other_key_registered(&answer, &signing);
     if is_key_replaced {
         ::agent::state_dir::mark_signing_key_unregistered(&staging.path().join(STATE))?;
@@ -245,10 +244,9 @@ async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result
     };
     let answer = asking.send_request().await?;
     let certified = verify_response(token, &answer)?;
-    let Principal::Agent(cluster) = &certified.party else {
+    let Principal::Agent(cluster) = certified.party else {
         return Err(untrusted_response("a certificate for a different identity"));
     };
-    let cluster = *cluster;
     if answer.name != file.cluster {
         return Err(Error::new(
             Code::WrongCluster,

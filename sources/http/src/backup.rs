@@ -167,6 +167,16 @@ impl<'p> BackedUpSource<'p> {
     pub fn safety_directory(&self) -> PathBuf {
         self.request.safety_directory.clone().unwrap_or_else(|| ".".into())
     }
+
+    /// Writes a safety file to [`Self::safety_directory`].
+    pub async fn write_safety_file(
+        &self,
+        target: &str,
+        taken: impl Source + 'static,
+        progress: &Arc<dyn Progress>,
+    ) -> Result<Option<SafetyCopy>, RestoreError> {
+        write_safety_file(self.point, &self.safety_directory(), target, taken, progress).await
+    }
 }
 
 /// Writes a safety file with the target's current state (invariant P1).

@@ -12,12 +12,11 @@ use source_http::{SnapshotAttemptError, blocking};
 use source_kubernetes::{ApiFailure, KindName, KubernetesConfig};
 
 use super::api::{Controller, Credential, IMPORTING, is_replica_failure, is_untrusted};
-use super::cluster::{GROUP, NeuVectorCluster, UNTRUSTED_REMEDY};
+use super::cluster::{GROUP, NeuVectorCluster, UNTRUSTED_REMEDY, kube_error};
 use super::export::{ExportGaps, NeuVectorExporter};
 use super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation, SECRET, key_of};
 use super::key_checks::{self, StoreSecretState};
 use super::{NeuVectorConfig, issues, read_api_key};
-use crate::cluster::kube_error;
 
 type NeuVectorIssues = Vec<(SourceIssue, String)>;
 

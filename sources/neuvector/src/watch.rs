@@ -18,11 +18,10 @@ use source_kubernetes::{
     KindName, KubeConnection, MonitoredController, ObjectName, ObjectPresence, vendor,
 };
 
-use super::cluster::{GROUP, INIT, NeuVectorCluster};
+use super::cluster::{GROUP, INIT, NeuVectorCluster, kube_error};
 use super::items::NeuVectorInstallation;
 use super::restore::{NeuVectorTarget, RestoreInitiator};
 use super::{NeuVectorConfig, read_api_key};
-use crate::cluster::kube_error;
 
 struct NeuVectorStateProbe {
     source: String,

@@ -129,9 +129,7 @@ impl VaultAppBinding {
             server: is_of_server.then(|| text(spec, "/appRef/name").unwrap_or(name.name.clone())),
         }
     }
-}
 
-impl VaultAppBinding {
     /// Returns the reason why this Vault cannot be backed up from here, if any.
     pub(super) fn obstacle(&self) -> Option<(SourceIssue, String)> {
         if self.is_relay {

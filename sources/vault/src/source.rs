@@ -16,8 +16,7 @@ use super::api::{ActiveVaultNode, FORCE, SNAPSHOT, VaultEndpoints, has_capabilit
 use super::binding::{ConsulBackend, Unsealer, VaultServer};
 use super::cluster::VaultKubernetesAccess;
 use super::key_file::{KeyFile, read_keys, read_keys_or_root_token};
-use super::{VaultConfig, issues, records};
-use crate::consul;
+use super::{VaultConfig, consul, issues, records};
 
 /// The storage backend that provides the snapshot.
 enum VaultStorageBackend {

@@ -27,19 +27,13 @@ use task_run::TaskRuns;
 const JITTER_MILLIS: u64 = 45_000;
 /// Maximum sleep between schedule checks, because the wall clock can change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delays before a scheduled backup that was not complete is repeated.
 const RETRY_DELAYS_MILLIS: [u64; 3] = [60_000, 120_000, 240_000];
 
 /// Serves requests until the agent must stop, and returns the reason.
 pub(crate) async fn run(service: &LocalAgentService, config: &Config, env: &Env) -> BackupError {
     let assignment = service.assignment();
-    let cluster = loop {
-        match service.cluster() {
-            Some(cluster) => break cluster,
-            None => tokio::time::sleep(SESSION_POLL_INTERVAL).await,
-        }
-    };
+    let cluster = service.wait_for_cluster().await;
     let backups = run_backups(service, assignment, cluster, env);
     match futures::try_join!(backups, run_drills(service, assignment, config, env)) {
         Ok((never, _)) => match never {},

@@ -5,7 +5,7 @@
 //! clusters of a fleet do not all start at once. Runs missed while the agent was down result in one
 //! catch-up backup.
 
-mod missing_schedule;
+pub(crate) mod missing_schedule;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -20,8 +20,6 @@ use crate::backup_error::BackupError;
 use crate::config::Config;
 use crate::local_api::LocalAgentService;
 
-pub(crate) use missing_schedule::finding as nothing_due;
-
 /// Maximum sleep between schedule checks, because the wall clock can change.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Retry delay after a failed backup.
@@ -30,8 +28,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// creates a backup.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 const INCOMPLETE_RETRY_DELAY_MAX: Duration = Duration::from_secs(240);
-/// Polling interval while there is no session.
-const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time allowed for the watches, if any, to trigger the first backup once they have synced. The
 /// limit prevents an unreachable cluster from blocking backups of the other sources.
 const WATCH_GRACE_MILLIS: u64 = 60_000;
@@ -60,7 +56,9 @@ pub(crate) fn due(
 
 /// Runs backups as they become due. Returns only on a fatal error.
 pub(crate) async fn run(service: &LocalAgentService, config: &Config, env: &Env) -> BackupError {
-    if let Some(finding) = nothing_due(config).filter(|_| !service.assignment().has_schedule()) {
+    if let Some(finding) = missing_schedule::finding(config)
+        && !service.assignment().has_schedule()
+    {
         tracing::warn!(remedy = finding.remedy, "{}", finding.message);
     }
     match run_schedule(service, config, env).await {
@@ -74,12 +72,7 @@ async fn run_schedule(
     config: &Config,
     env: &Env,
 ) -> Result<Infallible, BackupError> {
-    let cluster = loop {
-        match service.cluster() {
-            Some(cluster) => break cluster,
-            None => tokio::time::sleep(SESSION_POLL_INTERVAL).await,
-        }
-    };
+    let cluster = service.wait_for_cluster().await;
     let file = config.state_dir.join("scheduled");
     let schedule = config.backups.as_ref();
     let delay = schedule.map_or(0, |backups| delay_millis(cluster, backups.jitter_millis));

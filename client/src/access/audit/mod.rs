@@ -14,7 +14,7 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LogTime};
 use serde::Serialize;
 
-use crate::access::audit::entry::{AuditPositionView, EntryView};
+use self::entry::{AuditPositionView, EntryView};
 use crate::{Client, Error, Result};
 
 /// Long, because verification reads the entire log on every coordinator.

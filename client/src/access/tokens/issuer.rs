@@ -169,15 +169,7 @@ impl EnrollTokenIssuer {
         let answer =
             rpc!(self.client, "creating the token", EnrolmentClient::create_enrol_token, request)
                 .await?;
-        if answer.root_sha256[..] != self.root {
-            return Err(Error::new(
-                Code::WrongFleet,
-                "the fleet's root CA certificate differs from the one that you trust",
-            )
-            .with_remedy(
-                "compare the `ca` file in operator.toml with tls/ca.pem on the coordinators",
-            ));
-        }
+        require_same_root(&answer.root_sha256, &self.root)?;
         if wanted.auto_approve && !answer.auto_approve {
             // The secret is discarded, so nobody can use the token that the coordinator stored.
             return Err(outdated_coordinator_error("create a token with automatic approval"));
@@ -225,4 +217,14 @@ impl EnrollTokenIssuer {
     pub const fn client(&self) -> &Client {
         &self.client
     }
+}
+
+/// Fails unless the root CA that the coordinators report is the one that a new token pins.
+pub(crate) fn require_same_root(reported: &[u8], pinned: &[u8]) -> Result<()> {
+    if reported == pinned {
+        return Ok(());
+    }
+    let message = "the fleet's root CA certificate differs from the one that you trust";
+    Err(Error::new(Code::WrongFleet, message)
+        .with_remedy("compare the `ca` file in operator.toml with tls/ca.pem on the coordinators"))
 }

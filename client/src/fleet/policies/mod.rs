@@ -16,10 +16,8 @@ use proto::v1::policies_client::PoliciesClient;
 use proto::{ApiError, v1};
 use serde::Serialize;
 
+use self::views::{ClusterVerdictView, PolicySetView, RetentionChangeView, VerdictsView};
 use crate::datetime::format_millis;
-use crate::fleet::policies::views::{
-    ClusterVerdictView, PolicySetView, RetentionChangeView, VerdictsView,
-};
 use crate::fleet::protection::{PolicyRolloutView, PolicySettingView, ProtectionView};
 use crate::selector::Selector;
 use crate::{Client, Result, Session};

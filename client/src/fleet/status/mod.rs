@@ -13,12 +13,12 @@ use proto_types::{Code, LogTime};
 use quorum_probe::QuorumVerdict;
 use serde::Serialize;
 
+use self::health_summary::HealthSummary;
 use crate::backup::PointView;
 use crate::datetime::{self, format_millis};
 use crate::fleet::clusters::ClusterView;
 use crate::fleet::findings::FindingView;
 use crate::fleet::policies::protection;
-use crate::fleet::status::health_summary::HealthSummary;
 use crate::fleet::verdict::{self, Verdict};
 use crate::selector::Selector;
 use crate::{Client, Error, Result};

@@ -18,8 +18,8 @@ use proto::v1::RestoreCounts;
 use proto_types::{Code, count};
 use serde::Serialize;
 
+use self::journal::{Journal, JournalState, JournalTarget, JournaledRestore, UndoCommand};
 use super::RestoreAudit;
-use super::undo::journal::{Journal, JournalState, JournalTarget, JournaledRestore, UndoCommand};
 use crate::backup::items::targets::{plan_undo, safety_file_args};
 use crate::backup::{PointKey, open_safety_file};
 use crate::restore::agent_reinstall::RepeatedArgs;

@@ -12,8 +12,7 @@ use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, LogTime};
 
-use super::{inspect, publish, require_absent, temp_path_for};
-use crate::server::snapshots::SnapshotView;
+use super::{SnapshotView, inspect, publish, require_absent, temp_path_for};
 use crate::{Error, Result};
 
 /// Options of [`fetch_scheduled`].

@@ -9,13 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_snapshot::{RestorableSnapshot, SnapshotFileEntry};
-use futures::{Stream, StreamExt, stream};
+use futures::{StreamExt, stream};
 use proto::v1::restore_client::RestoreClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, KeyFingerprint, count};
 use serde::Serialize;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
+use super::catalog::CatalogView;
+use super::damage::DamageView;
 use super::extra_bundles::find_extra_bundles;
 use super::reading::{PIECES_MAX, SnapshotUploadItem, SnapshotUploadProgress, pump, read_snapshot};
 use super::{
@@ -24,8 +27,6 @@ use super::{
 use crate::backup::ListOptions;
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::server::bootstrap::FleetSeed;
-use crate::server::snapshots::catalog::CatalogView;
-use crate::server::snapshots::damage::DamageView;
 use crate::{Client, Error, Result};
 
 /// Base timeout for sending one bundle or the state. It grows with the size.
@@ -400,7 +401,7 @@ impl SnapshotRestorer<'_> {
             offset: self.begun.received,
         };
         let bar = self.bar.clone();
-        let data = receiver_stream(item.pieces).map(move |data| {
+        let data = ReceiverStream::new(item.pieces).map(move |data| {
             bar.advance(data.len() as u64);
             v1::SendStateRequest { part: Some(Part::Data(data)) }
         });
@@ -434,7 +435,7 @@ impl SnapshotRestorer<'_> {
             kind: String::new(),
         };
         let bar = self.bar.clone();
-        let data = receiver_stream(item.pieces).map(move |data| {
+        let data = ReceiverStream::new(item.pieces).map(move |data| {
             bar.advance(data.len() as u64);
             v1::UploadBundleRequest { part: Some(Part::Data(data)) }
         });
@@ -455,14 +456,6 @@ async fn begin_restore(
         v1::BeginRestoreRequest { write_id: Some(client.next_write_id()), ..request.clone() };
     let begun = rpc!(client, "starting the restore", RestoreClient::begin, request).await?;
     Ok(begun)
-}
-
-fn receiver_stream<T: Send + 'static>(
-    receiver: mpsc::Receiver<T>,
-) -> impl Stream<Item = T> + Send + 'static {
-    stream::unfold(receiver, |mut receiver| async move {
-        receiver.recv().await.map(|message| (message, receiver))
-    })
 }
 
 impl Client {

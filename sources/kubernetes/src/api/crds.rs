@@ -25,11 +25,6 @@ pub(crate) struct CrdTracker {
 }
 
 impl CrdTracker {
-    /// Returns whether the kind is `CustomResourceDefinition`.
-    pub(crate) fn is_crd_kind(kind: &KindName) -> bool {
-        kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
-    }
-
     /// Records a CRD as returned by the server.
     pub(crate) fn put(&mut self, definition: &Value) {
         let Some(name) = definition["metadata"]["name"].as_str() else { return };

@@ -31,7 +31,7 @@ use proto_types::Code;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::api::kubeconfig::KubeconfigLocation;
+use self::kubeconfig::KubeconfigLocation;
 
 /// Timeout for one request. Listing thousands of objects takes seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

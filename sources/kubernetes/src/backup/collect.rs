@@ -14,7 +14,7 @@ use super::source::{
     ANOTHER_VERSION, GROUP_UNAVAILABLE, KIND_DELETED, ListingCache, NOT_FOUND, ObjectFingerprint,
     backup_content,
 };
-use crate::api::crds::{CrdTracker, NOT_SERVED, discovery_backoff, is_missing};
+use crate::api::crds::{NOT_SERVED, discovery_backoff, is_missing};
 use crate::api::kinds::{ServedKind, ServedKinds, name_of};
 use crate::api::list::{ListEvent, Lister};
 use crate::api::stored_versions::EarlierVersionObjects;
@@ -230,7 +230,7 @@ async fn collect_kind(
 ) -> Result<Vec<Entry>, ApiFailure> {
     let held = || held.lock().unwrap_or_else(PoisonError::into_inner);
     let mut entries: Vec<Entry> = Vec::new();
-    let defines = CrdTracker::is_crd_kind(&kind.name);
+    let defines = kind.name.is_crd();
     let (which, earlier) =
         (policy.list_selector(&kind.name), held().kinds.earlier_versions(&kind.name));
     let fuller = EarlierVersionObjects::list(api, &earlier, &which).await?;

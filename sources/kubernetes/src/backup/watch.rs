@@ -466,7 +466,7 @@ impl ClusterWatcher {
     async fn list(&self, api: &KubeApi, kind: &ServedKind) -> Result<String, ApiFailure> {
         // Keep only the names, because the objects of a kind may not fit in memory.
         let mut existing = HashSet::new();
-        let defines = CrdTracker::is_crd_kind(&kind.name);
+        let defines = kind.name.is_crd();
         let mut definitions = CrdTracker::default();
         let which = self.mirror.policy().list_selector(&kind.name);
         // Objects that the watch reports later were written after this list, and are stored as
@@ -550,7 +550,7 @@ impl ClusterWatcher {
                     return liveness.record_response();
                 }
                 WatchUpdate::Present(object) => {
-                    if CrdTracker::is_crd_kind(&kind.name) {
+                    if kind.name.is_crd() {
                         self.definitions().put(&object);
                         self.expect_declared_kinds();
                     }
@@ -563,7 +563,7 @@ impl ClusterWatcher {
                     }
                 }
                 WatchUpdate::Gone(object) => {
-                    if CrdTracker::is_crd_kind(&kind.name) {
+                    if kind.name.is_crd() {
                         self.definitions().remove(&object);
                     }
                     if let Some(name) = name_of(kind, &object) {

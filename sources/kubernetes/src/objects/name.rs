@@ -56,6 +56,11 @@ impl KindName {
     pub fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
     }
+
+    /// Returns whether the kind is `CustomResourceDefinition`.
+    pub(crate) fn is_crd(&self) -> bool {
+        self.is("apiextensions.k8s.io", "CustomResourceDefinition")
+    }
 }
 
 impl fmt::Display for KindName {

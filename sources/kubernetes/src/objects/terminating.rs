@@ -119,7 +119,7 @@ fn are_all_among(named: &[ObjectName], among: &HashSet<&ObjectName>) -> bool {
 }
 
 /// Returns the PVC that a PersistentVolume is bound to.
-fn claim(name: &ObjectName, object: &Value) -> Option<ObjectName> {
+pub(crate) fn claim(name: &ObjectName, object: &Value) -> Option<ObjectName> {
     let claim = &object["spec"]["claimRef"];
     name.kind.is("", "PersistentVolume").then_some(())?;
     Some(ObjectName {
@@ -131,7 +131,7 @@ fn claim(name: &ObjectName, object: &Value) -> Option<ObjectName> {
 
 /// Returns the kind that a CRD defines.
 pub(crate) fn crd_kind(name: &ObjectName, object: &Value) -> Option<KindName> {
-    name.kind.is("apiextensions.k8s.io", "CustomResourceDefinition").then_some(())?;
+    name.kind.is_crd().then_some(())?;
     let spec = &object["spec"];
     Some(KindName::new(spec["group"].as_str()?, spec["names"]["kind"].as_str()?))
 }

@@ -34,9 +34,8 @@ use serde_json::Value;
 
 pub(crate) use self::planner::dependencies::collect_references;
 pub(crate) use self::tokens::remove_generated_keys;
-use super::CLUSTER_ITEM;
 use super::api::ApiFailure;
-use crate::{KubeConnection, OperatorRules, RestoreTransforms};
+use super::{CLUSTER_ITEM, KubeConnection, OperatorRules, RestoreTransforms};
 pub use agent_keys::{agent_location, write_agent_keys};
 use apply::AppliedPlan;
 use plan::KubePlan;

@@ -199,13 +199,9 @@ pub(super) fn served(kinds: &ServedKinds, object: &PlannedObject) -> Option<Serv
     kinds.in_version(kind, &object.version).or_else(|| kinds.get(kind)).cloned()
 }
 
-pub(super) fn is_definition(kind: &KindName) -> bool {
-    kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
-}
-
 /// Returns the kind that a CRD defines.
 pub(super) fn definition(object: &PlannedObject) -> Option<KindName> {
-    if !is_definition(&object.name.kind) {
+    if !object.name.kind.is_crd() {
         return None;
     }
     terminating::crd_kind(&object.name, &serde_json::from_slice(&object.bytes).ok()?)

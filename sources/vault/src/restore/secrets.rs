@@ -27,6 +27,7 @@ use super::connection::{VaultConnection, is_same_vault};
 use super::decide::{KvWrite, LiveKvSecret, SecretRestoreDecision, decide};
 use super::kv::{KvClient, KvSecretLocation, KvWriteError, LiveMountState, MODIFIED};
 use super::{KIND, VaultTarget, unsupported};
+use crate::{api, records};
 
 /// File that a safety file contains instead of a snapshot.
 pub(super) const FILE: &str = "secrets.json";
@@ -259,7 +260,7 @@ async fn token(
         return Ok(given.clone());
     }
     for token in connection.tokens(is_own) {
-        if super::super::api::has_capabilities(server, token, [("update", "sys/mounts/any")]).await
+        if api::has_capabilities(server, token, [("update", "sys/mounts/any")]).await
             == Some([true])
         {
             return Ok(token.clone());
@@ -463,13 +464,13 @@ impl TargetRestore for VaultSecretsRestore<'_> {
                     keeping: live.keeping.unwrap_or(secret.keeping),
                     ..KvSecret::default()
                 };
-                let record: SnapshotEntryRecord = super::super::records::secret_record(&secret);
+                let record: SnapshotEntryRecord = records::secret_record(&secret);
                 taken.add_record(decision.line.path.as_str(), record);
                 kept.secrets.insert(decision.line.path.clone(), secret);
             }
             for one in &self.config_items {
                 if let Some(item) = one.overwritten() {
-                    let record = super::super::records::config_item_record(&item);
+                    let record = records::config_item_record(&item);
                     taken.add_record(one.line.path.as_str(), record);
                     kept.config_items.insert(one.line.path.clone(), item);
                 }
@@ -481,15 +482,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
             if self.is_own {
                 taken.add_key(KEYS, self.connection.of_point.bytes());
             }
-            let directory = self.source.safety_directory();
-            source_http::write_safety_file(
-                self.source.point,
-                &directory,
-                KIND.name,
-                taken,
-                &run.progress,
-            )
-            .await
+            self.source.write_safety_file(KIND.name, taken, &run.progress).await
         })
     }
 

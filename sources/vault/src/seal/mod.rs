@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use vault_format::vault::{SealError, SealKey, SealWrappedValue, VaultSealConfig};
 use zeroize::Zeroizing;
 
-use super::seal::transit::TransitSeal;
+use self::transit::TransitSeal;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A seal encrypts only keys and checksums.

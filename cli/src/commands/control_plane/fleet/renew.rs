@@ -32,10 +32,8 @@ pub struct RenewArgs {
 }
 
 pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
-    let config = Config::load_with(
-        Some(&arguments.config),
-        environment::settings((context.root_command)())?,
-    )?;
+    let settings = environment::settings((context.root_command)())?;
+    let config = Config::load_with(Some(&arguments.config), settings)?;
     let files = config.authority.as_ref().ok_or_else(|| {
         Error::new(
             Code::InvalidConfig,

@@ -231,10 +231,7 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
         return Err(Error::usage("this token is for an agent, not a user")
             .with_remedy("use it with `strongroom agent enroll`"));
     }
-    let directory = match arguments.dir {
-        Some(directory) => directory,
-        None => context.session.operator_dir()?,
-    };
+    let directory = arguments.dir.map_or_else(|| context.session.operator_dir(), Ok)?;
     let cluster = Config::load(&directory).ok().and_then(|config| config.port_forward);
     let env = port_forward::apply(cluster.as_ref(), &context.env, true);
     let is_in_cluster = token.coordinators.iter().all(|address| is_pod_address(address));

@@ -32,14 +32,9 @@ pub struct RecoverArgs {
 
 pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<EnrolledOperator> {
     let recovery = arguments.recovery.require()?;
-    let config = Config::load_with(
-        Some(&arguments.config),
-        environment::settings((context.root_command)())?,
-    )?;
-    let directory = match arguments.dir {
-        Some(directory) => directory,
-        None => context.session.operator_dir()?,
-    };
+    let settings = environment::settings((context.root_command)())?;
+    let config = Config::load_with(Some(&arguments.config), settings)?;
+    let directory = arguments.dir.map_or_else(|| context.session.operator_dir(), Ok)?;
     admin_recovery::recover_admin(&arguments.name, &config, &recovery, &directory, &context.env)
         .await
 }

@@ -27,8 +27,8 @@ use proto_types::{Code, Sequence, SessionId, count};
 use tokio::runtime::Handle;
 
 use super::internal_state::InternalState;
+use super::lease::{LeaseError, RestoreLease};
 use super::unfinished::{RestoreJournal, UnfinishedRestore};
-use crate::auto_restore::lease::{LeaseError, RestoreLease};
 use crate::restore::{KubernetesTarget, PlannedObject, PointObjects};
 use crate::{ApiFailure, KubeApi, KubeConnection, MonitoredController};
 

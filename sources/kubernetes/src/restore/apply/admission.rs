@@ -100,7 +100,7 @@ fn remove_admission_settings(kind: &KindName, object: &mut Value) -> bool {
 /// Returns whether the live object is the partial form of `wanted` that a restore creates first.
 pub(crate) fn is_partial_form_of(kind: &KindName, live: &Value, wanted: &Value) -> bool {
     let (mut live, mut wanted) = (live.clone(), wanted.clone());
-    if kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
+    if kind.is_crd() {
         return crd_validation::remove_validation(&mut wanted)
             && !crd_validation::remove_validation(&mut live)
             && live == wanted;

@@ -3,20 +3,19 @@
 
 use std::time::Duration;
 
-use ::kube::api::{Patch, PatchParams, Request};
 use http::header::ACCEPT;
 use serde_json::{Value, json};
 
-use super::writer::{CONFLICTS_MAX, KubeObjectWriter, METADATA_ONLY};
+use super::writer::{CONFLICTS_MAX, KubeObjectWriter, METADATA_ONLY, merge_patch_request};
 use crate::api::ApiFailure;
 use crate::api::kinds::ServedKind;
-use crate::objects::managed_fields::{self, RESTORE_MANAGER};
+use crate::objects::managed_fields;
 use crate::objects::name::ObjectName;
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl KubeObjectWriter<'_> {
-    /// Sets an object's field managers to `wanted`. `there` is the latest server response for the
+    /// Sets an object's field managers to `wanted`. `live` is the latest server response for the
     /// object or its metadata. If it is `None`, the object is fetched first.
     pub(crate) async fn return_ownership(
         &self,
@@ -25,12 +24,7 @@ impl KubeObjectWriter<'_> {
         mut live: Option<Value>,
         wanted: Option<&Value>,
     ) -> Result<(), ApiFailure> {
-        let namespace = name.namespace.as_deref();
-        let (url, asked) = (kind.url(namespace), kind.describe_request("patch", namespace));
-        let parameters = PatchParams {
-            field_manager: Some(RESTORE_MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
+        let asked = kind.describe_request("patch", name.namespace.as_deref());
         let mut tries = 0;
         loop {
             let now = match live.take() {
@@ -44,9 +38,7 @@ impl KubeObjectWriter<'_> {
             let patch =
                 json!({"metadata": {"resourceVersion": version, "managedFields": managers}});
             let request = || {
-                let patch = Patch::Merge(&patch);
-                let mut request =
-                    Request::new(url.clone()).patch(&name.in_url(), &parameters, &patch)?;
+                let mut request = merge_patch_request(kind, name, &patch)?;
                 request.headers_mut().insert(ACCEPT, METADATA_ONLY);
                 Ok(request)
             };

@@ -34,16 +34,16 @@ use serde_json::Value;
 use tokio::sync::{Mutex, RwLock, Semaphore};
 use zeroize::Zeroizing;
 
-use super::apply::admission::MissingObjects;
-use super::apply::compare::{ObjectObservation, owner_uids};
-use super::apply::deletions::DeletionResults;
-use super::apply::prerequisites::EarlierWrites;
-use super::apply::recreate::Dependent;
-use super::apply::rejections::{describe_failure, explain, is_immutable};
+use self::admission::MissingObjects;
+use self::compare::{ObjectObservation, owner_uids};
+use self::deletions::DeletionResults;
+use self::prerequisites::EarlierWrites;
+use self::recreate::Dependent;
+use self::rejections::{describe_failure, explain, is_immutable};
 use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 
-use super::apply::validation::Prediction;
-use super::apply::writer::KubeObjectWriter;
+use self::validation::Prediction;
+use self::writer::KubeObjectWriter;
 use crate::api::kinds::{ServedKind, ServedKinds};
 use crate::api::{ApiFailure, KubeApi, NO_PERMISSION};
 use crate::objects::name::ObjectName;

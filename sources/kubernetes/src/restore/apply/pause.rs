@@ -6,17 +6,15 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
-use ::kube::api::{Patch, PatchParams, Request};
 use futures::{StreamExt, stream};
 use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::{Value, json};
 
-use super::writer::CONFLICTS_MAX;
+use super::writer::{CONFLICTS_MAX, merge_patch_request};
 use super::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::api::kinds::ServedKind;
 use crate::objects::json_fields::{merge_patch_between, remove_empty_metadata};
-use crate::objects::managed_fields::RESTORE_MANAGER;
 use crate::objects::operator_rules::status_fields;
 use crate::restore::plan::{PlannedObject, TemporaryPatch, served};
 
@@ -205,14 +203,7 @@ impl PlanExecutor<'_> {
         patch: &Value,
     ) -> Result<Value, ApiFailure> {
         let namespace = object.name.namespace.as_deref();
-        let parameters = PatchParams {
-            field_manager: Some(RESTORE_MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
-        let request = || {
-            let name = object.name.in_url();
-            Request::new(kind.url(namespace)).patch(&name, &parameters, &Patch::Merge(patch))
-        };
+        let request = || merge_patch_request(kind, &object.name, patch);
         self.api.write(&object.name, &kind.describe_request("patch", namespace), request).await
     }
 }

@@ -5,17 +5,15 @@
 
 use std::sync::Arc;
 
-use ::kube::api::{Patch, PatchParams, Request};
 use futures::{StreamExt, stream};
 use point::restore::{ConflictPolicy, RestoreAction};
 use serde_json::{Value, json};
 
-use super::writer::CONFLICTS_MAX;
+use super::writer::{CONFLICTS_MAX, merge_patch_request};
 use super::{ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::api::kinds::{ServedKind, name_of};
 use crate::api::list::{ListEvent, ListSelector, Lister};
-use crate::objects::managed_fields::RESTORE_MANAGER;
 use crate::objects::name::ObjectName;
 use crate::restore::plan::{LiveObject, PlannedObject};
 use crate::restore::rules::decide;
@@ -203,12 +201,7 @@ impl PlanExecutor<'_> {
         name: &ObjectName,
         owner: &Value,
     ) -> Result<(), ApiFailure> {
-        let namespace = name.namespace.as_deref();
-        let (url, asked) = (kind.url(namespace), kind.describe_request("patch", namespace));
-        let parameters = PatchParams {
-            field_manager: Some(RESTORE_MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
+        let asked = kind.describe_request("patch", name.namespace.as_deref());
         let mut tries = 0;
         loop {
             let live = match kind.read(self.api, name).await {
@@ -224,9 +217,7 @@ impl PlanExecutor<'_> {
             let version = &metadata["resourceVersion"];
             let patch =
                 json!({"metadata": {"resourceVersion": version, "ownerReferences": owners}});
-            let request = || {
-                Request::new(url.clone()).patch(&name.in_url(), &parameters, &Patch::Merge(&patch))
-            };
+            let request = || merge_patch_request(kind, name, &patch);
             tries += 1;
             match self.api.write(name, &asked, request).await {
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {}

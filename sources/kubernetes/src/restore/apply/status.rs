@@ -12,7 +12,6 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::writer::{CONFLICTS_MAX, KubeObjectWriter};
-use crate::api::crds::CrdTracker;
 use crate::api::kinds::ServedKind;
 use crate::api::{ApiFailure, RequestDescription};
 use crate::objects::name::{KindName, ObjectName};
@@ -47,7 +46,7 @@ pub(crate) fn kinds_with_inline_status(objects: &[PlannedObject]) -> HashSet<Kin
     if !objects.iter().any(asks) {
         return HashSet::new();
     }
-    let definitions = objects.iter().filter(|object| CrdTracker::is_crd_kind(&object.name.kind));
+    let definitions = objects.iter().filter(|object| object.name.kind.is_crd());
     let read = |object: &PlannedObject| serde_json::from_slice(&object.bytes).ok();
     definitions
         .filter_map(read)

@@ -376,6 +376,18 @@ fn readable_as_yaml(json: &[u8]) -> Zeroizing<Vec<u8>> {
     out
 }
 
+/// Builds a request that applies a JSON merge patch as the restore's field manager.
+pub(super) fn merge_patch_request(
+    kind: &ServedKind,
+    name: &ObjectName,
+    patch: &Value,
+) -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error> {
+    let field_manager = Some(RESTORE_MANAGER.to_owned());
+    let parameters = PatchParams { field_manager, ..PatchParams::default() };
+    let url = kind.url(name.namespace.as_deref());
+    Request::new(url).patch(&name.in_url(), &parameters, &Patch::Merge(patch))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -25,19 +25,19 @@ use point::opened::OpenedPoint;
 use point::restore::{RestoreAction, contents};
 use serde_json::Value;
 
+use self::adapt::ObjectAdapter;
+use self::copies::NamespaceMapper;
+use self::helm_release::ReleaseCompanions;
+use self::neuvector_secret::VerifiedStoreSecret;
+use self::volumes::{bound_volumes, volume_snapshots};
 use super::apply::compare::{self, ObjectObservation};
 use super::apply::rejections::describe_failure;
 use super::apply::validation::grouped_warnings;
-use super::apply::{admission, server_defaults, status};
+use super::apply::{admission, related_objects, server_defaults, status};
 use super::plan::{
     KubePlan, KubeValidation, LiveObject, PlannedObject, SelectedObject, SkippedReleases,
-    definition, is_definition, served,
+    definition, served,
 };
-use super::planner::adapt::ObjectAdapter;
-use super::planner::copies::NamespaceMapper;
-use super::planner::helm_release::ReleaseCompanions;
-use super::planner::neuvector_secret::VerifiedStoreSecret;
-use super::planner::volumes::{bound_volumes, volume_snapshots};
 use super::{KubeOptions, KubeRestoreError, tokens};
 use crate::api::KubeApi;
 use crate::api::kinds::{ServedKind, ServedKinds};
@@ -119,8 +119,7 @@ pub(super) async fn plan(
         }
     }
     tokens::remove_invalid_tokens(&api, &kinds, &mut objects).await;
-    let classes =
-        super::planner::volumes::storage_classes::adapt(&api, options, &mut objects).await;
+    let classes = volumes::storage_classes::adapt(&api, options, &mut objects).await;
     volumes::free_claims(&api, &kinds, &mut objects).await;
     let left = volume_snapshots::plan_snapshots(&api, &kinds, &mut objects).await;
     let items = point.manifest().items.iter();
@@ -235,9 +234,7 @@ pub(super) async fn plan(
     adapt::finish(&mut objects, options);
     warnings.extend(classes.warnings(&objects, options));
     let is_as_kept = |object: &&PlannedObject| {
-        object.for_others
-            && object.action == RestoreAction::Unchanged
-            && is_definition(&object.name.kind)
+        object.for_others && object.action == RestoreAction::Unchanged && object.name.kind.is_crd()
     };
     let left_out = unselected_objects(point, options, &objects);
     let definitions = objects.iter().filter(is_as_kept).map(|object| object.name.clone()).collect();
@@ -275,7 +272,7 @@ pub(super) async fn plan(
         deletions: Vec::new(),
         status_pauses: Vec::new(),
     };
-    super::apply::related_objects::add_to_plan(&mut plan, options.is_automatic).await;
+    related_objects::add_to_plan(&mut plan, options.is_automatic).await;
     if point.keyring().is_read_only() {
         plan.set_cluster_keys(Some(point.keyring()));
     }
@@ -379,7 +376,7 @@ fn select_objects(
             chosen.push(SelectedObject { place: index, name, for_others: false });
         } else if name.kind.is("", "Namespace") && !options.choice.exclude.matches(&item.key.path) {
             namespaces.push(SelectedObject { place: index, name, for_others: true });
-        } else if is_definition(&name.kind) && !options.choice.exclude.matches(&item.key.path) {
+        } else if name.kind.is_crd() && !options.choice.exclude.matches(&item.key.path) {
             definitions.push(SelectedObject { place: index, name, for_others: true });
         }
     }
@@ -418,7 +415,7 @@ async fn read(
             serde_json::from_slice(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
         if !for_others && !options.choice.matches_content(&bytes) {
             // The objects that do match may still need it.
-            for_others = name.kind.is("", "Namespace") || is_definition(&name.kind);
+            for_others = name.kind.is("", "Namespace") || name.kind.is_crd();
             if !for_others {
                 continue;
             }

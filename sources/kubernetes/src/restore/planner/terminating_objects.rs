@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::terminating::{self, DeletionCandidate};
-use crate::restore::plan::{KubePlan, PlannedObject, is_definition};
+use crate::restore::plan::{KubePlan, PlannedObject};
 use crate::restore::rules::order;
 
 /// Skips objects that were being deleted, directly or by cascade. If `are_named` is set, they are
@@ -73,9 +73,7 @@ pub async fn terminating_items(
     let groups: HashSet<String> = chosen().map(|name| name.kind.group.clone()).collect();
     names.retain(|(index, name)| {
         let defines_group = name.name.split_once('.').is_some_and(|it| groups.contains(it.1));
-        selected.contains(index)
-            || namespaces.contains(name)
-            || is_definition(&name.kind) && defines_group
+        selected.contains(index) || namespaces.contains(name) || name.kind.is_crd() && defines_group
     });
     let indexes: Vec<usize> = names.iter().map(|(index, _)| *index).collect();
     let mut contents = contents(point, &indexes).await?;

@@ -14,14 +14,14 @@ use point::opened::OpenedPoint;
 use point::restore::{ExtraItem, OmissionReason, RestoreAction};
 use serde_json::{Value, json};
 
+use self::extra_rules::{
+    AGENT_SECRET, BackupScope, ExtraScope, ExtraVerdict, ExtraVerdicts, OWN_OBJECT, SourceScope,
+};
+use self::ownership::{OwnershipGraph, may_be_dependent};
 use super::KubeOptions;
 use super::plan::{DeletionTime, KubePlan, PlannedDeletion, PlannedObject};
 use super::planner::own_permissions::CallerIdentity;
 use super::planner::own_releases::{OwnRelease, has_own_label};
-use super::prune::extra_rules::{
-    AGENT_SECRET, BackupScope, ExtraScope, ExtraVerdict, ExtraVerdicts, OWN_OBJECT, SourceScope,
-};
-use super::prune::ownership::{OwnershipGraph, may_be_dependent};
 use crate::api::ApiFailure;
 use crate::api::kinds::ServedKind;
 use crate::objects::json_fields::text;

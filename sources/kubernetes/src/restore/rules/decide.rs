@@ -57,7 +57,7 @@ pub(crate) fn deletion_obstacle(kind: &KindName, live: &Value) -> Option<String>
     if kind.is("", "PersistentVolume") || kind.is("", "PersistentVolumeClaim") {
         return Some("deleting it could delete the volume's data".to_owned());
     }
-    if kind.is("", "Namespace") || kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
+    if kind.is("", "Namespace") || kind.is_crd() {
         return Some("deleting it would delete the objects that it contains".to_owned());
     }
     // A third-party finalizer may delete external resources, such as a database, or may never

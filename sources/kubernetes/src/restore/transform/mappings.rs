@@ -89,7 +89,7 @@ impl NameMappings {
         outcome: &mut TransformOutcome,
     ) -> Vec<UnmappedField> {
         let mut unmapped = Vec::new();
-        if kind.is("", "Secret") || kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
+        if kind.is("", "Secret") || kind.is_crd() {
             return unmapped;
         }
         let is_custom = kind.is_extension();

@@ -17,9 +17,9 @@ use point::restore::{
 };
 use serde_json::Value;
 
+use self::journal::{ClusterChanges, ObjectChange, ObjectForms};
+use self::undo_deletions::{CreatedObjects, DeletionSurvey, is_container};
 use super::plan::{DeletionTime, PlannedDeletion, PlannedObject};
-use super::undo::journal::{ClusterChanges, ObjectChange, ObjectForms};
-use super::undo::undo_deletions::{CreatedObjects, DeletionSurvey, is_container};
 use super::{KubernetesRestore, KubernetesTarget};
 use crate::api::kinds::{ServedKind, ServedKinds};
 use crate::api::{ApiFailure, KubeApi};

@@ -12,7 +12,6 @@ use crate::objects::json_fields::{elements, text};
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::operator_rules::BUILT_IN;
 use crate::objects::terminating;
-use crate::restore::plan::is_definition;
 use crate::restore::prune::ownership::{OwnershipGraph, OwnershipNode, may_be_dependent};
 use crate::restore::rules::decide;
 
@@ -21,7 +20,7 @@ pub(crate) type CreatedObjects = BTreeMap<ObjectName, Value>;
 
 /// Returns whether deleting an object of this kind deletes the objects in it.
 pub(crate) fn is_container(kind: &KindName) -> bool {
-    kind.is("", "Namespace") || is_definition(kind)
+    kind.is("", "Namespace") || kind.is_crd()
 }
 
 /// Returns why an object must stay, regardless of other objects.

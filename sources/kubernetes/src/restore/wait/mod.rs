@@ -12,6 +12,8 @@ use point::restore::{ItemReadiness, ReadinessReport};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::custom_readiness::has_same_evidence;
+use self::readiness::Readiness;
 use super::plan::{PlannedObject, served};
 use crate::api::kinds::{ServedKind, ServedKinds, name_of};
 use crate::api::list::{ListSelector, Lister};
@@ -20,8 +22,6 @@ use crate::objects::json_fields::{condition, elements, text};
 use crate::objects::managed_fields::RESTORE_MANAGER;
 use crate::objects::name::KindName;
 use crate::restore::rules::label_query::StructuredSelector;
-use crate::restore::wait::custom_readiness::has_same_evidence;
-use crate::restore::wait::readiness::Readiness;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that operators get to report a first status after everything else is ready.

@@ -8,8 +8,8 @@ pub(crate) mod volatile;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::compare::resource_policy::MODE_FIELDS;
-use crate::compare::volatile::{is_volatile_key, remove_volatile_fields};
+use self::resource_policy::MODE_FIELDS;
+use self::volatile::{is_volatile_key, remove_volatile_fields};
 use crate::export::{CRD_DEFINED, LEARNED, cfg_type_of, order, parsed};
 use crate::{Export, FieldDecryptor, endpoint};
 

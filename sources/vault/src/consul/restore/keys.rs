@@ -327,15 +327,7 @@ impl TargetRestore for ConsulKeysRestore<'_> {
                 KEYS,
                 ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes(),
             );
-            let directory = self.source.safety_directory();
-            source_http::write_safety_file(
-                self.source.point,
-                &directory,
-                KIND.name,
-                taken,
-                &run.progress,
-            )
-            .await
+            self.source.write_safety_file(KIND.name, taken, &run.progress).await
         })
     }
 

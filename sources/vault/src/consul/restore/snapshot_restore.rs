@@ -204,15 +204,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             let taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new())
                 .await
                 .map_err(unusable_snapshot)?;
-            let directory = self.source.safety_directory();
-            source_http::write_safety_file(
-                self.source.point,
-                &directory,
-                KIND.name,
-                taken,
-                &run.progress,
-            )
-            .await
+            self.source.write_safety_file(KIND.name, taken, &run.progress).await
         })
     }
 

@@ -187,15 +187,7 @@ impl TargetRestore for FullVaultRestore<'_> {
                 }
             }
             keys.iter().for_each(|keys| taken.add_key(KEYS, keys.bytes()));
-            let directory = self.source.safety_directory();
-            source_http::write_safety_file(
-                self.source.point,
-                &directory,
-                KIND.name,
-                taken,
-                &run.progress,
-            )
-            .await
+            self.source.write_safety_file(KIND.name, taken, &run.progress).await
         })
     }
 

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use point::opened::OpenedPoint;
 use point::patterns::Patterns;
 use point::restore::{RestoreAction, contents};
-use serde_json::Value;
 
-use crate::objects::name::{KindName, ObjectName};
-use crate::objects::normalize;
+use crate::objects::name::ObjectName;
+use crate::objects::{normalize, terminating};
 use crate::restore::apply::compare::ObjectObservation;
 use crate::restore::plan::PlannedObject;
 use crate::restore::rules::decide::{self, LiveObjectState};
@@ -53,13 +52,7 @@ pub(crate) fn keep_live_settings(
 /// Returns the PVC that a PersistentVolume is bound to.
 fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     volume.name.kind.is("", "PersistentVolume").then_some(())?;
-    let value: Value = serde_json::from_slice(&volume.bytes).ok()?;
-    let claim = &value["spec"]["claimRef"];
-    Some(ObjectName {
-        kind: KindName::new("", "PersistentVolumeClaim"),
-        namespace: Some(claim["namespace"].as_str()?.to_owned()),
-        name: claim["name"].as_str()?.to_owned(),
-    })
+    terminating::claim(&volume.name, &serde_json::from_slice(&volume.bytes).ok()?)
 }
 
 /// Skips volumes whose PVCs are skipped, or would be if they were selected. `pods` are the Pods in
