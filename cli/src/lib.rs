@@ -29,9 +29,9 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     let is_wide = cli.global.output == global_args::Format::Wide;
     Box::pin(output::WIDE_OUTPUT.scope(is_wide, async move {
         client::restore::remove_expired_journals(&context.session);
-        let given = std::mem::take(&mut cli.given);
+        let given_args = std::mem::take(&mut cli.given_args);
         let done = match dispatch(cli, context).await {
-            Err(error) => Err(args::error_hints::refine_error(error, &given, context).await),
+            Err(error) => Err(args::error_hints::refine_error(error, &given_args, context).await),
             done => done,
         };
         terminal::observer::release_leases(context.session.read_leases()).await;

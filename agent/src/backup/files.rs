@@ -22,7 +22,7 @@ use super::base_manifest::BaseManifest;
 use super::changes::ItemListChanges;
 use super::findings::{self, SourceIssueCounts};
 use super::previous::{BackupHead, BundleLoader, PreviousBackup, needs_of};
-use super::{BackupError, opening};
+use super::{BackupError, open_error};
 use crate::upload::UploadFile;
 
 /// Returns each source's status, with the reason if it is not complete.
@@ -146,7 +146,7 @@ impl BackupFileBuilder<'_> {
             &needs,
             &self.bundle_loader.expect(),
         )
-        .map_err(opening("the key bundle of the new backup"))?;
+        .map_err(open_error("the key bundle of the new backup"))?;
         uploads.extend(keys.uploads);
 
         let predecessor = self.parent.map_or(BundleId::ZERO, |parent| parent.manifest);
@@ -208,13 +208,13 @@ impl BackupFileBuilder<'_> {
             let store_secret = self.bundle_loader.state_dir.store_secret();
             let wraps = store_secret
                 .open_wraps(&old.wraps_bytes, &self.bundle_loader.expect())
-                .map_err(opening("the wrapped keys of the previous backup"))?;
+                .map_err(open_error("the wrapped keys of the previous backup"))?;
             let old = bundle::open_key_bundle(
                 &old.bundle_bytes,
                 &wraps.content_key,
                 &self.bundle_loader.expect(),
             )
-            .map_err(opening("the key bundle of the previous backup"))?;
+            .map_err(open_error("the key bundle of the previous backup"))?;
             for id in needed {
                 if let Some(secret) = old.secrets.get(id) {
                     secrets.insert(self.keyring, secret);

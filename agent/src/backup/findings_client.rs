@@ -17,7 +17,7 @@ const HOUR_MILLIS: u64 = 3_600_000;
 /// Duration of each hold. An agent cannot place a hold longer than eight days.
 const HOLD_MILLIS: u64 = 7 * 24 * HOUR_MILLIS;
 /// A hold is renewed when less than this time remains.
-pub(super) const HOLD_LEFT_MILLIS: u64 = 6 * 24 * HOUR_MILLIS;
+pub(super) const HOLD_RENEW_MILLIS: u64 = 6 * 24 * HOUR_MILLIS;
 /// Minimum interval between queries for open findings, because change-triggered backups can run
 /// seconds apart.
 pub(super) const FINDINGS_POLL_MILLIS: u64 = 10 * 60_000;

@@ -41,6 +41,6 @@ fn sources_in(point: &v1::Point, state: v1::ProofState) -> impl Iterator<Item = 
     found.map(|proof| proof.source.as_str())
 }
 
-fn opening(what: &'static str) -> impl FnOnce(OpenError) -> BackupError {
+fn open_error(what: &'static str) -> impl FnOnce(OpenError) -> BackupError {
     move |source| BackupError::Open { what, source: Box::new(source) }
 }

@@ -15,7 +15,7 @@ use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequence};
 
 use super::base_manifest::BaseManifest;
-use super::{BackupError, opening};
+use super::{BackupError, open_error};
 use crate::state_dir::StateDir;
 
 /// Identifies the newest acknowledged backup.
@@ -116,12 +116,12 @@ impl BundleLoader<'_> {
             .state_dir
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
-            .map_err(opening("the wrapped keys of the previous backup"))?;
+            .map_err(open_error("the wrapped keys of the previous backup"))?;
         let recovery = wraps.names.recovery_key;
         let keys = self.load_encrypted(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
-                .map_err(opening("the key bundle of the previous backup"))?;
+                .map_err(open_error("the key bundle of the previous backup"))?;
         let keyring = Arc::new(keys.keyring);
         let newest = self.manifest(&head, head.manifest, &keyring).await?;
         let (base_id, named) = (newest.manifest.form.base(), newest.manifest.config_bundles());
@@ -145,7 +145,7 @@ impl BundleLoader<'_> {
     ) -> Result<OpenedManifest, BackupError> {
         let bytes = self.load_encrypted(head, id, BundleKind::Manifest).await?;
         bundle::open_manifest(&bytes, keyring, &self.expect().with_id(id))
-            .map_err(opening("the manifest of the previous backup"))
+            .map_err(open_error("the manifest of the previous backup"))
     }
 }
 

@@ -41,7 +41,7 @@ pub struct Cli {
     pub command: Command,
     /// What its options were given, for advice when it fails.
     #[arg(skip)]
-    pub(crate) given: Vec<ClassifiedArg>,
+    pub(crate) given_args: Vec<ClassifiedArg>,
 }
 
 /// The top-level commands.
@@ -217,7 +217,7 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
         return Err(command.error(ErrorKind::InvalidValue, words));
     }
     let mut cli = Cli::from_arg_matches(&matches)?;
-    cli.given = arg_kinds::classify_args(&command, &matches);
+    cli.given_args = arg_kinds::classify_args(&command, &matches);
     if let Command::Restore(restore) = &mut cli.command {
         restore.words =
             arguments.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();

@@ -32,7 +32,7 @@ pub(super) fn create_fleet(state: &mut DemoStateDir, env: &Env) -> Result<()> {
     state.saved.fleet = fleet.id;
     state.save()?;
     // Any coordinator may become the first leader, which records the encrypted root key.
-    write_missing(state, &fleet.roots, &fleet.intermediate, Some(&fleet.sealed), env)
+    write_missing(state, &fleet.roots, &fleet.intermediate, Some(&fleet.encrypted_key), env)
 }
 
 /// Prepares an existing fleet, whose directory may have been moved or partly deleted.
@@ -67,7 +67,7 @@ fn write_missing(
     state: &DemoStateDir,
     root: &str,
     ca: &IntermediateCa,
-    sealed: Option<&[u8]>,
+    encrypted_key: Option<&[u8]>,
     env: &Env,
 ) -> Result<()> {
     let (fleet, operator) = (state.saved.fleet, state.path("operator"));
@@ -101,7 +101,7 @@ fn write_missing(
             key: Some(&key),
             authority: ca.chain(),
             authority_key: &ca.key().to_pem(),
-            sealed,
+            sealed: encrypted_key,
             admin: None,
             policy: None,
             settings: &SharedFleetSettings::default(),

@@ -20,7 +20,7 @@ pub fn handler(
     let config = config.filter(|path| path.is_file());
     let read =
         move || config.as_ref().map(|path| InputLimit::CONFIG.read(path).unwrap_or_default());
-    let begun_with = read();
+    let at_startup = read();
     move || {
         reopen_log();
         match check() {
@@ -29,7 +29,7 @@ pub fn handler(
                 error = error.cli_message(),
                 "configuration is invalid; the server keeps running with its current settings, but would fail to restart"
             ),
-            Ok(()) if read() == begun_with => {
+            Ok(()) if read() == at_startup => {
                 tracing::info!(event = "config_unchanged", "configuration is unchanged");
             }
             Ok(()) => tracing::warn!(

@@ -53,33 +53,33 @@ pub async fn operator(
 ) -> Result<EnrolledOperator> {
     StagingDir::recover(directory, config::FILE)?;
     let again = directory.join(config::FILE).exists();
-    let (answer, certified) = if again {
+    let (answer, verified) = if again {
         let files = crate::Config::load(directory)?.tls;
         require_fleet(token, &files)?;
         let key = files.next_key()?;
         let answer = request(token, &key, v1::EnrolRequest::default(), env).await?;
-        let certified = verify_response(token, &answer)?;
-        replace(&files, &certified, &answer.certificate_pem, &key)?;
-        (answer, certified)
+        let verified = verify_response(token, &answer)?;
+        replace(&files, &verified, &answer.certificate_pem, &key)?;
+        (answer, verified)
     } else {
         let staging = StagingDir::resume(directory, config::FILE)?;
         let key = staging.load_or_generate_key(KEY)?;
         let answer = request(token, &key, v1::EnrolRequest::default(), env).await?;
-        let certified = verify_response(token, &answer)?;
+        let verified = verify_response(token, &answer)?;
         staging.clear_except(&[KEY, PENDING_TOKEN])?;
         OperatorFiles {
             coordinators: answer.members.iter().map(|member| member.address.clone()).collect(),
-            root: &certified.root,
+            root: &verified.root,
             certificate: &answer.certificate_pem,
             key: &key.to_pem(),
-            recovery: certified.recovery,
+            recovery: verified.recovery,
         }
         .write(staging.path())?;
         crate::Config::load(staging.path())?.tls.load()?;
         staging.finish()?;
-        (answer, certified)
+        (answer, verified)
     };
-    let Principal::Operator { name, role } = certified.party else {
+    let Principal::Operator { name, role } = verified.principal else {
         return Err(untrusted_response("a certificate for a different identity"));
     };
     Ok(EnrolledOperator {
@@ -109,7 +109,7 @@ pub(crate) fn require_fleet(token: &EnrollToken, files: &TlsFiles) -> Result<()>
 
 pub(crate) fn replace(
     files: &TlsFiles,
-    certified: &VerifiedEnrollment,
+    verified: &VerifiedEnrollment,
     chain: &str,
     key: &PrivateKey,
 ) -> Result<()> {
@@ -117,7 +117,7 @@ pub(crate) fn replace(
     if !proto::authority::is_key_of(key, &leaf)? {
         return Err(untrusted_response("a certificate for a different key"));
     }
-    let root = certificates_of(certified.root.as_bytes())?.remove(0).to_vec();
+    let root = certificates_of(verified.root.as_bytes())?.remove(0).to_vec();
     files.replace_ca(&[root])?;
     Ok(files.replace(chain)?)
 }
@@ -143,13 +143,13 @@ pub(crate) async fn request(
         request: key.request()?.into(),
         ..details
     };
-    let asked = client
+    let result = client
         .call("enrolling", |channel| {
             let request = request.clone();
             async move { v1::join_client::JoinClient::new(channel).enrol(request).await }
         })
         .await;
-    asked.map_err(|error| {
+    result.map_err(|error| {
         let converted = Error::from(error);
         match converted.code() {
             Code::Unavailable => converted.with_remedy(format!(
@@ -169,7 +169,7 @@ pub(crate) fn untrusted_response(what: &str) -> Error {
 pub(crate) struct VerifiedEnrollment {
     pub(crate) root: String,
     pub(crate) recovery: RecoveryPublic,
-    pub(crate) party: Principal,
+    pub(crate) principal: Principal,
 }
 
 /// Validates the response against the token before any of it is trusted.
@@ -201,5 +201,5 @@ pub(crate) fn verify_response(
     if recovery.fingerprint() != token.recovery {
         return Err(untrusted_response("a recovery key that does not match the token"));
     }
-    Ok(VerifiedEnrollment { root: certificate_pem(root), recovery, party: identity.party })
+    Ok(VerifiedEnrollment { root: certificate_pem(root), recovery, principal: identity.party })
 }

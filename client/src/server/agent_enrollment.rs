@@ -92,8 +92,8 @@ pub async fn agent(
         env,
     };
     let answer = asking.until_approved(&note).await?;
-    let certified = verify_response(token, &answer)?;
-    let Principal::Agent(cluster) = certified.party else {
+    let verified = verify_response(token, &answer)?;
+    let Principal::Agent(cluster) = verified.principal else {
         return Err(untrusted_response("a certificate for a different identity"));
     };
     let is_key_replaced = is_other_key_registered(&answer, &signing);
@@ -104,10 +104,10 @@ pub async fn agent(
     staging.clear_except(&[KEY, STATE])?;
     let tls = staging.path().join("tls");
     private::make_directory(&tls)?;
-    private::create(&tls.join("ca.pem"), certified.root.as_bytes())?;
+    private::create(&tls.join("ca.pem"), verified.root.as_bytes())?;
     private::create(&tls.join("agent.pem"), answer.certificate_pem.as_bytes())?;
     private::create(&tls.join("agent.key"), key.to_pem().as_bytes())?;
-    let recovery = certified.recovery.to_text();
+    let recovery = verified.recovery.to_text();
     private::create(&staging.path().join("recovery.pub"), recovery.as_bytes())?;
     let text = agent_config(&answer, new.metrics_listen)?;
     private::create(&staging.path().join(CONFIG), text.as_bytes())?;
@@ -243,8 +243,8 @@ async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result
         env,
     };
     let answer = asking.send_request().await?;
-    let certified = verify_response(token, &answer)?;
-    let Principal::Agent(cluster) = certified.party else {
+    let verified = verify_response(token, &answer)?;
+    let Principal::Agent(cluster) = verified.principal else {
         return Err(untrusted_response("a certificate for a different identity"));
     };
     if answer.name != file.cluster {
@@ -259,7 +259,7 @@ async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result
         )
         .with_remedy("pass the directory of the token's cluster with --dir"));
     }
-    replace(&files, &certified, &answer.certificate_pem, &key)?;
+    replace(&files, &verified, &answer.certificate_pem, &key)?;
     Ok(enrolled_agent(answer, cluster, config.to_owned(), signing, true))
 }
 

@@ -35,7 +35,7 @@ pub struct FleetHandoff {
     /// The coordinators' CA, with its private key.
     pub intermediate: IntermediateCa,
     /// The root's private key, encrypted to the recovery key.
-    pub sealed: Vec<u8>,
+    pub encrypted_key: Vec<u8>,
 }
 
 /// A fleet's identity and root CA. The plaintext root key exists only in memory, to sign an
@@ -49,7 +49,7 @@ pub struct FleetSeed {
     /// The root CA.
     root: RootCa,
     /// The root's private key, encrypted to the recovery key.
-    sealed: Vec<u8>,
+    encrypted_key: Vec<u8>,
     /// Previous root CAs. Empty for a new fleet.
     former: Vec<FormerRoot>,
 }
@@ -60,9 +60,9 @@ impl FleetSeed {
         let id = FleetId::random(&*env.random);
         let root = RootCa::create(id, 0, env.clock.now(), &*env.random)?;
         let key = root.key().as_der();
-        let sealed = encrypt_authority(key, id, root.certificate(), &recovery, &*env.random)
+        let encrypted_key = encrypt_authority(key, id, root.certificate(), &recovery, &*env.random)
             .map_err(|error| Error::new(error.code(), error.to_string()))?;
-        Ok(Self { id, name: name.to_owned(), recovery, root, sealed, former: Vec::new() })
+        Ok(Self { id, name: name.to_owned(), recovery, root, encrypted_key, former: Vec::new() })
     }
 
     /// Rebuilds a fleet's identity from a snapshot's root certificate (DER), encrypted root key and
@@ -82,8 +82,8 @@ impl FleetSeed {
             .map_err(|error| Error::new(error.code(), error.to_string()))?;
         let root = RootCa::reopen(root_certificate, &key)?;
         let recovery = recovery.public();
-        let sealed = sealed_root_key.to_vec();
-        Ok(Self { id, name: name.to_owned(), recovery, root, sealed, former })
+        let encrypted_key = sealed_root_key.to_vec();
+        Ok(Self { id, name: name.to_owned(), recovery, root, encrypted_key, former })
     }
 
     /// Returns the intermediate CA that issues the first certificates, and the trusted roots as
@@ -106,8 +106,15 @@ impl FleetSeed {
     /// Issues a new intermediate CA for the fleet's first coordinator.
     pub fn handoff(&self, env: &Env) -> Result<FleetHandoff> {
         let (intermediate, roots) = self.authority(env)?;
-        let (name, sealed) = (self.name.clone(), self.sealed.clone());
-        Ok(FleetHandoff { id: self.id, name, recovery: self.recovery, roots, intermediate, sealed })
+        let (name, encrypted_key) = (self.name.clone(), self.encrypted_key.clone());
+        Ok(FleetHandoff {
+            id: self.id,
+            name,
+            recovery: self.recovery,
+            roots,
+            intermediate,
+            encrypted_key,
+        })
     }
 
     /// Issues a temporary, in-memory viewer certificate for checking whether the fleet is still
@@ -234,7 +241,7 @@ fn write_coordinator(
         key: Some(&key.to_pem()),
         authority: intermediate.chain(),
         authority_key: &intermediate.key().to_pem(),
-        sealed: Some(&fleet.sealed),
+        sealed: Some(&fleet.encrypted_key),
         admin,
         policy: node.policy.as_deref(),
         settings: &node.settings,

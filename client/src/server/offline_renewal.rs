@@ -89,11 +89,11 @@ fn renew_authority(
     env: &Env,
 ) -> Result<IntermediateCa> {
     let fleet = config.fleet.id;
-    let (root, sealed) = encrypted_root(config, files)?;
-    let names = bundle::read_authority_key_owner(&sealed)
+    let (root, encrypted_key) = encrypted_root(config, files)?;
+    let names = bundle::read_authority_key_owner(&encrypted_key)
         .map_err(|error| Error::new(error.code(), error.to_string()))?;
     recovery.check(names.recovery_key, "the fleet")?;
-    let root = reopen(fleet, &root, &sealed, recovery)?;
+    let root = reopen(fleet, &root, &encrypted_key, recovery)?;
     // Keep the CA number, so that clients do not need to switch.
     let present = load_intermediate(files)?;
     let now = env.clock.now();
@@ -113,10 +113,10 @@ fn renew_authority(
 fn reopen(
     fleet: FleetId,
     root: &[u8],
-    sealed: &[u8],
+    encrypted_key: &[u8],
     recovery: &LoadedRecoveryKey,
 ) -> Result<RootCa> {
-    let key = open_authority(sealed, fleet, root, recovery.secret())
+    let key = open_authority(encrypted_key, fleet, root, recovery.secret())
         .map_err(|error| Error::new(error.code(), error.to_string()))?;
     Ok(RootCa::reopen(root, &key)?)
 }
@@ -126,16 +126,16 @@ fn reopen(
 fn encrypted_root(config: &Config, files: &AuthorityFiles) -> Result<(Vec<u8>, Vec<u8>)> {
     if let Some(path) = files.sealed.as_ref().filter(|path| path.exists()) {
         let root = certificates_of(&read(&config.tls.ca)?)?.remove(0).to_vec();
-        let sealed = read(path)?.to_vec();
+        let encrypted_key = read(path)?.to_vec();
         // The file belongs to the first CA. Later ones are only in the state.
         let is_its = |names: bundle::AuthorityKeyOwner| names.root == certificate_digest(&root);
-        if bundle::read_authority_key_owner(&sealed).is_ok_and(is_its) {
-            return Ok((root, sealed));
+        if bundle::read_authority_key_owner(&encrypted_key).is_ok_and(is_its) {
+            return Ok((root, encrypted_key));
         }
     }
     let offline = OfflineDataDir::open(&config.data_dir)?;
     let authority = offline.authority();
-    authority.map(|(root, sealed)| (root.to_vec(), sealed.to_vec())).ok_or_else(|| {
+    authority.map(|(root, key)| (root.to_vec(), key.to_vec())).ok_or_else(|| {
         Error::new(
             Code::InvalidConfig,
             "cannot renew the certificate: this coordinator's data directory contains no CA",

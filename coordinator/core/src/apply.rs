@@ -65,7 +65,7 @@ fn execute(
         Command::ClearFinding(command) => Ok(findings::clear(state, context, sender, command)),
         Command::AddNode(command) => members::add(state, context, command),
         Command::BeginVoterChange(command) => members::begin(state, context, command),
-        Command::SealVoterChange(command) => members::seal(state, *command),
+        Command::LockVoterChange(command) => members::lock_change(state, *command),
         Command::EndVoterChange(command) => members::end(state, context, *command),
         Command::RemoveNode(command) => members::remove(state, context, command),
         Command::SealSnapshot(_) => {

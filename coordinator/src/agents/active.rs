@@ -46,26 +46,26 @@ impl AgentHeartbeatRegistry {
         gathered: bool,
     ) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let heard = all.entry(cluster).or_default();
+        let seen = all.entry(cluster).or_default();
         let place = place(&agent);
-        let before = heard.iter().position(|known| self::place(&known.agent) == place);
-        let before = before.map(|at| heard.remove(at));
+        let before = seen.iter().position(|known| self::place(&known.agent) == place);
+        let before = before.map(|at| seen.remove(at));
         let gathered_ms = match before {
             Some(before) if !gathered => before.gathered_ms,
             _ => now_ms,
         };
-        heard.retain(|known| now_ms.saturating_sub(known.at_ms) < HEARTBEAT_RETENTION_MS);
-        if heard.len() >= PLACES_MAX {
-            heard.remove(0);
+        seen.retain(|known| now_ms.saturating_sub(known.at_ms) < HEARTBEAT_RETENTION_MS);
+        if seen.len() >= PLACES_MAX {
+            seen.remove(0);
         }
-        heard.push(ReceivedAgentHeartbeat { agent, at_ms: now_ms, gathered_ms });
+        seen.push(ReceivedAgentHeartbeat { agent, at_ms: now_ms, gathered_ms });
     }
 
     /// Returns the agents of a cluster from which this coordinator has received heartbeats.
     pub(crate) fn agents_of(&self, cluster: ClusterId, now_ms: u64) -> Vec<HeardAgent> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let heard = all.get(&cluster).into_iter().flatten();
-        let agents = heard.map(|known| {
+        let seen = all.get(&cluster).into_iter().flatten();
+        let agents = seen.map(|known| {
             let silent_ms = now_ms.saturating_sub(known.at_ms);
             HeardAgent { silent_ms, ..known.agent.clone() }
         });
@@ -97,10 +97,10 @@ fn place(agent: &HeardAgent) -> &[u8] {
 /// heartbeat.
 pub(crate) fn copies<'a>(
     asks: &'a AgentProcess,
-    heard: &'a [HeardAgent],
+    seen: &'a [HeardAgent],
 ) -> impl Iterator<Item = (&'a HeardAgent, &'a AgentProcess)> {
-    let heard = heard.iter().filter(|agent| agent.silent_ms < HEARTBEAT_TIMEOUT_MS);
-    heard.filter_map(|agent| Some((agent, agent.process.as_ref()?))).filter(|(_, process)| {
+    let seen = seen.iter().filter(|agent| agent.silent_ms < HEARTBEAT_TIMEOUT_MS);
+    seen.filter_map(|agent| Some((agent, agent.process.as_ref()?))).filter(|(_, process)| {
         process.directory_id == asks.directory_id && process.place_id != asks.place_id
     })
 }
@@ -110,9 +110,9 @@ pub(crate) fn copies<'a>(
 pub(crate) fn preferred_agent<'a>(
     asks: &'a AgentProcess,
     waits_ms: u64,
-    heard: &'a [HeardAgent],
+    seen: &'a [HeardAgent],
 ) -> Option<&'a HeardAgent> {
-    let mut here = heard.iter().filter(|agent| place(agent) == asks.place_id);
+    let mut here = seen.iter().filter(|agent| place(agent) == asks.place_id);
     let was_active =
         |agent: &HeardAgent| agent.process.as_ref().is_some_and(|process| process.acts);
     let acts =
@@ -124,7 +124,7 @@ pub(crate) fn preferred_agent<'a>(
     // An agent that exited may restart or be replaced shortly. A process started since then takes
     // over immediately; one that was already on standby takes over a little later.
     let exists = |agent: &HeardAgent| !agent.has_left || agent.silent_ms < waits_ms;
-    copies(asks, heard)
+    copies(asks, seen)
         .filter(|(agent, process)| exists(agent) && rank(process.acts, process) > rank(acts, asks))
         .max_by_key(|(_, process)| rank(process.acts, process))
         .map(|(agent, _)| agent)
@@ -146,7 +146,7 @@ mod tests {
         }
     }
 
-    fn heard(process: AgentProcess, silent_ms: u64) -> HeardAgent {
+    fn seen(process: AgentProcess, silent_ms: u64) -> HeardAgent {
         HeardAgent { process: Some(process), silent_ms, ..HeardAgent::default() }
     }
 
@@ -157,23 +157,23 @@ mod tests {
 
     #[test]
     fn copy_is_refused_while_active_agent_sends_heartbeats() {
-        let first = heard(process(1, 10, true), 4_000);
+        let first = seen(process(1, 10, true), 4_000);
         let copy = process(2, 5, false);
         assert_eq!(preferred_place(&copy, 0, &[]), 0);
         assert_eq!(preferred_place(&copy, 0, std::slice::from_ref(&first)), 1);
-        let silent = heard(process(1, 10, true), HEARTBEAT_TIMEOUT_MS);
+        let silent = seen(process(1, 10, true), HEARTBEAT_TIMEOUT_MS);
         assert_eq!(preferred_place(&copy, 9_000, &[silent]), 0);
         // A separate installation of the agent is not a copy. It takes over as the newer instance.
         let other = AgentProcess { directory_id: vec![8; 16].into(), ..copy.clone() };
         assert_eq!(preferred_place(&other, 0, std::slice::from_ref(&first)), 0);
         // A copy on standby does not affect the active agent.
-        assert_eq!(preferred_place(&process(1, 10, true), 0, &[heard(copy, 0), first]), 0);
+        assert_eq!(preferred_place(&process(1, 10, true), 0, &[seen(copy, 0), first]), 0);
     }
 
     #[test]
     fn process_restarted_in_place_resumes_immediately() {
-        let killed = heard(process(1, 10, true), 100);
-        let waits = heard(process(2, 5, false), 0);
+        let killed = seen(process(1, 10, true), 100);
+        let waits = seen(process(2, 5, false), 0);
         assert_eq!(preferred_place(&process(1, 90, false), 0, &[killed.clone(), waits.clone()]), 0);
         // The agent shut down cleanly and restarted.
         let left = HeardAgent { has_left: true, ..killed.clone() };
@@ -190,7 +190,7 @@ mod tests {
     fn two_active_agents_agree_on_one_winner() {
         for (a, b) in [(10, 20), (20, 10), (10, 10)] {
             let (one, two) = (process(1, a, true), process(2, b, true));
-            let all = [heard(one.clone(), 0), heard(two.clone(), 0)];
+            let all = [seen(one.clone(), 0), seen(two.clone(), 0)];
             let held = [preferred_place(&one, 0, &all), preferred_place(&two, 0, &all)];
             assert_eq!(held.iter().filter(|rival| **rival == 0).count(), 1, "{held:?}");
             assert_eq!(held[0] == 0, a < b, "{held:?}");
@@ -202,13 +202,13 @@ mod tests {
         let agent_heartbeats = AgentHeartbeatRegistry::default();
         let first = process(1, 10, true);
         assert!(agent_heartbeats.needs_peer_query(CLUSTER, &first, 0), "no agent is known yet");
-        agent_heartbeats.record(CLUSTER, heard(first.clone(), 0), 1000, true);
+        agent_heartbeats.record(CLUSTER, seen(first.clone(), 0), 1000, true);
         assert!(!agent_heartbeats.needs_peer_query(
             CLUSTER,
             &first,
             1000 + PEER_QUERY_INTERVAL_MS - 1
         ));
-        agent_heartbeats.record(CLUSTER, heard(first.clone(), 0), 6000, false);
+        agent_heartbeats.record(CLUSTER, seen(first.clone(), 0), 6000, false);
         assert!(agent_heartbeats.needs_peer_query(CLUSTER, &first, 1000 + PEER_QUERY_INTERVAL_MS));
         assert!(
             agent_heartbeats.needs_peer_query(CLUSTER, &process(1, 10, false), 6000),
@@ -217,10 +217,10 @@ mod tests {
         let known = agent_heartbeats.agents_of(CLUSTER, 6500);
         assert_eq!(known.iter().map(|agent| agent.silent_ms).collect::<Vec<_>>(), [500]);
         for place in 2..100 {
-            agent_heartbeats.record(CLUSTER, heard(process(place, 0, false), 0), 7000, true);
+            agent_heartbeats.record(CLUSTER, seen(process(place, 0, false), 0), 7000, true);
         }
         assert_eq!(agent_heartbeats.agents_of(CLUSTER, 7000).len(), PLACES_MAX);
-        agent_heartbeats.record(CLUSTER, heard(first, 0), 7000 + HEARTBEAT_RETENTION_MS, true);
+        agent_heartbeats.record(CLUSTER, seen(first, 0), 7000 + HEARTBEAT_RETENTION_MS, true);
         assert_eq!(agent_heartbeats.agents_of(CLUSTER, 7000 + HEARTBEAT_RETENTION_MS).len(), 1);
     }
 }

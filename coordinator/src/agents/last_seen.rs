@@ -114,10 +114,10 @@ pub(crate) async fn exchange(env: &Env, raft: &RaftNode, peers: &Peers, heartbea
             tokio::time::timeout(EXCHANGE_TIMEOUT, answer).await.ok()?.ok()
         });
         let answers = join_all(answers).await.into_iter().flatten();
-        for heard in answers.flat_map(|answer| answer.into_inner().heartbeats) {
-            if let Ok(cluster) = ClusterId::from_slice(&heard.cluster_id) {
-                let age_ms = heard.age_ms.saturating_add(1);
-                heartbeats.record(cluster, asked_ms, age_ms, heard.shut_down);
+        for heartbeat in answers.flat_map(|answer| answer.into_inner().heartbeats) {
+            if let Ok(cluster) = ClusterId::from_slice(&heartbeat.cluster_id) {
+                let age_ms = heartbeat.age_ms.saturating_add(1);
+                heartbeats.record(cluster, asked_ms, age_ms, heartbeat.shut_down);
             }
         }
         let state = raft.local().state;
@@ -134,7 +134,7 @@ mod tests {
         let fleet = include_bytes!("../../snapshot/tests/fixtures/v4.snapshot");
         let state = coordinator_snapshot::inspect(&fleet[..]).unwrap().state;
         let cluster = state.clusters().next().unwrap();
-        let start = state.last_heard(cluster).plus_millis(3_600_000);
+        let start = state.last_contact(cluster).plus_millis(3_600_000);
         let heartbeats = Heartbeats::new(0);
         let at = |ms| {
             let status = heartbeats.status(&state, cluster, ms, start.plus_millis(ms));

@@ -66,9 +66,9 @@ impl SilenceWatch {
         let since = since.filter(|at| *at <= clocks).max();
         let since = since.map_or(LogTime::ZERO, |at| at.plus_millis(lead_ms));
         let after_ms = config.agent_silent_after_hours.saturating_mul(HOUR_MS);
-        let owed = state.clusters().filter_map(|cluster| {
-            let heard = state.last_heard(cluster).max(since);
-            let silent_ms = now.millis_since(heard);
+        let commands = state.clusters().filter_map(|cluster| {
+            let last_contact = state.last_contact(cluster).max(since);
+            let silent_ms = now.millis_since(last_contact);
             // A revoked agent is not expected to report.
             let party = state.principal(&PrincipalId::Agent(cluster.id));
             let is_expected = !party.is_some_and(|party| party.is_revoked());
@@ -78,7 +78,7 @@ impl SilenceWatch {
             let of = |silent_ms| severity(silent_ms, after_ms).filter(|_| is_expected);
             // Raise the finding only for silence that this process observed, but keep an open
             // finding while it may still be true.
-            let seen = of(now.millis_since(heard.max(first_look)));
+            let seen = of(now.millis_since(last_contact.max(first_look)));
             let open = open_severity(state, cluster);
             let severity = seen.max(open.min(of(silent_ms)));
             if severity == open {
@@ -93,7 +93,7 @@ impl SilenceWatch {
             }
             (!is_full).then(|| finding(cluster, severity, silent_ms))
         });
-        owed.take(ROUND_MAX).collect()
+        commands.take(ROUND_MAX).collect()
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    fn owed(watch: &mut SilenceWatch, state: &State, now: LogTime) -> Vec<Command> {
+    fn commands(watch: &mut SilenceWatch, state: &State, now: LogTime) -> Vec<Command> {
         watch.pending_commands(
             FindingsConfig::default(),
             state,
@@ -165,14 +165,14 @@ mod tests {
     #[test]
     fn silence_is_reported_while_log_time_is_paused() {
         let state = coordinator_snapshot::inspect(FLEET).unwrap().state;
-        let heard = state.last_heard(state.clusters().next().unwrap());
-        let at = |hours: u64| heard.plus_millis(hours * HOUR_MS);
+        let last_contact = state.last_contact(state.clusters().next().unwrap());
+        let at = |hours: u64| last_contact.plus_millis(hours * HOUR_MS);
         let mut watch = SilenceWatch { flows_since: at(480), ..SilenceWatch::default() };
-        let mut owed_at = |hours| {
+        let mut count_at = |hours| {
             let now = CurrentTime { log: at(480), clocks: at(hours) };
             watch.pending_commands(FindingsConfig::default(), &state.for_ages(now), now).len()
         };
-        assert_eq!([0, 47, 48].map(&mut owed_at), [0, 0, 1]);
+        assert_eq!([0, 47, 48].map(&mut count_at), [0, 0, 1]);
     }
 
     fn raise(scope: FindingScope, kind: &str, subject: String) -> Command {
@@ -191,62 +191,66 @@ mod tests {
     fn agent_silence_restarts_after_leader_change_or_restore() {
         let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let cluster = state.clusters().next().unwrap();
-        let (id, heard) = (cluster.id, state.last_heard(cluster));
-        let at = |hours: u64| heard.plus_millis(hours * HOUR_MS);
+        let (id, last_contact) = (cluster.id, state.last_contact(cluster));
+        let at = |hours: u64| last_contact.plus_millis(hours * HOUR_MS);
         let mut watch = SilenceWatch::default();
-        assert_eq!(owed(&mut watch, &state, at(500)), []);
-        assert_eq!(owed(&mut watch, &state, at(547)), []);
-        let raised = owed(&mut watch, &state, at(548));
+        assert_eq!(commands(&mut watch, &state, at(500)), []);
+        assert_eq!(commands(&mut watch, &state, at(547)), []);
+        let raised = commands(&mut watch, &state, at(548));
         assert!(matches!(&raised[..], [Command::RaiseFinding(_)]), "{raised:?}");
         run_at(&mut state, at(548), raised[0].clone());
         assert_eq!(
-            owed(&mut SilenceWatch::default(), &state, at(549)),
+            commands(&mut SilenceWatch::default(), &state, at(549)),
             [],
             "the finding is already open"
         );
 
         run_at(&mut state, at(600), raise(FindingScope::Fleet, "restored", "9".to_owned()));
-        let cleared = owed(&mut watch, &state, at(601));
+        let cleared = commands(&mut watch, &state, at(601));
         assert!(matches!(&cleared[..], [Command::ClearFinding(_)]), "{cleared:?}");
         run_at(&mut state, at(601), cleared[0].clone());
-        assert_eq!(owed(&mut watch, &state, at(647)), []);
-        assert_eq!(owed(&mut watch, &state, at(648)).len(), 1);
+        assert_eq!(commands(&mut watch, &state, at(647)), []);
+        assert_eq!(commands(&mut watch, &state, at(648)).len(), 1);
         // At the finding limit, the command would be rejected in every round.
         let have = state.findings_of(FindingScope::Cluster(id)).count();
         for n in have..256 {
             run_at(&mut state, at(648), raise(FindingScope::Cluster(id), "other", n.to_string()));
         }
-        assert_eq!(owed(&mut watch, &state, at(648)), []);
+        assert_eq!(commands(&mut watch, &state, at(648)), []);
     }
 
     #[test]
     fn agent_silence_finding_clears_after_backup_or_time_freeze() {
         let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
         let cluster = state.clusters().next().unwrap();
-        let heard = state.last_heard(cluster);
-        let at = |hours: u64| heard.plus_millis(hours * HOUR_MS);
+        let last_contact = state.last_contact(cluster);
+        let at = |hours: u64| last_contact.plus_millis(hours * HOUR_MS);
         let mut watch = SilenceWatch::default();
-        assert_eq!(owed(&mut watch, &state, at(0)), []);
-        assert_eq!(owed(&mut watch, &state, at(47)), []);
+        assert_eq!(commands(&mut watch, &state, at(0)), []);
+        assert_eq!(commands(&mut watch, &state, at(47)), []);
         for (hours, severity) in [(48, Severity::Warning), (144, Severity::Critical)] {
-            let raised = owed(&mut watch, &state, at(hours));
+            let raised = commands(&mut watch, &state, at(hours));
             let [Command::RaiseFinding(finding)] = &raised[..] else { panic!("{raised:?}") };
             assert_eq!((&*finding.key.kind, finding.severity), ("agent-silent", severity));
             assert!(finding.message.contains(&format!("for {hours} hours")), "{}", finding.message);
             run_at(&mut state, at(hours), raised[0].clone());
-            assert_eq!(owed(&mut watch, &state, at(hours + 1)), [], "the finding is already open");
+            assert_eq!(
+                commands(&mut watch, &state, at(hours + 1)),
+                [],
+                "the finding is already open"
+            );
         }
         // Simulate a backup committed an hour ago.
-        assert!(matches!(owed(&mut watch, &state, at(1))[..], [Command::ClearFinding(_)]));
+        assert!(matches!(commands(&mut watch, &state, at(1))[..], [Command::ClearFinding(_)]));
 
         let jump = ClockJump { by_ms: 1, elapsed_known: true, nodes: [].into() };
         run_at(&mut state, at(150), Command::FreezeTime(FreezeTime { jump }));
         watch.observe(&state);
-        assert_eq!(owed(&mut watch, &state, at(9000)), []);
+        assert_eq!(commands(&mut watch, &state, at(9000)), []);
         run_at(&mut state, at(9000), Command::ConfirmTime(ConfirmTime));
         watch.observe(&state);
-        assert!(matches!(owed(&mut watch, &state, at(9001))[..], [Command::ClearFinding(_)]));
-        let raised = owed(&mut watch, &state, at(9048));
+        assert!(matches!(commands(&mut watch, &state, at(9001))[..], [Command::ClearFinding(_)]));
+        let raised = commands(&mut watch, &state, at(9048));
         assert!(matches!(&raised[..], [Command::RaiseFinding(_)]), "{raised:?}");
     }
 }

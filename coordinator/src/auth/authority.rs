@@ -31,7 +31,7 @@ pub(crate) struct Authority {
     intermediate: watch::Sender<Arc<IntermediateCa>>,
     /// The next intermediate, which has been delivered to this node but is not active yet.
     next: Mutex<Option<Arc<IntermediateCa>>>,
-    sealed: Option<Vec<u8>>,
+    encrypted_key: Option<Vec<u8>>,
     /// The admin created at fleet initialization. Present only on the first coordinator.
     first_admin: Option<FirstAdmin>,
     /// Whether the state machine has rejected one of the commands from [`Self::reconcile`].
@@ -49,23 +49,27 @@ impl Authority {
             .or_else(|error| finish_takeover(files, &chain).ok_or(error))
             .map_err(|error| invalid(&files.certificate, &error.to_string()))?;
         // The file may be deleted once the replicated state holds the key.
-        let sealed = match files.sealed.as_deref().filter(|path| path.exists()) {
+        let encrypted_key = match files.sealed.as_deref().filter(|path| path.exists()) {
             Some(path) => Some(read(path)?),
             None => None,
         };
         let next = read_pending_ca(files);
-        let mut authority = Self::of(files.clone(), intermediate, sealed);
-        if let Some(sealed) = &files.sealed {
-            authority.first_admin = FirstAdmin::load_next_to(sealed)?;
+        let mut authority = Self::of(files.clone(), intermediate, encrypted_key);
+        if let Some(key_file) = &files.sealed {
+            authority.first_admin = FirstAdmin::load_next_to(key_file)?;
         }
         authority.set_next(next.map(Arc::new));
         Ok(authority)
     }
 
-    fn of(files: AuthorityFiles, intermediate: IntermediateCa, sealed: Option<Vec<u8>>) -> Self {
+    fn of(
+        files: AuthorityFiles,
+        intermediate: IntermediateCa,
+        encrypted_key: Option<Vec<u8>>,
+    ) -> Self {
         let intermediate = watch::Sender::new(Arc::new(intermediate));
         let (next, was_refused) = Default::default();
-        Self { files, intermediate, next, sealed, first_admin: None, was_refused }
+        Self { files, intermediate, next, encrypted_key, first_admin: None, was_refused }
     }
 
     /// Returns the active intermediate.
@@ -155,10 +159,10 @@ impl Authority {
     }
 
     fn recording_command(&self, state: &State) -> Option<Command> {
-        let sealed = self.sealed.as_ref().filter(|_| state.authority().is_none())?;
+        let encrypted_key = self.encrypted_key.as_ref().filter(|_| state.authority().is_none())?;
         Some(Command::SetAuthority(SetAuthority {
             root_certificate: self.intermediate().root().to_vec(),
-            sealed_root_key: sealed.clone(),
+            sealed_root_key: encrypted_key.clone(),
         }))
     }
 

@@ -62,7 +62,7 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     assert_eq!(round(&authority, &mut state, NOW), None);
     assert!(state.authority().is_none(), "a node without the CA key records nothing");
     assert!(!authority.is_initializing(&state));
-    authority.sealed = Some(b"sealed".to_vec());
+    authority.encrypted_key = Some(b"sealed".to_vec());
     assert!(authority.is_initializing(&state));
     assert!(!authority.is_initializing(&State::new()), "feature level 1 cannot record a CA");
     assert_eq!(round(&authority, &mut state, NOW), None);

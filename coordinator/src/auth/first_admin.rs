@@ -41,8 +41,8 @@ impl FirstAdmin {
 
     /// Loads the certificate next to the encrypted root key. Fleets initialized by older versions
     /// have none.
-    pub(crate) fn load_next_to(sealed: &Path) -> Result<Option<Self>, ApiError> {
-        let path = sealed.with_file_name(FILE);
+    pub(crate) fn load_next_to(key_file: &Path) -> Result<Option<Self>, ApiError> {
+        let path = key_file.with_file_name(FILE);
         let read = match InputLimit::PEM.read(&path) {
             Ok(pem) => Self::from_pem(&pem).map_err(|error| error.to_string()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),

@@ -101,7 +101,7 @@ async fn step(
         return Ok(());
     }
     if !change.sealed {
-        // Seal only when the new voters can form a quorum. A sealed change cannot be aborted, and
+        // Lock only when the new voters can form a quorum. A locked change cannot be aborted, and
         // an unresponsive quorum would block all writes.
         let ready: BTreeSet<NodeId> =
             change.voters.iter().copied().filter(|node| raft.is_ready(*node)).collect();
@@ -113,7 +113,7 @@ async fn step(
         {
             return Ok(());
         }
-        let request = core_request(None, Command::SealVoterChange(of));
+        let request = core_request(None, Command::LockVoterChange(of));
         let (outcome, _) = raft.propose_here(request).await?;
         if let Outcome::Refused(refusal) = outcome {
             tracing::debug!(%refusal, "the voter change cannot proceed yet");

@@ -52,7 +52,7 @@ pub(crate) async fn lead(shared: &ServiceContext) {
     let (config, authority, raft) = (&shared.config, shared.authority.as_deref(), &shared.raft);
     let mut leader = None;
     let mut has_lost_majority = false;
-    let mut absent = MissingBundleMonitor::default();
+    let mut missing = MissingBundleMonitor::default();
     let mut silence = SilenceWatch::default();
     loop {
         let status = raft.status();
@@ -68,7 +68,7 @@ pub(crate) async fn lead(shared: &ServiceContext) {
         }
         silence.observe(&state);
         if status.is_leader
-            && let Err(error) = round(shared, &mut absent, &mut silence).await
+            && let Err(error) = round(shared, &mut missing, &mut silence).await
         {
             // A permanent error needs a warning, but not ten times per second.
             if error.is_retryable() {
@@ -79,10 +79,10 @@ pub(crate) async fn lead(shared: &ServiceContext) {
             }
         }
         let state = raft.local().state;
-        let waited_for = !is_initialized(raft, authority, &state)
+        let is_urgent = !is_initialized(raft, authority, &state)
             || initial_policies::needs_initial_policies(config, &state)
             || membership::needs_reconciliation(raft, &state);
-        tokio::time::sleep(if waited_for {
+        tokio::time::sleep(if is_urgent {
             MAINTENANCE_INTERVAL / 20
         } else {
             MAINTENANCE_INTERVAL
@@ -124,7 +124,7 @@ async fn initialize(shared: &ServiceContext) -> Result<(), ApiError> {
 
 async fn round(
     shared: &ServiceContext,
-    absent: &mut MissingBundleMonitor,
+    missing: &mut MissingBundleMonitor,
     silence: &mut SilenceWatch,
 ) -> Result<(), ApiError> {
     let (config, authority, raft) = (&shared.config, shared.authority.as_deref(), &shared.raft);
@@ -169,7 +169,7 @@ async fn round(
     if let Some(command) = key_maintenance::due(&state, now) {
         raft.propose_here(core_request(None, command)).await?;
     }
-    if let Some(command) = absent.check(&state) {
+    if let Some(command) = missing.check(&state) {
         raft.propose_here(core_request(None, command)).await?;
     }
     for command in outdated::due_commands(&state) {

@@ -98,10 +98,10 @@ async fn refresh_state(shared: &ServiceContext) {
         let look = move || {
             let (state, now) = parts.raft.state_for_ages(&parts.raft.local().state);
             let clock = &parts.env.clock;
-            let heard = |id| {
+            let last_seen = |id| {
                 last_heartbeat(&parts.agent_heartbeats, id, clock.now(), clock.elapsed_millis())
             };
-            for (name, figures) in overview.clusters(&state, now, heard) {
+            for (name, figures) in overview.clusters(&state, now, last_seen) {
                 telemetry::cluster(&name, figures.as_ref());
             }
             // The state of a coordinator that is cut off may lack the latest backups and findings.
@@ -163,7 +163,7 @@ impl GaugeTracker {
         &mut self,
         state: &State,
         now: LogTime,
-        heard: impl Fn(ClusterId) -> Option<LogTime>,
+        last_seen: impl Fn(ClusterId) -> Option<LogTime>,
     ) -> BTreeMap<String, Option<ClusterGauges>> {
         let mut stored: BTreeMap<ClusterId, u64> = BTreeMap::new();
         for (_, row) in state.bundles() {
@@ -186,7 +186,7 @@ impl GaugeTracker {
                 points: state.points(&id).count() as u64,
                 stored_bytes: stored.get(&id).copied().unwrap_or_default(),
                 findings: SEVERITIES.map(findings),
-                agent_seen: heard(id).max(state.newest_point(&id).map(|point| point.committed)),
+                agent_seen: last_seen(id).max(state.newest_point(&id).map(|point| point.committed)),
                 certificate_ends: party.map(|party| party.ends).filter(|at| *at > LogTime::ZERO),
                 rpo_ms: plan.rpo_ms,
                 drill_passed: state.drills(&id).last_passed().map(|drill| drill.recorded),

@@ -68,8 +68,8 @@ pub(super) fn former_recovery_keys(state: &State, config: &Config) -> Vec<v1::Fo
 
 /// Returns the cluster's key bundles that are still encrypted to a previous recovery key.
 fn key_bundles_to_rewrap(state: &State, cluster: &Cluster) -> Option<v1::OwedKeys> {
-    let owed = state.is_rotating().then(|| state.key_bundles_to_rewrap(&cluster.id))?;
-    let key_bundles = Vec::from_iter(owed.into_iter().map(|(id, sequence)| v1::OwedKeyBundle {
+    let pending = state.is_rotating().then(|| state.key_bundles_to_rewrap(&cluster.id))?;
+    let key_bundles = Vec::from_iter(pending.into_iter().map(|(id, sequence)| v1::OwedKeyBundle {
         key_bundle_id: convert::bytes_of(id.as_bytes()),
         sequence: sequence.get(),
     }));
@@ -111,9 +111,9 @@ impl KeysService {
         let page = Paginator::or_all(request)?.paginate_by(
             rows,
             |row| (cluster_keys(state, row), key_bundles_to_rewrap(state, row)),
-            |(keys, owed)| keys.encoded_len() + owed.as_ref().map_or(0, Message::encoded_len),
+            |(keys, pending)| keys.encoded_len() + pending.as_ref().map_or(0, Message::encoded_len),
         );
-        let (clusters, owed): (Vec<_>, Vec<_>) = page.rows.into_iter().unzip();
+        let (clusters, pending): (Vec<_>, Vec<_>) = page.rows.into_iter().unzip();
         let attested = state.attestations().filter(|_| only.is_none());
         let is_admin = caller.operator("read the encrypted root key", Role::Admin).is_ok()
             && cluster_limit::current(state).is_none();
@@ -124,7 +124,7 @@ impl KeysService {
             recovery_hpke: convert::bytes_of(&fleet.recovery.hpke),
             recovery_signing: convert::bytes_of(&fleet.recovery.signing),
             former: former_recovery_keys(state, &self.0.config),
-            owed: owed.into_iter().flatten().collect(),
+            owed: pending.into_iter().flatten().collect(),
             attested: attested
                 .map(|((set, index), row)| v1::AttestedShare {
                     set: convert::bytes_of(set),

@@ -16,7 +16,7 @@ pub enum EncryptError {
     #[error(transparent)]
     Source(#[from] SourceError),
     #[error("cannot encrypt the backup: {}", describe_cause(.0))]
-    Seal(#[from] SealError),
+    Bundle(#[from] SealError),
     /// The location of an encrypted blob is unknown. This is a bug.
     #[error("part of an item was lost between reading and encryption; this is a bug")]
     Lost,
@@ -28,7 +28,7 @@ impl EncryptError {
         match self {
             Self::Spool(error) => error.code(),
             Self::Source(error) => error.code(),
-            Self::Seal(error) => error.code(),
+            Self::Bundle(error) => error.code(),
             Self::Lost => Code::Internal,
         }
     }

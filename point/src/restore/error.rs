@@ -80,7 +80,7 @@ pub enum RestoreError {
         "cannot create the safety file (a copy of the data that the restore would overwrite), so \
          nothing was changed: {0}"
     )]
-    SafetySeal(#[source] EncryptError),
+    SafetyEncrypt(#[source] EncryptError),
     #[error(
         "cannot write the safety file (a copy of the data that the restore would overwrite), so \
          nothing was changed: {0}"
@@ -152,7 +152,7 @@ impl RestoreError {
             Self::Target { code, .. } => *code,
             Self::Fenced(_) => Code::StaleEpoch,
             Self::Unfinished { source, .. } => source.code(),
-            Self::SafetySeal(error) => error.code(),
+            Self::SafetyEncrypt(error) => error.code(),
             Self::SafetyWrite(error) => error.code(),
             Self::Panicked(_) => Code::Internal,
         }
@@ -193,7 +193,7 @@ impl RestoreError {
                 let error = error.with_flags_in(reason.map_or("", |(_, reason)| reason));
                 Some(unchanged(error).with_flags_in(&format!(". {}", advice(*is_fixed))))
             }
-            Self::ChangedSinceReview(_) | Self::SafetySeal(_) | Self::SafetyWrite(_) => {
+            Self::ChangedSinceReview(_) | Self::SafetyEncrypt(_) | Self::SafetyWrite(_) => {
                 Some(unchanged(error))
             }
             Self::Target { source, .. } => source.downcast_ref::<ApiError>().cloned(),

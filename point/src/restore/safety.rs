@@ -92,7 +92,7 @@ impl SafetyFile {
         };
         let (keyring, keys, wraps) = match point.personal_access() {
             Some(access) => personal_key_files(access, &identity, &*point.env().random)
-                .map_err(|error| RestoreError::SafetySeal(error.into()))?,
+                .map_err(|error| RestoreError::SafetyEncrypt(error.into()))?,
             None => (
                 point.keyring().clone(),
                 small(info.key_bundle, BundleKind::Key).await?,
@@ -128,7 +128,8 @@ impl SafetyFile {
         let file = Self::begin(point, directory, OsStr::new(target), &progress).await?;
         let write = move || {
             let source = MemorySource::new(Self::SOURCE, record.items);
-            let (entries, _) = list_all(&source).map_err(|e| RestoreError::SafetySeal(e.into()))?;
+            let (entries, _) =
+                list_all(&source).map_err(|e| RestoreError::SafetyEncrypt(e.into()))?;
             let output = file.encrypt(Arc::new(source), entries)?;
             file.finish(output)
         };
@@ -141,12 +142,12 @@ impl SafetyFile {
         source: Arc<dyn Source>,
         entries: Vec<Entry>,
     ) -> Result<EncryptOutput, RestoreError> {
-        encrypt::encrypt(&self.input, vec![(source, entries)]).map_err(RestoreError::SafetySeal)
+        encrypt::encrypt(&self.input, vec![(source, entries)]).map_err(RestoreError::SafetyEncrypt)
     }
 
     /// Writes the encrypted data and its manifest, and returns the file's path. Blocking.
     pub fn finish(self, output: EncryptOutput) -> Result<PathBuf, RestoreError> {
-        let encrypt_failed = |error: EncryptError| RestoreError::SafetySeal(error);
+        let encrypt_failed = |error: EncryptError| RestoreError::SafetyEncrypt(error);
         let items: Vec<Item> =
             output.collectors.into_iter().flat_map(|collector| collector.items).collect();
         let identity = self.input.identity;

@@ -189,7 +189,7 @@ pub async fn write_safety_file(
 ) -> Result<Option<SafetyCopy>, RestoreError> {
     let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
     let made = point.env().blocking("write a safety file", move || {
-        let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetySeal(e.into()))?;
+        let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetyEncrypt(e.into()))?;
         let output = file.encrypt(Arc::new(taken), entries)?;
         if output.lost.contains(&true) {
             let message = "cannot create the safety file; nothing was changed";

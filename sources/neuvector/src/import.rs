@@ -80,18 +80,21 @@ async fn wait_for_import(
     id: &str,
     credentials: &[Credential],
 ) -> Result<ImportOutcome, ServerError> {
-    let (mut heard, mut moved, mut percentage) = (Instant::now(), Instant::now(), Value::Null);
+    let (mut last_contact, mut moved, mut percentage) =
+        (Instant::now(), Instant::now(), Value::Null);
     loop {
         tokio::time::sleep(PAUSE).await;
         let answer = match poll(controller, id, credentials).await {
             Ok(Some(answer)) => answer,
-            Ok(None) if heard.elapsed() > UNAUTHENTICATED_MAX => return Ok(ImportOutcome::Unknown),
-            Err(error) if heard.elapsed() > UNREACHABLE_MAX => {
+            Ok(None) if last_contact.elapsed() > UNAUTHENTICATED_MAX => {
+                return Ok(ImportOutcome::Unknown);
+            }
+            Err(error) if last_contact.elapsed() > UNREACHABLE_MAX => {
                 return Ok(ImportOutcome::Failed(error.to_string()));
             }
             Ok(None) | Err(_) => continue,
         };
-        heard = Instant::now();
+        last_contact = Instant::now();
         let task = match answer.json::<Value>() {
             Ok(mut task) => task["data"].take(),
             Err(error) => return Ok(ImportOutcome::Failed(error.to_string())),
@@ -107,7 +110,7 @@ async fn wait_for_import(
             });
         }
         if task["percentage"] != percentage {
-            (moved, percentage) = (heard, task["percentage"].clone());
+            (moved, percentage) = (last_contact, task["percentage"].clone());
         }
         // `no_response` is not a final status: a second import would be accepted and run
         // concurrently with this one.

@@ -169,7 +169,7 @@ impl ExportSource {
             let path = endpoint::path_of(&key).into_bytes();
             if EncryptedField::within(&key, &value)
                 .iter()
-                .any(|field| field.seal == FieldEncryption::Fixed)
+                .any(|field| field.encryption == FieldEncryption::Fixed)
             {
                 fixed.insert(path.clone());
             }

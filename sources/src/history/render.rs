@@ -254,8 +254,8 @@ fn render_from_manifest(
     is_key: bool,
     is_of_server: bool,
 ) -> (RenderedChange, bool) {
-    let note_only = |likeness, note: &str| (RenderedChange::with_note(likeness, note), false);
-    let bare = |likeness| RenderedChange { likeness, ..RenderedChange::default() };
+    let note_only = |comparison, note: &str| (RenderedChange::with_note(comparison, note), false);
+    let bare = |comparison| RenderedChange { likeness: comparison, ..RenderedChange::default() };
     let (Some(old), new) = (&pair.before, &pair.item) else {
         return (RenderedChange::default(), false);
     };

@@ -154,8 +154,8 @@ impl FileBundleStore {
     }
 
     /// Records in the pending journal that a directory entry is about to change.
-    fn record_pending(&self, doubt: PendingKind, path: &Path) -> Result<u64, BundleError> {
-        self.pending.add(doubt, path).map_err(io_error("record a pending write to", path))
+    fn record_pending(&self, kind: PendingKind, path: &Path) -> Result<u64, BundleError> {
+        self.pending.add(kind, path).map_err(io_error("record a pending write to", path))
     }
 
     fn partial_path(&self, id: &BundleId) -> PathBuf {
@@ -280,7 +280,7 @@ impl FileBundleStore {
             }
             return Err(error);
         }
-        self.pending.settle(change);
+        self.pending.mark_synced(change);
         dirs.durable.insert(dir.to_owned());
         Ok(())
     }
@@ -304,7 +304,7 @@ impl FileBundleStore {
             }
             return Err(error);
         }
-        self.pending.settle(change);
+        self.pending.mark_synced(change);
         // The rename has rewritten the directory entry, replacing any unsynced one.
         lock(&self.suspects).remove(id);
         upload.is_over = true;
@@ -472,7 +472,7 @@ impl BundleStore for FileBundleStore {
     fn sync(&self) -> Result<(), BundleError> {
         let before = self.pending.checkpoint();
         self.disk.sync_all(&self.root).map_err(io_error("sync", &self.root))?;
-        self.pending.settle_done(before);
+        self.pending.mark_all_synced(before);
         Ok(())
     }
 
@@ -536,16 +536,16 @@ impl BundleStore for FileBundleStore {
     fn delete(&self, id: &BundleId) -> Result<(), BundleError> {
         let path = self.path(id);
         let change = self.record_pending_removal(&path)?;
-        let settle = || change.into_iter().for_each(|change| self.pending.settle(change));
+        let mark_synced = || change.into_iter().for_each(|change| self.pending.mark_synced(change));
         match self.disk.remove(&path) {
             Ok(()) => {
                 lock(&self.suspects).remove(id);
                 self.sync_dir(disk::parent(&path))?;
-                settle();
+                mark_synced();
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                settle();
+                mark_synced();
                 Ok(())
             }
             Err(source) => Err(BundleError::Io { action: "remove", path, source }),
@@ -571,17 +571,17 @@ impl BundleStore for FileBundleStore {
         let path = self.path(id);
         let aside = self.quarantine_path(id);
         let change = self.record_pending_removal(&path)?;
-        let settle = || change.into_iter().for_each(|change| self.pending.settle(change));
+        let mark_synced = || change.into_iter().for_each(|change| self.pending.mark_synced(change));
         match self.disk.rename(&path, &aside) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                settle();
+                mark_synced();
                 return Err(BundleError::NotFound { id: *id });
             }
             Err(source) => return Err(BundleError::Io { action: "rename", path, source }),
         }
         self.sync_dir(disk::parent(&path))?;
-        settle();
+        mark_synced();
         Ok(())
     }
 

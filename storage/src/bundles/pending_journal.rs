@@ -38,7 +38,7 @@ pub(super) enum PendingKind {
 #[derive(Debug)]
 pub(super) struct PendingJournal {
     root: PathBuf,
-    rows: Mutex<PendingJournalState>,
+    state: Mutex<PendingJournalState>,
 }
 
 #[derive(Debug, Default)]
@@ -47,9 +47,9 @@ struct PendingJournalState {
     /// Size of the journal file.
     bytes: u64,
     /// Size of the records that are still needed.
-    wanted: u64,
+    live_bytes: u64,
     changes: BTreeMap<u64, PendingEntryChange>,
-    last: u64,
+    counter: u64,
 }
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ struct PendingEntryChange {
 impl PendingJournal {
     /// Creates a journal without a file, for a read-only directory.
     pub(super) fn none(root: &Path) -> Self {
-        Self { root: root.to_owned(), rows: Mutex::default() }
+        Self { root: root.to_owned(), state: Mutex::default() }
     }
 
     /// Recreates the entries that the previous process left pending, syncs the file system and
@@ -77,67 +77,67 @@ impl PendingJournal {
         disk::read_exact_at(&*file, 0, &mut content)?;
         recreate_entries(disk, root, &parse(&content))?;
         disk.sync_all(root)?;
-        let mut rows = PendingJournalState { file: Some(file), ..PendingJournalState::default() };
-        rows.rewrite()?;
-        Ok(Self { root: root.to_owned(), rows: Mutex::new(rows) })
+        let mut state = PendingJournalState { file: Some(file), ..PendingJournalState::default() };
+        state.rewrite()?;
+        Ok(Self { root: root.to_owned(), state: Mutex::new(state) })
     }
 
     /// Records that an entry is about to change. Returns the change's number.
-    pub(super) fn add(&self, doubt: PendingKind, path: &Path) -> io::Result<u64> {
+    pub(super) fn add(&self, kind: PendingKind, path: &Path) -> io::Result<u64> {
         let name = path.strip_prefix(&self.root).map_err(io::Error::other)?;
-        let row = row(doubt, name);
-        let mut rows = lock(&self.rows);
-        rows.last += 1;
-        let (number, length) = (rows.last, row.len() as u64);
-        let wanted = rows.wanted + length;
-        if rows.bytes + length > BYTES_MAX.max(2 * wanted) {
-            rows.changes.insert(number, PendingEntryChange { row, done: 0 });
-            if let Err(error) = rows.rewrite() {
-                rows.changes.remove(&number);
+        let row = row(kind, name);
+        let mut state = lock(&self.state);
+        state.counter += 1;
+        let (number, length) = (state.counter, row.len() as u64);
+        let live_bytes = state.live_bytes + length;
+        if state.bytes + length > BYTES_MAX.max(2 * live_bytes) {
+            state.changes.insert(number, PendingEntryChange { row, done: 0 });
+            if let Err(error) = state.rewrite() {
+                state.changes.remove(&number);
                 return Err(error);
             }
         } else {
-            if let Some(file) = &rows.file {
-                file.write_at(rows.bytes, row.as_bytes())?;
+            if let Some(file) = &state.file {
+                file.write_at(state.bytes, row.as_bytes())?;
             }
-            rows.bytes += length;
-            rows.changes.insert(number, PendingEntryChange { row, done: 0 });
+            state.bytes += length;
+            state.changes.insert(number, PendingEntryChange { row, done: 0 });
         }
-        rows.wanted = wanted;
+        state.live_bytes = live_bytes;
         Ok(number)
     }
 
-    /// Marks a change as complete but not yet synced. [`PendingJournal::settle_done`] settles it.
+    /// Marks a change as complete but not yet synced. See [`Self::mark_all_synced`].
     pub(super) fn done(&self, number: u64) {
-        let mut rows = lock(&self.rows);
-        rows.last += 1;
-        let last = rows.last;
-        if let Some(change) = rows.changes.get_mut(&number) {
-            change.done = last;
+        let mut state = lock(&self.state);
+        state.counter += 1;
+        let counter = state.counter;
+        if let Some(change) = state.changes.get_mut(&number) {
+            change.done = counter;
         }
     }
 
     /// Marks a change as durable. Its record may stay in the file for a while, because recreating a
     /// durable entry is harmless.
-    pub(super) fn settle(&self, number: u64) {
-        let mut rows = lock(&self.rows);
-        if let Some(change) = rows.changes.remove(&number) {
-            rows.wanted -= change.row.len() as u64;
+    pub(super) fn mark_synced(&self, number: u64) {
+        let mut state = lock(&self.state);
+        if let Some(change) = state.changes.remove(&number) {
+            state.live_bytes -= change.row.len() as u64;
         }
     }
 
-    /// Returns a checkpoint with which [`PendingJournal::settle_done`] identifies the changes completed so
-    /// far.
+    /// Returns a checkpoint with which [`Self::mark_all_synced`] identifies the changes completed
+    /// so far.
     pub(super) fn checkpoint(&self) -> u64 {
-        lock(&self.rows).last
+        lock(&self.state).counter
     }
 
     /// Marks all changes completed up to the checkpoint `before` as durable, after a sync of the
     /// whole file system.
-    pub(super) fn settle_done(&self, before: u64) {
-        let mut rows = lock(&self.rows);
-        rows.changes.retain(|_, change| change.done == 0 || change.done > before);
-        rows.wanted = rows.changes.values().map(|change| change.row.len() as u64).sum();
+    pub(super) fn mark_all_synced(&self, before: u64) {
+        let mut state = lock(&self.state);
+        state.changes.retain(|_, change| change.done == 0 || change.done > before);
+        state.live_bytes = state.changes.values().map(|change| change.row.len() as u64).sum();
     }
 }
 
@@ -154,8 +154,8 @@ impl PendingJournalState {
     }
 }
 
-fn row(doubt: PendingKind, name: &Path) -> String {
-    let word = match doubt {
+fn row(kind: PendingKind, name: &Path) -> String {
+    let word = match kind {
         PendingKind::Name => "name",
         PendingKind::Content => "content",
     };
@@ -167,7 +167,7 @@ fn row(doubt: PendingKind, name: &Path) -> String {
 fn parse(content: &[u8]) -> BTreeSet<(PendingKind, PathBuf)> {
     let rows = content.split(|byte| *byte == b'\n').filter_map(|row| {
         let (word, name) = std::str::from_utf8(row).ok()?.split_once(' ')?;
-        let doubt = match word {
+        let kind = match word {
             "name" => PendingKind::Name,
             "content" => PendingKind::Content,
             _ => return None,
@@ -180,7 +180,7 @@ fn parse(content: &[u8]) -> BTreeSet<(PendingKind, PathBuf)> {
         let is_whole = dirs.iter().all(|dir| is_bundle_dir(dir.as_ref()))
             && (1..=2).contains(&dirs.len())
             && file.is_none_or(|id| dirs.len() == 2 && id.starts_with(&dirs.concat()));
-        is_whole.then(|| (doubt, PathBuf::from(name)))
+        is_whole.then(|| (kind, PathBuf::from(name)))
     });
     rows.collect()
 }
@@ -198,7 +198,7 @@ fn recreate_entries(
     let mut dirs = BTreeSet::new();
     let mut files = BTreeSet::new();
     let (mut gone, mut gone_dirs) = (BTreeSet::new(), BTreeSet::new());
-    for (doubt, name) in left {
+    for (kind, name) in left {
         let path = root.join(name);
         match (disk.exists(&path)?, path.file_name().and_then(bundle_id)) {
             (false, Some(_)) => drop(gone.insert(path)),
@@ -209,7 +209,7 @@ fn recreate_entries(
                 gone.insert(path);
             }
             (true, Some(id)) => {
-                if *doubt == PendingKind::Content {
+                if *kind == PendingKind::Content {
                     let file = disk.open(&path)?;
                     rewrite_and_digest(&*file, file.len()?)?;
                     file.sync_all()?;

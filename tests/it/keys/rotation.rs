@@ -371,8 +371,8 @@ async fn key_rotate_rewraps_online_and_offline_clusters() {
     let new_shares = shares_in(&new);
     until("the agent renewed its wraps", async || {
         let status = agent.cli.json(&["key", "status"]).await;
-        let owed = status["owed"].as_array().expect("a list").clone();
-        owed.iter().all(|owed| owed["cluster"] != "harbour").then_some(())
+        let pending = status["owed"].as_array().expect("a list").clone();
+        pending.iter().all(|pending| pending["cluster"] != "harbour").then_some(())
     })
     .await;
     for sequence in [1, before, point] {

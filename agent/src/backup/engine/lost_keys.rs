@@ -17,7 +17,7 @@ use proto_types::{BundleId, BundleKind, Code, FleetId, Level, LineageStatement, 
 use super::Engine;
 use super::keys::UndecryptableParent;
 use crate::backup::previous::{BackupHead, PreviousBackup};
-use crate::backup::{BackupError, opening};
+use crate::backup::{BackupError, open_error};
 use crate::keys::notices::KeyNotice;
 
 /// From this feature level, the coordinators raise the finding for a new lineage themselves.
@@ -109,11 +109,11 @@ impl Engine {
             .state_dir
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
-            .map_err(opening("the wrapped keys of the previous backup"))?;
+            .map_err(open_error("the wrapped keys of the previous backup"))?;
         let keys = bundle_loader.load_encrypted(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
-                .map_err(opening("the key bundle of the previous backup"))?;
+                .map_err(open_error("the key bundle of the previous backup"))?;
         let found = keys.keyring.signing_key()?;
         if found.public() != *registered {
             let registered = registered.fingerprint();

@@ -10,7 +10,7 @@ use proto::v1::{self, ReadPurpose};
 use proto_types::{Code, Sequence};
 
 use super::Engine;
-use crate::backup::{BackupError, opening};
+use crate::backup::{BackupError, open_error};
 
 impl Engine {
     /// Rewraps all key bundles that need it. Failures are retried after the next backup.
@@ -55,7 +55,7 @@ impl Engine {
                 KeysClient::new(channel).get_key_status(v1::GetKeyStatusRequest::default()).await
             })
             .await?;
-        Ok(response.owed.into_iter().flat_map(|owed| owed.key_bundles).collect())
+        Ok(response.owed.into_iter().flat_map(|keys| keys.key_bundles).collect())
     }
 
     async fn rewrap_one(&self, pending: &v1::OwedKeyBundle) -> Result<(), BackupError> {
@@ -72,7 +72,7 @@ impl Engine {
         let stored = StoredKeys::download(&store).await?;
         let expect = BundleExpectation::of(session.fleet, session.cluster);
         let wraps = self.open_older(&stored.wraps, &expect.with_id(stored.info.wraps))?;
-        stored.open(wraps).map_err(opening("an older key bundle"))
+        stored.open(wraps).map_err(open_error("an older key bundle"))
     }
 
     /// Decrypts an older backup's wrapped keys with a current KEK or a former one from the newest
@@ -85,7 +85,7 @@ impl Engine {
         let what = "the wrapped keys of an older backup";
         let first = match self.state_dir.store_secret().open_wraps(wraps, expect) {
             Err(error @ OpenError::WrongKek(_)) => error,
-            result => return result.map_err(opening(what)),
+            result => return result.map_err(open_error(what)),
         };
         let keks: Vec<&Kek> = match self.newest_keyring() {
             Some(keyring) => keyring.keks().map(|(_, kek)| kek).collect(),
@@ -94,9 +94,9 @@ impl Engine {
         for kek in keks.into_iter().rev() {
             match bundle::open_wraps_with_kek(wraps, kek, expect) {
                 Err(OpenError::WrongKek(_)) => {}
-                result => return result.map_err(opening(what)),
+                result => return result.map_err(open_error(what)),
             }
         }
-        Err(opening(what)(first))
+        Err(open_error(what)(first))
     }
 }

@@ -21,7 +21,7 @@ use super::keys::UndecryptableParent;
 use super::lost_keys::listed_bundles;
 use crate::backup::findings::DetectedRollback;
 use crate::backup::previous::{BackupHead, BundleLoader, PreviousBackup};
-use crate::backup::{BackupError, opening};
+use crate::backup::{BackupError, open_error};
 use crate::state_dir::StateDir;
 
 /// Session parameters that the coordinators returned when they made this agent the active one.
@@ -230,7 +230,7 @@ impl Engine {
         let info = PointInfo::from_wire(session.fleet, point.clone())?;
         let mut previous = self.bundle_loader(session).open(BackupHead::from_wire(point)?).await?;
         info.check_manifest(previous.current.sequence, &self.state_dir.signing_key().public())
-            .map_err(opening("cannot verify the previous backup"))?;
+            .map_err(open_error("cannot verify the previous backup"))?;
         let (hints, current) = (self.hints.clone(), previous.current.clone());
         let key = previous.head.manifest;
         let loaded =

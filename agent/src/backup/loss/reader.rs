@@ -17,7 +17,7 @@ use tonic::{Response, Status};
 use zeroize::Zeroizing;
 
 use crate::backup::previous::{BackupHead, BundleLoader};
-use crate::backup::{BackupError, opening};
+use crate::backup::{BackupError, open_error};
 
 /// Limit on the size of a manifest or key bundle, in case a coordinator keeps sending.
 const BUNDLE_BYTES_MAX: usize = 1 << 30;
@@ -27,7 +27,7 @@ pub(super) struct BackupReader<'a> {
     bundle_loader: &'a BundleLoader<'a>,
     head: BackupHead,
     /// The newest keyring, which has the data keys in use and the earlier cluster keys.
-    newest: &'a Arc<Keyring>,
+    newest_keyring: &'a Arc<Keyring>,
     /// The backup's own keys, fetched when first needed.
     keys: OnceCell<(Arc<Keyring>, KeyBundleSecrets)>,
 }
@@ -36,9 +36,9 @@ impl<'a> BackupReader<'a> {
     pub(super) fn new(
         bundle_loader: &'a BundleLoader<'a>,
         head: BackupHead,
-        newest: &'a Arc<Keyring>,
+        newest_keyring: &'a Arc<Keyring>,
     ) -> Self {
-        Self { bundle_loader, head, newest, keys: OnceCell::new() }
+        Self { bundle_loader, head, newest_keyring, keys: OnceCell::new() }
     }
 
     fn expect(&self, id: BundleId) -> BundleExpectation {
@@ -78,16 +78,16 @@ impl<'a> BackupReader<'a> {
             let (bytes, expect) = (self.fetch(wraps, 0, 0).await?, self.expect(wraps));
             let mut opened =
                 self.bundle_loader.state_dir.store_secret().open_wraps(&bytes, &expect);
-            for (_, kek) in self.newest.keks() {
+            for (_, kek) in self.newest_keyring.keks() {
                 if matches!(opened, Err(OpenError::WrongKek(_))) {
                     opened = bundle::open_wraps_with_kek(&bytes, kek, &expect);
                 }
             }
-            let key = opened.map_err(opening("the keys of an earlier backup"))?.content_key;
+            let key = opened.map_err(open_error("the keys of an earlier backup"))?.content_key;
             let bytes = self.fetch(key_bundle, 0, 0).await?;
             let KeyBundle { keyring, secrets, .. } =
                 bundle::open_key_bundle(&bytes, &key, &self.expect(key_bundle))
-                    .map_err(opening("the keys of an earlier backup"))?;
+                    .map_err(open_error("the keys of an earlier backup"))?;
             Ok::<_, BackupError>((Arc::new(keyring), secrets))
         };
         self.keys.get_or_try_init(open).await
@@ -108,7 +108,7 @@ impl<'a> BackupReader<'a> {
         let bytes = self.fetch(id, 0, 0).await?;
         let open = move || bundle::open_manifest(&bytes, &keyring, &expect);
         let opened = self.bundle_loader.client.env().blocking("decrypt a manifest", open).await?;
-        Ok(opened.map_err(opening("the manifest of an earlier backup"))?.manifest)
+        Ok(opened.map_err(open_error("the manifest of an earlier backup"))?.manifest)
     }
 
     /// Reads the pieces of an item's content that hold its first `length` bytes.
@@ -117,7 +117,7 @@ impl<'a> BackupReader<'a> {
         item: &Item,
         length: usize,
     ) -> Result<Zeroizing<Vec<u8>>, BackupError> {
-        let failed = || opening("an item of an earlier backup");
+        let failed = || open_error("an item of an earlier backup");
         let mut content = Zeroizing::new(Vec::new());
         for piece in &item.content {
             let missing = length.saturating_sub(content.len());
@@ -127,8 +127,8 @@ impl<'a> BackupReader<'a> {
             if let Some((bundle, blob)) = piece.config_blob() {
                 let record = self.fetch(bundle, blob.record_range().start, blob.record_len());
                 let record = record.await?;
-                let keyring = match self.newest.has_dek(&blob.dek) {
-                    true => self.newest,
+                let keyring = match self.newest_keyring.has_dek(&blob.dek) {
+                    true => self.newest_keyring,
                     false => &self.keys().await?.0,
                 };
                 let BundleLoader { fleet, cluster, client, .. } = &self.bundle_loader;

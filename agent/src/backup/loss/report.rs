@@ -9,7 +9,7 @@ use super::ledger::SourceLedger;
 use super::reader::list_backups;
 use super::{LossCheck, LossDetector};
 use crate::backup::BackupError;
-use crate::backup::findings_client::{FINDINGS_POLL_MILLIS, HOLD_LEFT_MILLIS};
+use crate::backup::findings_client::{FINDINGS_POLL_MILLIS, HOLD_RENEW_MILLIS};
 
 impl SourceLedger {
     /// Returns the findings to raise and to clear.
@@ -140,7 +140,7 @@ impl LossCheck<'_> {
         let now = self.env.clock.now().as_millis();
         let is_due = |it: &LossIncident| {
             it.held_until_ms == 0
-                || are_open && it.held_until_ms.saturating_sub(now) < HOLD_LEFT_MILLIS
+                || are_open && it.held_until_ms.saturating_sub(now) < HOLD_RENEW_MILLIS
         };
         let due = self.loss.incidents().filter(|(_, incident)| is_due(incident));
         let backups: BTreeSet<u64> = due.flat_map(|(_, it)| Vec::from_iter(it.held())).collect();

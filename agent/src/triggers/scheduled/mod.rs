@@ -81,15 +81,15 @@ async fn run_schedule(
     let mut made = read(env, file.clone()).await;
     let mut pause = RETRY_DELAY;
     // The scheduled time whose backup has not completed yet.
-    let mut owed = None;
+    let mut pending = None;
     loop {
         let now = env.clock.now();
         let is_first = !config.is_schedule_disabled
             && env.clock.elapsed_millis() >= first_from
             && service.lacks_a_source();
         let by_schedule = schedule.and_then(|backups| due(&backups.schedule, delay, now, made));
-        owed = by_schedule.or(owed).or(is_first.then_some(now));
-        if let Some(time) = owed {
+        pending = by_schedule.or(pending).or(is_first.then_some(now));
+        if let Some(time) = pending {
             match service.back_up_all().await {
                 // The other sources were backed up; retry for the rest. An incomplete source may be
                 // permanently unreadable, so it is retried only three times.
@@ -102,7 +102,7 @@ async fn run_schedule(
                     pause = (pause * 2).min(RETRY_DELAY_MAX);
                 }
                 Ok(_) => {
-                    (made, owed, pause) = (Some(time), None, RETRY_DELAY);
+                    (made, pending, pause) = (Some(time), None, RETRY_DELAY);
                     write(env, file.clone(), time).await;
                 }
                 // A newer agent is active for the cluster.

@@ -59,11 +59,11 @@ fn describe(view: &FleetKeyStatusView) -> String {
             "             earlier snapshots and exports still need the previous shares\n",
         );
     }
-    for owed in &view.owed {
+    for pending in &view.owed {
         text.push_str(&format!(
             "to rotate    {}: {}\n",
-            plain(&owed.cluster),
-            count(owed.key_bundles as u64, "key bundle")
+            plain(&pending.cluster),
+            count(pending.key_bundles as u64, "key bundle")
         ));
     }
     if view.attested.is_empty() {

@@ -145,9 +145,9 @@ impl FleetKeyStatusView {
             owed: answer
                 .owed
                 .iter()
-                .map(|owed| PendingRewrapView {
-                    cluster: name(&owed.cluster),
-                    key_bundles: owed.key_bundles.len(),
+                .map(|pending| PendingRewrapView {
+                    cluster: name(&pending.cluster),
+                    key_bundles: pending.key_bundles.len(),
                 })
                 .collect(),
             rotating: answer
@@ -388,8 +388,8 @@ impl Client {
         made.keep();
         self.endorse_access_log(access_log, &secret).await;
         self.warn_if_unrecorded().await;
-        let owed =
-            self.key_status(false).await?.owed.iter().map(|owed| owed.key_bundles.len()).sum();
+        let pending =
+            self.key_status(false).await?.owed.iter().map(|it| it.key_bundles.len()).sum();
         let set = shares[0].set();
         Ok(KeyRotatedView {
             fingerprint: public.fingerprint().to_string(),
@@ -399,7 +399,7 @@ impl Client {
             set: set.id(),
             threshold: set.threshold(),
             total: set.total(),
-            owed,
+            owed: pending,
         })
     }
 
@@ -434,12 +434,12 @@ impl Client {
         }
         let mut views = Vec::new();
         for name in clusters {
-            let owed = known
+            let pending = known
                 .owed
                 .iter()
-                .find(|owed| owed.cluster.as_ref().is_some_and(|cluster| cluster.name == *name));
+                .find(|it| it.cluster.as_ref().is_some_and(|cluster| cluster.name == *name));
             let mut view = RewrapResultView { cluster: name.clone(), renewed: 0, left: 0 };
-            for key_bundle in owed.iter().flat_map(|owed| &owed.key_bundles) {
+            for key_bundle in pending.iter().flat_map(|pending| &pending.key_bundles) {
                 match self.rewrap(name, key_bundle, recovery, &newest).await {
                     Ok(()) => view.renewed += 1,
                     Err(error) => {
@@ -462,11 +462,11 @@ impl Client {
     async fn rewrap(
         &self,
         cluster: &str,
-        owed: &v1::OwedKeyBundle,
+        pending: &v1::OwedKeyBundle,
         recovery: &LoadedRecoveryKey,
         newest: &RecoveryPublic,
     ) -> Result<()> {
-        let selector = PointSelector::Sequence(Sequence::new(owed.sequence));
+        let selector = PointSelector::Sequence(Sequence::new(pending.sequence));
         let purpose = ReadPurpose::Restore;
         let store = lease_point(self.session(), self.clone(), cluster, selector, purpose).await?;
         let stored = StoredKeys::download(&*store).await?;

@@ -81,16 +81,16 @@ impl CoordinatorProbeResult {
 async fn probe(address: &str, client: &Client) -> CoordinatorProbeResult {
     // With a proxy, a direct connection shows nothing. The request reports a failure to connect.
     let is_proxied = client.connection().env().net.proxy_for(address).is_some();
-    let mut heard = match is_proxied {
+    let mut outcome = match is_proxied {
         true => CoordinatorProbeResult::Slow,
         false => CoordinatorProbeResult::Unavailable("connection timed out".to_owned()),
     };
     let asking = async {
-        while !heard.is_worth_asking() {
+        while !outcome.is_worth_asking() {
             tokio::time::sleep(PROBE_INTERVAL).await;
-            if !is_proxied && !matches!(heard, CoordinatorProbeResult::Answered(_)) {
+            if !is_proxied && !matches!(outcome, CoordinatorProbeResult::Answered(_)) {
                 // The kernel accepts a connection even if the process is busy.
-                heard = match client.connection().env().net.connect(address).await {
+                outcome = match client.connection().env().net.connect(address).await {
                     Ok(_) => CoordinatorProbeResult::Slow,
                     Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
                         CoordinatorProbeResult::Unavailable("connection refused".to_owned())
@@ -105,11 +105,11 @@ async fn probe(address: &str, client: &Client) -> CoordinatorProbeResult {
                 };
             }
             if !matches!(
-                heard,
+                outcome,
                 CoordinatorProbeResult::Unavailable(_) | CoordinatorProbeResult::Denied(_)
             ) {
                 let answer = client.brief_status(true).await;
-                heard = answer.map_or_else(CoordinatorProbeResult::Refused, |status| {
+                outcome = answer.map_or_else(CoordinatorProbeResult::Refused, |status| {
                     CoordinatorProbeResult::Answered(status.into())
                 });
             }
@@ -119,24 +119,24 @@ async fn probe(address: &str, client: &Client) -> CoordinatorProbeResult {
     let timeout = if is_forwarded { FORWARDED_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
     // On a timeout, return the last result.
     let _ = tokio::time::timeout(timeout, asking).await;
-    heard
+    outcome
 }
 
 pub(super) async fn probe_all(client: &Client) -> QuorumVerdict {
     let asked = client.per_coordinator_clients().into_iter().map(|(address, client)| async move {
-        let heard = probe(&address, &client).await;
-        (address, client, heard)
+        let outcome = probe(&address, &client).await;
+        (address, client, outcome)
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut all = Vec::new();
-    while let Some((address, client, heard)) = asked.next().await {
-        if heard.is_worth_asking() {
+    while let Some((address, client, outcome)) = asked.next().await {
+        if outcome.is_worth_asking() {
             return QuorumVerdict::Ask { address };
         }
-        all.push((address, client, heard));
+        all.push((address, client, outcome));
     }
     all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-    let answers = all.iter().enumerate().filter_map(|(at, (_, _, heard))| match heard {
+    let answers = all.iter().enumerate().filter_map(|(at, (_, _, outcome))| match outcome {
         CoordinatorProbeResult::Answered(status) => Some((at, status)),
         _ => None,
     });
@@ -147,10 +147,13 @@ pub(super) async fn probe_all(client: &Client) -> QuorumVerdict {
         }
         let each: Vec<String> = all
             .iter()
-            .map(|(address, _, heard)| format!("{address}: {}", heard.reason()))
+            .map(|(address, _, outcome)| format!("{address}: {}", outcome.reason()))
             .collect();
         let who = format!("no coordinator is reachable ({})", each.join("; "));
-        return match all.iter().any(|(_, _, heard)| matches!(heard, CoordinatorProbeResult::Slow)) {
+        return match all
+            .iter()
+            .any(|(_, _, outcome)| matches!(outcome, CoordinatorProbeResult::Slow))
+        {
             true => QuorumVerdict::Slow { who },
             false => QuorumVerdict::NoMajority { who, alone: None },
         };
@@ -158,7 +161,9 @@ pub(super) async fn probe_all(client: &Client) -> QuorumVerdict {
     let absent = status.nodes.iter().filter(|node| node.voter && !node.reachable).map(|node| {
         let probed = |wanted: &str| all.iter().find(|(address, _, _)| **address == *wanted);
         match probed(&node.external_address).or_else(|| probed(&node.address)) {
-            Some((address, _, heard)) => format!("{} at {address}: {}", node.name, heard.reason()),
+            Some((address, _, outcome)) => {
+                format!("{} at {address}: {}", node.name, outcome.reason())
+            }
             None => format!("{} at {}: unreachable from that coordinator", node.name, node.address),
         }
     });

@@ -57,7 +57,7 @@ pub(crate) fn encode(
         roots: fleet.roots.clone(),
         chain: chain.to_owned(),
         intermediate_key: BASE64_STANDARD.encode(key),
-        root_key: BASE64_STANDARD.encode(&fleet.sealed),
+        root_key: BASE64_STANDARD.encode(&fleet.encrypted_key),
     };
     serde_json::to_string(&encoded).map_err(invalid)
 }
@@ -75,7 +75,7 @@ pub(super) fn decode(text: &str, one_time_key: &RecoverySecret) -> Result<(Fleet
         recovery: RecoveryPublic::from_text(&encoded.recovery).map_err(invalid)?,
         roots: encoded.roots,
         intermediate: IntermediateCa::from_pem(chain, &PrivateKey::from_der(&key)?.to_pem())?,
-        sealed: BASE64_STANDARD.decode(&encoded.root_key).map_err(invalid)?,
+        encrypted_key: BASE64_STANDARD.decode(&encoded.root_key).map_err(invalid)?,
     };
     Ok((fleet, NodeId::new(encoded.node)))
 }
@@ -98,7 +98,7 @@ mod tests {
         let (received, received_node) = decode(&text, &pod).unwrap();
         assert_eq!((received.id, received.recovery, received_node), (sent.id, sent.recovery, node));
         assert_eq!((&received.name, &received.roots), (&sent.name, &sent.roots));
-        assert_eq!(received.sealed, sent.sealed);
+        assert_eq!(received.encrypted_key, sent.encrypted_key);
         assert_eq!(received.intermediate.chain(), sent.intermediate.chain());
         assert_eq!(received.intermediate.key().as_der(), sent.intermediate.key().as_der());
 

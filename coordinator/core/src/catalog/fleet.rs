@@ -137,7 +137,7 @@ impl FleetRecord {
             && before.location == after.location
             && before.nodes == after.nodes
             && before.authority == after.authority
-            && before.succession.former == after.succession.former
+            && before.ca_rotation.former == after.ca_rotation.former
             && before.keys.former == after.keys.former
             && before.keys.lineages == after.keys.lineages
             && before.access.entries.last() == after.access.entries.last()
@@ -269,9 +269,9 @@ fn without_backups(state: &State) -> State {
         last_snapshot: state.last_snapshot.clone(),
         last_good_snapshot: state.last_good_snapshot.clone(),
         authority: state.authority.clone(),
-        succession: state.succession.clone(),
+        ca_rotation: state.ca_rotation.clone(),
         keys: KeyManagementState { replaced: OrdMap::new(), ..state.keys.clone() },
-        parties: state.parties.clone(),
+        principals: state.principals.clone(),
         change_delay: state.change_delay,
         erasures: state.erasures.clone(),
         retention: state.retention.clone(),

@@ -111,7 +111,7 @@ impl CatalogListing {
             self.state.insert_point(point, &bundles);
         }
         self.state.clusters.insert(id, Arc::new(cluster));
-        self.state.parties.extend(newest.parties.clone());
+        self.state.principals.extend(newest.principals.clone());
         self.state.findings.extend(newest.findings.clone());
     }
 

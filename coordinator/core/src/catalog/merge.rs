@@ -579,12 +579,12 @@ impl<'a> ClusterCatalog<'a> {
                 (ours.generation, ours.restored_from) = (theirs.generation, theirs.restored_from);
             }
             let agent = PrincipalId::Agent(id);
-            if let Some(theirs) = record.parties.get(&agent)
+            if let Some(theirs) = record.principals.get(&agent)
                 && state
                     .principal(&agent)
                     .is_none_or(|ours| (theirs.least, theirs.issued) >= (ours.least, ours.issued))
             {
-                state.parties.insert(agent, theirs.clone());
+                state.principals.insert(agent, theirs.clone());
             }
             for (sequence, hold) in record.holds_of(&id) {
                 let key = (id, current(record, sequence)[0]);

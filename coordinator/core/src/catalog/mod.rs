@@ -109,7 +109,8 @@ impl CatalogRecord {
             part.insert_point(point.clone(), &state.bundles);
         }
         let agent = PrincipalId::Agent(*id);
-        part.parties.extend(state.parties.get(&agent).map(|row| (agent.clone(), row.clone())));
+        part.principals
+            .extend(state.principals.get(&agent).map(|row| (agent.clone(), row.clone())));
         part.keys.lineages.extend(state.keys.lineages.get(id).map(|row| (*id, row.clone())));
         part.keys.orders.extend(state.keys.orders.get(id).map(|row| (*id, *row)));
         if extent == RecordExtent::Full {

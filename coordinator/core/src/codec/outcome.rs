@@ -57,7 +57,7 @@ wire_kinds! {
     13 => FindingCleared { existed: flag },
     14 => NodeAdded { node: number },
     15 => VoterChangeBegun {},
-    16 => VoterChangeSealed {},
+    16 => VoterChangeLocked {},
     17 => VoterChangeEnded { done: flag },
     18 => NodeRemoved { node: number },
     19 => SnapshotSealed { index: index },

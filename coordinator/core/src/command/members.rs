@@ -22,7 +22,7 @@ pub struct BeginVoterChange {
     pub remove: Option<NodeId>,
 }
 
-/// Identifies the voter change for [`crate::Command::SealVoterChange`] and
+/// Identifies the voter change for [`crate::Command::LockVoterChange`] and
 /// [`crate::Command::EndVoterChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterChangeRef {

@@ -275,7 +275,7 @@ commands! {
 
     /// Allows the Raft membership change to proceed once every required bundle is on a quorum of
     /// the new voters. The leader retries it until it is accepted.
-    SealVoterChange(VoterChangeRef) {
+    LockVoterChange(VoterChangeRef) {
         wire: message commands::WireVoterChangeRef = 32,
         name: "seal_change",
         level: Level::new(1),
@@ -284,7 +284,7 @@ commands! {
     }
 
     /// Ends the voter change. Proposed by the leader once Raft has the new voters, or by an admin
-    /// to cancel a change that is not yet sealed.
+    /// to cancel a change that is not yet locked.
     EndVoterChange(VoterChangeRef) {
         wire: message commands::WireVoterChangeRef = 33,
         name: "end_change",

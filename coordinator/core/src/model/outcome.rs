@@ -105,7 +105,7 @@ pub enum Outcome {
     /// The voter change has started.
     VoterChangeBegun,
     /// The voter change can proceed to Raft.
-    VoterChangeSealed,
+    VoterChangeLocked,
     /// The voter change has ended.
     VoterChangeEnded {
         /// `true` if it was completed, `false` if it was canceled.

@@ -22,13 +22,13 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Returns whether this is an agent's hold that was still active at `last_heard`, and so still
-    /// prevents pruning.
+    /// Returns whether this is an agent's hold that was still active at `last_contact`, and so
+    /// still prevents pruning.
     ///
     /// An agent renews its hold while a data loss persists. A silent agent does not mean that the
     /// loss is resolved.
-    pub(crate) fn outlasts(&self, last_heard: LogTime) -> bool {
-        self.by.is_empty() && self.until > last_heard
+    pub(crate) fn outlasts(&self, last_contact: LogTime) -> bool {
+        self.by.is_empty() && self.until > last_contact
     }
 }
 

@@ -63,7 +63,7 @@ impl State {
             self.holds_of(&cluster.id).filter_map(|(sequence, hold)| match hold.until > now {
                 true => Some((sequence, KeepReason::Held(hold.until))),
                 false => hold
-                    .outlasts(self.last_heard(cluster))
+                    .outlasts(self.last_contact(cluster))
                     .then_some((sequence, KeepReason::Unrenewed)),
             });
         let reads = self.reads.values().filter(|lease| lease.cluster == cluster.id);

@@ -141,14 +141,14 @@ impl State {
             freeze: self.freeze.clone(),
             audit: self.audit.clone(),
             keys: self.keys.clone(),
-            parties: self.parties.clone(),
+            principals: self.principals.clone(),
             enrol_tokens: self.enrol_tokens.clone(),
             pending_changes: self.pending_changes.clone(),
             change_delay: self.change_delay,
             holds: self.holds.clone(),
             erasures: self.erasures.clone(),
-            succession: self.succession.clone(),
-            waiting: self.waiting.clone(),
+            ca_rotation: self.ca_rotation.clone(),
+            enrollments: self.enrollments.clone(),
             ..Self::default()
         }
     }

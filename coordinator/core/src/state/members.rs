@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Returns the voters of which a quorum must store a bundle for it to be durable: Raft's voters
-    /// and, once a change is sealed, also the new voters.
+    /// and, once a change is locked, also the new voters.
     pub fn durable_on(&self, voters: &Voters) -> Voters {
         match &self.change {
             Some(change) if change.sealed => voters.and(&change.voters),

@@ -75,7 +75,7 @@ pub struct State {
     pub(crate) audit: AuditLog,
     pub(crate) keys: KeyManagementState,
     /// Certificate state of the principals that enrolled, renewed a certificate or were revoked.
-    pub(crate) parties: OrdMap<PrincipalId, Arc<PrincipalRow>>,
+    pub(crate) principals: OrdMap<PrincipalId, Arc<PrincipalRow>>,
     /// Keyed by the SHA-256 hash of the token's secret.
     pub(crate) enrol_tokens: OrdMap<[u8; 32], Arc<EnrollToken>>,
     /// Pending changes, by the log index of their request.
@@ -86,9 +86,9 @@ pub struct State {
     /// Key erasure records, by the ID of the change that deleted the cluster.
     pub(crate) erasures: OrdMap<LogIndex, Arc<Erasure>>,
     /// Former CAs and the state of a CA rotation.
-    pub(crate) succession: CaRotationState,
+    pub(crate) ca_rotation: CaRotationState,
     /// Pending and rejected agent enrollments.
-    pub(crate) waiting: OrdMap<ClusterId, Arc<PendingEnrollment>>,
+    pub(crate) enrollments: OrdMap<ClusterId, Arc<PendingEnrollment>>,
     pub(crate) retention: RetentionState,
     pub(crate) tasks: TaskTable,
     pub(crate) coverage: OrdMap<ClusterId, Arc<BackupCoverage>>,

@@ -179,7 +179,7 @@ impl State {
 
     /// Returns the commit time of a cluster's newest backup, including an unchanged one, or its
     /// registration time if it has none.
-    pub fn last_heard(&self, cluster: &Cluster) -> LogTime {
+    pub fn last_contact(&self, cluster: &Cluster) -> LogTime {
         let newest = self.points(&cluster.id).next_back();
         newest.map_or(cluster.registered, |point| point.committed)
     }

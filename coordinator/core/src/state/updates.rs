@@ -75,7 +75,7 @@ pub struct WatchSnapshot {
     points: OrdMap<(ClusterId, Sequence), Arc<PointRow>>,
     findings: OrdMap<FindingKey, Arc<Finding>>,
     holds: OrdMap<(ClusterId, Sequence), Hold>,
-    parties: OrdMap<PrincipalId, Arc<PrincipalRow>>,
+    principals: OrdMap<PrincipalId, Arc<PrincipalRow>>,
 }
 
 impl State {
@@ -93,13 +93,13 @@ impl State {
             points: self.points.clone(),
             findings: self.findings.clone(),
             holds: self.holds.clone(),
-            parties: self.parties.clone(),
+            principals: self.principals.clone(),
         }
     }
 }
 
-fn is_revoked(parties: &OrdMap<PrincipalId, Arc<PrincipalRow>>, cluster: ClusterId) -> bool {
-    parties.get(&PrincipalId::Agent(cluster)).is_some_and(|row| row.is_revoked())
+fn is_revoked(principals: &OrdMap<PrincipalId, Arc<PrincipalRow>>, cluster: ClusterId) -> bool {
+    principals.get(&PrincipalId::Agent(cluster)).is_some_and(|row| row.is_revoked())
 }
 
 impl WatchSnapshot {
@@ -127,7 +127,7 @@ impl WatchSnapshot {
 
     fn cluster_updates(&self, now: &State) -> Vec<StateUpdate> {
         let rows = self.clusters.diff(&now.clusters).map(|item| *key_of(&item));
-        let agents = self.parties.diff(&now.parties).filter_map(|item| match key_of(&item) {
+        let agents = self.principals.diff(&now.principals).filter_map(|item| match key_of(&item) {
             PrincipalId::Agent(cluster) => Some(*cluster),
             PrincipalId::Coordinator(_) | PrincipalId::Operator(_) => None,
         });
@@ -140,9 +140,9 @@ impl WatchSnapshot {
                 let cluster = Some(before?.clone());
                 return Some(StateUpdate { cluster, what: StateUpdateKind::ClusterDeleted });
             };
-            let revoked = is_revoked(&now.parties, id);
+            let revoked = is_revoked(&now.principals, id);
             let is_same = before.is_some_and(|before| equal_except_head(before, row))
-                && is_revoked(&self.parties, id) == revoked;
+                && is_revoked(&self.principals, id) == revoked;
             (!is_same).then(|| StateUpdate {
                 cluster: Some(row.clone()),
                 what: StateUpdateKind::Cluster { before: before.cloned(), is_revoked: revoked },

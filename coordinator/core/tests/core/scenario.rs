@@ -166,8 +166,8 @@ impl CoreTestWorld {
     }
 
     /// Returns the command that seals the current membership change.
-    pub(crate) fn seal(&self) -> Command {
-        Command::SealVoterChange(self.change())
+    pub(crate) fn lock_change(&self) -> Command {
+        Command::LockVoterChange(self.change())
     }
 
     /// Returns the command that ends the current membership change.
@@ -374,7 +374,7 @@ impl CommitDraft {
 
     pub(crate) fn add_labelled(&mut self, kind: BundleKind, label: String) -> BundleId {
         let signer = signing_key(self.n);
-        let sealed = matches!(kind, BundleKind::Key | BundleKind::Wraps);
+        let has_keys = matches!(kind, BundleKind::Key | BundleKind::Wraps);
         let header = ClearHeader {
             format: BundleFormat::V1,
             kind,
@@ -396,8 +396,8 @@ impl CommitDraft {
                 BundleKind::Wraps => self.key_bundle,
             },
             base: BundleId::ZERO,
-            recovery_key: if sealed { RECOVERY.fingerprint() } else { KeyFingerprint::ZERO },
-            kek_generation: Generation::new(u32::from(sealed)),
+            recovery_key: if has_keys { RECOVERY.fingerprint() } else { KeyFingerprint::ZERO },
+            kek_generation: Generation::new(u32::from(has_keys)),
             dek_ids: if kind == BundleKind::Wraps { Vec::new() } else { vec![dek(1)] },
         };
         let id = bundle(&label);

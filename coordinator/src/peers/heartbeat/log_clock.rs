@@ -68,7 +68,7 @@ pub(super) struct ClockRoundInput<'a> {
     /// Index of the last entry that may have reset log time.
     pub(super) time_set_at: LogIndex,
     pub(super) voters: &'a Voters,
-    pub(super) heard: &'a [ClockReading],
+    pub(super) readings: &'a [ClockReading],
     /// The other nodes' estimates of log time, extrapolated to `now_ms`.
     pub(super) known_elsewhere: &'a [LogTimeEstimate],
     /// Whether log time is frozen.
@@ -134,7 +134,7 @@ impl LogClock {
             self.set(as_of(near), now_ms);
             return ClockRoundResult::Frozen;
         }
-        let Some(median) = median(round.voters, round.heard, now_ms, near) else {
+        let Some(median) = median(round.voters, round.readings, now_ms, near) else {
             return ClockRoundResult::TooFew;
         };
         let by_ms = difference(median, near);
@@ -150,7 +150,7 @@ impl LogClock {
             let near = near.max(last);
             let by_ms = difference(median, near);
             self.set(as_of(near), now_ms);
-            let nodes = disagreeing(round.heard, now_ms, near, limit);
+            let nodes = disagreeing(round.readings, now_ms, near, limit);
             return ClockRoundResult::Jumped(ClockJump {
                 by_ms,
                 elapsed_known: elapsed.is_some(),
@@ -167,16 +167,16 @@ impl LogClock {
 pub(super) fn changed_jump(
     recorded: &ClockJump,
     voters: &Voters,
-    heard: &[ClockReading],
+    readings: &[ClockReading],
     now_ms: u64,
     log_time: LogTime,
 ) -> Option<ClockJump> {
     let expected = LogTime::from_millis(log_time.as_millis().saturating_add_signed(recorded.by_ms));
-    let by_ms = difference(median(voters, heard, now_ms, expected)?, log_time);
+    let by_ms = difference(median(voters, readings, now_ms, expected)?, log_time);
     (by_ms.abs_diff(recorded.by_ms) > JUMP_ERROR_MS).then(|| ClockJump {
         by_ms,
         elapsed_known: recorded.elapsed_known,
-        nodes: disagreeing(heard, now_ms, log_time, JUMP_MS),
+        nodes: disagreeing(readings, now_ms, log_time, JUMP_MS),
     })
 }
 
@@ -186,12 +186,12 @@ pub(super) fn changed_jump(
 /// skewed clock has no effect while a voter is down.
 pub(super) fn median(
     voters: &Voters,
-    heard: &[ClockReading],
+    readings: &[ClockReading],
     now_ms: u64,
     near: LogTime,
 ) -> Option<LogTime> {
     let voting = voters.all();
-    let clocks: BTreeMap<NodeId, LogTime> = heard
+    let clocks: BTreeMap<NodeId, LogTime> = readings
         .iter()
         .filter(|h| {
             voting.contains(&h.node) && h.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms
@@ -217,12 +217,12 @@ fn middle(mut times: Vec<LogTime>, near: LogTime) -> Option<LogTime> {
 }
 
 fn disagreeing(
-    heard: &[ClockReading],
+    readings: &[ClockReading],
     now_ms: u64,
     with: LogTime,
     limit_ms: u64,
 ) -> BTreeSet<NodeId> {
-    let far = heard.iter().filter(|h| difference(h.at(now_ms), with).unsigned_abs() > limit_ms);
+    let far = readings.iter().filter(|h| difference(h.at(now_ms), with).unsigned_abs() > limit_ms);
     far.map(|h| h.node).collect()
 }
 

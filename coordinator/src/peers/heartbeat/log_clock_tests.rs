@@ -30,14 +30,14 @@ fn clocks(offsets: &[Option<i64>]) -> Vec<ClockReading> {
         .collect()
 }
 
-fn round<'a>(voters: &'a Voters, heard: &'a [ClockReading], now_ms: u64) -> ClockRoundInput<'a> {
+fn round<'a>(voters: &'a Voters, readings: &'a [ClockReading], now_ms: u64) -> ClockRoundInput<'a> {
     let (last, time_set_at) = (known(-1000), LogIndex::new(0));
     ClockRoundInput {
         now_ms,
         last,
         time_set_at,
         voters,
-        heard,
+        readings,
         known_elsewhere: &[],
         is_frozen: false,
     }
@@ -86,8 +86,8 @@ fn invariant_t1_log_time_is_quorum_median() {
 
 #[test]
 fn invariant_t1_stale_clock_readings_are_ignored() {
-    let heard = clocks(&[Some(0), Some(0), Some(0)]);
-    let at = |now_ms| median(&voters(3), &heard, now_ms, noon(0));
+    let readings = clocks(&[Some(0), Some(0), Some(0)]);
+    let at = |now_ms| median(&voters(3), &readings, now_ms, noon(0));
     assert_eq!(at(AT + 5000), Some(noon(5000)), "they have gone on meanwhile");
     assert_eq!(at(AT + 5001), None);
 }
@@ -98,8 +98,8 @@ fn invariant_t1_step_over_five_minutes_is_jump() {
     for (step, is_jump) in [(limit, false), (limit + 1, true), (-limit, false), (-limit - 1, true)]
     {
         let mut clock = clock_at_noon();
-        let heard = clocks(&[Some(step), Some(step), Some(0)]);
-        let verdict = clock.round(&round(&voters(3), &heard, AT));
+        let readings = clocks(&[Some(step), Some(step), Some(0)]);
+        let verdict = clock.round(&round(&voters(3), &readings, AT));
         if is_jump {
             let nodes = [1, 2].map(NodeId::new).into();
             let jump = ClockJump { by_ms: step, elapsed_known: true, nodes };
@@ -116,13 +116,16 @@ fn invariant_t1_step_over_five_minutes_is_jump() {
 fn invariant_t1_frozen_time_follows_elapsed_time() {
     let mut clock = clock_at_noon();
     let voters = voters(3);
-    let heard = clocks(&[Some(HOUR), Some(HOUR), Some(HOUR)]);
-    let frozen = ClockRoundInput { is_frozen: true, ..round(&voters, &heard, AT) };
+    let readings = clocks(&[Some(HOUR), Some(HOUR), Some(HOUR)]);
+    let frozen = ClockRoundInput { is_frozen: true, ..round(&voters, &readings, AT) };
     assert_eq!(clock.round(&frozen), ClockRoundResult::Frozen);
     assert_eq!(clock.now(AT + 60_000), Some(known(60_000)));
     // An admin confirms the clocks' time.
     clock.set(known(HOUR), AT);
-    assert_eq!(clock.round(&round(&voters, &heard, AT)), ClockRoundResult::Median { behind_ms: 0 });
+    assert_eq!(
+        clock.round(&round(&voters, &readings, AT)),
+        ClockRoundResult::Median { behind_ms: 0 }
+    );
     // A leader without an estimate continues from the last entry.
     let mut new = LogClock::default();
     assert_eq!(new.round(&frozen), ClockRoundResult::Frozen);
@@ -132,18 +135,19 @@ fn invariant_t1_frozen_time_follows_elapsed_time() {
 #[test]
 fn invariant_t1_new_leader_uses_existing_estimates() {
     let voters = voters(3);
-    let heard = clocks(&[Some(HOUR); 3]);
+    let readings = clocks(&[Some(HOUR); 3]);
     // The downtime is unknown, so a step of one hour is accepted.
     let mut clock = LogClock::default();
-    let verdict = clock.round(&round(&voters, &heard, AT));
+    let verdict = clock.round(&round(&voters, &readings, AT));
     assert_eq!(verdict, ClockRoundResult::Median { behind_ms: 0 });
     // A node that just started learns from a peer that almost no time has passed.
     let mut clock = LogClock::default();
-    let input = ClockRoundInput { known_elsewhere: &[known(0)], ..round(&voters, &heard, AT) };
+    let input = ClockRoundInput { known_elsewhere: &[known(0)], ..round(&voters, &readings, AT) };
     assert!(matches!(clock.round(&input), ClockRoundResult::Jumped(jump) if jump.by_ms == HOUR));
     // A node's own estimate takes precedence over its peers'.
     let mut clock = clock_at_noon();
-    let input = ClockRoundInput { known_elsewhere: &[known(HOUR)], ..round(&voters, &heard, AT) };
+    let input =
+        ClockRoundInput { known_elsewhere: &[known(HOUR)], ..round(&voters, &readings, AT) };
     assert!(matches!(clock.round(&input), ClockRoundResult::Jumped(_)));
     assert_eq!(LogClock::default().now(AT), None);
 }
@@ -166,26 +170,26 @@ fn invariant_t1_full_restart_tolerates_one_day_step() {
         (-HOUR, ClockRoundResult::Median { behind_ms: 3_599_000 }),
         (-30 * day, ClockRoundResult::Median { behind_ms: 30 * 86_400_000 - 1000 }),
     ] {
-        let heard = clocks(&[Some(offset); 3]);
+        let readings = clocks(&[Some(offset); 3]);
         let mut clock = LogClock::default();
-        assert_eq!(clock.round(&round(&voters, &heard, AT)), expected, "{offset}");
+        assert_eq!(clock.round(&round(&voters, &readings, AT)), expected, "{offset}");
     }
     // An empty log has no time to jump from.
-    let heard = clocks(&[Some(0); 3]);
+    let readings = clocks(&[Some(0); 3]);
     let nothing = LogTimeEstimate { time: LogTime::ZERO, as_of: LogIndex::new(0) };
-    let empty = ClockRoundInput { last: nothing, ..round(&voters, &heard, AT) };
+    let empty = ClockRoundInput { last: nothing, ..round(&voters, &readings, AT) };
     assert_eq!(LogClock::default().round(&empty), ClockRoundResult::Median { behind_ms: 0 });
 }
 
 #[test]
 fn invariant_t1_without_quorum_follows_elapsed_time() {
     let mut clock = clock_at_noon();
-    let heard = clocks(&[Some(HOUR), None, None]);
-    assert_eq!(clock.round(&round(&voters(3), &heard, AT)), ClockRoundResult::TooFew);
+    let readings = clocks(&[Some(HOUR), None, None]);
+    assert_eq!(clock.round(&round(&voters(3), &readings, AT)), ClockRoundResult::TooFew);
     assert_eq!(clock.now(AT), Some(known(0)));
     // A leader without an estimate adopts none, which could otherwise look like a jump later.
     let mut clock = LogClock::default();
-    assert_eq!(clock.round(&round(&voters(3), &heard, AT)), ClockRoundResult::TooFew);
+    assert_eq!(clock.round(&round(&voters(3), &readings, AT)), ClockRoundResult::TooFew);
     assert_eq!(clock.now(AT), None);
 }
 
@@ -194,9 +198,10 @@ fn invariant_t1_confirmation_discards_older_estimates() {
     let voters = voters(3);
     let day = 24 * HOUR;
     for offset in [day - 1000, -HOUR] {
-        let heard = clocks(&[Some(offset); 3]);
+        let readings = clocks(&[Some(offset); 3]);
         let last = LogTimeEstimate { time: noon(offset.max(0)), as_of: LogIndex::new(101) };
-        let set = ClockRoundInput { last, time_set_at: last.as_of, ..round(&voters, &heard, AT) };
+        let set =
+            ClockRoundInput { last, time_set_at: last.as_of, ..round(&voters, &readings, AT) };
         let behind_ms = offset.min(0).unsigned_abs();
         // The next leader and a third node both still have the old time.
         let others = [known(0)];

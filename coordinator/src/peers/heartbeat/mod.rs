@@ -94,7 +94,7 @@ pub(crate) struct PeerHeartbeat {
     this: NodeId,
     levels: FeatureLevelRange,
     sync_times: SyncTimes,
-    heard: Mutex<BTreeMap<NodeId, PeerHeartbeatResponse>>,
+    responses: Mutex<BTreeMap<NodeId, PeerHeartbeatResponse>>,
     /// Whether this node's free disk space is down to the reserve.
     lacks_room: AtomicBool,
     log_clock: Mutex<LogClock>,
@@ -121,7 +121,7 @@ impl PeerHeartbeat {
             this,
             levels,
             sync_times,
-            heard: Mutex::default(),
+            responses: Mutex::default(),
             lacks_room: AtomicBool::new(false),
             log_clock: Mutex::default(),
             published,
@@ -146,7 +146,7 @@ impl PeerHeartbeat {
     }
 
     pub(crate) fn responses(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerHeartbeatResponse>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the log clock, discarding an estimate that a newer log entry has invalidated.
@@ -192,9 +192,9 @@ impl PeerHeartbeat {
     /// The error is `UPLOAD_FIRST`, so that the client uses an upload, which each node can refuse.
     pub(crate) fn require_disk_space_on_all(&self) -> Result<(), ApiError> {
         let now_ms = self.elapsed_ms();
-        let heard = self.responses();
+        let responses = self.responses();
         let mut recent =
-            heard.iter().filter(|(_, a)| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
+            responses.iter().filter(|(_, a)| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
         let Some((node, _)) = recent.find(|(_, answer)| answer.lacks_room) else { return Ok(()) };
         Err(ApiError::new(
             Code::UploadFirst,
@@ -305,8 +305,8 @@ impl PeerHeartbeat {
     }
 
     pub(crate) fn clocks(&self) -> Vec<ClockReading> {
-        let heard = self.responses();
-        let clocks = heard.iter().filter_map(|(node, answer)| {
+        let responses = self.responses();
+        let clocks = responses.iter().filter_map(|(node, answer)| {
             Some(ClockReading { node: *node, clock: answer.clock?, at_ms: answer.at_ms })
         });
         clocks.collect()
@@ -335,7 +335,7 @@ impl PeerHeartbeat {
             last: LogTimeEstimate { time: view.state.log_time(), as_of: view.applied },
             time_set_at: view.time_set_at,
             voters,
-            heard: &clocks,
+            readings: &clocks,
             known_elsewhere: &known_elsewhere,
             is_frozen: view.state.time_is_frozen(),
         })

@@ -49,8 +49,8 @@ impl RaftNode {
         }
         let metrics = self.raft.metrics().borrow_watched().clone();
         let max_wait = Duration::from_millis(self.timing.election_timeout_max_ms);
-        let heard = metrics.heartbeat.unwrap_or_default().get(&node.get()).copied().flatten();
-        if heard.is_none_or(|at| at.elapsed() > max_wait) {
+        let acked = metrics.heartbeat.unwrap_or_default().get(&node.get()).copied().flatten();
+        if acked.is_none_or(|at| at.elapsed() > max_wait) {
             return false;
         }
         let last = metrics.last_log_index.unwrap_or(0);
@@ -71,9 +71,9 @@ impl RaftNode {
             let since = asked.elapsed();
             // The metric holds the send time of the last heartbeat that each node acknowledged.
             let answers = |node: &NodeId| {
-                let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&node.get()));
+                let acked = metrics.heartbeat.as_ref().and_then(|acked| acked.get(&node.get()));
                 *node == self.this
-                    || heard.copied().flatten().is_some_and(|at| at.elapsed() < since)
+                    || acked.copied().flatten().is_some_and(|at| at.elapsed() < since)
             };
             let answering = voters.iter().copied().filter(answers).collect();
             Voters::of(voters.clone()).have_majority(&answering)
@@ -142,13 +142,13 @@ impl RaftNode {
         }
         let Some(replication) = metrics.replication else { return };
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
-        let heard = metrics.heartbeat.unwrap_or_default();
+        let acked = metrics.heartbeat.unwrap_or_default();
         let followers = replication.into_iter().filter(|(node, _)| *node != self.this.get()).map(
             |(node, matched)| FollowerProgress {
                 node: NodeId::new(node),
                 is_voter: voters.contains(&node),
                 matched: matched.map(|id| id.index()),
-                silent: heard.get(&node).copied().flatten().map(|at| at.elapsed()),
+                silent: acked.get(&node).copied().flatten().map(|at| at.elapsed()),
             },
         );
         // A node that is silent for longer would soon start an election itself.

@@ -54,7 +54,7 @@ mod tests {
     fn the_longest_log_among_reachable_voters_takes_over() {
         let learner = FollowerProgress { is_voter: false, ..follower(9, 999, 0) };
         let unknown = FollowerProgress { matched: None, ..follower(8, 0, 0) };
-        let unheard = FollowerProgress { silent: None, ..follower(7, 999, 0) };
+        let silent = FollowerProgress { silent: None, ..follower(7, 999, 0) };
         for (followers, expected) in [
             (vec![follower(2, 10, 50), follower(3, 12, 100)], Some(3)),
             (vec![follower(2, 12, 50), follower(3, 10, 0)], Some(2)),
@@ -63,8 +63,8 @@ mod tests {
             (vec![follower(2, 10, 600)], Some(2)),
             // A tie goes to the most recent response.
             (vec![follower(2, 12, 90), follower(3, 12, 10)], Some(3)),
-            (vec![learner, unknown, unheard, follower(2, 1, 0)], Some(2)),
-            (vec![learner, unknown, unheard], None),
+            (vec![learner, unknown, silent, follower(2, 1, 0)], Some(2)),
+            (vec![learner, unknown, silent], None),
             (vec![], None),
         ] {
             assert_eq!(choose(&followers), expected, "{followers:?}");

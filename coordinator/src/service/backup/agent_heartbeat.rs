@@ -52,15 +52,15 @@ impl ServiceContext {
         let nodes = members::all_coordinators(&self.raft.local());
         let others = nodes.keys().filter(|node| **node != self.config.node_id);
         let asked = others.map(|node| self.fetch_peer_heartbeats(*node, cluster));
-        let mut heard: Vec<HeardAgent> = join_all(asked).await.into_iter().flatten().collect();
-        heard.extend(self.agent_heartbeats.agents_of(cluster, self.env.clock.elapsed_millis()));
+        let mut seen: Vec<HeardAgent> = join_all(asked).await.into_iter().flatten().collect();
+        seen.extend(self.agent_heartbeats.agents_of(cluster, self.env.clock.elapsed_millis()));
         // If an agent has switched coordinators, keep only its most recent heartbeat.
-        heard.sort_by_key(|agent| agent.silent_ms);
+        seen.sort_by_key(|agent| agent.silent_ms);
         let mut places = std::collections::BTreeSet::new();
-        heard.retain(|agent| {
+        seen.retain(|agent| {
             places.insert(agent.process.as_ref().map(|process| process.place_id.clone()))
         });
-        heard
+        seen
     }
 
     async fn fetch_peer_heartbeats(&self, node: NodeId, cluster: ClusterId) -> Vec<HeardAgent> {
@@ -117,14 +117,14 @@ impl ServiceContext {
         let finding = FindingHandle::of_cluster(&AGENT_COPIED, cluster);
         let is_open = finding.open_finding(&self.raft.local().state).is_some();
         let gathers = is_open || self.agent_heartbeats.needs_peer_query(cluster, &process, now_ms);
-        let heard = match gathers {
+        let seen = match gathers {
             true => self.collect_heartbeats(cluster).await,
             false => self.agent_heartbeats.agents_of(cluster, now_ms),
         };
         // A replacement pod starts while its predecessor shuts down. Unless the two were seen running
         // concurrently, it takes over as soon as the predecessor has left.
         let standby_ms = if is_open { message.waits_ms } else { 0 };
-        let rival = preferred_agent(&process, standby_ms, &heard);
+        let rival = preferred_agent(&process, standby_ms, &seen);
         let agent = HeardAgent {
             process: Some(AgentProcess { acts: rival.is_none(), ..process.clone() }),
             address: address.clone(),
@@ -138,7 +138,7 @@ impl ServiceContext {
             if self.raft.local().state.cluster(&cluster).is_some_and(|row| row.agent.is_none()) {
                 self.record_agent(cluster, message.agent).await;
             }
-            if is_open && copies(&process, &heard).all(|(copy, _)| copy.has_left) {
+            if is_open && copies(&process, &seen).all(|(copy, _)| copy.has_left) {
                 self.propose_finding(finding.clear()).await;
             }
             return Ok(AttendResponse {

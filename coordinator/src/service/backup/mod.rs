@@ -67,8 +67,8 @@ impl BackupService {
             former_recovery_keys: super::keys::former_recovery_keys(state, &self.0.config),
             key_orders: Some(super::keys::orders(state.key_orders(&cluster))),
             key_bundles_owed: if state.is_rotating() {
-                let owed = state.key_bundles_to_rewrap(&cluster).into_iter();
-                owed.map(|(id, _)| convert::bytes_of(id.as_bytes())).collect()
+                let pending = state.key_bundles_to_rewrap(&cluster).into_iter();
+                pending.map(|(id, _)| convert::bytes_of(id.as_bytes())).collect()
             } else {
                 Vec::new()
             },

@@ -224,7 +224,7 @@ impl<'k> TargetObserver<'k> {
         if !equal {
             return Ok(ObservedState::Attributes);
         }
-        let is_final = found.mode == item.mode || unapplied.is_open;
+        let is_final = found.mode == item.mode || unapplied.is_mode_deferred;
         let same = is_final && compare_times(item, found, unapplied) == ObservedState::Same;
         Ok(if same { ObservedState::Same } else { ObservedState::Times })
     }

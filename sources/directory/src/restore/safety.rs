@@ -95,7 +95,7 @@ fn save_files(
         exclude: Patterns::default(),
     };
     let source = DirectorySource::open(SafetyFile::SOURCE, &config)
-        .map_err(|error| RestoreError::SafetySeal(error.into()))?;
+        .map_err(|error| RestoreError::SafetyEncrypt(error.into()))?;
     let source = Arc::new(source.with_stat_recording());
     let entry = |(path, place): &(Vec<u8>, StorageClass)| match source.entry(path) {
         Ok(entry) => Ok(Entry { place: *place, ..entry }),

@@ -18,7 +18,7 @@ pub(crate) struct UnappliedAttributes {
     /// Names of the extended attributes that could not be set.
     pub(crate) attributes: BTreeSet<Vec<u8>>,
     /// The directory's final mode is not set yet.
-    pub(crate) is_open: bool,
+    pub(crate) is_mode_deferred: bool,
     /// The rounded modification time that was read back after the exact one was set.
     pub(crate) modified: Option<StatTimestamp>,
 }

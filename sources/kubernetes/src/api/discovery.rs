@@ -32,13 +32,13 @@ pub(crate) async fn groups(api: &KubeApi) -> Result<Vec<APIGroupDiscovery>, ApiF
 }
 
 async fn get_discovery(api: &KubeApi, path: &str) -> Result<Value, ApiFailure> {
-    let asked = RequestDescription { verb: "get", resource: format!("the path {path}") };
+    let operation = RequestDescription { verb: "get", resource: format!("the path {path}") };
     let get = || {
         let request = http::Request::get(path);
         let request = request.header(http::header::ACCEPT, ACCEPT_AGGREGATED_DISCOVERY_V2);
         request.body(Vec::new()).map_err(::kube::core::request::Error::BuildRequest)
     };
-    api.request(&asked, get).await
+    api.request(&operation, get).await
 }
 
 /// Performs legacy discovery, which requests each group version separately.

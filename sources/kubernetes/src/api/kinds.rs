@@ -77,8 +77,8 @@ impl ServedKind {
     /// Gets one object from the server.
     pub(crate) async fn read(&self, api: &KubeApi, name: &ObjectName) -> Result<Value, ApiFailure> {
         let url = self.url(name.namespace.as_deref());
-        let asked = self.describe_request("get", name.namespace.as_deref());
-        api.get(&asked, &url, &name.name).await
+        let operation = self.describe_request("get", name.namespace.as_deref());
+        api.get(&operation, &url, &name.name).await
     }
 
     /// Returns whether the kind supports the verb.

@@ -108,7 +108,7 @@ impl ListPageRequest {
             ..ListParams::default()
         };
         let url = self.kind.url(self.which.namespace.as_deref());
-        let asked = self.kind.describe_request("list", self.which.namespace.as_deref());
+        let operation = self.kind.describe_request("list", self.which.namespace.as_deref());
         let request = || {
             let mut request = Request::new(url.clone()).list(&parameters)?;
             if self.schema.is_some() {
@@ -120,7 +120,7 @@ impl ListPageRequest {
             }
             Ok(request)
         };
-        self.api.request_bytes(&asked, request, room).await
+        self.api.request_bytes(&operation, request, room).await
     }
 }
 

@@ -278,17 +278,17 @@ impl KubeApi {
     /// Sends a request, retries transient failures and deserializes the response.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
-        asked: &RequestDescription,
+        operation: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
     ) -> Result<T, ApiFailure> {
-        let bytes = self.request_bytes(asked, request, Vec::new()).await?;
+        let bytes = self.request_bytes(operation, request, Vec::new()).await?;
         serde_json::from_slice(&bytes).map_err(|error| invalid_response(&error))
     }
 
     /// Sends a request with retries and returns the raw body, reusing `room` as the buffer.
     pub(crate) async fn request_bytes(
         &self,
-        asked: &RequestDescription,
+        operation: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
         room: Vec<u8>,
     ) -> Result<Vec<u8>, ApiFailure> {
@@ -302,7 +302,7 @@ impl KubeApi {
                 })?;
                 let answer = transport::request_bytes(&self.client, request, room);
                 match tokio::time::timeout(READ_TIMEOUT, answer).await {
-                    Ok(answer) => answer.map_err(|error| failure(error, asked)),
+                    Ok(answer) => answer.map_err(|error| failure(error, operation)),
                     Err(_) => Err(AttemptFailure {
                         failure: ApiFailure::Failed(TIMEOUT_MESSAGE.to_owned()),
                         after: None,
@@ -369,11 +369,11 @@ impl KubeApi {
         plural: &str,
         [namespace, name]: [&str; 2],
     ) -> Result<Option<T>, ApiFailure> {
-        let asked =
+        let operation =
             RequestDescription { verb: "get", resource: format!("{plural} ({namespace}/{name})") };
         let root = if version.contains('/') { "apis" } else { "api" };
         let url = format!("/{root}/{version}/namespaces/{namespace}/{plural}");
-        match self.with_short_timeout(async |api| api.get(&asked, &url, name).await).await {
+        match self.with_short_timeout(async |api| api.get(&operation, &url, name).await).await {
             Err(ApiFailure::NotFound) => Ok(None),
             found => serde_json::from_value(found?).map_err(|error| invalid_response(&error)),
         }
@@ -383,17 +383,17 @@ impl KubeApi {
     /// a role for all kinds omits `get`, which would include subresources such as `nodes/proxy`.
     pub(crate) async fn get(
         &self,
-        asked: &RequestDescription,
+        operation: &RequestDescription,
         url: &str,
         name: &str,
     ) -> Result<Value, ApiFailure> {
         let get = || Request::new(url).get(name, &GetParams::default());
-        let forbidden = match self.request(asked, get).await {
+        let forbidden = match self.request(operation, get).await {
             Err(forbidden @ ApiFailure::Forbidden { .. }) => forbidden,
             result => return result,
         };
         let by_name = ListParams::default().fields(&name_selector(name));
-        match self.request(asked, || Request::new(url).list(&by_name)).await {
+        match self.request(operation, || Request::new(url).list(&by_name)).await {
             Ok(list) => item_named(list, name).ok_or(ApiFailure::NotFound),
             // Some aggregated APIs do not support field selectors.
             Err(ApiFailure::Invalid(_)) => Err(forbidden),
@@ -403,9 +403,9 @@ impl KubeApi {
 
     /// Returns the cluster's identity, which is the UID of its `kube-system` namespace.
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {
-        let asked =
+        let operation =
             RequestDescription { verb: "get", resource: "namespaces (kube-system)".to_owned() };
-        let found = self.get(&asked, "/api/v1/namespaces", "kube-system").await?;
+        let found = self.get(&operation, "/api/v1/namespaces", "kube-system").await?;
         let uid = found["metadata"]["uid"].as_str().filter(|uid| !uid.is_empty());
         uid.map(str::to_owned)
             .ok_or_else(|| ApiFailure::Answer("the kube-system namespace has no UID".to_owned()))
@@ -442,16 +442,16 @@ fn invalid_response(error: &serde_json::Error) -> ApiFailure {
 }
 
 /// Converts a `kube` error.
-pub(crate) fn failure_of(error: ::kube::Error, asked: &RequestDescription) -> ApiFailure {
-    failure(error, asked).failure
+pub(crate) fn failure_of(error: ::kube::Error, operation: &RequestDescription) -> ApiFailure {
+    failure(error, operation).failure
 }
 
-fn failure(error: ::kube::Error, asked: &RequestDescription) -> AttemptFailure {
+fn failure(error: ::kube::Error, operation: &RequestDescription) -> AttemptFailure {
     match error {
         ::kube::Error::Api(status) => {
             let after = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
             AttemptFailure {
-                failure: refusal(&status, asked),
+                failure: refusal(&status, operation),
                 after: (after > 0).then(|| Duration::from_secs(after.into())),
             }
         }
@@ -467,7 +467,7 @@ fn failure(error: ::kube::Error, asked: &RequestDescription) -> AttemptFailure {
 }
 
 /// Classifies an error status from the API server.
-pub(crate) fn refusal(status: &Status, asked: &RequestDescription) -> ApiFailure {
+pub(crate) fn refusal(status: &Status, operation: &RequestDescription) -> ApiFailure {
     let message = status.message.clone();
     match status.code {
         401 => ApiFailure::Unauthenticated(message),
@@ -477,8 +477,9 @@ pub(crate) fn refusal(status: &Status, asked: &RequestDescription) -> ApiFailure
             && [" resource \"", " path \""].iter().any(|phrase| message.contains(phrase)) =>
         {
             // Applying an object that does not exist also needs the `create` verb.
-            let verb = if message.contains("\" cannot create ") { "create" } else { asked.verb };
-            ApiFailure::Forbidden { verb, resource: asked.resource.clone() }
+            let verb =
+                if message.contains("\" cannot create ") { "create" } else { operation.verb };
+            ApiFailure::Forbidden { verb, resource: operation.resource.clone() }
         }
         404 => ApiFailure::NotFound,
         409 => ApiFailure::Conflict(message),
@@ -526,8 +527,8 @@ mod tests {
             "details": {"retryAfterSeconds": after},
         }))
         .unwrap();
-        let asked = RequestDescription { verb: "list", resource: "secrets".to_owned() };
-        failure(::kube::Error::Api(Box::new(status)), &asked)
+        let operation = RequestDescription { verb: "list", resource: "secrets".to_owned() };
+        failure(::kube::Error::Api(Box::new(status)), &operation)
     }
 
     #[test]

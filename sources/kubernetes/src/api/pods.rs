@@ -9,43 +9,45 @@ use super::{ApiFailure, KubeApi, RequestDescription};
 impl KubeApi {
     /// Lists the Pods that match a label selector.
     pub async fn pods(&self, namespace: &str, labels: &str) -> Result<Vec<Value>, ApiFailure> {
-        let asked = RequestDescription { verb: "list", resource: format!("pods ({namespace})") };
+        let operation =
+            RequestDescription { verb: "list", resource: format!("pods ({namespace})") };
         let list = || pods_in(namespace).list(&ListParams::default().labels(labels));
         let mut found: Value =
-            self.with_short_timeout(async |api| api.request(&asked, list).await).await?;
+            self.with_short_timeout(async |api| api.request(&operation, list).await).await?;
         Ok(serde_json::from_value(found["items"].take()).unwrap_or_default())
     }
 
     /// Deletes the matching Pods in one request with no grace period, so that no replacement Pod
     /// can contact an old one.
     pub async fn delete_pods(&self, namespace: &str, labels: &str) -> Result<(), ApiFailure> {
-        let asked = RequestDescription {
+        let operation = RequestDescription {
             verb: "deletecollection",
             resource: format!("pods ({namespace})"),
         };
         let (how, which) =
             (DeleteParams::default().grace_period(0), ListParams::default().labels(labels));
-        self.request::<Value>(&asked, || pods_in(namespace).delete_collection(&how, &which))
+        self.request::<Value>(&operation, || pods_in(namespace).delete_collection(&how, &which))
             .await
             .map(drop)
     }
 
     /// Deletes one Pod with its usual grace period.
     pub async fn delete_pod(&self, namespace: &str, name: &str) -> Result<(), ApiFailure> {
-        let asked = RequestDescription { verb: "delete", resource: format!("pods ({namespace})") };
+        let operation =
+            RequestDescription { verb: "delete", resource: format!("pods ({namespace})") };
         let delete = || pods_in(namespace).delete(name, &DeleteParams::default());
-        self.request::<Value>(&asked, delete).await.map(drop)
+        self.request::<Value>(&operation, delete).await.map(drop)
     }
 
     /// Returns whether any object of any kind in the API group exists.
     pub async fn has_objects_of(&self, group: &str) -> Result<bool, ApiFailure> {
         let kinds = ServedKinds::discover(self).await?;
         for kind in kinds.listable().filter(|kind| kind.name.group == group) {
-            let asked =
+            let operation =
                 RequestDescription { verb: "list", resource: format!("{}.{group}", kind.plural) };
             let url = format!("/apis/{}/{}", kind.api_version(), kind.plural);
             let list = || Request::new(url.clone()).list(&ListParams::default().limit(1));
-            if self.request::<Value>(&asked, list).await?["items"][0].is_object() {
+            if self.request::<Value>(&operation, list).await?["items"][0].is_object() {
                 return Ok(true);
             }
         }

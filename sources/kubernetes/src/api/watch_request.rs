@@ -46,14 +46,14 @@ pub(crate) async fn watch(
         ..WatchParams::default()
     };
     let namespace = which.namespace.as_deref();
-    let asked = kind.describe_request("watch", namespace);
+    let operation = kind.describe_request("watch", namespace);
     let request = Request::new(kind.url(namespace))
         .watch(&parameters, version)
         .map_err(|error| ApiFailure::Invalid(error.to_string()))?;
     let events = api.client().request_events::<Value>(request);
     let begun = tokio::time::timeout(START_TIMEOUT, events).await;
     let silent = || ApiFailure::OutOfReach("the watch stopped receiving events".to_owned());
-    let events = begun.map_err(|_| silent())?.map_err(|error| failure_of(error, &asked))?;
+    let events = begun.map_err(|_| silent())?.map_err(|error| failure_of(error, &operation))?;
     futures::pin_mut!(events);
     loop {
         each(WatchUpdate::Something);
@@ -61,14 +61,14 @@ pub(crate) async fn watch(
             tokio::time::timeout(SILENCE_MAX, events.try_next()).await.map_err(|_| silent())?;
         // The end of the stream also shows that the server is alive.
         each(WatchUpdate::Something);
-        let next = next.map_err(|error| failure_of(error, &asked))?;
+        let next = next.map_err(|error| failure_of(error, &operation))?;
         let (object, exists) = match next {
             None => return Ok(()),
             Some(WatchEvent::Bookmark(bookmark)) => {
                 *version = bookmark.metadata.resource_version;
                 continue;
             }
-            Some(WatchEvent::Error(status)) => return Err(refusal(&status, &asked)),
+            Some(WatchEvent::Error(status)) => return Err(refusal(&status, &operation)),
             Some(WatchEvent::Added(object) | WatchEvent::Modified(object)) => (object, true),
             Some(WatchEvent::Deleted(object)) => (object, false),
         };

@@ -25,13 +25,13 @@ pub(crate) const KINDS: [&FindingKind; 10] = [
     &kinds::CONTROLLER_KEY_SECRET_NOT_KEPT,
 ];
 
-/// Builds the finding for a controller that is down or empty. `option` is the `restore` flag for a
+/// Builds the finding for a controller that is down or empty. `flag` is the `restore` flag for a
 /// controller with internal state.
 pub(crate) fn for_issue(
     issue: ControllerIssue,
     subject: &str,
-    restores: bool,
-    option: Option<&str>,
+    is_automatic: bool,
+    flag: Option<&str>,
 ) -> v1::Finding {
     match issue {
         ControllerIssue::Missing => raise(
@@ -45,7 +45,7 @@ pub(crate) fn for_issue(
             "no replica has been ready for at least 15 s, although replicas are desired",
         ),
         ControllerIssue::Empty(point) => {
-            let message = match option {
+            let message = match flag {
                 Some(_) => {
                     format!(
                         "the controller is running again, but its configuration is missing; backup \
@@ -60,8 +60,8 @@ pub(crate) fn for_issue(
                 }
             };
             let mut finding =
-                with_restore_flag(option, raise(&kinds::CONTROLLER_EMPTY, subject, message));
-            if restores {
+                with_restore_flag(flag, raise(&kinds::CONTROLLER_EMPTY, subject, message));
+            if is_automatic {
                 finding.remedy =
                     "the agent restores them automatically; no action is needed unless this \
                      finding stays open"
@@ -74,10 +74,10 @@ pub(crate) fn for_issue(
 
 /// Builds the finding for a case that an agent without persisted state leaves to the user. `point`
 /// contains objects that newer backups lack; `None` means that a restore was interrupted.
-pub(crate) fn in_doubt(
+pub(crate) fn needs_decision(
     subject: &str,
     point: Option<Sequence>,
-    option: Option<&str>,
+    flag: Option<&str>,
 ) -> v1::Finding {
     let message = match point {
         Some(point) => format!(
@@ -90,20 +90,22 @@ pub(crate) fn in_doubt(
                 .to_owned()
         }
     };
-    with_restore_flag(option, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
+    with_restore_flag(flag, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
 }
 
 /// Substitutes this controller's `restore` flag in the suggested fix.
-fn with_restore_flag(option: Option<&str>, mut finding: v1::Finding) -> v1::Finding {
-    finding.remedy = finding.remedy.replace(TO_CLUSTER, option.unwrap_or(TO_CLUSTER));
+fn with_restore_flag(flag: Option<&str>, mut finding: v1::Finding) -> v1::Finding {
+    finding.remedy = finding.remedy.replace(TO_CLUSTER, flag.unwrap_or(TO_CLUSTER));
     finding
 }
 
 /// Builds the finding for an automatic restore of internal state. A user must clear it.
-pub(crate) fn state_restored(subject: &str, unlike: usize, from: Sequence) -> v1::Finding {
-    let (severity, result) = match unlike {
+pub(crate) fn state_restored(subject: &str, mismatches: usize, from: Sequence) -> v1::Finding {
+    let (severity, result) = match mismatches {
         0 => (Severity::Warning, "and verified that it matches".to_owned()),
-        unlike => (Severity::Critical, format!("but {unlike} items differ from the backup")),
+        mismatches => {
+            (Severity::Critical, format!("but {mismatches} items differ from the backup"))
+        }
     };
     let message = format!(
         "the controller restarted empty: the agent restored its configuration from backup {from}, \
@@ -116,13 +118,13 @@ pub(crate) fn state_restored(subject: &str, unlike: usize, from: Sequence) -> v1
 pub(crate) fn restored(
     subject: &str,
     objects: usize,
-    unlike: usize,
+    mismatches: usize,
     from: Sequence,
     safety: Sequence,
 ) -> v1::Finding {
-    let changed = match unlike {
+    let changed = match mismatches {
         0 => String::new(),
-        unlike => format!(", but {unlike} differ from the backup"),
+        mismatches => format!(", but {mismatches} differ from the backup"),
     };
     let message = format!(
         "the controller restarted without its objects: the agent restored {objects} from backup \
@@ -136,7 +138,7 @@ pub(crate) fn given_up(
     subject: &str,
     from: Sequence,
     safety: Sequence,
-    option: Option<&str>,
+    flag: Option<&str>,
 ) -> v1::Finding {
     let message = format!(
         "the controller restarted without its objects, and the agent could not restore all of \
@@ -148,7 +150,7 @@ pub(crate) fn given_up(
         "restore the missing objects from that backup with `strongroom restore --to-kubernetes \
          --point ID`, then run `strongroom finding clear`"
             .to_owned();
-    with_restore_flag(option, finding)
+    with_restore_flag(flag, finding)
 }
 
 /// Builds the finding for a failed or partial restore. The detailed reason may name objects, so it
@@ -157,11 +159,11 @@ pub(crate) fn not_restored(
     subject: &str,
     from: Sequence,
     code: &str,
-    option: Option<&str>,
+    flag: Option<&str>,
 ) -> v1::Finding {
     let message =
         format!("cannot restore all of the controller's objects from backup {from}: {code}");
-    with_restore_flag(option, raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message))
+    with_restore_flag(flag, raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message))
 }
 
 /// Builds the finding for a resilience weakness.

@@ -158,12 +158,12 @@ impl SourceGuard for ControllerGuard {
         let replicas = workload.as_ref().map(|workload| (workload.desired, workload.ready));
         self.issue = self.memory.observe(now, health::ControllerObservation { replicas, objects });
         let label = self.label();
-        let restores = self.controller.auto_restore == AutoRestore::OnEmpty;
-        let option = self.place.own().map(|own| own.restore_flag());
-        let issue = self.issue.map(|issue| findings::for_issue(issue, &label, restores, option));
+        let is_automatic = self.controller.auto_restore == AutoRestore::OnEmpty;
+        let flag = self.place.own().map(|own| own.restore_flag());
+        let issue = self.issue.map(|issue| findings::for_issue(issue, &label, is_automatic, flag));
         let mut findings: Vec<v1::Finding> = issue.into_iter().collect();
         if let Some((point, code)) = self.failures.last {
-            findings.push(findings::not_restored(&label, point, code.as_str(), option));
+            findings.push(findings::not_restored(&label, point, code.as_str(), flag));
         }
         if let Some(workload) = &workload {
             let init_config = self.controller.init_config.as_ref();
@@ -175,7 +175,7 @@ impl SourceGuard for ControllerGuard {
                     }
                     StateLocation::Own(..) => holding.init_config,
                 },
-                is_restored: restores && option.is_some(),
+                is_restored: is_automatic && flag.is_some(),
                 key_secret: holding.key_secret,
             };
             let weak = high_availability::weaknesses(workload, around);
@@ -333,16 +333,18 @@ impl ControllerGuard {
             history_search::search_history(access, &self.env, self.record.clone(), newest, search)
                 .await?;
         tracing::info!(event = "controller_recalled", controller = label, ?recalled);
-        let option = own.map(|own| own.restore_flag());
+        let flag = own.map(|own| own.restore_flag());
         let doubt = match recalled {
             HistoryVerdict::Nothing => None,
             HistoryVerdict::Wanted(point, objects) => {
                 self.memory.set_restore_point(point, objects);
                 // Some objects were restored, and no restore is pending for the rest.
                 let is_left = before.is_unfinished && is_held && self.unfinished.is_none();
-                is_left.then(|| findings::in_doubt(&label, None, option))
+                is_left.then(|| findings::needs_decision(&label, None, flag))
             }
-            HistoryVerdict::InDoubt(point) => Some(findings::in_doubt(&label, Some(point), option)),
+            HistoryVerdict::InDoubt(point) => {
+                Some(findings::needs_decision(&label, Some(point), flag))
+            }
         };
         if let Some(finding) = doubt {
             service.raise(finding).await.map_err(GuardError::from)?;
@@ -409,7 +411,7 @@ impl ControllerGuard {
             state_dir: self.state_dir.clone(),
         };
         let (result, unfinished) = work.restore().await;
-        let done = result.as_ref().map(|done| (done.objects, done.unlike, done.safety));
+        let done = result.as_ref().map(|done| (done.objects, done.mismatches, done.safety));
         service.record_restore(&label, point, done.map_err(AutoRestoreError::code));
         if let Err(error) = &result {
             let (path, message) =
@@ -429,10 +431,10 @@ impl ControllerGuard {
         let should_continue = last.is_some_and(|(_, code)| !is_own || code != Code::Conflict);
         self.unfinished = unfinished.or_else(|| before.filter(|_| should_continue));
         match result {
-            Ok(AutoRestoreSummary { objects, unlike, safety }) => {
+            Ok(AutoRestoreSummary { objects, mismatches, safety }) => {
                 let finding = match is_own {
-                    true => findings::state_restored(&label, unlike, point),
-                    false => findings::restored(&label, objects, unlike, point, safety),
+                    true => findings::state_restored(&label, mismatches, point),
+                    false => findings::restored(&label, objects, mismatches, point, safety),
                 };
                 announce(service, skipped.add_to(finding)).await;
                 Ok(())

@@ -43,19 +43,19 @@ impl UnfinishedRestore {
         self.tries >= TRIES_MAX || now_ms.saturating_sub(self.begun_ms) > AGE_MAX_MILLIS
     }
 
-    /// Restricts the action for an object. An existing object is overwritten only if `gives_way` is
-    /// set. An object that an earlier attempt restored is not recreated, because it was since
-    /// deleted on purpose.
-    pub(super) fn narrow(
+    /// Restricts the action for an object. An existing object is overwritten only if
+    /// `may_overwrite` is set. An object that an earlier attempt restored is not recreated, because
+    /// it was since deleted on purpose.
+    pub(super) fn restrict(
         &self,
         path: &str,
         action: RestoreAction,
-        gives_way: bool,
+        may_overwrite: bool,
     ) -> RestoreAction {
         let is_left = self.left.as_ref().is_none_or(|left| left.contains(path));
         match action {
             RestoreAction::Create if !is_left => RestoreAction::Skip,
-            RestoreAction::Overwrite if !is_left || !gives_way => RestoreAction::Skip,
+            RestoreAction::Overwrite if !is_left || !may_overwrite => RestoreAction::Skip,
             _ => action,
         }
     }
@@ -83,7 +83,7 @@ impl RestoreJournal {
     pub(super) fn all(&self) -> BTreeMap<String, UnfinishedRestore> {
         let Ok(bytes) = std::fs::read(&self.0) else { return BTreeMap::new() };
         match serde_json::from_slice::<RestoreJournalFile>(&bytes) {
-            Ok(noted) if noted.version == VERSION => noted.restores,
+            Ok(file) if file.version == VERSION => file.restores,
             Ok(_) | Err(_) => {
                 tracing::warn!("cannot read the record of unfinished restores");
                 BTreeMap::new()
@@ -99,9 +99,9 @@ impl RestoreJournal {
         labels: &BTreeSet<String>,
     ) -> BTreeMap<String, UnfinishedRestore> {
         let mut restores = self.all();
-        let is_its = |label: &String| label.split_once('/').is_some_and(|(of, _)| of == source);
-        restores.retain(|label, _| is_its(label));
-        let others: Vec<_> = restores.keys().filter(|of| !labels.contains(*of)).cloned().collect();
+        let is_own = |label: &String| label.split_once('/').is_some_and(|(name, _)| name == source);
+        restores.retain(|label, _| is_own(label));
+        let others: Vec<_> = restores.keys().filter(|it| !labels.contains(*it)).cloned().collect();
         for label in others {
             restores.remove(&label);
             if let Err(error) = self.record(&label, None) {
@@ -115,15 +115,15 @@ impl RestoreJournal {
     pub(super) fn record(
         &self,
         label: &str,
-        is: Option<&UnfinishedRestore>,
+        progress: Option<&UnfinishedRestore>,
     ) -> Result<(), HomeError> {
         let mut restores = self.all();
-        match is {
+        match progress {
             Some(unfinished) => restores.insert(label.to_owned(), unfinished.clone()),
             None => restores.remove(label),
         };
-        let noted = RestoreJournalFile { version: VERSION, restores };
-        point::files::replace(&self.0, &serde_json::to_vec(&noted).unwrap_or_default())
+        let file = RestoreJournalFile { version: VERSION, restores };
+        point::files::replace(&self.0, &serde_json::to_vec(&file).unwrap_or_default())
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn kubernetes_another_attempt_preserves_later_changes() {
         let (all, one) = (unfinished(None), unfinished(Some("a")));
-        for (unfinished, path, action, gives_way, expected) in [
+        for (unfinished, path, action, may_overwrite, expected) in [
             (&all, "a", Create, false, Create),
             (&all, "a", Overwrite, false, Skip),
             (&all, "a", Overwrite, true, Overwrite),
@@ -157,7 +157,7 @@ mod tests {
             (&one, "b", Unchanged, true, Unchanged),
             (&one, "b", Refused, true, Refused),
         ] {
-            let found = unfinished.narrow(path, action, gives_way);
+            let found = unfinished.restrict(path, action, may_overwrite);
             assert_eq!(found, expected, "{unfinished:?} {path} {action:?}");
         }
     }

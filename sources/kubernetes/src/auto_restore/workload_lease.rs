@@ -137,11 +137,11 @@ impl WorkloadLease {
                 false => Request::new(leases).replace(NAME, &PostParams::default(), body.clone()),
             }
         };
-        let asked = RequestDescription {
+        let operation = RequestDescription {
             verb: if is_new { "create" } else { "update" },
             resource: format!("leases ({namespace}/{NAME})"),
         };
-        self.api.request::<Value>(&asked, request).await.map(drop)
+        self.api.request::<Value>(&operation, request).await.map(drop)
     }
 }
 

@@ -396,9 +396,9 @@ impl ClusterWatcher {
         seen: &str,
     ) -> Result<bool, ApiFailure> {
         let one = || Request::new(kind.url(None)).list_metadata(&ListParams::default().limit(1));
-        let asked = kind.describe_request("list", None);
+        let operation = kind.describe_request("list", None);
         let found =
-            api.with_short_timeout(async |api| api.request::<Value>(&asked, one).await).await?;
+            api.with_short_timeout(async |api| api.request::<Value>(&operation, one).await).await?;
         let number = |version: &str| version.parse::<u64>().ok();
         let now = found["metadata"]["resourceVersion"].as_str().and_then(number);
         Ok(now.zip(number(seen)).is_some_and(|(now, seen)| now < seen))

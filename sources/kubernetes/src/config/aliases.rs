@@ -65,9 +65,9 @@ impl KubeSelectionPolicy {
         let mut literal_words = BTreeSet::new();
         let looked_up_namespaces = self.ambiguous_words(kinds);
         for word in &looked_up_namespaces {
-            let asked =
+            let operation =
                 RequestDescription { verb: "get", resource: format!("namespaces ({word})") };
-            match api.get(&asked, "/api/v1/namespaces", word).await {
+            match api.get(&operation, "/api/v1/namespaces", word).await {
                 Err(ApiFailure::NotFound) => {}
                 Ok(_) | Err(ApiFailure::Forbidden { .. }) => {
                     literal_words.insert(word.clone());

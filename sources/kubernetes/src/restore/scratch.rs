@@ -61,10 +61,10 @@ impl ScratchCluster {
     /// creates such a Secret, and a restored agent that cannot enroll has no certificate.
     pub async fn find_agent_identity(&self) -> Result<Option<String>, ApiFailure> {
         let api = KubeApi::connect(&self.target.connection).await?;
-        let asked = RequestDescription { verb: "list", resource: "secrets".to_owned() };
+        let operation = RequestDescription { verb: "list", resource: "secrets".to_owned() };
         let labeled = ListParams::default().labels(AGENT_SECRET_LABEL);
         let list: Value =
-            api.request(&asked, || Request::new("/api/v1/secrets").list(&labeled)).await?;
+            api.request(&operation, || Request::new("/api/v1/secrets").list(&labeled)).await?;
         let mut secrets = list["items"].as_array().into_iter().flatten();
         Ok(secrets.find(|secret| secret["data"][AGENT_CERTIFICATE_KEY].is_string()).map(|secret| {
             let field = |name: &str| secret["metadata"][name].as_str().unwrap_or_default();
@@ -150,7 +150,7 @@ fn is_inert(kind: &KindName, content: &[u8]) -> bool {
 
 /// Returns `false` for a bare control plane, on which no workload can become ready.
 async fn may_have_nodes(api: &KubeApi) -> bool {
-    let asked = RequestDescription { verb: "list", resource: "nodes".to_owned() };
+    let operation = RequestDescription { verb: "list", resource: "nodes".to_owned() };
     let request = || Request::new("/api/v1/nodes").list(&ListParams::default().limit(1));
-    !api.request::<Value>(&asked, request).await.is_ok_and(|nodes| nodes["items"][0].is_null())
+    !api.request::<Value>(&operation, request).await.is_ok_and(|nodes| nodes["items"][0].is_null())
 }

@@ -117,7 +117,7 @@ pub struct EncryptedField {
     pub key: String,
     /// JSON pointer to the field within the value.
     pub pointer: String,
-    pub seal: FieldEncryption,
+    pub encryption: FieldEncryption,
     text: String,
 }
 
@@ -143,13 +143,18 @@ impl EncryptedField {
                         "id" => pointer == "/ibmsa_onboard_data/id",
                         name => names.contains(&name),
                     };
-                    let seal = match FieldCiphertext::parse(text) {
+                    let encryption = match FieldCiphertext::parse(text) {
                         Some(parts) => FieldEncryption::Key(parts.number),
                         None if !is_named => continue,
                         None if decrypt_with_fixed_key(text).is_some() => FieldEncryption::Fixed,
                         None => FieldEncryption::Unknown,
                     };
-                    found.push(Self { key: key.to_owned(), pointer, seal, text: text.clone() });
+                    found.push(Self {
+                        key: key.to_owned(),
+                        pointer,
+                        encryption,
+                        text: text.clone(),
+                    });
                 }
                 _ => {}
             }
@@ -241,7 +246,7 @@ impl FieldDecryptor {
         };
         let is_text =
             |text: &&str| text.chars().all(|c| !c.is_control() || c.is_ascii_whitespace());
-        if field.seal == FieldEncryption::Fixed
+        if field.encryption == FieldEncryption::Fixed
             && std::str::from_utf8(&plain).ok().filter(is_text).is_none()
         {
             return Err(FieldDecryptError::OtherBuild);

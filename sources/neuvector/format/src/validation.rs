@@ -56,7 +56,7 @@ impl ExportValidation {
     pub fn by_key(&self) -> BTreeMap<u32, (usize, usize)> {
         let mut counts = BTreeMap::<u32, (usize, usize)>::new();
         for (field, failure) in &self.fields {
-            if let FieldEncryption::Key(number) = field.seal {
+            if let FieldEncryption::Key(number) = field.encryption {
                 let (all, open) = counts.entry(number).or_default();
                 *all += 1;
                 *open += usize::from(matches!(failure, None | Some(FieldDecryptError::Wrapped)));
@@ -67,7 +67,7 @@ impl ExportValidation {
 
     /// Returns the number of fields encrypted with the vendor's hard-coded key.
     pub fn fixed_key_field_count(&self) -> usize {
-        self.fields.iter().filter(|(field, _)| field.seal == FieldEncryption::Fixed).count()
+        self.fields.iter().filter(|(field, _)| field.encryption == FieldEncryption::Fixed).count()
     }
 
     /// Returns whether any field is unusable. This includes a field that fails with a key that

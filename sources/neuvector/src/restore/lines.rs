@@ -21,14 +21,14 @@ pub(super) const LOGGED_OUT: &str =
 pub(super) fn key_line(
     key: &str,
     wanted: &Export,
-    likeness: &KeyComparison,
+    comparison: &KeyComparison,
     in_the_way: RestoreAction,
 ) -> ServerPlanEntry {
     let line = |action, reason| ServerPlanEntry {
         bytes: wanted.pairs.get(key).map_or(0, |value| value.len() as u64),
         ..ServerPlanEntry::new(&endpoint::path_of(key), "key", action, reason)
     };
-    match likeness {
+    match comparison {
         KeyComparison::Equal => line(RestoreAction::Unchanged, "matches the backup"),
         KeyComparison::Own(cause) => line(RestoreAction::Unchanged, cause),
         KeyComparison::Missing => line(RestoreAction::Create, "missing"),
@@ -73,9 +73,9 @@ pub(super) fn reviewed_state(
 /// Returns the report for a line that the verification export did not confirm, or `None` if it did.
 pub(super) fn mismatch_report(
     line: &ServerPlanEntry,
-    likeness: &KeyComparison,
+    comparison: &KeyComparison,
 ) -> Option<ItemReport> {
-    Some(match likeness {
+    Some(match comparison {
         KeyComparison::Equal | KeyComparison::Own(_) => return None,
         KeyComparison::Missing => {
             line.report_with(ItemOutcome::NotEqual, "missing from the verification export")

@@ -119,7 +119,7 @@ pub(super) async fn plan<'p>(
     let reduced = keys.part.reduced(&keys.written(), &keys.live);
     let is_encrypted = EncryptedField::all(&reduced)
         .iter()
-        .any(|field| matches!(field.seal, FieldEncryption::Key(_)));
+        .any(|field| matches!(field.encryption, FieldEncryption::Key(_)));
     if let Some(secret) = keys.input.backup.secret.as_ref().filter(|_| is_encrypted) {
         keys.adds_keys = live_secret.union(secret).map_err(key_conflict)? != live_secret;
         keys.others.extend(keys.adds_keys.then(|| {
@@ -154,7 +154,7 @@ fn line(
     input: &NeuVectorRestoreInput<'_>,
 ) -> ServerPlanEntry {
     let in_the_way = ServerPlanEntry::by_policy(input.request.on_conflict);
-    let mut line = lines::key_line(&piece.target, wanted, &piece.likeness, in_the_way);
+    let mut line = lines::key_line(&piece.target, wanted, &piece.comparison, in_the_way);
     line.is_companion = piece.reason == InclusionReason::Needed;
     let value = wanted.pairs.get(&piece.target).map_or("", String::as_str);
     let (_, undecrypted) = input.opener.borrow_mut().decrypt_value(&piece.target, value);
@@ -162,7 +162,7 @@ fn line(
         .into_iter()
         .find(|(_, undecrypted)| *undecrypted != FieldDecryptError::OtherBuild);
     match (piece.obstacle, undecrypted) {
-        _ if piece.likeness == KeyComparison::Equal => {}
+        _ if piece.comparison == KeyComparison::Equal => {}
         (Some(reason), _) => {
             (line.action, line.reason) = (RestoreAction::Refused, reason.to_owned())
         }
@@ -192,9 +192,9 @@ impl PartialNeuVectorRestore<'_> {
     /// Returns the outcome of each piece, verified against a second export.
     fn verify(&self, found: &Export) -> Vec<ItemReport> {
         let all = self.part.compare_entries(found, &mut self.input.opener.borrow_mut());
-        let ended = |(line, likeness): (&ServerPlanEntry, KeyComparison)| {
+        let ended = |(line, comparison): (&ServerPlanEntry, KeyComparison)| {
             let should_verify = line.action.writes() || line.action == RestoreAction::Unchanged;
-            lines::mismatch_report(line, &likeness)
+            lines::mismatch_report(line, &comparison)
                 .filter(|_| should_verify)
                 .unwrap_or_else(|| line.as_planned())
         };
@@ -356,7 +356,7 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
             for ((piece, line), item) in
                 all.filter(|((_, line), _)| line.action == RestoreAction::Unchanged)
             {
-                if let KeyComparison::Own(reason) = piece.likeness {
+                if let KeyComparison::Own(reason) = piece.comparison {
                     *item = line.report_with(
                         ItemOutcome::Skipped,
                         format!("differs from the backup: {reason}"),

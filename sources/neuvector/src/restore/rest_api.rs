@@ -189,13 +189,13 @@ impl RestApiRestore<'_> {
             }
         }
         let found = reliable_export(connection, controller_session, &live).await?;
-        let likeness = self.part.compare_entries(&found, &mut self.input.opener.borrow_mut());
-        let ended = |((piece, line), likeness): (
+        let comparison = self.part.compare_entries(&found, &mut self.input.opener.borrow_mut());
+        let ended = |((piece, line), comparison): (
             (&PartialRestoreEntry, &ServerPlanEntry),
             KeyComparison,
         )| {
             let new = renamed.get(&piece.target);
-            let is_misplaced = matches!(&likeness, KeyComparison::Differs(fields) if fields.iter().any(|field| field == "place"));
+            let is_misplaced = matches!(&comparison, KeyComparison::Differs(fields) if fields.iter().any(|field| field == "place"));
             match (
                 failures.get(&piece.target),
                 self.check_restored(piece, &found, new.unwrap_or(&piece.target)),
@@ -215,7 +215,7 @@ impl RestApiRestore<'_> {
         };
         let notes = vec!["the restored keys match the backup, except as noted in the plan; no users were logged out".to_owned()];
         Ok(TargetReport {
-            items: all().zip(likeness).map(ended).collect(),
+            items: all().zip(comparison).map(ended).collect(),
             notes,
             ..TargetReport::default()
         })

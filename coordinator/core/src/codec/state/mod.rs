@@ -99,9 +99,9 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
         writer.values(StateRow::AuditEntry, &state.audit.tail)?;
         writer.entries(StateRow::AuditPending, &state.audit.pending)?;
     }
-    writer.entries(StateRow::Party, &state.parties)?;
+    writer.entries(StateRow::Party, &state.principals)?;
     writer.entries(StateRow::EnrolToken, &state.enrol_tokens)?;
-    writer.entries(StateRow::Waiting, &state.waiting)?;
+    writer.entries(StateRow::Waiting, &state.enrollments)?;
     writer.values(StateRow::ChangeDelay, unless_default(&state.change_delay))?;
     writer.entries(StateRow::PendingChange, &state.pending_changes)?;
     writer.values(StateRow::FormerKey, &state.keys.former)?;
@@ -111,8 +111,8 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     writer.entries(StateRow::ReplacedWraps, &state.keys.replaced)?;
     writer.entries(StateRow::Hold, &state.holds)?;
     writer.entries(StateRow::Erasure, &state.erasures)?;
-    writer.values(StateRow::FormerAuthority, &state.succession.former)?;
-    writer.values(StateRow::Moved, &state.succession.moved)?;
+    writer.values(StateRow::FormerAuthority, &state.ca_rotation.former)?;
+    writer.values(StateRow::Moved, &state.ca_rotation.moved)?;
     writer.values(StateRow::Retention, unless_default(&state.retention))?;
     writer.entries(StateRow::Task, &state.tasks.tasks)?;
     writer.entries(StateRow::TaskRun, &state.tasks.runs)?;
@@ -390,9 +390,9 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         }
         StateRow::AuditEntry(bytes) => audit::add_entry(&mut state.audit, bytes)?,
         StateRow::AuditPending(row) => insert_row(&mut state.audit.pending, row)?,
-        StateRow::Party(row) => insert_row(&mut state.parties, row)?,
+        StateRow::Party(row) => insert_row(&mut state.principals, row)?,
         StateRow::EnrolToken(row) => insert_row(&mut state.enrol_tokens, row)?,
-        StateRow::Waiting(row) => insert_row(&mut state.waiting, row)?,
+        StateRow::Waiting(row) => insert_row(&mut state.enrollments, row)?,
         StateRow::ChangeDelay(row) => {
             if state.change_delay != ChangeDelay::default() {
                 return Err(contradiction("duplicate delay for pending changes"));
@@ -424,11 +424,11 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
                     "a former CA has no successor, or two former CAs are still trusted",
                 ));
             }
-            state.succession.former.push_back(ROW.decode(row)?);
+            state.ca_rotation.former.push_back(ROW.decode(row)?);
         }
         StateRow::Moved(row) => {
             let party = ROW.decode(row)?;
-            let is_new = state.succession.moved.insert(party).is_none();
+            let is_new = state.ca_rotation.moved.insert(party).is_none();
             if !is_new || !state.authority_overlaps() {
                 return Err(contradiction(
                     "a certificate is marked as migrated without a CA rotation",

@@ -52,7 +52,7 @@ pub(crate) fn set(
     if !is_listed && command.unlisted {
         // Record the user, so that lists show the limit.
         let row = PrincipalRow { since: context.now, ..PrincipalRow::default() };
-        state.parties.insert(principal, Arc::new(row));
+        state.principals.insert(principal, Arc::new(row));
     }
     state.cluster_limits.insert(user.clone(), Arc::new(limit.clone()));
     Ok(Outcome::ClusterLimitSet)

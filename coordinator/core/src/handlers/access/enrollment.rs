@@ -277,7 +277,7 @@ fn start_generation(
         role,
         enrolled: Some(enrolled),
     };
-    state.parties.insert(party, Arc::new(row));
+    state.principals.insert(party, Arc::new(row));
     generation
 }
 
@@ -298,7 +298,7 @@ fn enroll_new_cluster(
     if is_name_claimed(state, name, context.now) {
         return Err(Refusal::ClusterNameUnavailable { name: name.clone() });
     }
-    if state.cluster(&cluster).is_some() || state.waiting.contains_key(&cluster) {
+    if state.cluster(&cluster).is_some() || state.enrollments.contains_key(&cluster) {
         return Err(Refusal::ClusterExists { cluster });
     }
     let registration = RegisterCluster {
@@ -350,23 +350,23 @@ fn queue_for_approval(
     let uid = command.kube_system_uid.as_ref();
     registration::check_identity(&command.signing_key, uid)?;
     let known = state.cluster_named(name).map(|existing| existing.id);
-    let waits = state.waiting.iter().find(|(_, row)| !row.rejected && row.name == *name);
+    let waits = state.enrollments.iter().find(|(_, row)| !row.rejected && row.name == *name);
     if let Some(existing) = known.or_else(|| waits.map(|(id, _)| *id)) {
         return Err(Refusal::ClusterNameTaken { name: name.clone(), cluster: existing });
     }
-    if state.cluster(&cluster).is_some() || state.waiting.contains_key(&cluster) {
+    if state.cluster(&cluster).is_some() || state.enrollments.contains_key(&cluster) {
         return Err(Refusal::ClusterExists { cluster });
     }
     let over: Vec<ClusterId> = state
-        .waiting
+        .enrollments
         .iter()
         .filter(|(_, row)| row.rejected && row.enrolled.until <= context.now)
         .map(|(id, _)| *id)
         .collect();
-    let kept = state.waiting.len() - over.len() + 1;
+    let kept = state.enrollments.len() - over.len() + 1;
     check_limit(Limit::Waiting, kept, PENDING_ENROLLMENTS_MAX)?;
     for id in over {
-        state.waiting.remove(&id);
+        state.enrollments.remove(&id);
     }
     let row = PendingEnrollment {
         name: name.clone(),
@@ -377,7 +377,7 @@ fn queue_for_approval(
         since: context.now,
         rejected: false,
     };
-    state.waiting.insert(cluster, Arc::new(row));
+    state.enrollments.insert(cluster, Arc::new(row));
     Ok(Outcome::EnrolmentPending { cluster })
 }
 
@@ -389,7 +389,7 @@ pub(crate) fn decide(
 ) -> Result<Outcome, Refusal> {
     let cluster = command.cluster;
     let decided = Ok(Outcome::EnrolmentDecided { approved: command.approve });
-    let Some(row) = state.waiting.get(&cluster).cloned() else {
+    let Some(row) = state.enrollments.get(&cluster).cloned() else {
         let is_enrolled = state.principal(&PrincipalId::Agent(cluster)).is_some();
         return if command.approve && is_enrolled {
             decided
@@ -399,7 +399,7 @@ pub(crate) fn decide(
     };
     if !command.approve {
         let row = PendingEnrollment { rejected: true, ..row.as_ref().clone() };
-        state.waiting.insert(cluster, Arc::new(row));
+        state.enrollments.insert(cluster, Arc::new(row));
         return decided;
     }
     let newcomer = EnrollingAgent {
@@ -410,7 +410,7 @@ pub(crate) fn decide(
         kube_system_uid: row.kube_system_uid.as_ref(),
     };
     newcomer.register_or_verify(state, context)?;
-    state.waiting.remove(&cluster);
+    state.enrollments.remove(&cluster);
     // Give the agent time to collect its certificate with its next request.
     let until = row.enrolled.until.max(context.now.plus_millis(ENROLL_APPROVED_MS));
     let enrolled = EnrollmentRecord { until, ..row.enrolled };
@@ -455,7 +455,7 @@ pub(crate) fn renew(
         ends: command.ends,
         ..row
     };
-    state.parties.insert(party.clone(), Arc::new(row));
+    state.principals.insert(party.clone(), Arc::new(row));
     Ok(Outcome::CertificateRecorded { generation })
 }
 
@@ -493,7 +493,7 @@ pub(crate) fn revoke(
     if !before.is_revoked() {
         let least = before.issued.max(before.least).saturating_add(1);
         let row = PrincipalRow { least, since: context.now, ends: LogTime::ZERO, ..before };
-        state.parties.insert(party.clone(), Arc::new(row));
+        state.principals.insert(party.clone(), Arc::new(row));
     }
     delete_unused_tokens(state, party);
     Ok(Outcome::PartyRevoked { was_known })
@@ -540,7 +540,7 @@ pub(crate) fn restore_principals(
             row.least = row.issued.saturating_add(1);
         }
         row.enrolled = None;
-        state.parties.insert(party.clone(), Arc::new(row));
+        state.principals.insert(party.clone(), Arc::new(row));
     }
 }
 
@@ -549,7 +549,7 @@ pub(crate) fn revoke_deleted(state: &mut State, party: &PrincipalId) {
     let before = state.principal(party).cloned().unwrap_or_default();
     let least = before.issued.max(before.least).saturating_add(1);
     let row = PrincipalRow { least, ends: LogTime::ZERO, enrolled: None, ..before };
-    state.parties.insert(party.clone(), Arc::new(row));
+    state.principals.insert(party.clone(), Arc::new(row));
     delete_unused_tokens(state, party);
 }
 
@@ -560,7 +560,7 @@ pub(crate) fn record_role_change(
     party: &PrincipalId,
     role: Option<OperatorRole>,
 ) {
-    let (Some(role), Some(before)) = (role, state.parties.get(party)) else { return };
+    let (Some(role), Some(before)) = (role, state.principals.get(party)) else { return };
     if state.level >= RETENTION_LEVEL {
         state.retention.knows_founder |= is_first_admin(before);
         if may_be_admin(before) && role != OperatorRole::Admin {

@@ -29,7 +29,7 @@ pub(crate) fn begin_rotation(
 ) -> Result<Outcome, Refusal> {
     let present = state.authority.clone().ok_or(Refusal::AuthorityMissing)?;
     let stays = command.root_certificate == present.root_certificate;
-    if let Some(last) = state.succession.former.last().filter(|last| !last.ended) {
+    if let Some(last) = state.ca_rotation.former.last().filter(|last| !last.ended) {
         return if stays && last.link == command.link {
             Ok(Outcome::KeysNoted { new: false })
         } else {
@@ -44,16 +44,16 @@ pub(crate) fn begin_rotation(
     if !fits {
         return Err(Refusal::InvalidField { field: Field::Authority });
     }
-    if state.succession.former.len() >= FORMER_CAS_MAX {
+    if state.ca_rotation.former.len() >= FORMER_CAS_MAX {
         return Err(keys_refused(KeysProblem::TooMany));
     }
-    state.succession.former.push_back(Arc::new(FormerAuthority {
+    state.ca_rotation.former.push_back(Arc::new(FormerAuthority {
         root_certificate: present.root_certificate.clone(),
         link: command.link.clone(),
         since: context.now,
         ended: false,
     }));
-    state.succession.moved = OrdSet::new();
+    state.ca_rotation.moved = OrdSet::new();
     state.authority = Some(Arc::new(Authority {
         root_certificate: command.root_certificate.clone(),
         sealed_root_key: command.sealed_root_key.clone(),
@@ -64,7 +64,7 @@ pub(crate) fn begin_rotation(
 /// Records that a principal presented a certificate from the newest CA.
 pub(crate) fn record_migrated(state: &mut State, party: &PrincipalId) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
-    if !state.authority_overlaps() || state.succession.moved.contains(party) {
+    if !state.authority_overlaps() || state.ca_rotation.moved.contains(party) {
         return Ok(Outcome::KeysNoted { new: false });
     }
     // The rotation does not wait for unknown principals, so do not record them.
@@ -76,7 +76,7 @@ pub(crate) fn record_migrated(state: &mut State, party: &PrincipalId) -> Result<
     if !is_known {
         return Ok(Outcome::KeysNoted { new: false });
     }
-    state.succession.moved.insert(party.clone());
+    state.ca_rotation.moved.insert(party.clone());
     Ok(Outcome::KeysNoted { new: true })
 }
 
@@ -95,17 +95,17 @@ pub(crate) fn end(
     let admitted = state.nodes.values().filter(|row| row.state == NodeState::Admitted);
     let mut nodes = context.log.voters.all();
     nodes.extend(admitted.map(|row| row.id));
-    let has_moved = |party: &PrincipalId| state.succession.moved.contains(party);
+    let has_moved = |party: &PrincipalId| state.ca_rotation.moved.contains(party);
     if !nodes.into_iter().all(|node| has_moved(&PrincipalId::Coordinator(node))) {
         return Err(keys_refused(KeysProblem::CoordinatorsLeft));
     }
     if !force && state.unmigrated_principals(context.now).next().is_some() {
         return Err(keys_refused(KeysProblem::PartiesLeft));
     }
-    let mut last = state.succession.former.last().expect("one overlaps").as_ref().clone();
+    let mut last = state.ca_rotation.former.last().expect("one overlaps").as_ref().clone();
     last.ended = true;
-    let at = state.succession.former.len() - 1;
-    state.succession.former.set(at, Arc::new(last));
-    state.succession.moved = OrdSet::new();
+    let at = state.ca_rotation.former.len() - 1;
+    state.ca_rotation.former.set(at, Arc::new(last));
+    state.ca_rotation.moved = OrdSet::new();
     Ok(Outcome::KeysNoted { new: true })
 }

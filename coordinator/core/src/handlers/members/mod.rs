@@ -134,7 +134,7 @@ pub(crate) fn begin(
 
 /// Allows the change to proceed to Raft, if every required bundle is on a quorum of the new voters.
 /// From then on, commits must also reach that quorum (invariant B1).
-pub(crate) fn seal(state: &mut State, of: VoterChangeRef) -> Result<Outcome, Refusal> {
+pub(crate) fn lock_change(state: &mut State, of: VoterChangeRef) -> Result<Outcome, Refusal> {
     let change = require_change(state, of)?;
     if !change.sealed {
         // Skip lost bundles. The change does not make their loss worse, and they would block it
@@ -147,10 +147,10 @@ pub(crate) fn seal(state: &mut State, of: VoterChangeRef) -> Result<Outcome, Ref
         }
         state.change = Some(Arc::new(VoterChangeRow { sealed: true, ..change.as_ref().clone() }));
     }
-    Ok(Outcome::VoterChangeSealed)
+    Ok(Outcome::VoterChangeLocked)
 }
 
-/// Ends the change. It is completed if Raft has the new voters, and canceled if it is not sealed
+/// Ends the change. It is completed if Raft has the new voters, and canceled if it is not locked
 /// yet.
 pub(crate) fn end(
     state: &mut State,
@@ -192,7 +192,7 @@ pub(crate) fn remove(
 }
 
 /// Clears `in_log` on all bundles after the voters change, so that only recorded holders count.
-/// Sealing the change verified that those form a quorum of the new voters.
+/// Locking the change verified that those form a quorum of the new voters.
 pub(crate) fn clear_in_log_flags(state: &mut State) {
     let in_log: Vec<_> =
         state.bundles.iter().filter(|(_, row)| row.in_log).map(|(id, _)| *id).collect();

@@ -296,7 +296,7 @@ fn import_snapshot(
     state.last_snapshot = snapshot.last_snapshot;
     state.last_good_snapshot = snapshot.last_good_snapshot;
     state.reads = OrdMap::new();
-    enrollment::restore_principals(state, &snapshot.parties);
+    enrollment::restore_principals(state, &snapshot.principals);
     grants::restore(state, snapshot.access, snapshot.personal_keys);
     // A user who is limited in either state stays limited. The fleet's own limit is the newer one.
     let own_limits = std::mem::replace(&mut state.cluster_limits, snapshot.cluster_limits);
@@ -311,10 +311,10 @@ fn import_snapshot(
     state.erasures = snapshot.erasures;
     // Drop the old coordinators from the CA rotation state. The new ones have certificates from the
     // newest CA.
-    state.succession = snapshot.succession;
-    let nodes = state.succession.moved.iter();
+    state.ca_rotation = snapshot.ca_rotation;
+    let nodes = state.ca_rotation.moved.iter();
     let nodes = nodes.filter(|party| !matches!(party, PrincipalId::Coordinator(_)));
-    state.succession.moved = nodes.cloned().collect();
+    state.ca_rotation.moved = nodes.cloned().collect();
     state.sessions = state.sessions.clone().union(snapshot.sessions);
     state.accepted_findings = snapshot.accepted_findings;
     let kept = snapshot.findings.into_iter().filter(|(key, _)| {

@@ -65,7 +65,7 @@ pub(crate) fn delete_cluster(
     state.drills.remove(cluster);
     state.agent_schedules.remove(cluster);
     state.access.clusters.remove(cluster);
-    state.succession.moved.remove(&PrincipalId::Agent(*cluster));
+    state.ca_rotation.moved.remove(&PrincipalId::Agent(*cluster));
     enrollment::revoke_deleted(state, &PrincipalId::Agent(*cluster));
     state.clusters.remove(cluster);
 }

@@ -33,8 +33,8 @@ pub(crate) fn hold(
     if let Some(stands) = state.holds.get(&key).filter(|hold| hold.until >= until) {
         return Ok(Outcome::PointHeld { until: stands.until });
     }
-    let heard = state.newest_point(&cluster).map_or(now, |point| point.committed);
-    let still_keeps = |hold: &Hold| state.level >= RETENTION_LEVEL && hold.outlasts(heard);
+    let last_backup = state.newest_point(&cluster).map_or(now, |point| point.committed);
+    let still_keeps = |hold: &Hold| state.level >= RETENTION_LEVEL && hold.outlasts(last_backup);
     let over: Vec<_> = state
         .holds_of(&cluster)
         .filter(|(_, hold)| hold.until <= now && !still_keeps(hold))

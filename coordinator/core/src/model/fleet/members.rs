@@ -67,8 +67,8 @@ pub struct VoterChangeRow {
     pub remove: Option<NodeId>,
     /// Log index at which the change started.
     pub begun: LogIndex,
-    /// Whether every required bundle is on a quorum of the new voters, so that the change can
-    /// proceed to Raft. From then on, commits need both quorums.
+    /// Whether the change is locked: every required bundle is on a quorum of the new voters, so it
+    /// can proceed to Raft. From then on, commits need both quorums.
     pub sealed: bool,
 }
 

@@ -13,7 +13,7 @@ use crate::limits::{POLICY_TEXT_BYTES_MAX, ZONE_CHANGES_MAX};
 
 /// The range for which offsets are stored, 2020 to 2100, in Unix seconds. The first and last
 /// offsets also apply outside it.
-const YEARS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
+const STORED_RANGE: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
 
 /// A time zone, stored as a table of UTC offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,11 +31,11 @@ pub(crate) struct CalendarPeriod(i64, i32);
 impl PolicyTimeZone {
     /// Builds the offset table of a time zone.
     pub fn of(zone: &TimeZone) -> Self {
-        let first = Timestamp::from_second(YEARS.start).unwrap_or_default();
-        let mut offsets = vec![(YEARS.start, zone.to_offset(first).seconds())];
+        let first = Timestamp::from_second(STORED_RANGE.start).unwrap_or_default();
+        let mut offsets = vec![(STORED_RANGE.start, zone.to_offset(first).seconds())];
         let changes = zone.following(first);
         let changes = changes.map(|to| (to.timestamp().as_second(), to.offset().seconds()));
-        offsets.extend(changes.take_while(|(second, _)| YEARS.contains(second)));
+        offsets.extend(changes.take_while(|(second, _)| STORED_RANGE.contains(second)));
         offsets.dedup_by_key(|(_, offset)| *offset);
         Self { name: zone.iana_name().unwrap_or("UTC").to_owned(), offsets }
     }
@@ -59,8 +59,8 @@ impl PolicyTimeZone {
     }
 
     fn offset(&self, second: i64) -> i32 {
-        let begun = self.offsets.partition_point(|(from, _)| *from <= second);
-        self.offsets[begun.saturating_sub(1)].1
+        let next_change = self.offsets.partition_point(|(from, _)| *from <= second);
+        self.offsets[next_change.saturating_sub(1)].1
     }
 
     /// Converts `time` to local time in this zone.

@@ -14,12 +14,12 @@ impl State {
     /// Returns the former CAs, oldest first. Their count is the current CA's number, which appears
     /// in the names of issuers.
     pub fn former_authorities(&self) -> impl ExactSizeIterator<Item = &FormerAuthority> {
-        self.succession.former.iter().map(AsRef::as_ref)
+        self.ca_rotation.former.iter().map(AsRef::as_ref)
     }
 
     /// Returns the current CA's number, which is 0 for the first CA.
     pub fn authority_number(&self) -> u32 {
-        u32::try_from(self.succession.former.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.ca_rotation.former.len()).unwrap_or(u32::MAX)
     }
 
     /// Returns the lowest CA number whose certificates are trusted.
@@ -29,13 +29,13 @@ impl State {
 
     /// Returns whether the previous CA is still trusted.
     pub fn authority_overlaps(&self) -> bool {
-        self.succession.former.last().is_some_and(|last| !last.ended)
+        self.ca_rotation.former.last().is_some_and(|last| !last.ended)
     }
 
     /// Returns whether a principal has presented a certificate from the newest CA during this
     /// rotation.
     pub fn has_migrated_ca(&self, party: &PrincipalId) -> bool {
-        self.succession.moved.contains(party)
+        self.ca_rotation.moved.contains(party)
     }
 
     /// Returns the agents and users that would be locked out if the previous CA were ended now.
@@ -45,10 +45,10 @@ impl State {
         let agents = self.clusters.keys().map(|cluster| PrincipalId::Agent(*cluster));
         let agents =
             agents.filter(|party| !self.principal(party).is_some_and(|row| row.is_revoked()));
-        let operators = self.parties.iter().filter(move |(party, row)| {
+        let operators = self.principals.iter().filter(move |(party, row)| {
             matches!(party, PrincipalId::Operator(_)) && !row.is_revoked() && row.ends > now
         });
         let all = agents.chain(operators.map(|(party, _)| party.clone()));
-        all.filter(|party| self.authority_overlaps() && !self.succession.moved.contains(party))
+        all.filter(|party| self.authority_overlaps() && !self.ca_rotation.moved.contains(party))
     }
 }

@@ -29,7 +29,7 @@ pub enum EnrollmentStatus {
 /// A snapshot of the certificate revocation state, which is cheap to clone and to compare.
 #[derive(Debug, Clone, Default)]
 pub struct Revocations {
-    parties: OrdMap<PrincipalId, Arc<PrincipalRow>>,
+    principals: OrdMap<PrincipalId, Arc<PrincipalRow>>,
     least_authority: u32,
 }
 
@@ -42,12 +42,12 @@ impl Revocations {
         generation: u32,
         authority: u32,
     ) -> bool {
-        is_void(&self.parties, party, generation) || authority < self.least_authority
+        is_void(&self.principals, party, generation) || authority < self.least_authority
     }
 
     /// Returns `true` only if no certificate was recorded or revoked between the two snapshots.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.parties.ptr_eq(&other.parties) && self.least_authority == other.least_authority
+        self.principals.ptr_eq(&other.principals) && self.least_authority == other.least_authority
     }
 }
 
@@ -65,28 +65,28 @@ impl State {
 
     /// Returns all principals whose certificates were recorded or revoked.
     pub fn principals(&self) -> impl Iterator<Item = (&PrincipalId, &PrincipalRow)> {
-        self.parties.iter().map(|(party, row)| (party, row.as_ref()))
+        self.principals.iter().map(|(party, row)| (party, row.as_ref()))
     }
 
     /// Returns a principal's certificate state.
     pub fn principal(&self, party: &PrincipalId) -> Option<&PrincipalRow> {
-        self.parties.get(party).map(AsRef::as_ref)
+        self.principals.get(party).map(AsRef::as_ref)
     }
 
     /// Returns whether a certificate of this principal and generation is revoked. This does not
     /// cover the removal of a coordinator.
     pub fn is_certificate_revoked(&self, party: &PrincipalId, generation: u32) -> bool {
-        is_void(&self.parties, party, generation)
+        is_void(&self.principals, party, generation)
     }
 
     /// Returns a snapshot of the revocation state.
     pub fn revocations(&self) -> Revocations {
-        Revocations { parties: self.parties.clone(), least_authority: self.least_authority() }
+        Revocations { principals: self.principals.clone(), least_authority: self.least_authority() }
     }
 
     /// Returns the pending and rejected agent enrollments.
     pub fn pending_enrollments(&self) -> impl Iterator<Item = (&ClusterId, &PendingEnrollment)> {
-        self.waiting.iter().map(|(cluster, waiting)| (cluster, waiting.as_ref()))
+        self.enrollments.iter().map(|(cluster, waiting)| (cluster, waiting.as_ref()))
     }
 
     /// Returns the status of an earlier request with this token and key, if there was one.
@@ -99,7 +99,7 @@ impl State {
         let same = |enrolled: &EnrollmentRecord| {
             enrolled.token == *token && enrolled.key == *key && now < enrolled.until
         };
-        let done = self.parties.iter().find(|(_, row)| row.enrolled.as_ref().is_some_and(same));
+        let done = self.principals.iter().find(|(_, row)| row.enrolled.as_ref().is_some_and(same));
         if let Some((party, row)) = done {
             return Some(if row.is_revoked() {
                 EnrollmentStatus::Refused
@@ -107,7 +107,7 @@ impl State {
                 EnrollmentStatus::Done { party: party.clone(), generation: row.issued }
             });
         }
-        let (cluster, waits) = self.waiting.iter().find(|(_, row)| same(&row.enrolled))?;
+        let (cluster, waits) = self.enrollments.iter().find(|(_, row)| same(&row.enrolled))?;
         Some(match waits.rejected {
             true => EnrollmentStatus::Refused,
             false => EnrollmentStatus::Waits { cluster: *cluster },
@@ -116,9 +116,9 @@ impl State {
 }
 
 fn is_void(
-    parties: &OrdMap<PrincipalId, Arc<PrincipalRow>>,
+    principals: &OrdMap<PrincipalId, Arc<PrincipalRow>>,
     party: &PrincipalId,
     generation: u32,
 ) -> bool {
-    parties.get(party).is_some_and(|row| generation < row.least)
+    principals.get(party).is_some_and(|row| generation < row.least)
 }

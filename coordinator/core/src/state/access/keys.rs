@@ -94,8 +94,9 @@ impl State {
         let newest = current_key_generation(self);
         let mut found: Vec<(BundleId, proto_types::Sequence)> = Vec::new();
         for point in self.points(cluster) {
-            let owed = self.bundle(&point.wraps).is_some_and(|row| row.facts.recovery < newest);
-            if owed && !found.iter().any(|(id, _)| *id == point.key_bundle) {
+            let needs_rewrap =
+                self.bundle(&point.wraps).is_some_and(|row| row.facts.recovery < newest);
+            if needs_rewrap && !found.iter().any(|(id, _)| *id == point.key_bundle) {
                 found.push((point.key_bundle, point.sequence));
             }
         }

@@ -33,7 +33,7 @@ impl State {
         let mut since = self.retention.demoted;
         let is_listed = self.principal(&PrincipalId::Operator(name.to_owned())).is_some();
         let mut knows_founder = self.retention.knows_founder || !is_listed;
-        for (party, row) in self.parties.range(PrincipalId::Operator(String::new())..) {
+        for (party, row) in self.principals.range(PrincipalId::Operator(String::new())..) {
             knows_founder |= is_first_admin(row);
             let is_he = matches!(party, PrincipalId::Operator(other) if other == name);
             let until = match row.is_revoked() {

@@ -160,8 +160,8 @@ fn key_rotation_finishes_after_all_keys_are_rewrapped() {
     }
     let mut other = world.clone();
     other.ok(late.command());
-    let owed = [(bundle("k1"), seq(1)), (bundle("k3"), seq(3))];
-    assert_eq!(other.state.key_bundles_to_rewrap(&cluster(1)), owed);
+    let pending = [(bundle("k1"), seq(1)), (bundle("k3"), seq(3))];
+    assert_eq!(other.state.key_bundles_to_rewrap(&cluster(1)), pending);
 
     let added = wraps(&world, id, bundle("k1"), 2, "w1-new");
     // A replacement encrypted to the old key is rejected.

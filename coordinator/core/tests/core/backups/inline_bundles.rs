@@ -139,7 +139,7 @@ fn invariant_b1_voter_change_needs_holders_and_blocks_inline() {
     world.ok(Command::BeginVoterChange(BeginVoterChange { voters: nodes(&[1, 2]), remove: None }));
     let of = VoterChangeRef { begun: LogIndex::new(world.index) };
     assert!(matches!(
-        world.refused(Command::SealVoterChange(of)),
+        world.refused(Command::LockVoterChange(of)),
         Refusal::BundleNotDurable { have: 0, need: 2, .. }
     ));
     assert_eq!(world.state.not_durable_on(&nodes(&[1, 2])), 4);
@@ -148,7 +148,7 @@ fn invariant_b1_voter_change_needs_holders_and_blocks_inline() {
     for node in [1, 2] {
         world.ok(record(node, ids(&commit)));
     }
-    world.ok(Command::SealVoterChange(of));
+    world.ok(Command::LockVoterChange(of));
 }
 
 #[test]

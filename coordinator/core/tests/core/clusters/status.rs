@@ -76,14 +76,14 @@ fn status_lists_required_bundles() {
 #[test]
 fn agent_last_contact_is_newest_backup_or_registration() {
     let mut world = CoreTestWorld::new();
-    let heard = |world: &CoreTestWorld| {
-        world.state.last_heard(world.state.cluster(&cluster(1)).unwrap()).as_millis()
+    let last_contact = |world: &CoreTestWorld| {
+        world.state.last_contact(world.state.cluster(&cluster(1)).unwrap()).as_millis()
     };
     world.now_ms = 1_000_500;
-    assert_eq!(heard(&world), 1_000_000);
+    assert_eq!(last_contact(&world), 1_000_000);
     world.commit_first(1);
-    assert_eq!(heard(&world), 1_000_500);
+    assert_eq!(last_contact(&world), 1_000_500);
     world.now_ms = 1_000_900;
     world.commit_unchanged(1);
-    assert_eq!(heard(&world), 1_000_900);
+    assert_eq!(last_contact(&world), 1_000_900);
 }

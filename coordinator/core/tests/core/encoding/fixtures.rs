@@ -145,7 +145,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 remove: Some(NodeId::new(2)),
             }),
         ),
-        ("seal_change", Command::SealVoterChange(VoterChangeRef { begun: LogIndex::new(77) })),
+        ("seal_change", Command::LockVoterChange(VoterChangeRef { begun: LogIndex::new(77) })),
         ("end_change", Command::EndVoterChange(VoterChangeRef { begun: LogIndex::new(77) })),
         ("remove_node", Command::RemoveNode(RemoveNode { node: NodeId::new(4) })),
         ("seal_snapshot", Command::SealSnapshot(SealSnapshot { nonce: [7; 16] })),
@@ -334,7 +334,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("finding_cleared".to_owned(), Outcome::FindingCleared { existed: true }),
         ("node_added".to_owned(), Outcome::NodeAdded { node: NodeId::new(4) }),
         ("change_begun".to_owned(), Outcome::VoterChangeBegun),
-        ("change_sealed".to_owned(), Outcome::VoterChangeSealed),
+        ("change_sealed".to_owned(), Outcome::VoterChangeLocked),
         ("change_ended".to_owned(), Outcome::VoterChangeEnded { done: true }),
         ("node_removed".to_owned(), Outcome::NodeRemoved { node: NodeId::new(4) }),
         ("snapshot_sealed".to_owned(), Outcome::SnapshotSealed { index }),
@@ -558,7 +558,7 @@ pub(crate) fn state_of_members() -> State {
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
     let remove = Some(NodeId::new(2));
     world.ok(Command::BeginVoterChange(BeginVoterChange { voters: nodes(&[1, 3]), remove }));
-    world.ok(world.seal());
+    world.ok(world.lock_change());
     world.state
 }
 
@@ -667,7 +667,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::ClearFinding(_) => 13,
             Command::AddNode(_) => 14,
             Command::BeginVoterChange(_) => 15,
-            Command::SealVoterChange(_) => 16,
+            Command::LockVoterChange(_) => 16,
             Command::EndVoterChange(_) => 17,
             Command::RemoveNode(_) => 18,
             Command::SealSnapshot(_) => 19,

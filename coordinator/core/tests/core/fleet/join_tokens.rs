@@ -11,10 +11,10 @@ use crate::scenario::{CoreTestWorld, nodes};
 const HOUR_MS: u64 = 3_600_000;
 const KEY: [u8; 32] = [8; 32];
 
-fn authority(sealed: &[u8]) -> Command {
+fn authority(encrypted_key: &[u8]) -> Command {
     Command::SetAuthority(SetAuthority {
         root_certificate: b"certificate".to_vec(),
-        sealed_root_key: sealed.to_vec(),
+        sealed_root_key: encrypted_key.to_vec(),
     })
 }
 
@@ -49,8 +49,8 @@ fn added(node: u64) -> Outcome {
 fn join_authority_is_written_once() {
     let mut world = CoreTestWorld::new();
     assert_eq!(world.refused(create(1)), Refusal::AuthorityMissing);
-    for (certificate, sealed) in [(0, 5), (5, 0), (2049, 5), (5, 1025)] {
-        let (root_certificate, sealed_root_key) = (vec![1; certificate], vec![1; sealed]);
+    for (certificate, encrypted_key) in [(0, 5), (5, 0), (2049, 5), (5, 1025)] {
+        let (root_certificate, sealed_root_key) = (vec![1; certificate], vec![1; encrypted_key]);
         let command = Command::SetAuthority(SetAuthority { root_certificate, sealed_root_key });
         assert_eq!(world.refused(command).code(), Code::InvalidArgument);
     }

@@ -86,7 +86,7 @@ fn membership_changes_one_voter_at_a_time() {
     assert_eq!(world.refused(removal(&[1, 2, 3, 4], 4)), Refusal::VoterChangeNotOneStep);
     let unknown = Refusal::NodeUnknown { node: NodeId::new(7) };
     assert_eq!(world.refused(change(&[1, 2, 3, 7])), unknown);
-    assert_eq!(world.refused(world.seal()), Refusal::NoChange);
+    assert_eq!(world.refused(world.lock_change()), Refusal::NoChange);
     assert_eq!(world.refused(world.end()), Refusal::NoChange);
 
     world.ok(change(&[1, 2, 3, 4]));
@@ -97,10 +97,10 @@ fn membership_changes_one_voter_at_a_time() {
         world.refused(Command::RemoveNode(RemoveNode { node })),
         Refusal::NodeVotes { node }
     );
-    // A change that ends before it is sealed has no effect.
+    // A change that ends before it is locked has no effect.
     assert_eq!(world.ok(world.end()), Outcome::VoterChangeEnded { done: false });
     world.ok(change(&[1, 2, 3, 5]));
-    world.ok(world.seal());
+    world.ok(world.lock_change());
     assert_eq!(world.refused(world.end()), Refusal::VoterChangeUnderWay, "Raft may have it");
     world.next_voters = Some(nodes(&[1, 2, 3, 5]));
     assert_eq!(world.refused(world.end()), Refusal::VoterChangeUnderWay);
@@ -129,24 +129,24 @@ fn invariant_b1_new_quorum_must_hold_every_bundle() {
     world.voters = nodes(&[1, 2, 3, 4, 5]);
     world.ok(add("six", 6));
     world.ok(change(&[1, 2, 3, 4, 5, 6]));
-    let refusal = world.refused(world.seal());
+    let refusal = world.refused(world.lock_change());
     assert!(matches!(refusal, Refusal::BundleNotDurable { have: 3, need: 4, .. }), "{refusal:?}");
     assert_eq!(world.state.not_durable_on(&nodes(&[1, 2, 3, 4, 5, 6])), 4);
     world.ok(record_holder(6, &ALL[..3]));
     let last = Refusal::BundleNotDurable { bundle: bundle("w1"), have: 3, need: 4 };
-    assert_eq!(world.refused(world.seal()), last);
+    assert_eq!(world.refused(world.lock_change()), last);
     world.ok(record_holder(6, &ALL[3..]));
-    world.ok(world.seal());
+    world.ok(world.lock_change());
     assert!(world.state.change().unwrap().sealed);
 }
 
 #[test]
-fn invariant_b1_commits_need_both_quorums_after_seal() {
+fn invariant_b1_commits_need_both_quorums_after_lock() {
     let mut world = CoreTestWorld::with_first_point();
     world.ok(add("four", 4));
     world.ok(change(&[1, 2, 3, 4]));
     let lease = world.open(1);
-    // Until the change is sealed, only the old voters count, so a slow new node does not block
+    // Until the change is locked, only the old voters count, so a slow new node does not block
     // commits.
     let mut draft = CommitDraft::delta(&world, 1, lease);
     draft.bundle('m').holders = vec![1, 2];
@@ -154,7 +154,7 @@ fn invariant_b1_commits_need_both_quorums_after_seal() {
     ahead.ok(draft.command());
     // After sealing, two holders are not enough, because they are not a quorum of four.
     world.ok(record_holder(4, &ALL));
-    world.ok(world.seal());
+    world.ok(world.lock_change());
     let refusal = world.refused(draft.command());
     assert!(matches!(refusal, Refusal::BundleNotDurable { have: 2, need: 3, .. }), "{refusal:?}");
     draft.bundle('m').holders = vec![1, 2, 4];
@@ -172,10 +172,10 @@ fn invariant_b1_copies_on_removed_node_are_ignored() {
     }));
     // Without node 3, only node 2 holds the bundle.
     world.ok(removal(&[1, 2], 3));
-    let refusal = world.refused(world.seal());
+    let refusal = world.refused(world.lock_change());
     assert!(matches!(refusal, Refusal::BundleNotDurable { have: 1, need: 2, .. }), "{refusal:?}");
     world.ok(record_holder(1, &["c1"]));
-    world.ok(world.seal());
+    world.ok(world.lock_change());
     world.voters = nodes(&[1, 2]);
     assert_eq!(world.ok(world.end()), Outcome::VoterChangeEnded { done: true });
     let gone = NodeId::new(3);

@@ -131,7 +131,7 @@ fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
     let voters = nodes(&[1, 101]);
     world.ok(Command::BeginVoterChange(BeginVoterChange { voters: voters.clone(), remove: None }));
     assert!(world.state.not_durable_on(&voters) > 0);
-    assert_eq!(world.refused(world.seal()).code(), Code::BundleNotDurable);
+    assert_eq!(world.refused(world.lock_change()).code(), Code::BundleNotDurable);
     let held = world.state.bundles().filter(|(_, row)| !row.holders.is_empty());
     let present = held.map(|(id, _)| *id).collect();
     world.ok(Command::RecordHolders(RecordHolders {
@@ -141,7 +141,7 @@ fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
         location: proto_types::LogIndex::new(0),
     }));
     assert_eq!(world.state.not_durable_on(&voters), 0);
-    world.ok(world.seal());
+    world.ok(world.lock_change());
 }
 
 #[test]

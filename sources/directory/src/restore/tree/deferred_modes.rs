@@ -49,7 +49,7 @@ impl TargetTree {
         item: &Item,
     ) -> Result<(), DirectoryError> {
         self.set_attributes(fd, path, &Item { mode: item.mode | 0o700, ..item.clone() })?;
-        self.record_unapplied(path, |unapplied| unapplied.is_open = true);
+        self.record_unapplied(path, |unapplied| unapplied.is_mode_deferred = true);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.push((path.to_vec(), item.mode));
         Ok(())

@@ -39,7 +39,7 @@ pub(crate) struct AutoRestoreSummary {
     pub(crate) objects: usize,
     /// Number of objects that do not match the backup: changed immediately, left unchanged on
     /// purpose, or unreadable.
-    pub(crate) unlike: usize,
+    pub(crate) mismatches: usize,
     /// The backup that contains the state before the restore.
     pub(crate) safety: Sequence,
 }
@@ -137,9 +137,9 @@ impl AutoRestoreJob {
         match env.blocking("restore a controller", work).await {
             Ok(tried) => tried,
             Err(panicked) => {
-                let noted =
+                let recorded =
                     env.blocking("read unfinished restores", move || begun.all().remove(&label));
-                (Err(RestoreError::from(panicked).into()), noted.await.ok().flatten())
+                (Err(RestoreError::from(panicked).into()), recorded.await.ok().flatten())
             }
         }
     }
@@ -248,12 +248,12 @@ impl AutoRestoreJob {
             let is_again = unfinished.tries > 1;
             for object in &mut plan.objects {
                 let is_default = self.controller.defaults.matches(object.path.as_bytes());
-                let gives_way = is_default
+                let may_overwrite = is_default
                     && !object.replaces_store_secret()
                     && !(is_again && before.has_other(object));
                 let action = match object.was_terminating() {
                     true => RestoreAction::Skip,
-                    false => unfinished.narrow(&object.path, object.action, gives_way),
+                    false => unfinished.restrict(&object.path, object.action, may_overwrite),
                 };
                 left_alone += usize::from(
                     object.action == RestoreAction::Overwrite && action != object.action,
@@ -276,8 +276,8 @@ impl AutoRestoreJob {
         let count = |outcomes: &[ItemOutcome]| {
             outcomes.iter().map(|outcome| report.count(*outcome)).sum::<usize>()
         };
-        let unlike = count(&[ItemOutcome::NotEqual, ItemOutcome::NotCompared]);
-        unfinished.written += unlike + count(&[ItemOutcome::Created, ItemOutcome::Overwritten]);
+        let mismatches = count(&[ItemOutcome::NotEqual, ItemOutcome::NotCompared]);
+        unfinished.written += mismatches + count(&[ItemOutcome::Created, ItemOutcome::Overwritten]);
         let result = check_verdict(verdict, &report);
         unfinished.left = Some(failed(&report).map(|object| object.path.clone()).collect());
         let (objects, safety) = (unfinished.written, unfinished.safety);
@@ -288,7 +288,7 @@ impl AutoRestoreJob {
             begun.record(&self.label, None)?;
             self.unfinished = None;
         }
-        result.map(|()| AutoRestoreSummary { objects, unlike: unlike + left_alone, safety })
+        result.map(|()| AutoRestoreSummary { objects, mismatches: mismatches + left_alone, safety })
     }
 }
 

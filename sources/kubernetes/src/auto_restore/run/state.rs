@@ -93,7 +93,7 @@ impl AutoRestoreJob {
         let report = part.compare(&run).await?;
         // The CLI fails on these items. The agent imports the state only once, because a retry would
         // overwrite a running controller, so it reports their number in a critical finding.
-        let unlike = report.items.iter().filter(|item| item.outcome.is_bad()).count();
-        Ok(AutoRestoreSummary { objects: unfinished.written, unlike, safety: self.point })
+        let mismatches = report.items.iter().filter(|item| item.outcome.is_bad()).count();
+        Ok(AutoRestoreSummary { objects: unfinished.written, mismatches, safety: self.point })
     }
 }

@@ -166,13 +166,14 @@ impl PlanExecutor<'_> {
         name: &ObjectName,
         definition: &Value,
     ) -> Result<(), ApiFailure> {
-        let (url, asked) = (definitions.url(None), definitions.describe_request("update", None));
+        let (url, operation) =
+            (definitions.url(None), definitions.describe_request("update", None));
         let parameters =
             PostParams { dry_run: false, field_manager: Some(UNFINISHED_MANAGER.to_owned()) };
         let body = normalize::encode(definition);
         let request =
             || Request::new(url.clone()).replace(&name.in_url(), &parameters, body.to_vec());
-        self.api.write(name, &asked, request).await.map(drop)
+        self.api.write(name, &operation, request).await.map(drop)
     }
 }
 

@@ -151,7 +151,7 @@ impl KubeObjectWriter<'_> {
         let debugged = &value["spec"][EPHEMERAL_CONTAINERS];
         if kind.name.is("", "Pod") && live["spec"][EPHEMERAL_CONTAINERS] != *debugged {
             live["spec"][EPHEMERAL_CONTAINERS] = debugged.clone();
-            let (url, asked) = (
+            let (url, operation) = (
                 kind.url(object.name.namespace.as_deref()),
                 kind.describe_request("update", object.name.namespace.as_deref()),
             );
@@ -162,7 +162,7 @@ impl KubeObjectWriter<'_> {
                 let name = object.name.in_url();
                 request.replace_subresource(&subresource, &name, &parameters, body.to_vec())
             };
-            live = self.api.write(&object.name, &asked, request).await?;
+            live = self.api.write(&object.name, &operation, request).await?;
         }
         self.replace(object, kind, value, live).await
     }
@@ -193,7 +193,7 @@ impl KubeObjectWriter<'_> {
         dry_run: bool,
     ) -> Result<Value, ApiFailure> {
         let namespace = object.name.namespace.as_deref();
-        let (url, asked) = (kind.url(namespace), kind.describe_request("create", namespace));
+        let (url, operation) = (kind.url(namespace), kind.describe_request("create", namespace));
         let manager = match object.is_unfinished {
             true => UNFINISHED_MANAGER,
             false => managed_fields::creating_manager(value, object.managers.as_deref()),
@@ -207,7 +207,7 @@ impl KubeObjectWriter<'_> {
             }
             Ok(request)
         };
-        self.api.write(&object.name, &asked, request).await
+        self.api.write(&object.name, &operation, request).await
     }
 }
 

@@ -41,7 +41,7 @@ impl PlannedDeletion {
     /// With `dry_run`, the server only validates the request. Returns the reason for a failure.
     pub(crate) async fn delete(&self, api: &KubeApi, dry_run: bool) -> Result<(), String> {
         let namespace = self.name.namespace.as_deref();
-        let (url, asked) =
+        let (url, operation) =
             (self.kind.url(namespace), self.kind.describe_request("delete", namespace));
         let mut version = self.live.version.clone();
         for _ in 0..=CONFLICTS_MAX {
@@ -50,7 +50,7 @@ impl PlannedDeletion {
             let parameters =
                 DeleteParams { dry_run, ..DeleteParams::background() }.preconditions(preconditions);
             let request = || Request::new(url.clone()).delete(&self.name.in_url(), &parameters);
-            let now = match api.write(&self.name, &asked, request).await {
+            let now = match api.write(&self.name, &operation, request).await {
                 Ok(_) | Err(ApiFailure::NotFound) => return Ok(()),
                 Err(ApiFailure::Conflict(_)) => self.kind.read(api, &self.name).await,
                 Err(failure) => Err(failure),

@@ -24,7 +24,7 @@ impl KubeObjectWriter<'_> {
         mut live: Option<Value>,
         wanted: Option<&Value>,
     ) -> Result<(), ApiFailure> {
-        let asked = kind.describe_request("patch", name.namespace.as_deref());
+        let operation = kind.describe_request("patch", name.namespace.as_deref());
         let mut tries = 0;
         loop {
             let now = match live.take() {
@@ -43,7 +43,7 @@ impl KubeObjectWriter<'_> {
                 Ok(request)
             };
             tries += 1;
-            match self.api.write(name, &asked, request).await {
+            match self.api.write(name, &operation, request).await {
                 // The object's controller updated it in the meantime.
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {
                     tokio::time::sleep(RETRY_DELAY).await;

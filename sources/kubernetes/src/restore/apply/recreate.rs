@@ -201,7 +201,7 @@ impl PlanExecutor<'_> {
         name: &ObjectName,
         owner: &Value,
     ) -> Result<(), ApiFailure> {
-        let asked = kind.describe_request("patch", name.namespace.as_deref());
+        let operation = kind.describe_request("patch", name.namespace.as_deref());
         let mut tries = 0;
         loop {
             let live = match kind.read(self.api, name).await {
@@ -219,7 +219,7 @@ impl PlanExecutor<'_> {
                 json!({"metadata": {"resourceVersion": version, "ownerReferences": owners}});
             let request = || merge_patch_request(kind, name, &patch);
             tries += 1;
-            match self.api.write(name, &asked, request).await {
+            match self.api.write(name, &operation, request).await {
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {}
                 written => {
                     return self.sender.return_ownership(name, kind, Some(written?), None).await;

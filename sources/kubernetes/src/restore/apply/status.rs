@@ -123,7 +123,7 @@ impl KubeObjectWriter<'_> {
         status: &Value,
     ) -> Result<Value, ApiFailure> {
         let url = kind.url(name.namespace.as_deref());
-        let asked =
+        let operation =
             RequestDescription { verb: "update", resource: format!("{}/status", kind.resource()) };
         // Send the full metadata, because some servers would also apply its omissions.
         let body = normalize::encode(&json!({ "apiVersion": kind.api_version(),
@@ -132,7 +132,7 @@ impl KubeObjectWriter<'_> {
             let (request, parameters) = (Request::new(url.clone()), self.parameters());
             request.replace_subresource("status", &name.in_url(), &parameters, body.to_vec())
         };
-        self.api.write(name, &asked, request).await
+        self.api.write(name, &operation, request).await
     }
 }
 

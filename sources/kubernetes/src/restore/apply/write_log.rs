@@ -14,10 +14,10 @@ impl KubeApi {
     pub(crate) async fn write(
         &self,
         name: &ObjectName,
-        asked: &RequestDescription,
+        operation: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
     ) -> Result<Value, ApiFailure> {
-        let Some(log) = &self.write_log else { return self.request(asked, request).await };
+        let Some(log) = &self.write_log else { return self.request(operation, request).await };
         let (path, attempts, is_deletion) = (name.path(), Cell::new(0), Cell::new(false));
         let logged = || {
             request().inspect(|request| {
@@ -28,7 +28,7 @@ impl KubeApi {
                 }
             })
         };
-        let response: Result<Value, ApiFailure> = self.request(asked, logged).await;
+        let response: Result<Value, ApiFailure> = self.request(operation, logged).await;
         match (&response, attempts.get()) {
             (_, 0) => {}
             (Ok(_), _) if is_deletion.get() => log.finish(&path, WriteResult::Deleted),

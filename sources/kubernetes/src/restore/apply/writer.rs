@@ -152,7 +152,7 @@ impl<'a> KubeObjectWriter<'a> {
         is_metadata_only: bool,
     ) -> Result<Value, ApiFailure> {
         let namespace = name.namespace.as_deref();
-        let (url, asked) = (kind.url(namespace), kind.describe_request("patch", namespace));
+        let (url, operation) = (kind.url(namespace), kind.describe_request("patch", namespace));
         let body = readable_as_yaml(&normalize::encode(value));
         let request = || {
             let patch = Patch::Apply(());
@@ -164,7 +164,7 @@ impl<'a> KubeObjectWriter<'a> {
             }
             Ok(request)
         };
-        self.api.write(name, &asked, request).await
+        self.api.write(name, &operation, request).await
     }
 
     /// Replaces the object to remove fields that the backup does not have, because an apply only
@@ -187,7 +187,7 @@ impl<'a> KubeObjectWriter<'a> {
             return Ok(existing);
         }
         let namespace = name.namespace.as_deref();
-        let (url, asked) = (kind.url(namespace), kind.describe_request("update", namespace));
+        let (url, operation) = (kind.url(namespace), kind.describe_request("update", namespace));
         let parameters = self.parameters();
         let mut tries = 0;
         loop {
@@ -195,7 +195,7 @@ impl<'a> KubeObjectWriter<'a> {
                 normalize::encode(&assigned_fields::replacement(&kind.name, &existing, value));
             let request =
                 || Request::new(url.clone()).replace(&name.in_url(), &parameters, body.to_vec());
-            let result = self.api.write(name, &asked, request).await;
+            let result = self.api.write(name, &operation, request).await;
             // A dry run did not store the apply, so it must start again.
             let is_last = self.dry_run || tries == CONFLICTS_MAX;
             if !matches!(result, Err(ApiFailure::Conflict(_))) || is_last {
@@ -312,11 +312,11 @@ impl<'a> KubeObjectWriter<'a> {
         parameters: DeleteParams,
     ) -> Result<(), ApiFailure> {
         let namespace = name.namespace.as_deref();
-        let (url, asked) = (kind.url(namespace), kind.describe_request("delete", namespace));
+        let (url, operation) = (kind.url(namespace), kind.describe_request("delete", namespace));
         let parameters = DeleteParams { dry_run: self.dry_run, ..parameters }
             .preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version });
         let request = || Request::new(url.clone()).delete(&name.in_url(), &parameters);
-        match self.api.write(name, &asked, request).await {
+        match self.api.write(name, &operation, request).await {
             Ok(_) | Err(ApiFailure::NotFound) => Ok(()),
             Err(failure) => Err(failure),
         }

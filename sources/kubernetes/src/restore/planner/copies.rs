@@ -114,9 +114,10 @@ impl<'a> NamespaceMapper<'a> {
 /// Returns whether a namespace exists and is not terminating. An unreadable namespace is assumed to
 /// exist, so references to it are left unchanged.
 pub(crate) async fn namespace_exists(api: &KubeApi, namespace: &str) -> Result<bool, ApiFailure> {
-    let asked = RequestDescription { verb: "get", resource: format!("namespaces ({namespace})") };
+    let operation =
+        RequestDescription { verb: "get", resource: format!("namespaces ({namespace})") };
     let get = || Request::new("/api/v1/namespaces").get(namespace, &GetParams::default());
-    match api.request::<Value>(&asked, get).await {
+    match api.request::<Value>(&operation, get).await {
         Ok(found) => Ok(found["metadata"]["deletionTimestamp"].is_null()),
         Err(ApiFailure::NotFound) => Ok(false),
         Err(failure) if failure.is_connection_failure() => Err(failure),

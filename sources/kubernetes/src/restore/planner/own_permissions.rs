@@ -57,7 +57,7 @@ pub(crate) struct CallerIdentity {
 
 impl CallerIdentity {
     pub(crate) async fn fetch(api: &KubeApi) -> Option<Self> {
-        let asked = RequestDescription {
+        let operation = RequestDescription {
             verb: "create",
             resource: "selfsubjectreviews.authentication.k8s.io".into(),
         };
@@ -66,7 +66,7 @@ impl CallerIdentity {
             let url = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
             Request::new(url).create(&PostParams::default(), review.to_string().into_bytes())
         };
-        let answer: Value = api.request(&asked, ask).await.ok()?;
+        let answer: Value = api.request(&operation, ask).await.ok()?;
         Some(Self::of(&answer["status"]["userInfo"]))
     }
 

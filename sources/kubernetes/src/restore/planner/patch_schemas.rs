@@ -76,12 +76,12 @@ impl PatchSchemas {
 
 async fn fetch_openapi(api: &KubeApi, kind: &ServedKind) -> Result<Value, ApiFailure> {
     let root = if kind.name.group.is_empty() { "api" } else { "apis" };
-    let asked = RequestDescription {
+    let operation = RequestDescription {
         verb: "get",
         resource: format!("/openapi/v3/{root}/{}", kind.api_version()),
     };
-    api.request(&asked, || {
-        http::Request::get(&asked.resource)
+    api.request(&operation, || {
+        http::Request::get(&operation.resource)
             .body(Vec::new())
             .map_err(::kube::core::request::Error::BuildRequest)
     })

@@ -36,7 +36,7 @@ pub struct PartialRestoreEntry {
     pub reason: InclusionReason,
     /// Comparison with the live value. The pseudo-field `place` is a rule's position in its list,
     /// and `rules` are a sensor's rules.
-    pub likeness: KeyComparison,
+    pub comparison: KeyComparison,
     /// The reason why an import cannot restore this key, if any.
     pub obstacle: Option<&'static str>,
 }
@@ -63,14 +63,17 @@ impl PartialRestore {
         let piece = |(key, reason): (String, InclusionReason)| PartialRestoreEntry {
             target: targets.get(&key).unwrap_or(&key).clone(),
             obstacle: obstacle(&key, backup, live),
-            likeness: KeyComparison::Equal,
+            comparison: KeyComparison::Equal,
             key,
             reason,
         };
         let pieces = reasons.into_iter().map(piece).collect();
         let mut part = Self { pieces, wanted: rule_ids::renumbered(backup, &targets) };
         let all = part.compare_entries(live, opener);
-        part.pieces.iter_mut().zip(all).for_each(|(piece, likeness)| piece.likeness = likeness);
+        part.pieces
+            .iter_mut()
+            .zip(all)
+            .for_each(|(piece, comparison)| piece.comparison = comparison);
         part
     }
 
@@ -98,7 +101,7 @@ impl PartialRestore {
                 (KeyComparison::Differs(fields), Some(more)) => {
                     KeyComparison::Differs([fields, vec![more.to_owned()]].concat())
                 }
-                (likeness, _) => likeness,
+                (comparison, _) => comparison,
             }
         };
         self.pieces.iter().map(of).collect()

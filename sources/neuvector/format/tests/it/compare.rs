@@ -61,10 +61,10 @@ fn a_comparison_ignores_controller_managed_values() {
     for (place, (key, how, expected)) in rows.into_iter().enumerate() {
         let (wanted, mut found) = (example(), example());
         change(&mut found, key, how);
-        let likeness = ExportPair { wanted: &wanted, found: &found }
+        let comparison = ExportPair { wanted: &wanted, found: &found }
             .compare_key(key, &mut FieldDecryptor::default());
         assert_eq!(
-            Some(likeness).filter(|of| !matches!(of, KeyComparison::Own(_))),
+            Some(comparison).filter(|of| !matches!(of, KeyComparison::Own(_))),
             expected,
             "{place}: {key}"
         );
@@ -79,9 +79,9 @@ fn the_service_group_address_is_controller_managed() {
         change(&mut export, "group/nv.ip.dns", |new| *new = group);
         export
     });
-    let likeness = ExportPair { wanted: &wanted, found: &found }
+    let comparison = ExportPair { wanted: &wanted, found: &found }
         .compare_key("group/nv.ip.dns", &mut FieldDecryptor::default());
-    assert!(matches!(likeness, KeyComparison::Own(_)), "{likeness:?}");
+    assert!(matches!(comparison, KeyComparison::Own(_)), "{comparison:?}");
 }
 
 fn side_effects(wanted: &Export, found: &Export) -> Vec<(String, ImportSideEffect)> {

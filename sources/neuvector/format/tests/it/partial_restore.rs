@@ -14,7 +14,7 @@ fn part(backup: &Export, live: &Export, chosen: impl Fn(&str) -> bool) -> Partia
 /// Returns the configuration after an import that purges nothing.
 fn imported(part: &PartialRestore, live: &Export) -> Export {
     let written: Vec<_> =
-        part.pieces.iter().filter(|piece| piece.likeness != KeyComparison::Equal).collect();
+        part.pieces.iter().filter(|piece| piece.comparison != KeyComparison::Equal).collect();
     let reduced = part.reduced(&written, live);
     assert!(reduced.header.sections.is_empty());
     let mut after = live.clone();
@@ -49,9 +49,9 @@ fn restored(backup: &[u64], live: &[u64], chosen: &[u64]) -> Vec<u64> {
     let (backup, live) = (with_rules(backup), with_rules(live));
     let part = part(&backup, &live, is_chosen);
     let after = imported(&part, &live);
-    let likeness = part.compare_entries(&after, &mut FieldDecryptor::default());
+    let comparison = part.compare_entries(&after, &mut FieldDecryptor::default());
     assert!(
-        likeness.iter().all(|of| *of == KeyComparison::Equal),
+        comparison.iter().all(|of| *of == KeyComparison::Equal),
         "{:?} of {:?}, {:?}, {chosen:?}",
         order(&after),
         order(&backup),
@@ -181,7 +181,7 @@ fn a_rule_with_reused_id_is_renumbered_once() {
             "{key}"
         );
         let again = part(&backup, &after, |chosen| chosen == key).pieces.remove(0);
-        assert_eq!((again.target, again.likeness), (expected, KeyComparison::Equal));
+        assert_eq!((again.target, again.comparison), (expected, KeyComparison::Equal));
     }
 }
 

@@ -108,12 +108,15 @@ impl FullNeuVectorRestore<'_> {
         };
         let (mut report, mut own) = (TargetReport::default(), 0);
         for key in side.wanted.pairs.keys() {
-            let likeness = side.compare_key(key, &mut self.input.opener.borrow_mut());
-            own +=
-                u64::from(matches!(likeness, KeyComparison::Own(reason) if reason != OF_RESOURCE));
-            report.compared +=
-                u64::from(!matches!(likeness, KeyComparison::Own(_) | KeyComparison::Unopened(_)));
-            report.items.extend(lines::mismatch_report(&line(key), &likeness));
+            let comparison = side.compare_key(key, &mut self.input.opener.borrow_mut());
+            own += u64::from(
+                matches!(comparison, KeyComparison::Own(reason) if reason != OF_RESOURCE),
+            );
+            report.compared += u64::from(!matches!(
+                comparison,
+                KeyComparison::Own(_) | KeyComparison::Unopened(_)
+            ));
+            report.items.extend(lines::mismatch_report(&line(key), &comparison));
         }
         let surplus = |key: &String| {
             line(key).report_with(ItemOutcome::NotEqual, "not in the backup, but still present")

@@ -73,9 +73,9 @@ fn pieces_of_unchanged_regions_stay_identical() {
 fn invariant_k1_spool_round_trips_without_storing_plaintext() {
     for length in [0, 1, 256 << 10, (512 << 10) + 1] {
         let plain: Vec<u8> = b"password".iter().copied().cycle().take(length).collect();
-        let mut sealer = SpoolWriter::new(Vec::new(), &SystemRandom);
-        plain.chunks(100_000).for_each(|chunk| sealer.add(chunk).unwrap());
-        let (mut sealed, key) = sealer.finish().unwrap();
+        let mut encryptor = SpoolWriter::new(Vec::new(), &SystemRandom);
+        plain.chunks(100_000).for_each(|chunk| encryptor.add(chunk).unwrap());
+        let (mut sealed, key) = encryptor.finish().unwrap();
         assert!(!sealed.windows(8).any(|window| window == b"password"));
         let mut read = Vec::new();
         key.decrypting_reader(Box::new(Cursor::new(sealed.clone())))
