@@ -5,13 +5,13 @@
 use std::io::{Read, Seek, SeekFrom};
 
 use proto_types::{
-    BundleFormat, BundleId, BundleKind, LEAD_BYTES, MAX_TRAILER_BYTES, SignedHeader,
+    BundleFormat, BundleId, BundleKind, HeaderError, LEAD_BYTES, MAX_TRAILER_BYTES, Sha256,
+    SignedHeader,
 };
 
 use crate::OpenError;
 use crate::identity::{BundleExpectation, BundleOrigin, bad_field};
 use crate::record::{MAX_ENCRYPTED_BYTES, MIN_ENCRYPTED_BYTES, NONCE_BYTES};
-use proto_types::{HeaderError, Sha256};
 
 /// A file whose contents, header and signature are consistent and meet the reader's expectations.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 //! The leader initializes a fleet in several log entries: its identity, its CA and its first admin.
 //! In between, the fleet would look like one with an external CA, and a snapshot would lack the CA.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use coordinator_core::State;
 use proto::ApiError;
-use proto_types::{Code, NodeId};
+use proto_types::{Code, NodeId, lock};
 
 use crate::auth::authority::Authority;
 use crate::raft::RaftNode;
@@ -24,7 +24,7 @@ pub(crate) struct InitializationBlocker(Mutex<Option<ApiError>>);
 impl InitializationBlocker {
     /// Records the reason, and logs it if it is new.
     pub(crate) fn set(&self, reason: ApiError) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         if known.as_ref() != Some(&reason) {
             tracing::warn!(event = "waiting", "{}", reason.message());
         }
@@ -33,7 +33,7 @@ impl InitializationBlocker {
 
     /// Returns the reason, unless the fleet exists by now.
     pub(crate) fn get(&self, state: &State) -> Option<ApiError> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock(&self.0);
         known.clone().filter(|_| state.fleet().is_none())
     }
 }

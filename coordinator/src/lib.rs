@@ -20,8 +20,6 @@ mod service;
 pub mod state;
 mod streams;
 pub mod telemetry;
-#[doc(hidden)]
-pub use crate::maintenance::offline;
 
 pub use coordinator_config as config;
 pub use coordinator_core::{PROTECTION_LEVEL, finding_kinds};

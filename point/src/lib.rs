@@ -24,10 +24,6 @@ pub mod source;
 pub mod testing;
 pub mod text;
 #[doc(hidden)]
-pub use crate::keys::external_keys;
-#[doc(hidden)]
-pub use crate::keys::personal_access;
-#[doc(hidden)]
 pub use crate::keys::pin_store;
 
 pub use opened::{DecryptionKey, OpenedPoint};

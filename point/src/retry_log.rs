@@ -2,12 +2,12 @@
 //! failure, occasional lines while it persists, and one on recovery.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use proto_types::Code;
 use proto_types::env::Clock;
+use proto_types::{Code, lock};
 
 /// Interval between the first two log lines. It doubles after each line.
 const LOG_INTERVAL_MIN_MS: u64 = 60_000;
@@ -69,7 +69,7 @@ impl RetryLog {
     /// failure.
     pub fn record_failure(&self, code: Code) -> Option<u64> {
         let now_ms = self.clock.elapsed_millis();
-        let mut wait = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wait = lock(&self.now);
         let (next, should_log) = OngoingFailure::next(*wait, code, now_ms);
         *wait = Some(next);
         should_log.then(|| now_ms.saturating_sub(next.since_ms) / 1000)
@@ -87,12 +87,12 @@ impl RetryLog {
 
     /// Returns whether the operation has failed since its last success.
     pub fn is_failing(&self) -> bool {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        lock(&self.now).is_some()
     }
 
     /// Records a success, and logs the recovery if the operation was failing.
     pub fn succeeded(&self) {
-        let wait = self.now.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let wait = lock(&self.now).take();
         if let Some(wait) = wait {
             let seconds = self.clock.elapsed_millis().saturating_sub(wait.since_ms) / 1000;
             tracing::info!(what = &*self.what, seconds, "recovered after retrying");

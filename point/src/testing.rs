@@ -62,21 +62,14 @@ pub fn info(sequence: u64, lineage: u32, manifest: u8, base: Option<u8>) -> Poin
 /// items.
 pub fn point(items: &[(&str, &str, ItemKind)]) -> Manifest {
     let sources: BTreeSet<&str> = items.iter().map(|(source, ..)| *source).collect();
-    let item = |(source, path, kind): &(&str, &str, ItemKind)| Item {
-        key: ItemKey { source: (*source).to_owned(), path: path.as_bytes().to_vec() },
-        kind: *kind,
+    let empty = |(source, path, kind): &(&str, &str, ItemKind)| Item {
         mode: 0,
-        uid: 0,
-        gid: 0,
-        modified: FileTime::default(),
-        link_target: Vec::new(),
-        hard_link: None,
-        xattrs: Vec::new(),
-        field_managers: Box::default(),
         size: 0,
         content: Vec::new(),
+        ..item(source, path, *kind, 0)
     };
-    let items: Vec<Item> = items.iter().filter(|(_, path, _)| !path.is_empty()).map(item).collect();
+    let items: Vec<Item> =
+        items.iter().filter(|(_, path, _)| !path.is_empty()).map(empty).collect();
     let proof = |source: &str| Proof { source: source.to_owned(), state: ProofState::Proved };
     Manifest {
         sequence: Sequence::new(1),

@@ -21,8 +21,6 @@ pub mod renewal;
 pub mod schedule;
 pub mod serving;
 pub mod tls;
-#[doc(hidden)]
-pub use crate::fleet_client::generation;
 
 pub use error::{ApiError, detail, os_error_number};
 

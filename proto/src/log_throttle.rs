@@ -2,8 +2,10 @@
 //! logged periodically with a count.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use proto_types::lock;
 
 /// Minimum interval between log messages for one key.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,7 +38,7 @@ impl<K: Ord> LogThrottle<K> {
     }
 
     fn due_at(&self, of: K, now: Instant) -> Option<u64> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         let counted = all.entry(of).or_default();
         counted.since += 1;
         if counted.logged_at.is_some_and(|at| now.duration_since(at) < LOG_INTERVAL) {

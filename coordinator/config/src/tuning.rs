@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use proto_types::{ByteCount, Level};
+use proto_types::Level;
 use serde::Deserialize;
 
 /// Raft timing, in milliseconds.
@@ -83,13 +83,6 @@ impl Default for Limits {
             connections_per_address_max: 1024,
             cluster_bytes_max: None,
         }
-    }
-}
-
-impl Limits {
-    /// Returns the disk space that bundles must leave free.
-    pub const fn disk_reserve(&self) -> ByteCount {
-        ByteCount::new(self.disk_reserve_bytes)
     }
 }
 

@@ -54,8 +54,6 @@ pub const LABEL_BYTES_MAX: usize = 2048;
 pub const KUBE_SYSTEM_UID_BYTES_MAX: usize = 64;
 /// Maximum number of further `kube-system` UIDs of a cluster. The oldest is dropped.
 pub const OTHER_UIDS_MAX: usize = 64;
-/// Maximum length of a fleet name.
-pub const FLEET_NAME_BYTES_MAX: usize = 63;
 
 /// Maximum number of present and absent bundle IDs in one `RecordHolders`, which is 3.5 KiB of IDs.
 pub const RECORDED_HOLDERS_MAX: usize = 112;

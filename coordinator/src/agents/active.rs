@@ -9,10 +9,10 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use proto::v1::{AgentProcess, HeardAgent};
-use proto_types::ClusterId;
+use proto_types::{ClusterId, lock};
 
 /// Time without a heartbeat after which an agent counts as stopped or suspended. It allows for
 /// three heartbeats and one unavailable coordinator.
@@ -45,7 +45,7 @@ impl AgentHeartbeatRegistry {
         now_ms: u64,
         gathered: bool,
     ) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         let seen = all.entry(cluster).or_default();
         let place = place(&agent);
         let before = seen.iter().position(|known| self::place(&known.agent) == place);
@@ -63,7 +63,7 @@ impl AgentHeartbeatRegistry {
 
     /// Returns the agents of a cluster from which this coordinator has received heartbeats.
     pub(crate) fn agents_of(&self, cluster: ClusterId, now_ms: u64) -> Vec<HeardAgent> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = lock(&self.0);
         let seen = all.get(&cluster).into_iter().flatten();
         let agents = seen.map(|known| {
             let silent_ms = now_ms.saturating_sub(known.at_ms);
@@ -79,7 +79,7 @@ impl AgentHeartbeatRegistry {
         asks: &AgentProcess,
         now_ms: u64,
     ) -> bool {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = lock(&self.0);
         let known = all.get(&cluster).into_iter().flatten();
         let mut known = known.filter(|known| place(&known.agent) == asks.place_id);
         let is_fresh = |known: &ReceivedAgentHeartbeat| {

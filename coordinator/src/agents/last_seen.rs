@@ -4,7 +4,7 @@
 //! any of them can report on every agent without writing heartbeats to the Raft log.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use coordinator_core::{Cluster, State};
 use futures::future::join_all;
 use proto::env::Env;
 use proto::v1;
-use proto_types::{ClusterId, LogTime};
+use proto_types::{ClusterId, LogTime, lock};
 
 use crate::peers::Peers;
 use crate::raft::RaftNode;
@@ -48,7 +48,7 @@ impl Heartbeats {
     }
 
     fn latest(&self) -> MutexGuard<'_, BTreeMap<ClusterId, Heartbeat>> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.latest)
     }
 
     /// Records a heartbeat that was `age_ms` old at `now_ms`, unless a later one is known.

@@ -4,10 +4,10 @@
 //! same event.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use coordinator_core::Actor;
-use proto_types::ClusterId;
+use proto_types::{ClusterId, lock};
 
 /// Interval after which another read of a cluster by the same actor is recorded.
 const DEDUPLICATION_WINDOW_MS: u64 = 10 * 60 * 1000;
@@ -24,7 +24,7 @@ pub(crate) struct RecentReads {
 impl RecentReads {
     /// Returns whether this read still has to be recorded.
     pub(crate) fn is_new(&self, actor: &Actor, cluster: ClusterId, now_ms: u64) -> bool {
-        let readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let readers = lock(&self.readers);
         readers
             .get(&(actor.clone(), cluster))
             .is_none_or(|at| now_ms.saturating_sub(*at) >= DEDUPLICATION_WINDOW_MS)
@@ -32,7 +32,7 @@ impl RecentReads {
 
     /// Marks the read as recorded.
     pub(crate) fn mark_recorded(&self, actor: Actor, cluster: ClusterId, now_ms: u64) {
-        let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = lock(&self.readers);
         if readers.len() >= READERS_MAX {
             readers.clear();
         }

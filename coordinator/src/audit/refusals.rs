@@ -5,13 +5,13 @@
 //! counts that are not yet recorded.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use coordinator_core::limits::AUDIT_REFUSAL_MS;
 use coordinator_core::{Actor, AuditSender, AuditSubject, Command, RecordEvent, Request};
 use proto::env::Env;
-use proto_types::{Code, Level, LogTime};
+use proto_types::{Code, Level, LogTime, lock};
 use tokio::sync::Notify;
 
 use crate::raft::RaftNode;
@@ -41,7 +41,7 @@ pub(crate) struct RefusalBuffer {
 
 impl RefusalBuffer {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RefusalKey, RefusalTally>> {
-        self.kinds.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.kinds)
     }
 
     /// Counts one refusal.

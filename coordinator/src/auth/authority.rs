@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use coordinator_core::finding_kinds::AUTHORITY_EXPIRES;
 use coordinator_core::{Command, FindingHandle, Outcome, SetAuthority, State};
@@ -14,7 +14,7 @@ use proto::authority::{EXPIRY_WARNING_MS, IntermediateCa};
 use proto::env::Env;
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
-use proto_types::{Code, LogTime, Severity, count};
+use proto_types::{Code, LogTime, Severity, count, lock};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -88,11 +88,11 @@ impl Authority {
 
     /// Returns the next intermediate, if one has been delivered.
     pub(crate) fn next(&self) -> Option<Arc<IntermediateCa>> {
-        self.next.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.next).clone()
     }
 
     fn set_next(&self, next: Option<Arc<IntermediateCa>>) {
-        *self.next.lock().unwrap_or_else(PoisonError::into_inner) = next;
+        *lock(&self.next) = next;
     }
 
     /// Stores a CA that is about to become active. It is on disk when this returns.

@@ -10,13 +10,13 @@ pub(crate) mod request_limiter;
 pub(crate) mod revocation;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use coordinator_core::{Actor, AuditSender, OperatorRole, PrincipalId, Refusal, State};
 use proto::ApiError;
 use proto::authority::CertificateMetadata;
 use proto::identity::{Identity, Principal, Role};
-use proto_types::{ClusterId, Code, FleetId, LogTime, NodeId, Sha256};
+use proto_types::{ClusterId, Code, FleetId, LogTime, NodeId, Sha256, lock};
 use tonic::transport::CertificateDer;
 use tonic::{Request, Status};
 
@@ -87,7 +87,7 @@ impl ClientCertificateCache {
     /// Parses a DER certificate that TLS has already verified, or returns the cached result.
     pub(crate) fn read(&self, leaf: &[u8]) -> Result<ParsedClientCertificate, ApiError> {
         let sha256 = Sha256::digest(leaf);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         if let Some(certified) = known.get(&sha256) {
             return Ok(certified.clone());
         }

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::Frame;
 use proto::ApiError;
-use proto_types::Code;
+use proto_types::{Code, lock};
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
@@ -106,7 +106,7 @@ impl Drop for InFlightPermit {
 
 impl RequestLimiter {
     fn lock(&self) -> MutexGuard<'_, InFlightCounts> {
-        self.counted.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.counted)
     }
 
     /// Returns a permit for one more request, or `None` if the client has reached its limit.

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use coordinator_core::{AcknowledgeErasure, Command, Erasure, KeysCommand, Outcome};
 use proto::ApiError;
-use proto_types::{BundleId, ClusterId, Code, LogIndex};
+use proto_types::{BundleId, ClusterId, Code, LogIndex, lock};
 use storage::bundles::{BundleError, BundleStore};
 
 use super::bucket::access_catalog;
-use super::{BundleManager, BundleManagerInner, lock, store_error};
+use super::{BundleManager, BundleManagerInner, store_error};
 use crate::raft::{LogPurgeTarget, core_request};
 
 /// Retry delay after a failed attempt, for example during a network partition.

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proto::ApiError;
-use proto_types::BundleId;
+use proto_types::{BundleId, lock};
 
-use super::{BundleManager, BundleManagerInner, lock};
+use super::{BundleManager, BundleManagerInner};
 use crate::telemetry;
 
 /// Number of files deleted per acquisition of the gate.

@@ -11,11 +11,11 @@ use coordinator_core::{
     BundleRow, ClearFinding, Command, FindingKey, FindingScope, RecordHolders, State, limits,
 };
 use proto::ApiError;
-use proto_types::{BundleId, Code, LogIndex};
+use proto_types::{BundleId, Code, LogIndex, lock};
 use storage::bundles::BundleStore;
 use storage::ledger::UploadClaim;
 
-use super::{BundleManager, BundleManagerInner, lock, store_error};
+use super::{BundleManager, BundleManagerInner, store_error};
 use crate::bundle_manager::missing_bundles::is_accepted_loss;
 use crate::raft::core_request;
 use crate::telemetry;

@@ -17,12 +17,12 @@ mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use proto::ApiError;
 use proto::env::Env;
 use proto::tls::TlsMaterial;
-use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId, SignedHeader};
+use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId, SignedHeader, lock};
 use storage::bucket::Bucket;
 use storage::bundles::{BucketBundleStore, BundleStore};
 use storage::disk::ReservedDisk;
@@ -150,11 +150,6 @@ impl Drop for BundleWriteGuard {
         lock(&self.inner.receiving).remove(&self.bundle);
         self.inner.received.notify_waiters();
     }
-}
-
-/// Locks the mutex, ignoring poisoning, because a panic leaves the data in a consistent state.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl BundleManagerInner {

@@ -8,9 +8,9 @@ use coordinator_core::finding_kinds::BUNDLE_DAMAGED;
 use coordinator_core::{Command, FindingHandle, FindingScope, Outcome};
 use futures::StreamExt;
 use proto::{ApiError, v1};
-use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId};
+use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId, lock};
 
-use super::{BundleManager, BundleWriteGuard, IncomingBundle, lock, store_error};
+use super::{BundleManager, BundleWriteGuard, IncomingBundle, store_error};
 use crate::bundle_manager::missing_bundles::is_accepted_loss;
 use crate::peers::Peer;
 use crate::raft::core_request;

@@ -17,6 +17,7 @@ mod storage_findings;
 
 use std::time::Duration;
 
+use coordinator_config::Config;
 use coordinator_core::{
     ClearFinding, Command, ExpireLeases, ExpireSessions, InitFleet, Outcome, PerformChange,
     RecoveryPublicKey, limits,
@@ -25,22 +26,16 @@ use futures::future::try_join_all;
 use proto::ApiError;
 use proto_types::Code;
 
+use crate::agents::outdated;
+use crate::agents::silent::SilenceWatch;
 use crate::auth::certificates;
 use crate::bundle_manager;
-use crate::service::policies::initial_policies;
-
-use crate::initialization::{FIRST_NODE, is_initialized, waits_for_restore};
-
-use crate::agents::outdated;
 use crate::bundle_manager::missing_bundles::{self, MissingBundleMonitor};
-
+use crate::initialization::{FIRST_NODE, is_initialized, waits_for_restore};
 use crate::raft::{RaftNode, core_request};
-
-use crate::agents::silent::SilenceWatch;
 use crate::service::ServiceContext;
-
+use crate::service::policies::initial_policies;
 use crate::telemetry;
-use coordinator_config::Config;
 
 /// Interval between rounds. An expired lease may last this much longer, which is harmless.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use coordinator_core::{Cluster, PointRow, State};
 use proto::{ApiError, v1};
-use proto_types::{BundleId, Code, FleetId, LogIndex, LogTime, NodeId};
+use proto_types::{BundleId, Code, FleetId, LogIndex, LogTime, NodeId, lock};
 use storage::bundles::{BundleError, BundleStore, FileBundleStore};
 use storage::data_dir::DataDir;
 use storage::disk::ReadOnlyDisk;
@@ -221,7 +221,7 @@ impl OfflineDataDir {
         if self.in_log.contains_key(bundle) {
             return Ok(None);
         }
-        let known = || self.looked_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || lock(&self.looked_at);
         if let Some(problem) = known().get(bundle) {
             return Ok(*problem);
         }

@@ -5,10 +5,10 @@
 //! also learns the address of a peer that is down.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use proto::v1;
-use proto_types::NodeId;
+use proto_types::{NodeId, lock};
 
 use coordinator_config::Member;
 
@@ -53,7 +53,7 @@ impl ExternalAddresses {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 
     /// Returns the known addresses of this coordinator and of `members`, to send to a peer.

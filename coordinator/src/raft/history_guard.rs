@@ -5,12 +5,12 @@
 //! with a higher log ID. So the check runs before a leader's message reaches openraft.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use prost::Message;
 use proto::ApiError;
 use proto::env::Env;
-use proto_types::{Code, NodeId};
+use proto_types::{Code, NodeId, lock};
 use storage::data_dir::DataDir;
 use storage::raft::log_store::RaftLogStore;
 use storage::raft::types::{Entry, LeaderId, LogId, Vote};
@@ -56,10 +56,6 @@ struct Inner {
     saving: Mutex<()>,
     verified: Mutex<Option<VerifiedLeader>>,
     divergence: watch::Sender<Option<String>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl HistoryGuard {

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use coordinator_core::limits::AUDIT_SEGMENT_ENTRIES;
 use coordinator_core::{AuditEntry, AuditHead, AuditLog, AuditSegment, ChainError};
-use proto_types::{FleetId, Sha256};
+use proto_types::{FleetId, Sha256, lock};
 use storage::audit::AuditFiles;
 use storage::data_dir::DataDir;
 use tokio::sync::Notify;
@@ -89,10 +89,6 @@ struct AuditStoreInner {
     vouched: Mutex<BTreeMap<u64, [u8; 32]>>,
     damages: Mutex<Vec<QuarantinedSegment>>,
     suspected: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl AuditStore {

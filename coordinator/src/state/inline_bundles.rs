@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use proto::env::Env;
-use proto_types::BundleId;
+use proto_types::{BundleId, lock};
 use storage::bundles::{BundleError, BundleStore};
 use storage::ledger::{Ledger, LedgerBundleRow, LedgerError};
 
@@ -68,11 +68,6 @@ impl fmt::Debug for InlineBundleWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("InlineBundleWriter").finish_non_exhaustive()
     }
-}
-
-/// Locks the mutex, ignoring poisoning, because a panic leaves the data in a consistent state.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl InlineBundleWriter {

@@ -5,10 +5,10 @@
 //! for an entry.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use coordinator_core::{Cluster, StateUpdate, StateUpdateKind};
-use proto_types::{ClusterId, LogIndex, LogTime};
+use proto_types::{ClusterId, LogIndex, LogTime, lock};
 
 /// Number of updates retained: one hour for a thousand clusters with one backup per minute each.
 const RETAINED_UPDATES_MAX: usize = 60_000;
@@ -55,13 +55,9 @@ struct FeedBuffer {
 pub(crate) struct UpdateFeed(Arc<Mutex<FeedBuffer>>);
 
 impl UpdateFeed {
-    fn lock(&self) -> MutexGuard<'_, FeedBuffer> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Clears the buffer, so that it covers only entries after `index`.
     pub(crate) fn begin_after(&self, index: LogIndex) {
-        *self.lock() = FeedBuffer { floor: index, ..FeedBuffer::default() };
+        *lock(&self.0) = FeedBuffer { floor: index, ..FeedBuffer::default() };
     }
 
     /// Records an entry's updates. Call this before the resulting state is published.
@@ -69,7 +65,7 @@ impl UpdateFeed {
         if entry.updates.is_empty() {
             return;
         }
-        let mut kept = self.lock();
+        let mut kept = lock(&self.0);
         for StateUpdate { cluster, what } in &mut entry.updates {
             let Some(row) = cluster else { continue };
             match what {
@@ -94,7 +90,7 @@ impl UpdateFeed {
         last: LogIndex,
         most: usize,
     ) -> Result<Vec<Arc<FeedEntry>>, UpdatesExpired> {
-        let kept = self.lock();
+        let kept = lock(&self.0);
         if after < kept.floor {
             return Err(UpdatesExpired(kept.floor));
         }
@@ -105,7 +101,7 @@ impl UpdateFeed {
 
     /// Returns the earliest index from which a watch can resume.
     pub(crate) fn floor(&self) -> LogIndex {
-        self.lock().floor
+        lock(&self.0).floor
     }
 }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::Scope;
 
 use bundle::{
@@ -22,7 +22,7 @@ use bundle::{
     KeyBundleSecrets, Keyring, Piece,
 };
 use proto::env::Env;
-use proto_types::BundleFormat;
+use proto_types::{BundleFormat, lock};
 use zeroize::Zeroizing;
 
 use crate::encrypt::bundle_writer::{BlobPosition, BundleWriter};
@@ -94,10 +94,6 @@ type BlobClaims = Mutex<HashMap<[u8; 16], Option<NonZeroU32>>>;
 fn half(id: BlobId) -> [u8; 16] {
     let bytes = id.as_bytes();
     std::array::from_fn(|place| bytes[place])
-}
-
-fn lock(claims: &BlobClaims) -> MutexGuard<'_, HashMap<[u8; 16], Option<NonZeroU32>>> {
-    claims.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reads and encrypts the given entries of each source.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use bundle::{BlobEncryptor, BlobId, BundleIdentity, Encoding, EncryptedGroup, Keyring, SealError};
 use proto::env::Env;
-use proto_types::BundleFormat;
+use proto_types::{BundleFormat, lock};
 use zeroize::Zeroizing;
 
 use super::item_collector::PieceSlot;
 use super::known_blobs::KnownBlobs;
-use super::{BlobClaims, half, lock};
+use super::{BlobClaims, half};
 use crate::source::Entry;
 
 /// Identifies the items that may share a dictionary: Kubernetes objects of one kind and namespace.

@@ -4,14 +4,14 @@
 //! Only the opened backup is protected from pruning, so the others may disappear during the read.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bundle::{
     BlobId, BundleExpectation, Item, KeyBundleSecrets, Keyring, ManifestForm, OpenError, Piece,
     Proof, SourceMetadata,
 };
 use futures::{StreamExt, stream};
-use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
+use proto_types::{BundleId, Code, HeaderError, SigningPublicKey, lock};
 
 use super::{HistoryItemFilter, LayeredItems};
 use crate::diff::ItemPlaintext;
@@ -80,7 +80,7 @@ impl<'a> HistoryReader<'a> {
     }
 
     fn with_loaded_keys<T>(&self, look: impl FnOnce(&mut Vec<(BundleId, HistoryKeys)>) -> T) -> T {
-        look(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut lock(&self.keys))
     }
 
     /// Loads a backup's keys from its own key bundle.

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 use std::io::Cursor;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bundle::{BundleExpectation, KeyBundle, OpenError, PersonalKey, ReadKey, RecoveryPublic};
-use proto_types::{ClusterId, HeaderError, SigningPublicKey};
+use proto_types::{ClusterId, HeaderError, SigningPublicKey, lock};
 
 use crate::point_store::PointInfo;
 
@@ -39,7 +39,7 @@ impl PersonalAccess {
 
     /// Adds or replaces the grant for a cluster.
     pub fn set_grant(&self, cluster: ClusterId, grant: ClusterGrant) {
-        self.grants.lock().unwrap_or_else(PoisonError::into_inner).insert(cluster, grant.into());
+        lock(&self.grants).insert(cluster, grant.into());
     }
 
     /// Decrypts a key bundle through its reader record. Anyone can encrypt to a personal key, so
@@ -50,7 +50,7 @@ impl PersonalAccess {
         (wraps, key_bundle): (&[u8], &[u8]),
         expect: &BundleExpectation,
     ) -> Result<KeyBundle, OpenError> {
-        let grants = self.grants.lock().unwrap_or_else(PoisonError::into_inner);
+        let grants = lock(&self.grants);
         let grant = grants.get(&info.cluster).cloned().unwrap_or_default();
         drop(grants);
         let granted = grant.signers.first().ok_or(OpenError::NoReadKey)?;

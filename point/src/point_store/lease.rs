@@ -5,14 +5,14 @@
 //! interrupt any of these steps. The lease of a killed reader expires within minutes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
-use proto_types::Code;
+use proto_types::{Code, lock};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -111,7 +111,7 @@ impl ReadLeaseState {
     }
 
     fn id(&self) -> Bytes {
-        self.id.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.id).clone()
     }
 
     /// Renews the lease each time a third of its duration has passed.
@@ -166,7 +166,7 @@ impl ReadLeaseState {
 
     async fn reacquire(&self) -> Result<(), ApiError> {
         let opened = open(&self.client, &self.request).await?;
-        *self.id.lock().unwrap_or_else(PoisonError::into_inner) = opened.lease_id;
+        *lock(&self.id) = opened.lease_id;
         Ok(())
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use proto_types::count;
+use proto_types::{count, lock};
 use serde::Serialize;
 
 use super::{ItemOutcome, TargetReport};
@@ -74,7 +74,7 @@ impl WriteLog {
     }
 
     fn update(&self, path: &[u8], change: impl FnOnce(&mut LoggedItem)) {
-        let mut items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut items = lock(&self.items);
         change(items.entry((self.target.clone(), path.to_vec())).or_default());
     }
 
@@ -88,7 +88,7 @@ impl WriteLog {
     /// Returns the writes to all targets so far.
     pub fn snapshot(&self) -> RestoreWrites {
         let mut writes = RestoreWrites::default();
-        let items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
+        let items = lock(&self.items);
         for ((target, path), item) in &*items {
             let list = match (item.change, item.is_in_flight) {
                 (Some(WriteResult::Written), _) => &mut writes.written,

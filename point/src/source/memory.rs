@@ -1,9 +1,10 @@
 //! An in-memory backup source, used to save the objects that a restore is about to overwrite.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bundle::ItemKind;
+use proto_types::lock;
 use zeroize::Zeroizing;
 
 use super::{
@@ -32,7 +33,7 @@ impl Source for MemorySource {
     }
 
     fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<SourceListing, SourceError> {
-        let contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let contents = lock(&self.contents);
         for (path, (kind, place, bytes)) in &*contents {
             found(Entry {
                 path: path.clone(),
@@ -48,7 +49,7 @@ impl Source for MemorySource {
     }
 
     fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
-        let mut contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = lock(&self.contents);
         let (.., bytes) = contents.remove(&entry.path).ok_or(ReadError::Vanished)?;
         Ok(Box::new(InMemoryContent::new(bytes, EntryMetadata::of(None))))
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
-use proto_types::{Code, FleetId, SessionId};
+use proto_types::{Code, FleetId, SessionId, lock};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -195,7 +195,7 @@ impl FleetClient {
             known: RwLock::new(vec![self::new_endpoint(&self.env, &self.tls, &known.address)]),
             given: 1,
             memory: None,
-            newest: Mutex::new(*self.newest.lock().unwrap_or_else(PoisonError::into_inner)),
+            newest: Mutex::new(*lock(&self.newest)),
             generation_file: None,
             errors: Mutex::default(),
             preferred: AtomicUsize::new(0),
@@ -274,7 +274,7 @@ impl FleetClient {
 
     /// Returns the ID for a new write. Every retry of the write must send the same ID.
     pub fn next_write_id(&self) -> v1::WriteId {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = lock(&self.session);
         let now = self.env.clock.elapsed_millis();
         if now.saturating_sub(session.used_ms) > SESSION_IDLE_MS {
             session.id = SessionId::random(&*self.env.random);
@@ -290,7 +290,7 @@ impl FleetClient {
 
     /// Starts a new write session, for when the fleet no longer knows the current one.
     pub fn new_session(&self) {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = lock(&self.session);
         session.id = SessionId::random(&*self.env.random);
         session.sequence = 0;
     }
@@ -322,13 +322,13 @@ impl FleetClient {
 
     /// Returns the error of an operation that is currently failing, if any.
     pub fn current_error(&self) -> Option<ApiError> {
-        let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let errors = lock(&self.errors);
         errors.values().next().cloned()
     }
 
     /// Records the current error of the operation `what`, or clears it.
     pub fn set_current_error(&self, what: &str, reason: Option<ApiError>) {
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = lock(&self.errors);
         match reason {
             Some(reason) => drop(errors.insert(what.to_owned(), reason)),
             None => drop(errors.remove(what)),
@@ -344,7 +344,7 @@ impl FleetClient {
     ) -> Result<(), ApiError> {
         let Some(reported) = reported else { return Ok(()) };
         {
-            let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut newest = lock(&self.newest);
             if reported.is_before(*newest) {
                 return Err(self.superseded_fleet_error(address, reported, *newest));
             }
@@ -389,7 +389,7 @@ impl FleetClient {
     /// Converts the status of a call that this client does not retry, such as a stream. A
     /// superseded fleet is reported as unavailable.
     pub fn convert_status(&self, status: Status, address: &str) -> ApiError {
-        let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = *lock(&self.newest);
         match Generation::of(status.metadata()) {
             Some(reported) if reported.is_before(newest) => ApiError::new(
                 Code::Unavailable,

@@ -6,10 +6,11 @@ pub mod status_server;
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use proto_types::lock;
 use rustls::{ServerConfig, ServerConnection};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -71,10 +72,6 @@ pub fn wildcard_address(port: u16) -> SocketAddr {
         Ok(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
         Err(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
     }
-}
-
-fn lock(inside: &Mutex<ConnectionCounts>) -> MutexGuard<'_, ConnectionCounts> {
-    inside.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn client_network(address: IpAddr) -> IpAddr {

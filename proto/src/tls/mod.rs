@@ -28,7 +28,7 @@ use crate::error::ApiError;
 use crate::identity::{Identity, coordinator_server_name};
 use crate::input_file::InputLimit;
 use crate::tls::pinning::PinnedRoot;
-use crate::tls::server_name::{self as tls_server_name, FixedNameVerifier};
+use crate::tls::server_name::{FixedNameVerifier, dns_name_of};
 use crate::tls::trust::ReloadableVerifier;
 
 /// Paths of the PEM files for mTLS.
@@ -139,7 +139,7 @@ impl ClientTls {
     /// Returns the name to send as SNI when connecting to `address`: its DNS name, or the fleet's
     /// coordinator name for an IP address.
     pub(crate) fn sni_for(&self, address: &str) -> ServerName<'static> {
-        tls_server_name::dns_name_of(address).unwrap_or_else(|| self.server.clone())
+        dns_name_of(address).unwrap_or_else(|| self.server.clone())
     }
 }
 

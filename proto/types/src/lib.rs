@@ -11,6 +11,7 @@ mod file_text;
 mod finding;
 mod header;
 mod ids;
+mod mutex;
 mod point;
 mod sha256;
 pub mod shared_finding_kinds;
@@ -36,6 +37,7 @@ pub use ids::{
     AccessHash, BundleId, ClusterId, DekId, Epoch, FleetId, Generation, KeyFingerprint, LeaseId,
     LogIndex, NodeId, ParseIdError, Sequence, SessionId, SigningPublicKey,
 };
+pub use mutex::lock;
 pub use point::{PointName, PointNameError, check_cluster_name};
 pub use sha256::Sha256;
 pub use statements::admin_admission::AdminAdmission;

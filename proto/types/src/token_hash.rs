@@ -1,9 +1,7 @@
 //! Hashes of join and enrollment tokens, which the coordinator and the token's creator must compute
 //! identically.
 
-use crate::Sha256;
-
-use crate::FleetId;
+use crate::{FleetId, Sha256};
 
 const DOMAIN: &[u8] = b"strongroom join token v1\0";
 const ENROLL_DOMAIN: &[u8] = b"strongroom enrolment token v1\0";

@@ -9,9 +9,9 @@
 //! completes only after the object has been read back intact.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use proto_types::{BundleId, LogIndex, Sha256};
+use proto_types::{BundleId, LogIndex, Sha256, lock};
 
 use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
 use crate::bucket::bundle_objects::{self, ObjectVersion, name, parse_object_name};
@@ -47,10 +47,6 @@ struct BucketUpload {
 enum UploadSink {
     Whole(Vec<u8>),
     Parts(Option<Box<ObjectWriter>>),
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn bundle_error(id: &BundleId) -> impl Fn(BucketError) -> BundleError {

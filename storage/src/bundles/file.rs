@@ -4,14 +4,17 @@
 //! in `partial/`, and damaged copies in `quarantine/`. `docs/formats-storage.md` specifies the
 //! write order: create and sync the directories, sync the content, rename the file, and sync its
 //! directory.
+//!
+//! Lock poisoning is ignored. At worst, a panic during an upload leaves bytes that were written but
+//! not counted. The next write overwrites them, and the digest is verified at the end.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use proto_types::{BundleId, Sha256};
+use proto_types::{BundleId, Sha256, lock};
 
 use super::pending_journal::{PendingJournal, PendingKind};
 use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
@@ -719,10 +722,4 @@ pub(super) fn bundle_id(name: &OsStr) -> Option<BundleId> {
 
 fn partial_id(name: &OsStr) -> Option<BundleId> {
     name.to_str()?.strip_suffix(PARTIAL_SUFFIX)?.parse().ok()
-}
-
-// Poisoning is ignored. At worst, a panic during an upload leaves bytes that were written but not
-// counted. The next write overwrites them, and the digest is verified at the end.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,9 +13,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use proto_types::BundleId;
+use proto_types::{BundleId, lock};
 
-use super::file::{PARTIAL, bundle_id, is_bundle_dir, lock, rewrite_and_digest};
+use super::file::{PARTIAL, bundle_id, is_bundle_dir, rewrite_and_digest};
 use crate::disk::{self, Disk, DiskFile, EntryKind};
 
 const FILE: &str = "PENDING";

@@ -3,13 +3,17 @@
 //! It implements group commit, idle updates of the marker, and backpressure. After a failed write,
 //! the log is permanently poisoned. The writer runs on a thread from the injected spawner, or
 //! inline in simulations.
+//!
+//! Lock poisoning is ignored. Callbacks run outside these locks, so a panic cannot leave the data
+//! inconsistent.
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use proto_types::lock;
 use tokio::sync::{Notify, oneshot};
 
 use super::frame::{WalRecord, WalRecordKind};
@@ -467,12 +471,6 @@ fn take_batch(queue: &mut WalQueue, batch_bytes_max: usize) -> Option<WriterTask
 
 fn bytes_of(records: &[WalRecord]) -> usize {
     records.iter().map(WalRecord::encoded_bytes).sum()
-}
-
-// Poisoning is ignored. Callbacks run outside these locks, so a panic cannot leave the data
-// inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Converts the error to the `io::Error` that openraft expects, preserving the kind of its cause.

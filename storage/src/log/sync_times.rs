@@ -4,9 +4,10 @@
 //! A sync in progress counts with its elapsed time. Otherwise a hung disk would look idle.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use proto_types::lock;
 // Tokio's clock, which a simulation can replace.
 use tokio::time::Instant;
 
@@ -60,7 +61,7 @@ impl SyncTimes {
 
     // Poisoning is ignored, because a panic cannot leave the data inconsistent.
     fn lock(&self) -> MutexGuard<'_, SyncSamples> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 }
 

@@ -2,10 +2,15 @@
 //! each, rotates segments, updates the marker and deletes purged segments.
 //!
 //! The writer is single-threaded. The `queue` module decides which thread runs it.
+//!
+//! Lock poisoning is harmless: every update is a single store, so a panic cannot leave partial
+//! state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use proto_types::lock;
 
 use super::frame::{self, FRAME_HEADER_BYTES, WalFrameKind, WalRecord, WalRecordKind};
 use super::marker::{WalMarker, WalMarkerSlot};
@@ -317,9 +322,4 @@ impl Checkpoint {
         let committed = self.committed.iter().map(|p| record(WalRecordKind::Committed, 0, p));
         vote.chain(purged).chain(committed).collect()
     }
-}
-
-// Poisoning is harmless: every update is a single store, so a panic cannot leave partial state.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,14 +3,17 @@
 //!
 //! This module adds an in-memory index and cache. Entries are readable when `append` returns,
 //! durable when the callback runs, and then cached up to a size limit.
+//!
+//! Lock poisoning is ignored. Callbacks run outside the lock, so a panic leaves no partial state.
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use proto_types::lock;
 use tokio::sync::oneshot;
 
 use super::log_cache::{EntryLookup, LogCache};
@@ -59,12 +62,12 @@ impl RaftLogStore {
 
     /// Returns the range of entries, which is needed to open the snapshot store.
     pub fn bounds(&self) -> LogBounds {
-        self.lock().bounds()
+        lock(&self.memory).bounds()
     }
 
     /// Returns the vote and the last entry that is known to be committed, read at the same time.
     pub fn vote_and_committed(&self) -> (Option<Vote>, Option<LogId>) {
-        let memory = self.lock();
+        let memory = lock(&self.memory);
         (memory.vote, memory.committed.max(memory.bounds().purged))
     }
 
@@ -100,7 +103,7 @@ impl RaftLogStore {
         change: impl FnOnce(&mut LogCache) -> io::Result<WalSubmission>,
     ) -> io::Result<()> {
         {
-            let mut memory = self.lock();
+            let mut memory = lock(&self.memory);
             if let Some(reason) = self.log.poisoned() {
                 return Err(to_io_error(Arc::new(LogError::Poisoned { reason })));
             }
@@ -219,7 +222,7 @@ impl RaftLogStore {
         // Look up the files under the lock: a segment stays open as long as memory holds one of its
         // entries.
         let sources: Vec<Source> = {
-            let memory = self.lock();
+            let memory = lock(&self.memory);
             let mut bytes = 0;
             let mut sources = Vec::new();
             for (found, entry_bytes) in memory.range(start, end) {
@@ -255,10 +258,6 @@ impl RaftLogStore {
             })
             .collect()
     }
-
-    fn lock(&self) -> MutexGuard<'_, LogCache> {
-        lock(&self.memory)
-    }
 }
 
 impl RaftLogReader<TypeConfig> for RaftLogStore {
@@ -280,7 +279,7 @@ impl RaftLogReader<TypeConfig> for RaftLogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.lock().vote)
+        Ok(lock(&self.memory).vote)
     }
 
     async fn limited_get_log_entries(
@@ -318,13 +317,13 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         // No need to wait for durability: after a crash, the state is just replayed from slightly
         // earlier.
-        self.lock().committed = committed;
+        lock(&self.memory).committed = committed;
         self.log.note_committed(committed.as_ref().map_or_else(Vec::new, codec::encode_log_id));
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.lock().committed)
+        Ok(lock(&self.memory).committed)
     }
 
     async fn append<I>(
@@ -372,7 +371,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |id| id.index + 1);
         // The coordinator checks leaders before it follows them. This is the last line of defense.
-        if let Some(committed) = self.lock().committed.filter(|id| from <= id.index) {
+        if let Some(committed) = lock(&self.memory).committed.filter(|id| from <= id.index) {
             return Err(io::Error::other(format!(
                 "refusing to truncate the Raft log from entry {from}, because entries up to {} are \
                  committed; see docs/operations/disks-rolled-back.md",
@@ -460,9 +459,4 @@ fn load(recovered: RecoveredLog, cache_bytes: usize) -> Result<LogCache, codec::
     let exists = committed.map(|id| id.index) <= last.map(|id| id.index);
     memory.committed = if exists { committed } else { last };
     Ok(memory)
-}
-
-// Callbacks run outside the lock, so a panic in one cannot leave partial state.
-fn lock(memory: &Mutex<LogCache>) -> MutexGuard<'_, LogCache> {
-    memory.lock().unwrap_or_else(PoisonError::into_inner)
 }

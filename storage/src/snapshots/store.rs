@@ -2,7 +2,9 @@
 //! and prunes old ones.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use proto_types::lock;
 
 use super::{DamagedSnapshot, SnapshotError, SnapshotWriter, StoredSnapshot};
 use crate::data_dir::DataDir;
@@ -145,19 +147,19 @@ impl SnapshotStore {
 
     /// Returns the newest published snapshot.
     pub fn newest(&self) -> Option<StoredSnapshot> {
-        self.lock().newest.clone()
+        lock(&self.inner.state).newest.clone()
     }
 
     /// Returns the files quarantined during this or an earlier startup. They are kept until the
     /// caller has reported them, since the next snapshot often follows within a second.
     pub fn damaged(&self) -> Vec<DamagedSnapshot> {
-        self.lock().damaged.clone()
+        lock(&self.inner.state).damaged.clone()
     }
 
     /// Deletes a damaged file after it has been reported. The deletion is not synced, so the file
     /// may reappear after a power loss and be reported again.
     pub fn discard(&self, damaged: &DamagedSnapshot) -> Result<(), SnapshotError> {
-        let mut state = self.lock();
+        let mut state = lock(&self.inner.state);
         crate::disk::remove_if_exists(&**self.inner.data_dir.disk(), &damaged.path)
             .map_err(SnapshotError::io("remove", &damaged.path))?;
         state.damaged.retain(|other| other.path != damaged.path);
@@ -167,7 +169,7 @@ impl SnapshotStore {
     /// Starts a snapshot whose content comes from the state machine or the network.
     pub fn writer(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, SnapshotError> {
         let number = {
-            let mut state = self.lock();
+            let mut state = lock(&self.inner.state);
             state.next_temporary += 1;
             state.next_temporary
         };
@@ -190,7 +192,7 @@ impl SnapshotStore {
         if !snapshot.is_in(disk, &self.inner.dir) {
             return self.publish(&self.copy(snapshot)?);
         }
-        let mut state = self.lock();
+        let mut state = lock(&self.inner.state);
         let covered = state.newest.as_ref().and_then(|newest| newest.meta().last_log_id);
         if snapshot.place().is_published || covered > snapshot.meta().last_log_id {
             return Ok(());
@@ -228,10 +230,6 @@ impl SnapshotStore {
             disk.remove(&name.path).map_err(SnapshotError::io("remove", &name.path))?;
         }
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

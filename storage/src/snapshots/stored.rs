@@ -9,7 +9,7 @@ use super::file_format::{self, ParsedSnapshot};
 use super::{SnapshotDigest, SnapshotError};
 use crate::disk::{Disk, DiskFile};
 use crate::raft::types::SnapshotMeta;
-use proto_types::FleetId;
+use proto_types::{FleetId, lock};
 
 /// A verified snapshot. Clones share the same file, which stays readable after a newer snapshot
 /// replaces it. An unpublished snapshot is deleted when its last handle is dropped.
@@ -96,7 +96,7 @@ impl StoredSnapshot {
     }
 
     pub(super) fn place(&self) -> MutexGuard<'_, SnapshotLocation> {
-        self.inner.place.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner.place)
     }
 }
 

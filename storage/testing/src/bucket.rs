@@ -2,7 +2,7 @@
 //! callback decides the outcome of each request.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -13,6 +13,7 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload,
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
+use proto_types::lock;
 use storage::bucket::Bucket;
 
 /// The simulated outcome of a request.
@@ -76,7 +77,7 @@ impl SimObjects {
     }
 
     fn lock_delayed(&self) -> MutexGuard<'_, Option<Vec<String>>> {
-        self.delayed.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.delayed)
     }
 
     fn may_begin(&self) -> Result<SimRequestOutcome> {

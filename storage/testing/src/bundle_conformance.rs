@@ -24,7 +24,8 @@ pub fn run<S: BundleStore>(make: impl Fn() -> S) {
     put_stores_immediately(&make());
 }
 
-fn content(seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {
+/// Returns deterministic bundle content and its ID.
+pub fn content(seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {
     let content: Vec<u8> = (0..bytes).map(|i| (i % 251) as u8 ^ seed).collect();
     (BundleId::of(&content), content)
 }

@@ -6,9 +6,9 @@
 use std::collections::HashSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use proto_types::BundleId;
+use proto_types::{BundleId, lock};
 use storage::bundles::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
 
 /// The store operation that a fault applies to.
@@ -69,7 +69,7 @@ impl FaultyBundleStore {
 
     /// Injects a fault.
     pub fn inject(&self, fault: BundleFault) {
-        let mut faults = self.lock();
+        let mut faults = lock(&self.faults);
         match fault {
             BundleFault::FlipBit { id, offset } => drop(faults.flipped.insert((id, offset))),
             BundleFault::LoseBundle(id) => drop(faults.lost.insert(id)),
@@ -79,12 +79,8 @@ impl FaultyBundleStore {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ActiveBundleFaults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn consume_fault(&self, fault: BundleFault) -> bool {
-        let mut faults = self.lock();
+        let mut faults = lock(&self.faults);
         let found = faults.once.iter().position(|f| *f == fault);
         found.map(|at| faults.once.remove(at)).is_some()
     }
@@ -105,7 +101,7 @@ impl FaultyBundleStore {
     }
 
     fn is_lost(&self, id: &BundleId) -> bool {
-        self.lock().lost.contains(id)
+        lock(&self.faults).lost.contains(id)
     }
 
     fn require(&self, id: &BundleId) -> Result<(), BundleError> {
@@ -114,13 +110,13 @@ impl FaultyBundleStore {
 
     /// Clears a bundle's flipped bits and lost status, which do not apply to a new copy.
     fn clear_bundle_faults(&self, id: &BundleId) {
-        let mut faults = self.lock();
+        let mut faults = lock(&self.faults);
         faults.lost.remove(id);
         faults.flipped.retain(|(flipped, _)| flipped != id);
     }
 
     fn flip(&self, id: &BundleId, from: u64, content: &mut [u8]) {
-        for (flipped, offset) in &self.lock().flipped {
+        for (flipped, offset) in &lock(&self.faults).flipped {
             if flipped == id
                 && let Some(at) = offset.checked_sub(from)
                 && let Some(byte) = usize::try_from(at).ok().and_then(|at| content.get_mut(at))

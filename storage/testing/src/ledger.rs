@@ -4,9 +4,9 @@
 //! writes to simulate a power loss.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
-use proto_types::{BundleId, LeaseId, LogTime};
+use proto_types::{BundleId, LeaseId, LogTime, lock};
 use storage::ledger::{Ledger, LedgerBundleRow, LedgerError, RepairRow, UploadClaim};
 
 /// An in-memory ledger.
@@ -33,42 +33,38 @@ impl MemoryLedger {
     /// Discards all writes since the last flush.
     pub fn lose_unflushed(&self) {
         let flushed = lock(&self.flushed).clone();
-        *self.lock() = flushed;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LedgerTables> {
-        lock(&self.ledger_tables)
+        *lock(&self.ledger_tables) = flushed;
     }
 }
 
 impl Ledger for MemoryLedger {
     fn put_bundle(&self, id: &BundleId, row: LedgerBundleRow) -> Result<(), LedgerError> {
-        self.lock().bundles.insert(*id, row);
+        lock(&self.ledger_tables).bundles.insert(*id, row);
         Ok(())
     }
 
     fn remove_bundle(&self, id: &BundleId) -> Result<(), LedgerError> {
-        self.lock().bundles.remove(id);
+        lock(&self.ledger_tables).bundles.remove(id);
         Ok(())
     }
 
     fn bundle(&self, id: &BundleId) -> Result<Option<LedgerBundleRow>, LedgerError> {
-        Ok(self.lock().bundles.get(id).copied())
+        Ok(lock(&self.ledger_tables).bundles.get(id).copied())
     }
 
     fn bundles(&self) -> Result<Vec<(BundleId, LedgerBundleRow)>, LedgerError> {
-        Ok(self.lock().bundles.iter().map(|(id, row)| (*id, *row)).collect())
+        Ok(lock(&self.ledger_tables).bundles.iter().map(|(id, row)| (*id, *row)).collect())
     }
 
     fn mark_scrubbed(&self, id: &BundleId, at: LogTime) -> Result<(), LedgerError> {
-        if let Some(row) = self.lock().bundles.get_mut(id) {
+        if let Some(row) = lock(&self.ledger_tables).bundles.get_mut(id) {
             row.last_scrubbed = Some(at);
         }
         Ok(())
     }
 
     fn put_claim(&self, claim: UploadClaim) -> Result<(), LedgerError> {
-        self.lock().claims.insert((claim.lease, claim.bundle), claim);
+        lock(&self.ledger_tables).claims.insert((claim.lease, claim.bundle), claim);
         Ok(())
     }
 
@@ -79,35 +75,31 @@ impl Ledger for MemoryLedger {
     }
 
     fn all_claims(&self) -> Result<Vec<UploadClaim>, LedgerError> {
-        Ok(self.lock().claims.values().copied().collect())
+        Ok(lock(&self.ledger_tables).claims.values().copied().collect())
     }
 
     fn release_claims(&self, lease: &LeaseId) -> Result<(), LedgerError> {
-        self.lock().claims.retain(|(of, _), _| of != lease);
+        lock(&self.ledger_tables).claims.retain(|(of, _), _| of != lease);
         Ok(())
     }
 
     fn put_repair(&self, repair: RepairRow) -> Result<(), LedgerError> {
-        self.lock().repairs.insert(repair.bundle, repair);
+        lock(&self.ledger_tables).repairs.insert(repair.bundle, repair);
         Ok(())
     }
 
     fn settle_repair(&self, id: &BundleId) -> Result<(), LedgerError> {
-        self.lock().repairs.remove(id);
+        lock(&self.ledger_tables).repairs.remove(id);
         Ok(())
     }
 
     fn repairs(&self) -> Result<Vec<RepairRow>, LedgerError> {
-        Ok(self.lock().repairs.values().copied().collect())
+        Ok(lock(&self.ledger_tables).repairs.values().copied().collect())
     }
 
     fn flush(&self) -> Result<(), LedgerError> {
-        let ledger_tables = self.lock().clone();
+        let ledger_tables = lock(&self.ledger_tables).clone();
         *lock(&self.flushed) = ledger_tables;
         Ok(())
     }
-}
-
-fn lock(ledger_tables: &Mutex<LedgerTables>) -> MutexGuard<'_, LedgerTables> {
-    ledger_tables.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,19 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proto_types::{BundleId, FleetId, NodeId};
+use proto_types::BundleId;
 use storage::bundles::{BundleError, BundleOptions, BundleStore, FileBundleStore, StoredBundle};
-use storage::data_dir::{DataDir, DataDirIdentity};
+use storage::data_dir::DataDir;
 use storage::disk::{Disk, RealDisk};
-use storage_testing::bundle_conformance;
+use storage_testing::bundle_conformance::{self, content};
 use storage_testing::bundles::{BundleFault, BundleOperation as Call, FaultyBundleStore};
 use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 
-const NO_RESERVE: BundleOptions = BundleOptions { reserve_bytes: 0 };
+use crate::fixtures::identity;
 
-fn identity() -> DataDirIdentity {
-    DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) }
-}
+const NO_RESERVE: BundleOptions = BundleOptions { reserve_bytes: 0 };
 
 fn sim_data_dir(disk: &SimDisk) -> DataDir {
     let path = Path::new("/home");
@@ -32,11 +30,6 @@ fn on_sim(disk: &SimDisk) -> FileBundleStore {
 fn path_of(id: &BundleId) -> PathBuf {
     let name = id.to_string();
     format!("/home/bundles/{}/{}/{name}", &name[..2], &name[2..4]).into()
-}
-
-fn content(seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {
-    let content: Vec<u8> = (0..bytes).map(|i| (i % 251) as u8 ^ seed).collect();
-    (BundleId::of(&content), content)
 }
 
 fn put(store: &dyn BundleStore, seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {

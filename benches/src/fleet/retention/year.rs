@@ -12,11 +12,11 @@ use coordinator_core::{PointRow, RetentionCandidate, evaluate_rules};
 use proto_types::LogTime;
 use tokio::runtime::Runtime;
 
-use super::super::agents::{self, BackupWriter};
-use super::super::rates::DurableWriter;
-use super::super::synthetic_state;
 use super::bundle_path;
 use crate::data;
+use crate::fleet::agents::{self, BackupWriter};
+use crate::fleet::rates::DurableWriter;
+use crate::fleet::synthetic_state;
 use crate::process::interrupt;
 use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};

@@ -163,6 +163,7 @@ impl WireEntry<AuditRefusalKey, WirePendingRefusals> for PendingRefusals {
     }
 }
 
+/// Decodes only the number of an audit entry, for callers that verify the rest by its hash.
 pub(super) fn entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
     let wire = WireAuditEntryNumber::decode(bytes);
     wire.map(|wire| wire.number)

@@ -5,7 +5,7 @@
 
 use proto_types::FleetId;
 
-use super::{audit_entry_number, decode_audit_entry};
+use super::{audit, decode_audit_entry};
 use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
 use crate::model::{AuditEntry, AuditHead, AuditSegment};
 
@@ -44,7 +44,7 @@ impl AuditHead {
     /// If the chain later reaches a known position, all entries up to that position are unmodified.
     pub fn skip_entry(&mut self, encoded: &[u8]) -> Result<(), ChainError> {
         let number = self.number + 1;
-        match audit_entry_number(encoded) {
+        match audit::entry_number(encoded) {
             Ok(found) if found == number => *self = self.link(encoded),
             Ok(found) => return Err(ChainError::Number { number, found }),
             Err(_) => return Err(ChainError::Entry { number }),

@@ -37,6 +37,7 @@ use outcome::WireOutcome;
 use request::WireRequest;
 
 pub(crate) use access::{decode_key_packages, encode_key_packages};
+pub use state::{read_state, write_state, write_state_first, write_state_rest};
 
 /// Version of encoded requests.
 pub const REQUEST_VERSION: u8 = 1;
@@ -173,11 +174,6 @@ pub fn decode_audit_entry(bytes: &[u8]) -> Result<AuditEntry, DecodeError> {
     FieldLocation(audit::DATA_NAME, "entry").decode(wire)
 }
 
-/// Decodes only the number of an audit entry, for callers that verify the rest by its hash.
-fn audit_entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
-    audit::entry_number(bytes)
-}
-
 /// Encodes a request's sender, which accompanies a forwarded request.
 pub fn encode_sender(sender: &AuditSender) -> Vec<u8> {
     WireValue::<WireSender>::to_wire(sender).encode_to_vec()
@@ -187,30 +183,6 @@ pub fn encode_sender(sender: &AuditSender) -> Vec<u8> {
 pub fn decode_sender(bytes: &[u8]) -> Result<AuditSender, DecodeError> {
     let wire: WireSender = decode_exact(audit::DATA_NAME, bytes)?;
     FieldLocation(audit::DATA_NAME, "sender").decode(wire)
-}
-
-/// Writes the whole state as a stream of rows, in chunks of about 64 KiB.
-pub fn write_state(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
-    state::write(state, out)
-}
-
-/// Writes the first part of the output of [`write_state`]. The two parts take about equally long
-/// and can be written concurrently.
-pub fn write_state_first(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
-    state::write_first(state, out)
-}
-
-/// Writes the part of the output of [`write_state`] that follows [`write_state_first`].
-pub fn write_state_rest(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
-    state::write_rest(state, out)
-}
-
-/// Reads a state up to and including its end row, and no further.
-///
-/// Detects only unsupported, truncated or structurally invalid data. The caller must verify
-/// integrity with a checksum.
-pub fn read_state(input: &mut dyn io::Read) -> Result<State, DecodeError> {
-    state::read(input)
 }
 
 /// Like [`read_state`], but also rejects an unsupported feature level. See [`require_known`].

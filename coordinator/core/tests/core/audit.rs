@@ -14,7 +14,7 @@ use coordinator_core::{
 };
 use proto_types::{Code, FleetId, Level, LogIndex, LogTime, NodeId, Severity};
 
-use crate::encoding::fixtures::state_bytes;
+use crate::encoding::fixtures::{round_trip, state_bytes};
 use crate::scenario::{
     CommitDraft, CoreTestWorld, FLEET, cluster, init_fleet, instance, nodes, open_read,
     open_upload, register, seq, session,
@@ -437,7 +437,7 @@ fn audit_aggregates_a_rejection_flood_per_minute() {
     // Over five minutes, the first rejection is written immediately, followed by one aggregate per
     // minute.
     assert_eq!(of_one, [10, 1190, 1200, 1200, 1200]);
-    let counted = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+    let counted = round_trip(&world.state);
     assert!(counted == world.state, "the counts are persisted");
     // After the flood, the remainder is written once log time advances, and then the aggregate is
     // removed.
@@ -594,7 +594,7 @@ fn audit_closed_segment_leaves_only_its_end_position() {
     assert_eq!(refused, ChainError::OtherFleet { found: FLEET });
     // A state that is decoded between segments continues the same hash chain.
     let mut copy = world.clone();
-    copy.state = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+    copy.state = round_trip(&world.state);
     for _ in 0..AUDIT_SEGMENT_ENTRIES - 1 {
         send(&mut copy, &agent(1), accepted("some-act"));
         send(&mut world, &agent(1), accepted("some-act"));

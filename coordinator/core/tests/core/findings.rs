@@ -2,11 +2,11 @@
 
 use coordinator_core::{
     ClearFinding, Command, Event, Field, FindingHandle, FindingKey, FindingScope, Limit, Outcome,
-    RaiseFinding, RaiseLevel, Refusal, State, codec, finding_kinds,
+    RaiseFinding, RaiseLevel, Refusal, State, finding_kinds,
 };
 use proto_types::{Level, LogTime, NodeId, Severity};
 
-use crate::encoding::fixtures::state_bytes;
+use crate::encoding::fixtures::round_trip;
 use crate::retention::pruning::admin;
 use crate::scenario::{CoreTestWorld, check, cluster};
 
@@ -126,7 +126,7 @@ fn accepted_warning_stays_closed_while_its_cause_lasts() {
         assert!(is_raised(&world.state), "only an open warning can be accepted");
         world.ok(handle.raise("m").into());
         admin(&mut world, "ann", handle.clear());
-        let reopened = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+        let reopened = round_trip(&world.state);
         assert_eq!(is_raised(&reopened), level == 8);
         assert!(is_raised(&world.state.downgraded_for(8).unwrap()));
 

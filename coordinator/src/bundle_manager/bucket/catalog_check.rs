@@ -15,13 +15,13 @@ use coordinator_core::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::ApiError;
-use proto_types::{ClusterId, Code, LogTime};
+use proto_types::{ClusterId, Code, LogTime, lock};
 use tokio::time::timeout;
 
 use super::catalog::CONCURRENT_CLUSTERS;
 use super::inventory;
 use crate::auth::access_review;
-use crate::bundle_manager::{BundleManager, lock};
+use crate::bundle_manager::BundleManager;
 use crate::state::applied::AppliedStateView;
 
 /// How long a request waits for a listing before it relies on the last known result.

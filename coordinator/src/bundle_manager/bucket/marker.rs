@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use storage::bucket::Bucket;
 
 use super::catalog;
-use super::probe::PROBE_PREFIX;
-use crate::errors::error_chain;
+use super::probe::{PROBE_PREFIX, failed};
 
 /// Name of the marker object.
 const MARKER: &str = "strongroom.json";
@@ -137,11 +136,6 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
             format!("{MARKER} in {bucket} is not a strongroom marker file; use another prefix"),
         )),
     }
-}
-
-fn failed(error: &dyn std::error::Error) -> ApiError {
-    ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", error_chain(error)))
-        .with_metadata(proto::detail::CONFIG_SECTION, "bucket")
 }
 
 #[cfg(test)]

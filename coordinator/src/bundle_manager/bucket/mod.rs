@@ -22,14 +22,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordinator_core::{AnnounceObject, BundleLocation, Command, Outcome, RecordObjects, State};
 use proto::ApiError;
-use proto_types::{BundleId, Code, LogIndex, SignedHeader};
+use proto_types::{BundleId, Code, LogIndex, SignedHeader, lock};
 use storage::bundles::{BucketBundleStore, BundleError, BundleStore};
 use tokio::sync::mpsc;
 
 use super::transfer::receive::next_piece;
-use super::{
-    BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle, lock, store_error,
-};
+use super::{BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle, store_error};
 use crate::errors::error_chain;
 use crate::raft::core_request;
 use crate::streams::ChunkStream;

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
-use storage::bucket::{Bucket, BucketError};
+use storage::bucket::Bucket;
 
 use crate::bundle_manager::{BundleManager, BundleManagerInner};
 use crate::errors::error_chain;
@@ -61,7 +61,7 @@ fn name(node: NodeId, sign: u128) -> String {
     format!("{}/{sign:032x}", directory(node))
 }
 
-fn failed(error: &BucketError) -> ApiError {
+pub(super) fn failed(error: &dyn std::error::Error) -> ApiError {
     ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", error_chain(error)))
         .with_metadata(proto::detail::CONFIG_SECTION, "bucket")
 }

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use proto::ApiError;
-use proto_types::{BundleId, LogIndex};
+use proto_types::{BundleId, LogIndex, lock};
 
-use crate::bundle_manager::{BundleManager, lock};
+use crate::bundle_manager::BundleManager;
 use crate::telemetry;
 use coordinator_config::ScrubConfig;
 

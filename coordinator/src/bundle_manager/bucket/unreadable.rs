@@ -10,10 +10,10 @@ use std::time::Duration;
 use coordinator_core::limits::RECORDED_HOLDERS_MAX;
 use coordinator_core::{BundleRow, Command, RecordReadability, UNREADABLE_LEVEL};
 use proto::ApiError;
-use proto_types::{BundleId, Code, LogIndex};
+use proto_types::{BundleId, Code, LogIndex, lock};
 use storage::bundles::BundleError;
 
-use crate::bundle_manager::{BundleManager, BundleManagerInner, lock, store_error};
+use crate::bundle_manager::{BundleManager, BundleManagerInner, store_error};
 use crate::errors::error_chain;
 use crate::raft::core_request;
 use coordinator_config::ScrubConfig;

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use coordinator_core::finding_kinds::{DISK_FILLING, DISK_FULL};
 use coordinator_core::{Cluster, Finding, FindingHandle, RaiseFinding, RetentionPlan, State};
 use proto::{ApiError, v1};
-use proto_types::{BundleId, ByteCount, Code, LogTime, count};
+use proto_types::{BundleId, ByteCount, Code, LogTime, count, lock};
 use storage::bundles::{BundleError, BundleStoreSpace};
 use storage::disk::{Disk, ReservedDisk};
 use storage::space::{SpaceSample, read_samples, write_samples};
 
-use crate::bundle_manager::{BundleManager, BundleManagerInner, lock, store_error};
+use crate::bundle_manager::{BundleManager, BundleManagerInner, store_error};
 use crate::telemetry;
 
 /// The disk-full finding clears once free space exceeds the reserve by the reserve divided by this

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::{ApiError, v1};
-use proto_types::{BundleId, Code, LogIndex};
+use proto_types::{BundleId, Code, LogIndex, lock};
 use storage::bundles::{BundleError, BundleStore};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::bundle_manager::disk::errors::is_damage;
-use crate::bundle_manager::{BundleManager, BundleManagerInner, lock, store_error};
+use crate::bundle_manager::{BundleManager, BundleManagerInner, store_error};
 use crate::errors::error_chain;
 use crate::streams::ReceiverStreamOf;
 use crate::telemetry;

@@ -3,12 +3,12 @@
 //! The leader distributes them and every node saves them to a file, so any leader detects a
 //! rolled-back disk, even after all nodes were stopped.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use proto::env::Env;
 use proto::v1;
-use proto_types::NodeId;
+use proto_types::{NodeId, lock};
 use storage::data_dir::DataDir;
 use storage::raft::log_marks::{self, AcknowledgedMark, read_marks, write_marks};
 
@@ -54,16 +54,12 @@ impl LogHighWaterMarks {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, log_marks::AcknowledgedMarks> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn of(&self, node: NodeId) -> AcknowledgedMark {
-        self.known().get(&node).copied().unwrap_or_default()
+        lock(&self.known).get(&node).copied().unwrap_or_default()
     }
 
     pub(crate) fn advance(&self, node: NodeId, mark: AcknowledgedMark) {
-        let mut known = self.known();
+        let mut known = lock(&self.known);
         if mark.log_index > known.get(&node).map_or(0, |known| known.log_index) {
             known.insert(node, mark);
         }
@@ -87,10 +83,10 @@ impl LogHighWaterMarks {
 
     /// Saves changed marks to the file until the future is dropped.
     pub(crate) async fn save_periodically(&self, env: &Env, data_dir: &DataDir) {
-        let mut written = self.known().clone();
+        let mut written = lock(&self.known).clone();
         loop {
             tokio::time::sleep(WRITE_INTERVAL).await;
-            let known = self.known().clone();
+            let known = lock(&self.known).clone();
             if known == written {
                 continue;
             }

@@ -10,13 +10,13 @@ pub(crate) mod log_clock;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use coordinator_core::{ClockJump, State, TIME_CORRECTION_LEVEL, Voters};
 use proto::{ApiError, v1};
 use proto_types::env::Clock;
-use proto_types::{Code, Level, LogIndex, LogTime, NodeId};
+use proto_types::{Code, Level, LogIndex, LogTime, NodeId, lock};
 use storage::log::{SyncLatencyStats, SyncTimes};
 use tokio::sync::watch;
 
@@ -146,13 +146,13 @@ impl PeerHeartbeat {
     }
 
     pub(crate) fn responses(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerHeartbeatResponse>> {
-        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.responses)
     }
 
     /// Locks the log clock, discarding an estimate that a newer log entry has invalidated.
     fn log_clock(&self) -> MutexGuard<'_, LogClock> {
         let time_set_at = self.published.borrow().time_set_at;
-        let mut clock = self.log_clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clock = lock(&self.log_clock);
         clock.forget_before(time_set_at);
         clock
     }

@@ -19,7 +19,7 @@ mod write_batcher;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use coordinator_core::Revocations;
@@ -29,21 +29,21 @@ use openraft::errors::{InitializeError, LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use proto::env::Env;
 use proto::{ApiError, v1};
-use proto_types::{Code, LogIndex, LogTime, NodeId};
+use proto_types::{Code, LogIndex, LogTime, NodeId, lock};
 use storage::raft::log_store::RaftLogStore;
 use storage::raft::types::{Member as RaftMember, TypeConfig as C};
 use tokio::sync::{RwLock, watch};
 
+use self::failover::FailureDetector;
+use self::forwarding::LeaderTarget;
+use self::gc_lock::GcLock;
+use self::network::PeerNetworkFactory;
+use self::read_batcher::ReadBatcher;
+use self::readiness::{CatchUpTracker, NotReady, ReadinessInput};
+use self::stats::ElectionCounter;
+use self::write_batcher::WriteBatcher;
 use super::errors::{not_leader, stopped};
 use super::history_guard::HistoryGuard;
-use super::node::failover::FailureDetector;
-use super::node::forwarding::LeaderTarget;
-use super::node::gc_lock::GcLock;
-use super::node::network::PeerNetworkFactory;
-use super::node::read_batcher::ReadBatcher;
-use super::node::readiness::{CatchUpTracker, NotReady, ReadinessInput};
-use super::node::stats::ElectionCounter;
-use super::node::write_batcher::WriteBatcher;
 use super::settings::settings;
 use super::skipped_entries::SkippedEntrySaver;
 use super::state_machine::StateMachine;
@@ -227,7 +227,7 @@ impl RaftNode {
     }
 
     pub(super) fn catch_up(&self) -> MutexGuard<'_, CatchUpTracker> {
-        self.catch_up.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.catch_up)
     }
 
     /// Returns the reason why this node is not ready, if any. With `auto_promote`, only a voter is

@@ -3,13 +3,15 @@
 //!
 //! Limits are checked before the first byte is accepted. They are deliberately not part of the
 //! replicated state: each node protects itself according to its own config.
+//!
+//! Lock poisoning is ignored, because the counters are consistent wherever a panic can occur.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use coordinator_core::{BundleRow, State};
 use proto::ApiError;
-use proto_types::{BundleId, ByteCount, ClusterId, Code};
+use proto_types::{BundleId, ByteCount, ClusterId, Code, lock};
 
 use coordinator_config::Limits;
 
@@ -161,11 +163,6 @@ fn name_of(state: &State, cluster: ClusterId) -> String {
 
 fn exhausted(message: String) -> ApiError {
     ApiError::new(Code::ResourceExhausted, message)
-}
-
-/// Ignores poisoning, because the counters are consistent at every statement that could panic.
-fn lock(counts: &Mutex<UploadCounts>) -> MutexGuard<'_, UploadCounts> {
-    counts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

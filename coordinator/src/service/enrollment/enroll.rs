@@ -11,9 +11,8 @@ use coordinator_core::{
 use proto::authority::{CertificateTerms, requested_key};
 use proto::identity::{Identity, Principal, Role};
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, Code, FleetId, LogTime, SigningPublicKey, enroll_token_hash};
+use proto_types::{ClusterId, Code, LogTime, SigningPublicKey, enroll_token_hash};
 use subtle::ConstantTimeEq;
-use zeroize::Zeroizing;
 
 use super::join::{JoinService, check_root};
 use crate::audit::AuditContext;
@@ -72,24 +71,7 @@ impl JoinService {
         let shared = self.shared();
         let authority = shared.require_authority()?;
         shared.require_issuing()?;
-        let fleet = shared.config.fleet.id;
-        let secret = Zeroizing::new(message.secret.to_vec());
-        let secret = <&[u8; 32]>::try_from(secret.as_slice())
-            .map_err(|_| convert::invalid("secret: expected 32 bytes"))?;
-        let asked = FleetId::from_slice(&message.fleet_id)
-            .map_err(|_| convert::invalid("fleet_id: expected 16 bytes"))?;
-        if asked != fleet {
-            return Err(ApiError::new(
-                Code::WrongFleet,
-                format!(
-                    "the token belongs to fleet {}, but this is fleet {}; create a token for this \
-                     fleet",
-                    asked.short(),
-                    fleet.short()
-                ),
-            ));
-        }
-        let hash = enroll_token_hash(fleet, secret);
+        let hash = self.token_hash(&message.fleet_id, &message.secret, enroll_token_hash)?;
         let key = requested_key(&message.request)?;
         let view = shared.view(false).await?;
         let now = shared.raft.log_time_now().await;

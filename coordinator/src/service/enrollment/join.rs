@@ -66,15 +66,18 @@ impl JoinService {
         self.permits.try_acquire().map_err(busy)
     }
 
-    async fn join(&self, message: v1::JoinFleetRequest) -> Result<v1::JoinFleetResponse, ApiError> {
-        let _permit = self.try_acquire_permit()?;
-        let authority = self.shared.require_authority()?;
-        self.shared.require_issuing()?;
+    /// Checks that a presented token is well formed and belongs to this fleet, and hashes it.
+    pub(super) fn token_hash(
+        &self,
+        fleet_id: &[u8],
+        secret: &[u8],
+        hash: fn(FleetId, &[u8; 32]) -> [u8; 32],
+    ) -> Result<[u8; 32], ApiError> {
         let fleet = self.shared.config.fleet.id;
-        let secret = Zeroizing::new(message.secret.to_vec());
+        let secret = Zeroizing::new(secret.to_vec());
         let secret = <&[u8; 32]>::try_from(secret.as_slice())
             .map_err(|_| convert::invalid("secret: expected 32 bytes"))?;
-        let asked = FleetId::from_slice(&message.fleet_id)
+        let asked = FleetId::from_slice(fleet_id)
             .map_err(|_| convert::invalid("fleet_id: expected 16 bytes"))?;
         if asked != fleet {
             return Err(ApiError::new(
@@ -87,7 +90,14 @@ impl JoinService {
                 ),
             ));
         }
-        let hash = join_token_hash(fleet, secret);
+        Ok(hash(fleet, secret))
+    }
+
+    async fn join(&self, message: v1::JoinFleetRequest) -> Result<v1::JoinFleetResponse, ApiError> {
+        let _permit = self.try_acquire_permit()?;
+        let authority = self.shared.require_authority()?;
+        self.shared.require_issuing()?;
+        let hash = self.token_hash(&message.fleet_id, &message.secret, join_token_hash)?;
         let view = self.shared.view(false).await?;
         let now = self.shared.raft.log_time_now().await;
         let token = find_join_token(&view.state, &hash, now)?;

@@ -4,10 +4,10 @@
 //! deduplication. The state keeps each session for a day, so a new session per write would fill the
 //! session table.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
-use proto_types::SessionId;
 use proto_types::env::Random;
+use proto_types::{SessionId, lock};
 
 /// The idle sessions, each with its last sequence number.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(crate) struct PooledSession<'a> {
 
 impl SessionPool {
     fn idle(&self) -> MutexGuard<'_, Vec<(SessionId, u64)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(crate) fn acquire(&self, random: &dyn Random) -> PooledSession<'_> {

@@ -15,10 +15,11 @@ mod state;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::steps::FileAction;
 use file::{SimFile, SimLock};
+use proto_types::lock;
 use state::SimDiskState;
 use storage::disk::{Disk, DiskEntry, DiskFile, DiskLock};
 
@@ -192,7 +193,7 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, SimDiskState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

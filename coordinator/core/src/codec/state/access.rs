@@ -6,11 +6,11 @@ use std::sync::Arc;
 use proto_types::ClusterId;
 use proto_types::access::{ClusterSet, SignedEntry};
 
-use super::super::DecodeError;
-use super::super::access::{decode_package, package_rows};
-use super::super::convert::WireEntry;
 use super::rows::StateRow;
 use super::{ROW, RowWriter, contradiction, insert_row, insert_unique};
+use crate::codec::DecodeError;
+use crate::codec::access::{decode_package, package_rows};
+use crate::codec::convert::WireEntry;
 use crate::levels::ACCESS_LEVEL;
 use crate::model::ClusterAccess;
 use crate::state::State;

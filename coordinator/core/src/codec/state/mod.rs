@@ -46,9 +46,10 @@ const DATA_NAME: &str = "state";
 const ROW: FieldLocation = FieldLocation(DATA_NAME, "row");
 const META_NOT_FIRST: &str = "the meta row is not the first";
 
-pub(super) fn write(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
-    write_first(state, out)?;
-    write_rest(state, out)
+/// Writes the whole state as a stream of rows, in chunks of about 64 KiB.
+pub fn write_state(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
+    write_state_first(state, out)?;
+    write_state_rest(state, out)
 }
 
 /// Returns the number of backups in the first part. Most rows are backups, so half of them balances
@@ -57,8 +58,9 @@ fn first_points(state: &State) -> usize {
     state.points.len() / 2
 }
 
-/// Writes the first part of the encoded state.
-pub(super) fn write_first(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
+/// Writes the first part of the output of [`write_state`]. The two parts take about equally long
+/// and can be written concurrently.
+pub fn write_state_first(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     let mut writer = RowWriter::new(out);
     writer.begin();
     writer.row(StateRow::Meta(rows::put_meta(state)))?;
@@ -68,8 +70,8 @@ pub(super) fn write_first(state: &State, out: &mut dyn Write) -> std::io::Result
     writer.flush()
 }
 
-/// Writes the second part of the encoded state.
-pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
+/// Writes the part of the output of [`write_state`] that follows [`write_state_first`].
+pub fn write_state_rest(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     let mut writer = RowWriter::new(out);
     let first = first_points(state);
     // Count the rows of the first part, including the meta row.
@@ -201,7 +203,11 @@ impl<'a> RowWriter<'a> {
     }
 }
 
-pub(super) fn read(input: &mut dyn Read) -> Result<State, DecodeError> {
+/// Reads a state up to and including its end row, and no further.
+///
+/// Detects only unsupported, truncated or structurally invalid data. The caller must verify
+/// integrity with a checksum.
+pub fn read_state(input: &mut dyn Read) -> Result<State, DecodeError> {
     let mut magic = [0; 8];
     input.read_exact(&mut magic).map_err(DecodeError::Read)?;
     if magic != STATE_MAGIC {

@@ -11,8 +11,8 @@ use imbl::OrdSet;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use proto_types::BundleId;
 
-use super::super::DecodeError;
 use super::contradiction;
+use crate::codec::DecodeError;
 use crate::model::PointRow;
 use crate::state::State;
 

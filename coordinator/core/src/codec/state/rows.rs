@@ -5,12 +5,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto_types::{BundleId, LeaseId, Level, SessionId};
 
-use super::super::commands::{WireAgent, WireClockJump, WireFindingKey};
-use super::super::commit::WireProof;
-use super::super::convert::{FieldLocation, WireEntry, WireValue};
-use super::super::keys::WireRecoveryKey;
-use super::super::outcome::WireOutcome;
-use super::super::{DecodeError, access, audit, bucket, enrollment, keys, retention, tasks};
+use crate::codec::commands::{WireAgent, WireClockJump, WireFindingKey};
+use crate::codec::commit::WireProof;
+use crate::codec::convert::{FieldLocation, WireEntry, WireValue};
+use crate::codec::keys::WireRecoveryKey;
+use crate::codec::outcome::WireOutcome;
+use crate::codec::{DecodeError, access, audit, bucket, enrollment, keys, retention, tasks};
 use crate::model::{
     BundleFacts, BundleRow, Cluster, ClusterHead, Finding, FindingKey, Fleet, ForcedRecoveryRow,
     NodeRow, Outcome, PointRow, ReadLease, Session, SnapshotRestoreRow, TimeFreeze, UploadLease,

@@ -16,7 +16,7 @@ use proto_types::{AccessHash, ClusterId, Code, Epoch, FleetId, Level, LogIndex, 
 
 use crate::access::enrollment::revoke;
 use crate::access::keys::{recovery, rotate};
-use crate::encoding::fixtures::state_bytes;
+use crate::encoding::fixtures::{round_trip, state_bytes};
 use crate::scenario::{CoreTestWorld, FLEET, cluster, public_key, signing_key};
 
 /// Key numbers. The recovery key has the same signing key as `signing_key(RECOVERY)`.
@@ -139,7 +139,7 @@ pub(crate) fn restore(world: &mut CoreTestWorld, snapshot: &State) {
 }
 
 pub(crate) fn assert_round_trip(state: &State) {
-    assert!(codec::read_state(&mut &state_bytes(state)[..]).unwrap() == *state);
+    assert!(round_trip(state) == *state);
 }
 
 fn empty_fleet() -> CoreTestWorld {

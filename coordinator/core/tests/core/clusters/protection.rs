@@ -6,13 +6,13 @@ use coordinator_core::limits::BACKUP_GAPS_MAX;
 use coordinator_core::{
     BackupCoverage, ClearFinding, Command, CommitOrigin, Field, FindingKey, FindingScope, Outcome,
     ProtectionPlan, ProtectionSettings, RaiseFinding, RaiseLevel, Refusal, RetentionPolicies,
-    RetentionPolicyDefinition, RetentionRule, State, codec,
+    RetentionPolicyDefinition, RetentionRule, State,
 };
 use proptest::prelude::{ProptestConfig, prop, proptest};
 use proto_types::{Level, LogTime, Severity};
 
 use crate::clusters::tasks::world;
-use crate::encoding::fixtures::state_bytes;
+use crate::encoding::fixtures::round_trip;
 use crate::retention::pruning::{activate_policies, admin, everywhere, numbers, prune, set};
 use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, cluster, proved, unproved};
 
@@ -96,7 +96,7 @@ fn policy_change_does_not_postpone_the_first_drill() {
     for (rpo, (drill, expected)) in (1..).zip(hours) {
         world.now_ms += HOUR_MS;
         activate_policies(&mut world, protecting(&[("", rpo, drill)]));
-        let state = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+        let state = round_trip(&world.state);
         let row = state.cluster(&cluster(1)).unwrap();
         assert_eq!(state.is_drill_overdue(row, drill * 1000, state.log_time()), expected, "{rpo}");
     }
@@ -148,7 +148,7 @@ fn cleared_failure_is_remembered_from_level_9() {
         let (severity, held) = (Severity::Critical, Vec::new());
         world.ok(RaiseFinding { key: key.clone(), severity, message, remedy, held }.into());
         admin(&mut world, "ann", Command::ClearFinding(ClearFinding { key }));
-        let reopened = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+        let reopened = round_trip(&world.state);
         assert_eq!(is_protected(&reopened), level == 8);
         assert!(is_protected(&world.state.downgraded_for(8).unwrap()));
         world.commit_unchanged(1);

@@ -6,13 +6,13 @@ use coordinator_core::{
     CreateTask, CronSchedule, EndReadLease, Field, FreezeTime, Limit, MANAGEMENT_LEVEL,
     OpenReadLease, OperatorRole, Outcome, PendingChange, PolicySelectorTerm, RaiseLevel,
     ReadPurpose, RecordAgent, RecordDrill, RecordSchedules, Refusal, RequestChange, RetentionRule,
-    State, TaskKind, TaskRef, TaskRunState, UpdateTask, codec,
+    State, TaskKind, TaskRef, TaskRunState, UpdateTask,
 };
 use proto_types::{Code, DrillDepth, Epoch, Level, LogIndex, LogTime};
 
 use crate::clusters::drills::{drill, signed};
 use crate::clusters::protection::protecting;
-use crate::encoding::fixtures::state_bytes;
+use crate::encoding::fixtures::round_trip;
 use crate::retention::pruning::{
     activate_policies, admin, approve_and_perform, everywhere, numbers, prune, run_as, set,
 };
@@ -295,7 +295,7 @@ fn task_limit_drops_the_oldest_ended_task() {
     assert!(world.state.task(busy[0]).is_none() && world.state.task(busy[1]).is_some());
     assert!(open.iter().all(|task| runs(&world, *task) == [(Pending, 0)]));
     // A run without its task would make the state unreadable.
-    assert!(codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap() == world.state);
+    assert!(round_trip(&world.state) == world.state);
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn cluster_deletion_removes_runs_and_history() {
     assert_eq!(world.state.runs_of_cluster(cluster(1)).count(), 0);
     assert!(world.state.drills(&cluster(1)).0.is_empty());
     assert!(world.state.agent_schedules(&cluster(1)).is_none());
-    assert!(codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap() == world.state);
+    assert!(round_trip(&world.state) == world.state);
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn snapshot_restore_keeps_history_and_drops_tasks() {
     let row = old.cluster(&cluster(1)).unwrap();
     assert_eq!(new.backup_coverage(row), old.backup_coverage(row));
     assert!(new.newest_point(&cluster(1)).unwrap().is_requested);
-    assert!(codec::read_state(&mut &state_bytes(&new)[..]).unwrap() == new);
+    assert!(round_trip(&new) == new);
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn downgrade_drops_tasks_but_never_drills() {
     assert!(old.points(&cluster(1)).map(|point| point.is_requested).eq([false, false]));
     assert!(old.reads().map(|(_, lease)| lease.purpose).eq([ReadPurpose::Drill]));
     // The decoder rejects the new rows below level 8.
-    assert!(codec::read_state(&mut &state_bytes(&old)[..]).unwrap() == old);
+    assert!(round_trip(&old) == old);
     let passed = signed(drill(&world, 1, DrillDepth::Validate, ""), None);
     world.ok(Command::RecordDrill(Box::new(passed)));
     assert!(world.state.downgraded().is_none());

@@ -631,6 +631,11 @@ pub(crate) fn state_raised_and_frozen() -> State {
     world.state
 }
 
+/// Encodes a state and decodes it again.
+pub(crate) fn round_trip(state: &State) -> State {
+    codec::read_state(&mut &state_bytes(state)[..]).unwrap()
+}
+
 pub(crate) fn state_bytes(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
     codec::write_state(state, &mut bytes).unwrap();

@@ -7,12 +7,12 @@ use coordinator_core::{
     BucketInventory, BundleLocation, CATALOG_LEVEL, CatalogListing, CatalogMerge, CatalogRecord,
     Command, CommitContent, FindingScope, HoldPoint, Outcome, PendingChange, RaiseLevel,
     RecordExtent, RecordName, RecoveredCluster, RegisterCluster, RequestChange, RetentionRule,
-    SetBundleLocation, SnapshotRow, State, UnknownBackups, codec,
+    SetBundleLocation, SnapshotRow, State, UnknownBackups,
 };
 use proto_types::{BundleId, Level, LogIndex, LogTime, SignedHeader};
 
 use crate::backups::bucket::{begin, record_snapshot, snapshot, to_bucket};
-use crate::encoding::fixtures::state_bytes;
+use crate::encoding::fixtures::round_trip;
 use crate::retention::pruning::{activate_policies, admin, approve_and_perform, everywhere, prune};
 use crate::scenario::{
     CommitDraft, CoreTestWorld, bundle, cluster, init_fleet, public_key, register_cluster, seq,
@@ -82,7 +82,7 @@ impl BucketFleet {
         let mut headers = self.headers.clone();
         headers.retain(|id, _| wanted.contains_key(id));
         let (state, mut reports) = merge.apply(&headers, false);
-        assert_eq!(codec::read_state(&mut &state_bytes(&state)[..]).unwrap(), state);
+        assert_eq!(round_trip(&state), state);
         let (mut world, finish) = crate::recovery::restore::ready(&state, &[1, 2, 3]);
         world.ok(Command::RaiseLevel(RaiseLevel { to: state.level() }));
         world.ok(finish);
@@ -307,7 +307,7 @@ fn invariant_b2_pruned_objects_await_a_newer_good_snapshot() {
     fleet.world.ok(record_snapshot(SnapshotRow { index: fleet.index(), ..snapshot(2, "failed") }));
     assert_eq!(fleet.to_delete(), third);
     let state = &fleet.world.state;
-    assert_eq!(&codec::read_state(&mut &state_bytes(state)[..]).unwrap(), state);
+    assert_eq!(&round_trip(state), state);
     fleet.world.ok(record_snapshot(SnapshotRow { index: fleet.index(), ..snapshot(3, "") }));
     assert_eq!(fleet.to_delete().len(), 12);
 }

@@ -2,11 +2,11 @@
 
 use coordinator_core::{
     AcquireEpoch, BeginRestore, Command, FindingScope, FinishRecovery, FinishRestore, NodeState,
-    Outcome, RecordHolders, Refusal, RestorePiece, RestoreProblem, SetAuthority, State, codec,
+    Outcome, RecordHolders, Refusal, RestorePiece, RestoreProblem, SetAuthority, State,
 };
 use proto_types::{Code, Epoch, FleetId, LeaseId, LogIndex, NodeId, Severity, Sha256};
 
-use crate::encoding::fixtures::state_bytes;
+use crate::encoding::fixtures::{round_trip, state_bytes};
 use crate::scenario::{
     CommitDraft, CoreTestWorld, FLEET, cluster, init_fleet, instance, lease, nodes, open_upload,
     register, seq,
@@ -298,12 +298,12 @@ fn snapshot_restore_resumes_after_raft_snapshot() {
     world.ok(begin(lease(RESTORE), &bytes, &[1]));
     world.ok(piece(0, &bytes[..100]));
     world.ok(piece(100, &bytes[100..200]));
-    let copy = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+    let copy = round_trip(&world.state);
     assert!(copy == world.state);
     world.state = copy;
     world.ok(piece(200, &bytes[200..]));
     assert_eq!(world.ok(finish()), Outcome::Restored { generation: 1 });
-    let copy = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
+    let copy = round_trip(&world.state);
     assert!(copy == world.state);
 }
 

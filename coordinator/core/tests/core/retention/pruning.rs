@@ -12,6 +12,7 @@ use coordinator_core::{
 use jiff::tz::TimeZoneDatabase;
 use proto_types::{BundleId, Level, LogIndex, LogTime, NodeId};
 
+use crate::encoding::fixtures::{round_trip, state_bytes};
 use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, bundle, cluster, lease, seq};
 
 pub(crate) fn zone(name: &str) -> PolicyTimeZone {
@@ -84,16 +85,6 @@ pub(crate) fn prune(world: &mut CoreTestWorld) -> u64 {
 
 pub(crate) fn numbers(world: &CoreTestWorld) -> Vec<u64> {
     world.state.points(&cluster(1)).map(|point| point.sequence.get()).collect()
-}
-
-fn bytes_of(state: &State) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    codec::write_state(state, &mut bytes).unwrap();
-    bytes
-}
-
-fn round_trip(state: &State) -> State {
-    codec::read_state(&mut &bytes_of(state)[..]).unwrap()
 }
 
 /// Requests the removal of every sequence number, the widest range that a leader could propose.
@@ -307,11 +298,11 @@ fn retention_level_enables_self_contained_backup_rows() {
     assert!(matches!(refused, Outcome::Refused(Refusal::LevelTooLow { .. })));
     // A state in the old format is readable, and is written in the new format after the level
     // rises.
-    let old = bytes_of(&world.state);
+    let old = state_bytes(&world.state);
     world.state = codec::read_state(&mut &old[..]).unwrap();
     world.ok(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
     // Each backup adds a tag, a length and one byte per bundle (4, 6 and 6 bundles).
-    assert_eq!(bytes_of(&world.state).len(), old.len() + 3 * 3 + 16);
+    assert_eq!(state_bytes(&world.state).len(), old.len() + 3 * 3 + 16);
     assert_eq!(round_trip(&world.state), world.state);
 }
 
@@ -319,7 +310,7 @@ fn retention_level_enables_self_contained_backup_rows() {
 fn retention_rejects_state_with_wrong_reference_counts() {
     let mut world = world_with_six_points();
     prune(&mut world);
-    let bytes = bytes_of(&world.state);
+    let bytes = state_bytes(&world.state);
     // The remaining backup lists seven consecutive entries of the bundle table. Corrupt the list to
     // skip one.
     let needs = [0xaa, 0x01, 7, 0, 0, 0, 0, 0, 0, 0];
