@@ -64,7 +64,7 @@ impl State {
             erasures: OrdMap::new(),
             enrol_tokens: OrdMap::new(),
             join_tokens: OrdMap::new(),
-            waiting: OrdMap::new(),
+            enrollments: OrdMap::new(),
             ..self.clone()
         }
     }
