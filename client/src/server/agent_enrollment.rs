@@ -171,9 +171,9 @@ pub(crate) async fn request_agent_certificate(
     if answer.pending {
         return Ok(AgentResponse::Pending(hex::encode(&answer.cluster_id)));
     }
-    let VerifiedEnrollment { root, recovery, party } = verify_response(token, &answer)?;
+    let VerifiedEnrollment { root, recovery, principal } = verify_response(token, &answer)?;
     let is_named = new.name.as_ref().is_none_or(|name| *name == answer.name);
-    if !matches!(party, Principal::Agent(_)) || !is_named {
+    if !matches!(principal, Principal::Agent(_)) || !is_named {
         return Err(untrusted_response("a certificate for a different identity"));
     }
     let leaf = certificates_of(answer.certificate_pem.as_bytes())?.remove(0);
