@@ -11,7 +11,7 @@ mod token;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use client::files::keys;
+use client::files::keys as key_files;
 use client::name_list::first_names;
 use client::{Error, Result};
 use point::text::escape::plain;
@@ -180,7 +180,7 @@ pub(crate) async fn run(verb: ClusterCommand, context: &Context) -> Result<()> {
 async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
     check_cluster_name(&arguments.name).map_err(|error| Error::usage(error.to_string()))?;
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
-    let signing_key: SigningPublicKey = keys::signing_public(&arguments.signing_key)?;
+    let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
     let client = context.connect()?;
     let view = client
         .register_cluster(&arguments.name, signing_key, labels, &arguments.kube_system_uid)

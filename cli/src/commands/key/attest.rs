@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::access::keys;
-use client::files::keys;
+use client::files::keys as key_files;
 use client::keyring::recovery::{ProvidedShare, reject_inline_share};
 use client::{Error, Result};
 
@@ -31,7 +31,7 @@ pub struct AttestArgs {
 }
 
 pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()> {
-    let file = keys::recovery_public_file(&arguments.recovery_pub)?;
+    let file = key_files::recovery_public_file(&arguments.recovery_pub)?;
     let given = match &arguments.share[..] {
         [] => share_entry::read_one_share()?,
         [path] => ProvidedShare::read(path)?,
