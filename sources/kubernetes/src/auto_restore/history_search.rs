@@ -78,7 +78,7 @@ pub(super) enum HistoryVerdict {
 }
 
 /// Searches complete backups from newest to oldest, mirroring the forward logic of
-/// [`super::health::Memory`].
+/// [`super::health::ControllerHealth`].
 pub(super) struct ControllerHistorySearch {
     reported: PreviousFindings,
     now_ms: u64,
