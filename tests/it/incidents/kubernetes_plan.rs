@@ -188,7 +188,8 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
         assert_eq!(shell.get("cm/web").await, edited, "{edit}");
     }
 
-    // The user presses Ctrl-C after the first wave, while the Pod is being created.
+    // The restore is interrupted after the first wave, while the Pod is being created. SIGINT would
+    // be ignored if a shell had started the tests in the background.
     shell.run("kubectl delete cm/web pod/job").await;
     let request = ["POST", "/pods?"];
     let before = proxy.seen(&request).len();
@@ -197,7 +198,7 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     let mut command = shell.agent.cli.command(&arguments);
     let running = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     until_true("the Pod is sent", async || proxy.seen(&request).len() > before).await;
-    let signal = Command::new("bash").args(["-c", &format!("kill -INT {}", running.id())]).status();
+    let signal = Command::new("bash").args(["-c", &format!("kill {}", running.id())]).status();
     assert!(signal.unwrap().success());
     let output = tokio::task::spawn_blocking(|| running.wait_with_output()).await.unwrap().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
