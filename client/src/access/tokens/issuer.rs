@@ -67,7 +67,7 @@ pub struct TokenView {
 }
 
 impl TokenView {
-    /// The part of `command` that stands for the directory of the new agent or user.
+    /// The placeholder in `command` for the directory of the new agent or user.
     pub const DIR_ARGUMENT: &str = " --dir DIR";
 }
 

@@ -113,7 +113,7 @@ numbers! {
 }
 
 /// Implements [`WireValue`] for enums that are stored as numbers. Numbers are never reused, and
-/// never zero, which stands for `None`.
+/// never zero, which encodes `None`.
 macro_rules! enums {
     ($($name:ident { $($variant:ident = $number:literal)* })*) => { $(
         wire_value!($name as u32, |value| match value { $(Self::$variant => $number,)* }, |at, wire| {

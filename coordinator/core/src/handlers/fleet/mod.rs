@@ -1,4 +1,4 @@
-//! Handlers for the fleet as a whole: initialization, feature levels and time.
+//! Handlers for fleet-wide commands: initialization, feature levels and time.
 
 mod backup_times;
 pub(crate) mod init;
