@@ -1,6 +1,7 @@
 //! Tests of the public gRPC API and its example clients.
 
 mod clients;
+mod distance;
 mod frozen;
 mod lists;
 mod random_requests;

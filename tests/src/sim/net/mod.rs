@@ -55,6 +55,10 @@ struct SimNetworkState {
     cut: BTreeSet<(HostId, HostId)>,
     /// Powered-off hosts. They send nothing, and packets to them are dropped.
     silent: BTreeSet<HostId>,
+    /// The hosts that run coordinators, which are close to each other.
+    coordinators: BTreeSet<HostId>,
+    /// Extra one-way latency between a coordinator and any other host, in milliseconds.
+    distance: u64,
     /// The latest listener on each endpoint, and its host.
     listeners: BTreeMap<Endpoint, (HostId, mpsc::UnboundedSender<Connection>)>,
     pipes: BTreeMap<u64, Pipe>,
@@ -136,6 +140,8 @@ impl SimNetwork {
             network_conditions: NetworkConditions::HEALTHY,
             cut: BTreeSet::new(),
             silent: BTreeSet::new(),
+            coordinators: BTreeSet::new(),
+            distance: 0,
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
             next_pipe: 0,
@@ -157,6 +163,16 @@ impl SimNetwork {
     /// Sets the jitter and loss.
     pub fn set_conditions(&self, network_conditions: NetworkConditions) {
         self.lock().network_conditions = network_conditions;
+    }
+
+    /// Marks a host as a coordinator, for [`Self::set_distance`].
+    pub fn add_coordinator(&self, host: HostId) {
+        self.lock().coordinators.insert(host);
+    }
+
+    /// Sets the extra one-way latency between the coordinators and all other hosts.
+    pub fn set_distance(&self, millis: u64) {
+        self.lock().distance = millis;
     }
 
     /// Blocks or unblocks traffic from one host to another.
@@ -225,12 +241,18 @@ impl SimNetworkState {
         takes
     }
 
+    fn distance_between(&self, from: HostId, to: HostId) -> u64 {
+        let is_remote = self.coordinators.contains(&from) != self.coordinators.contains(&to);
+        if is_remote { self.distance } else { 0 }
+    }
+
     fn is_cut(&self, from: HostId, to: HostId) -> bool {
         self.cut.contains(&(from, to))
     }
 
     fn send(&mut self, pipe: u64, event: SimNetworkEvent) {
-        let way = self.latency();
+        let distance = self.pipes.get(&pipe).map_or(0, |it| self.distance_between(it.from, it.to));
+        let way = self.latency() + distance;
         let now = self.now;
         let Some(pipe) = self.pipes.get_mut(&pipe) else { return };
         pipe.last_arrival = pipe.last_arrival.max(now + way);
@@ -306,7 +328,8 @@ impl SimNetworkState {
                     }
                     _ => Err(io::ErrorKind::ConnectionRefused.into()),
                 };
-                let at = self.now + self.latency();
+                // The request was sent before its destination was known, so add both directions.
+                let at = self.now + self.latency() + 2 * self.distance_between(from, to);
                 self.schedule(at, SimNetworkEvent::Answer { result, answer });
             }
             SimNetworkEvent::Answer { result, answer } => {

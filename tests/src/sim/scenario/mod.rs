@@ -34,6 +34,8 @@ use super::net::{HostId, STEP, SimNetwork};
 const TEST_HOST: HostId = 0;
 /// Virtual time after which a test is considered stuck.
 const TIME_MAX_MS: u64 = 30 * 60_000;
+/// The delay that [`round_trips`] adds to each round trip. It dwarfs the coordinators' own work.
+const ROUND_TRIP_MS: u64 = 400;
 /// Unoptimized futures are large, and one thread polls those of all roles.
 const STACK_BYTES: usize = 64 << 20;
 /// Simulations have no real deadlines, so they yield the CPU to tests with real processes.
@@ -65,6 +67,19 @@ pub(crate) fn current() -> Option<Rc<Scenario>> {
 /// system's.
 pub fn env() -> Env {
     current().map_or_else(Env::system, |scenario| scenario.env.clone())
+}
+
+/// Awaits `work` while the coordinators are far from the CLI and the agents. Returns its output, and
+/// its duration in round trips, which it also prints. Work near the coordinators adds a fraction.
+pub async fn round_trips<T>(what: &str, work: impl Future<Output = T>) -> (T, f64) {
+    let scenario = current().expect("a simulated test");
+    scenario.network.set_distance(ROUND_TRIP_MS / 2);
+    let started = scenario.now.get();
+    let output = work.await;
+    scenario.network.set_distance(0);
+    let count = (scenario.now.get() - started) as f64 / (ROUND_TRIP_MS + 2 * STEP) as f64;
+    println!("{what}: {count:.1} round trips");
+    (output, count)
 }
 
 /// Runs a test in a new simulation. `#[tests::simulated]` calls this.

@@ -93,6 +93,7 @@ impl Scenario {
         let ParseOutcome::Run(parsed) = args::parse(invocation.arguments) else {
             panic!("invalid arguments: {command:?}");
         };
+        let is_coordinator = matches!(parsed.command, args::Command::Coordinator(_));
         let (program, config): (ServerProgram, _) = match parsed.command {
             args::Command::Coordinator(CoordinatorCommand::Run(arguments)) => {
                 (run_coordinator, arguments.config.expect("a config file"))
@@ -102,6 +103,9 @@ impl Scenario {
         };
         let server = self.server(name, log);
         let mut state = server.lock();
+        if is_coordinator {
+            self.network.add_coordinator(state.host.id);
+        }
         let shutdown = CancellationToken::new();
         (state.format, state.shutdown, state.status) =
             (parsed.global.output, shutdown.clone(), None);
