@@ -244,6 +244,9 @@ impl StateMachine {
         let applied = apply(&mut self.state, &request, &context);
         match before.updates(&self.state) {
             Some(updates) => {
+                for pruned in before.pruned_points(&updates) {
+                    self.feed.release_bundle_lists(pruned);
+                }
                 self.feed.push(FeedEntry {
                     index: context.index,
                     time: self.state.log_time(),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use coordinator_core::{Cluster, StateUpdate, StateUpdateKind};
+use coordinator_core::{Cluster, PointRow, StateUpdate, StateUpdateKind};
 use proto_types::{ClusterId, LogIndex, LogTime, lock};
 
 /// Number of updates retained: one hour for a thousand clusters with one backup per minute each.
@@ -16,7 +16,7 @@ const RETAINED_UPDATES_MAX: usize = 60_000;
 const REMOVED_PER_UPDATE: usize = 16;
 
 /// The updates caused by one log entry.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct FeedEntry {
     pub(crate) index: LogIndex,
     pub(crate) time: LogTime,
@@ -65,6 +65,8 @@ impl UpdateFeed {
         if entry.updates.is_empty() {
             return;
         }
+        // Most entries have one update, but a vector that has grown has room for at least four.
+        entry.updates.shrink_to_fit();
         let mut kept = lock(&self.0);
         for StateUpdate { cluster, what } in &mut entry.updates {
             let Some(row) = cluster else { continue };
@@ -80,6 +82,27 @@ impl UpdateFeed {
             let Some(oldest) = kept.entries.pop_front() else { break };
             kept.weight -= oldest.weight();
             kept.floor = oldest.index;
+        }
+    }
+
+    /// Frees the bundle lists of a pruned backup in the update that reports its commit.
+    ///
+    /// The update shares the backup's row with the state, and would keep all of it in memory. The
+    /// lists are most of the row. Watchers only receive counts of their bundles, which become zero.
+    pub(crate) fn release_bundle_lists(&self, pruned: &PointRow) {
+        let mut kept = lock(&self.0);
+        let Ok(at) = kept.entries.binary_search_by_key(&pruned.index, |entry| entry.index) else {
+            return;
+        };
+        for update in &mut Arc::make_mut(&mut kept.entries[at]).updates {
+            // The index of a restored backup refers to another log, so compare the backup too.
+            if let StateUpdateKind::Point(row) = &mut update.what
+                && (row.cluster, row.sequence) == (pruned.cluster, pruned.sequence)
+            {
+                let row = Arc::make_mut(row);
+                row.needs.clear();
+                (row.added, row.dropped) = (Vec::new(), Vec::new());
+            }
         }
     }
 
@@ -107,7 +130,7 @@ impl UpdateFeed {
 
 #[cfg(test)]
 mod tests {
-    use proto_types::Sequence;
+    use proto_types::{BundleId, Epoch, Sequence};
 
     use super::*;
 
@@ -115,6 +138,56 @@ mod tests {
         let what = StateUpdateKind::PointsRemoved(vec![Sequence::new(1); points]);
         let updates = vec![StateUpdate { cluster: None, what }];
         FeedEntry { index: LogIndex::new(index), time: LogTime::ZERO, updates }
+    }
+
+    /// Returns a backup that needs these bundles, and was committed at the index `sequence`.
+    fn backup(sequence: u64, bundles: &[BundleId]) -> PointRow {
+        PointRow {
+            cluster: ClusterId::from_bytes([1; 16]),
+            sequence: Sequence::new(sequence),
+            parent: Sequence::new(sequence - 1),
+            manifest: BundleId::of(b"manifest"),
+            base: None,
+            key_bundle: BundleId::of(b"key bundle"),
+            wraps: BundleId::of(b"wraps"),
+            added: bundles.to_vec(),
+            dropped: bundles.to_vec(),
+            needs: bundles.iter().copied().collect(),
+            committed: LogTime::ZERO,
+            index: LogIndex::new(sequence),
+            generation: 0,
+            taken: LogTime::ZERO,
+            epoch: Epoch::new(1),
+            lineage: 0,
+            lease: None,
+            proofs: Vec::new(),
+            items: 3,
+            logical_bytes: 4,
+            stored_bytes_added: 5,
+            statement: None,
+            is_requested: false,
+            original_sequence: None,
+        }
+    }
+
+    #[test]
+    fn feed_frees_bundle_lists_of_pruned_backups_only() {
+        let (feed, bundles) = (UpdateFeed::default(), [BundleId::of(b"config")]);
+        let commit = |row| StateUpdateKind::Point(Arc::new(row));
+        for sequence in 1..=3 {
+            let mut updates = Vec::with_capacity(4);
+            updates.push(StateUpdate { cluster: None, what: commit(backup(sequence, &bundles)) });
+            feed.push(FeedEntry { index: LogIndex::new(sequence), time: LogTime::ZERO, updates });
+        }
+        feed.release_bundle_lists(&backup(2, &bundles));
+        // A backup that is not in the feed, and a restored one with the index of another.
+        feed.release_bundle_lists(&backup(9, &bundles));
+        feed.release_bundle_lists(&PointRow { index: LogIndex::new(3), ..backup(8, &bundles) });
+
+        let entries = feed.between(LogIndex::new(0), LogIndex::new(9), 9).unwrap();
+        let found: Vec<_> = entries.iter().map(|entry| entry.updates[0].what.clone()).collect();
+        assert_eq!(found, [backup(1, &bundles), backup(2, &[]), backup(3, &bundles)].map(commit));
+        assert!(entries.iter().all(|entry| entry.updates.capacity() == 1));
     }
 
     #[test]

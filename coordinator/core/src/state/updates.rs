@@ -125,6 +125,18 @@ impl WatchSnapshot {
         Some(updates)
     }
 
+    /// Returns the rows of the backups that `updates` reports as pruned since this snapshot.
+    pub fn pruned_points(&self, updates: &[StateUpdate]) -> Vec<&PointRow> {
+        let mut pruned = Vec::new();
+        for StateUpdate { cluster, what } in updates {
+            if let (Some(cluster), StateUpdateKind::PointsRemoved(sequences)) = (cluster, what) {
+                let rows = sequences.iter().filter_map(|n| self.points.get(&(cluster.id, *n)));
+                pruned.extend(rows.map(|row| &**row));
+            }
+        }
+        pruned
+    }
+
     fn cluster_updates(&self, now: &State) -> Vec<StateUpdate> {
         let rows = self.clusters.diff(&now.clusters).map(|item| *key_of(&item));
         let agents = self.principals.diff(&now.principals).filter_map(|item| match key_of(&item) {

@@ -55,6 +55,10 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
     else {
         return;
     };
+    let remaining = before.clusters().filter(|row| after.cluster(&row.id).is_some());
+    let points = remaining.flat_map(|row| before.points(&row.id));
+    let pruned = points.filter(|row| after.point(&row.cluster, row.sequence).is_none());
+    assert_eq!(before.watch_snapshot().pruned_points(&updates), pruned.collect::<Vec<_>>());
     for update in updates {
         let (row, was) = (update.cluster.as_deref(), mirror.len());
         let id = row.map(|row| row.id);
