@@ -102,6 +102,8 @@ enum BenchmarkGroup {
     Fleet,
     /// Pruning 2,000 clusters of 200 backups; a year of backups with and without a policy
     Retention,
+    /// Coordinator memory over 200,000 backups with a retention policy
+    Memory,
     /// A policy change, a backup of all clusters and `status`, with 500 and 2,000 simulated agents
     Management,
     /// Grants for 50 users and a revocation, with 200 and 2,000 agents
@@ -191,6 +193,9 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     }
     if wanted(BenchmarkGroup::Retention) {
         fleet::measure_retention(&program, &work, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::Memory) {
+        fleet::memory_growth::measure(&program, &work, &mut report)?;
     }
     if wanted(BenchmarkGroup::Management) {
         let counts = if arguments.agents.is_empty() { &[500, 2000] } else { &arguments.agents[..] };

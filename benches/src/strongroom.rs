@@ -347,6 +347,11 @@ impl BenchFleet {
         Ok(peaks.collect::<Result<Vec<_>>>()?.into_iter().max().unwrap_or_default())
     }
 
+    /// Returns the resident anonymous memory of each running coordinator.
+    pub(crate) fn anonymous_bytes(&self) -> Result<Vec<u64>> {
+        self.servers.iter().flatten().map(ServerProcess::anonymous_bytes).collect()
+    }
+
     /// Runs a backup, which finishes when a quorum of coordinators has fsynced it.
     pub(crate) fn backup(&self, agent: &AgentProcess) -> Result<CommandResult> {
         process::run(self.operator().args(["backup", "now", "--socket"]).arg(&agent.socket))

@@ -6,6 +6,7 @@ mod access;
 mod agents;
 mod changes;
 mod management;
+pub(crate) mod memory_growth;
 mod points;
 mod puts;
 mod rates;

@@ -88,12 +88,21 @@ impl ServerProcess {
 
     /// Returns the peak resident set size in bytes.
     pub(crate) fn peak_resident_bytes(&self) -> Result<u64> {
+        self.status_bytes("VmHWM:")
+    }
+
+    /// Returns the current resident anonymous memory in bytes.
+    pub(crate) fn anonymous_bytes(&self) -> Result<u64> {
+        self.status_bytes("RssAnon:")
+    }
+
+    fn status_bytes(&self, field: &str) -> Result<u64> {
         let path = format!("/proc/{}/status", self.child.id());
         let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
         let kib = text.lines().find_map(|line| {
-            line.strip_prefix("VmHWM:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
+            line.strip_prefix(field)?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
         });
-        Ok(kib.with_context(|| format!("{path} has no VmHWM"))? * 1024)
+        Ok(kib.with_context(|| format!("{path} has no `{field}` line"))? * 1024)
     }
 
     /// Kills the server with SIGKILL, so that it cannot flush data or notify its peers.
