@@ -106,7 +106,8 @@ fn changed(directories: usize) -> impl Iterator<Item = usize> {
     every.map(|number| number + (number / CHANGED_EVERY) % CHANGED_EVERY)
 }
 
-fn write_small(root: &Path, number: usize, round: u64) -> Result<()> {
+/// Writes one small file, with content that differs for each round.
+pub(crate) fn write_small(root: &Path, number: usize, round: u64) -> Result<()> {
     let path = small_path(root, number);
     std::fs::write(&path, small_text(number, round))
         .with_context(|| format!("cannot write {}", path.display()))

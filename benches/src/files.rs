@@ -65,6 +65,12 @@ pub(crate) fn require_equal(wanted: &Path, found: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Like [`require_equal`], and then removes `found`.
+pub(crate) fn require_equal_and_remove(wanted: &Path, found: &Path) -> Result<()> {
+    require_equal(wanted, found)?;
+    std::fs::remove_dir_all(found).with_context(|| format!("cannot remove {}", found.display()))
+}
+
 /// Returns all files below a directory, by relative path.
 fn files(root: &Path) -> Result<BTreeMap<PathBuf, PathBuf>> {
     let cannot = |path: &Path| format!("cannot list {}", path.display());

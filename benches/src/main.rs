@@ -7,6 +7,8 @@
 
 mod backups;
 mod data;
+mod delay_proxy;
+mod distance;
 mod etcd;
 mod failover;
 mod files;
@@ -65,7 +67,8 @@ struct PeersArgs {
     /// Exit with an error if a target is missed
     #[arg(long)]
     check: bool,
-    /// Also run `small-files`, `fleet`, `changes`, `ui` and `vault` with ten times as much data
+    /// Also run `small-files`, `fleet`, `changes`, `ui` and `vault` with ten times as much data,
+    /// and run `distance` three times with 1 GiB instead of once with 16 MiB
     #[arg(long)]
     tenfold: bool,
     /// Number of agents in the `management` and `access` groups (repeatable)
@@ -96,6 +99,8 @@ enum BenchmarkGroup {
     Kubernetes,
     /// Size of a first Kubernetes backup, compared with a tar.gz
     Storage,
+    /// Backups and reads with the coordinators 100 ms away and a bucket 50 ms away
+    Distance,
     /// `changes` over 300 clusters
     Changes,
     /// Leadership transfers; snapshots and restarts of a fleet with 100,000 backups
@@ -184,6 +189,9 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     if let Some(path) = &arguments.chart {
         std::fs::write(path, report::chart::render(&report.ratios))
             .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    if wanted(BenchmarkGroup::Distance) {
+        distance::measure(&program, &work, arguments.tenfold, &mut report)?;
     }
     if wanted(BenchmarkGroup::Changes) {
         fleet::measure_changes(&program, &work, arguments.tenfold, &mut report)?;

@@ -20,6 +20,7 @@ use serde_json::Value;
 use tests::host::ports::Port;
 use tests::pki::Pki;
 
+use crate::delay_proxy::{DelayProxy, RoundTripDelay};
 use crate::files;
 use crate::memory::MemoryPeaks;
 use crate::process::{self, CommandResult, ServerProcess};
@@ -97,11 +98,24 @@ pub(crate) struct BenchFleet {
     ports: [Port; NODES],
     metrics_ports: [Port; NODES],
     servers: [Option<ServerProcess>; NODES],
+    /// One proxy per coordinator for agents and users, or none if they connect directly.
+    proxies: Vec<DelayProxy>,
 }
 
 impl BenchFleet {
     /// Sets up a fleet in `directory`, starts it, and waits until it has a leader.
     pub(crate) fn start(program: &StrongroomBinary, directory: &Path) -> Result<Self> {
+        Self::start_with(program, directory, None, "")
+    }
+
+    /// Like [`Self::start`]. With a `delay`, agents and users connect through proxies that add it.
+    /// `settings` has additional TOML tables for every coordinator.
+    pub(crate) fn start_with(
+        program: &StrongroomBinary,
+        directory: &Path,
+        delay: Option<&RoundTripDelay>,
+        settings: &str,
+    ) -> Result<Self> {
         let operator = directory.join("operator");
         std::fs::create_dir_all(&operator)
             .with_context(|| format!("cannot create {}", operator.display()))?;
@@ -116,9 +130,15 @@ impl BenchFleet {
             ports: std::array::from_fn(|_| Port::reserve()),
             metrics_ports: std::array::from_fn(|_| Port::reserve()),
             servers: std::array::from_fn(|_| None),
+            proxies: Vec::new(),
         };
-        fleet.write_coordinator_configs()?;
-        write_operator_config(&operator, &fleet.addresses(), &fleet.operator_files)?;
+        if let Some(delay) = delay {
+            for address in fleet.addresses() {
+                fleet.proxies.push(DelayProxy::start(address, delay)?);
+            }
+        }
+        fleet.write_coordinator_configs(settings)?;
+        write_operator_config(&operator, &fleet.client_addresses(), &fleet.operator_files)?;
         for at in 0..NODES {
             fleet.start_node(at)?;
         }
@@ -131,6 +151,14 @@ impl BenchFleet {
         self.ports.iter().map(Port::address).collect()
     }
 
+    /// Returns the addresses that agents and users connect to.
+    fn client_addresses(&self) -> Vec<String> {
+        if self.proxies.is_empty() {
+            return self.addresses();
+        }
+        self.proxies.iter().map(DelayProxy::address).collect()
+    }
+
     fn coordinator(&self, at: usize) -> PathBuf {
         self.directory.join(format!("coordinator-{}", at + 1))
     }
@@ -140,7 +168,7 @@ impl BenchFleet {
         self.coordinator(at).join("data")
     }
 
-    fn write_coordinator_configs(&self) -> Result<()> {
+    fn write_coordinator_configs(&self, settings: &str) -> Result<()> {
         let recovery = std::fs::read_to_string(self.directory.join("operator/recovery.pub"))?;
         let recovery = RecoveryPublic::from_text(&recovery)?;
         // All agents connect from one address.
@@ -165,9 +193,13 @@ impl BenchFleet {
             let tls = tls_table(&self.pki.issue(&format!("coordinator-{id}"), node));
             let directory = self.coordinator(at);
             std::fs::create_dir_all(&directory)?;
+            // Otherwise clients would discover the Raft addresses, and bypass the proxies.
+            let external = self.proxies.get(at).map_or_else(String::new, |proxy| {
+                format!("external_address = {:?}\n", proxy.address())
+            });
             let config = format!(
                 "node_id = {id}\nname = \"coordinator-{id}\"\ndata_dir = \"data\"\n\
-                 listen = {address:?}\nmetrics_listen = {:?}\n{tls}{common}",
+                 listen = {address:?}\nmetrics_listen = {:?}\n{external}{tls}{common}{settings}",
                 self.metrics_ports[at].address()
             );
             write(&directory.join("coordinator.toml"), &config)?;
@@ -273,7 +305,7 @@ impl BenchFleet {
         // A socket path is limited to 107 bytes, and the working directory may be deep.
         let sockets = tempfile::Builder::new().prefix("strongroom-").tempdir()?;
         let socket = sockets.path().join("agent.sock");
-        self.configure(&directory, id, name, sources, &socket, &self.addresses())?;
+        self.configure(&directory, id, name, sources, &socket, &self.client_addresses())?;
         let mut command = self.program.command();
         command
             .args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"])
@@ -429,6 +461,19 @@ impl BenchFleet {
         let mut command = self.program.command();
         command.arg("--operator-dir").arg(self.directory.join("operator"));
         command
+    }
+
+    /// Like [`Self::operator`], but with a user directory that contains only the configuration.
+    pub(crate) fn operator_without_cache(&self) -> Result<Command> {
+        let directory = self.directory.join("operator-without-cache");
+        if directory.exists() {
+            std::fs::remove_dir_all(&directory)?;
+        }
+        std::fs::create_dir(&directory)?;
+        write_operator_config(&directory, &self.client_addresses(), &self.operator_files)?;
+        let mut command = self.program.command();
+        command.arg("--operator-dir").arg(directory);
+        Ok(command)
     }
 
     /// Creates a viewer with a personal key, and returns the key's fingerprint.

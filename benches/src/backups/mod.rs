@@ -2,7 +2,7 @@
 //! run one after the other in each run, in alternating order and from the same machine state.
 
 pub(crate) mod large_file;
-mod restic;
+pub(crate) mod restic;
 pub(crate) mod small_files;
 
 use std::path::Path;

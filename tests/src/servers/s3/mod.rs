@@ -142,6 +142,11 @@ impl S3 {
         self.other.as_ref().expect("a MinIO").client(arguments)
     }
 
+    /// Returns MinIO's own `host:port`, without fault injection. Panics if the backend is not MinIO.
+    pub fn minio_address(&self) -> String {
+        self.other.as_ref().expect("a MinIO").address()
+    }
+
     /// Returns the URL of MinIO's web console. Panics if the backend is not MinIO.
     pub fn minio_console(&self) -> String {
         format!("http://{}", self.other.as_ref().expect("a MinIO").console_address())
