@@ -15,7 +15,7 @@ use super::server::{BenchApiServer, find_binary};
 use crate::data::small_text;
 use crate::process::{self, interrupt};
 
-const NAMESPACE: &str = "load";
+pub(super) const NAMESPACE: &str = "load";
 /// Request concurrency, equal to strongroom's.
 const CONCURRENCY: usize = 128;
 /// Default page size of client libraries.
@@ -26,18 +26,13 @@ pub(super) struct KubernetesLoad<'a> {
     server: &'a BenchApiServer,
 }
 
-/// Alternates between ConfigMaps and Secrets.
-fn kind(number: usize) -> (&'static str, &'static str) {
-    if number.is_multiple_of(2) { ("ConfigMap", "configmaps") } else { ("Secret", "secrets") }
-}
-
 fn collection(plural: &str) -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/{plural}")
 }
 
 /// Returns a deterministic object of 1 to 4 KiB.
 fn object(number: usize) -> Value {
-    let (kind, _) = kind(number);
+    let kind = if number.is_multiple_of(2) { "ConfigMap" } else { "Secret" };
     let text = small_text(number, 0);
     let field = if kind == "Secret" { "stringData" } else { "data" };
     json!({"apiVersion": "v1", "kind": kind,
@@ -62,15 +57,19 @@ impl<'a> KubernetesLoad<'a> {
 
     /// Creates objects with server-side apply, at the same concurrency as strongroom.
     pub(super) fn apply(&self, numbers: Range<usize>) -> Result<Duration> {
+        self.apply_objects(&numbers.map(object).collect::<Vec<_>>())
+    }
+
+    /// Like [`Self::apply`], for any Secrets and ConfigMaps.
+    pub(super) fn apply_objects(&self, objects: &[Value]) -> Result<Duration> {
         let client = &self.server.client;
-        let objects: Vec<(usize, Value)> = numbers.map(|number| (number, object(number))).collect();
         let parameters = PatchParams::apply("benches").force();
         let begun = Instant::now();
-        let sending = stream::iter(&objects).map(|(number, object)| {
+        let sending = stream::iter(objects).map(|object| {
             let parameters = &parameters;
             async move {
                 interrupt::check()?;
-                let (_, plural) = kind(*number);
+                let plural = if object["kind"] == "Secret" { "secrets" } else { "configmaps" };
                 let name = object["metadata"]["name"].as_str().unwrap_or_default();
                 let request = Request::new(collection(plural));
                 let request = request.patch(name, parameters, &Patch::Apply(object))?;

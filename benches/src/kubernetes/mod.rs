@@ -2,6 +2,7 @@
 //! etcd. They compare a backup with a plain list, and a restore with `kubectl` and plain applies.
 //! They also measure the agent's memory use and its activity while idle.
 
+mod helm_releases;
 mod load;
 mod server;
 mod storage;

@@ -11,14 +11,23 @@ use serde_json::Value;
 
 use super::load::KubernetesLoad;
 use super::server::{BenchApiServer, find_binary};
-use super::{OBJECTS, figure, source};
+use super::{OBJECTS, figure, helm_releases, source};
 use crate::backups::bytes;
 use crate::memory::MemoryPeaks;
 use crate::process;
 use crate::report::figure::{BenchmarkReport, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, StrongroomBinary};
 
-/// Measures the generated objects, and the kube-prometheus `manifests` if they are given.
+/// The objects in a measured cluster.
+enum ClusterContent<'a> {
+    /// The `manifests` directory of kube-prometheus.
+    Manifests(&'a Path),
+    Generated,
+    HelmReleases,
+}
+
+/// Measures the generated objects and Helm releases, and the kube-prometheus `manifests` if they
+/// are given.
 pub(crate) fn measure_storage(
     program: &StrongroomBinary,
     work: &Path,
@@ -26,23 +35,32 @@ pub(crate) fn measure_storage(
     report: &mut BenchmarkReport,
 ) -> Result<()> {
     let (directory, kubectl) = (work.join("storage"), find_binary("kubectl")?);
-    for manifests in manifests.map(Some).into_iter().chain([None]) {
+    let generated = [ClusterContent::Generated, ClusterContent::HelmReleases];
+    for content in manifests.map(ClusterContent::Manifests).into_iter().chain(generated) {
+        let current = if let ClusterContent::Manifests(path) = content { path } else { work };
         let server = BenchApiServer::start(&directory.join("cluster"))?;
         let kubectl = |arguments: &str| {
             let mut command = Command::new(&kubectl);
             command.env("KUBECONFIG", &server.kubeconfig).env("HOME", &directory);
-            process::run(command.current_dir(manifests.unwrap_or(work)).args(arguments.split(' ')))
+            process::run(command.current_dir(current).args(arguments.split(' ')))
         };
-        let (name, target) = if manifests.is_some() {
-            kubectl("apply --server-side -f setup")?;
-            kubectl("wait --for condition=Established --all crd")?;
-            kubectl("apply --server-side -f .")?;
-            // No pod serves this API, so discovery would fail.
-            kubectl("delete --ignore-not-found apiservice v1beta1.metrics.k8s.io")?;
-            ("kubernetes_stored_bytes", Some(1.2))
-        } else {
-            KubernetesLoad::new(&server)?.make(0..OBJECTS)?;
-            ("kubernetes_stored_bytes_generated", None)
+        let (name, target) = match content {
+            ClusterContent::Manifests(_) => {
+                kubectl("apply --server-side -f setup")?;
+                kubectl("wait --for condition=Established --all crd")?;
+                kubectl("apply --server-side -f .")?;
+                // No pod serves this API, so discovery would fail.
+                kubectl("delete --ignore-not-found apiservice v1beta1.metrics.k8s.io")?;
+                ("kubernetes_stored_bytes", Some(1.2))
+            }
+            ClusterContent::Generated => {
+                KubernetesLoad::new(&server)?.make(0..OBJECTS)?;
+                ("kubernetes_stored_bytes_generated", None)
+            }
+            ClusterContent::HelmReleases => {
+                KubernetesLoad::new(&server)?.apply_objects(&helm_releases::secrets()?)?;
+                ("kubernetes_stored_bytes_helm_releases", None)
+            }
         };
         let mut fleet = BenchFleet::start(program, &directory.join("fleet"))?;
         let agent = fleet.enroll_with("stored", &source(&server, false))?;
