@@ -1,8 +1,10 @@
-//! Integration tests for interrupted and rejected uploads and commits.
+//! Integration tests for uploads and commits: their round trips, interruptions and rejections.
+
+use std::path::Path;
 
 use proto_types::Code;
 use tests::faults::malicious_coordinator::CallFault;
-use tests::{Agent, Fleet};
+use tests::{Agent, Fleet, round_trips};
 
 use super::fixture::AgentFixture;
 use super::tree;
@@ -95,4 +97,33 @@ async fn invariant_e1_agent_does_not_reclaim_epoch_after_error() {
     let epoch = story.activate_other_agent().await;
     assert_eq!(story.try_backup(false).await.unwrap_err().code(), Code::StaleEpoch);
     assert_eq!(story.key_status().await.cluster.unwrap().epoch, epoch);
+}
+
+/// Adds a line to each of 32 files, and adds a file that is too large for an inline commit.
+fn edit_files(source: &Path, round: u8) {
+    for number in 0..32 {
+        let line = format!("setting number {number} is enabled for this service\n");
+        tree::write(source, &format!("plan-{number}"), line.repeat(round.into()).as_bytes());
+    }
+    tree::write(source, &format!("added-{round}"), &tree::noise(16 << 10, round.into()));
+}
+
+#[tests::simulated]
+async fn upload_of_many_edits_takes_few_round_trips() {
+    let fleet = Fleet::start().await;
+    let source = fleet.scratch("source");
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    edit_files(&source, 1);
+    agent.backup().await;
+    // Lease, upload, commit and confirmation, and at most one round of reads for loss detection.
+    edit_files(&source, 2);
+    let (_, trips) = round_trips("backup of 32 edits", agent.backup()).await;
+    assert!(trips < 8.0, "{trips}");
+
+    agent.kill();
+    agent.start().await;
+    agent.backup().await;
+    edit_files(&source, 3);
+    let (_, trips) = round_trips("backup of 32 edits after a restart", agent.backup()).await;
+    assert!(trips < 8.0, "{trips}");
 }

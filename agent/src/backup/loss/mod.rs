@@ -51,8 +51,14 @@ const VERSION: u32 = 1;
 /// A replay compares this many of the newest backups, and one per day before them.
 const REPLAY_NEWEST: usize = 16;
 const DAY_MILLIS: u64 = 86_400_000;
-/// Number of samples that are read concurrently.
-const SAMPLES_AT_ONCE: usize = 4;
+/// Number of samples that are read concurrently, however large they are.
+const CONCURRENT_SAMPLES_MIN: usize = 4;
+/// The same for small samples. Each takes two of the 128 requests that a coordinator allows.
+const CONCURRENT_SAMPLES_MAX: usize = 32;
+/// Total size up to which more than the minimum number of samples are read concurrently.
+const CONCURRENT_SAMPLE_BYTES: u64 = 16 << 20;
+/// Maximum size of the compression dictionaries of a document's two versions.
+const DICTIONARY_BYTES: u64 = 1 << 20;
 /// Larger documents are not compared.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 /// A check that takes longer continues after the next backup.
@@ -340,7 +346,7 @@ impl LossCheck<'_> {
             let loader = self.loader()?;
             let readers =
                 [before, &after].map(|head| BackupReader::new(loader, head.clone(), keyring));
-            for batch in samples.chunks(SAMPLES_AT_ONCE) {
+            for batch in samples.chunks(sample_concurrency(&samples)) {
                 let comparisons: Vec<_> =
                     batch.iter().map(|it| compare_sample(&readers, it)).collect();
                 results.extend(try_join_all(comparisons).await?.into_iter().flatten());
@@ -388,6 +394,18 @@ impl LossCheck<'_> {
             Err(error) => tracing::warn!(%error, "cannot save {FILE}"),
         }
     }
+}
+
+/// Returns how many samples to read concurrently, based on the largest one.
+fn sample_concurrency(samples: &[Sample<'_>]) -> usize {
+    let sizes = samples.iter().map(|sample| {
+        let is_document = matches!(sample.comparison, Comparison::Document(_));
+        let dictionaries = if is_document { DICTIONARY_BYTES } else { 0 };
+        sample.old.size.saturating_add(sample.new.size).saturating_add(dictionaries)
+    });
+    let count = CONCURRENT_SAMPLE_BYTES / sizes.fold(1, u64::max);
+    let count = usize::try_from(count).unwrap_or(CONCURRENT_SAMPLES_MAX);
+    count.clamp(CONCURRENT_SAMPLES_MIN, CONCURRENT_SAMPLES_MAX)
 }
 
 async fn compare_sample(
