@@ -1,4 +1,4 @@
-//! Keeps the encrypted bundles of the latest small backups in memory, so that loss detection does
+//! Keeps the small encrypted bundles of the latest backups in memory, so that loss detection does
 //! not download data that the agent has just sent.
 
 use std::collections::VecDeque;
@@ -7,10 +7,12 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use proto_types::BundleId;
 
-/// Number of bundles to keep. Each has at most 11 KiB.
+/// Number of bundles to keep.
 const CAPACITY: usize = 16;
+/// Maximum size of a bundle that is worth keeping.
+pub(crate) const RECENT_BUNDLE_BYTES_MAX: u64 = 256 << 10;
 
-/// The bundles that were last sent inline with a commit.
+/// The small bundles that were last sent to the coordinators.
 #[derive(Default)]
 pub(crate) struct RecentBundles(Mutex<VecDeque<(BundleId, Bytes)>>);
 

@@ -127,3 +127,16 @@ async fn upload_of_many_edits_takes_few_round_trips() {
     let (_, trips) = round_trips("backup of 32 edits after a restart", agent.backup()).await;
     assert!(trips < 8.0, "{trips}");
 }
+
+#[tests::simulated]
+async fn upload_of_small_bundles_needs_no_download() {
+    let mut story = AgentFixture::begin().await;
+    edit_files(&story.source(), 1);
+    story.backup().await;
+    edit_files(&story.source(), 2);
+    story.take_calls();
+    story.backup().await;
+    let calls = story.take_calls();
+    println!("{calls:?}");
+    assert!(calls.contains_key("UploadBundle") && !calls.contains_key("ReadBundle"), "{calls:?}");
+}

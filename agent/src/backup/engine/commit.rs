@@ -27,6 +27,7 @@ use crate::backup::findings::SourceIssueCounts;
 use crate::backup::loss::{CommittedChange, ItemDiff};
 use crate::backup::previous::PreviousBackup;
 use crate::backup::version_cache::ItemNameHash;
+use crate::recent_bundles::RECENT_BUNDLE_BYTES_MAX;
 use crate::state_dir::StateDir;
 use crate::upload::{AgentUploadLease, BandwidthLimiter, UploadFile, Uploader};
 
@@ -172,6 +173,9 @@ impl BackupRun<'_> {
         previous: Option<&PreviousBackup>,
         lease: &AgentUploadLease,
     ) -> Result<v1::Point, BackupError> {
+        let mut small = made.uploads.clone();
+        small.retain(|file| file.encrypted.bytes <= RECENT_BUNDLE_BYTES_MAX);
+        self.load_into_recent_bundles(&small).await?;
         let changed = changed(made, self.parent_needs(previous), Vec::new());
         self.commit_content(lease.id.clone(), made, previous, changed).await
     }
@@ -182,21 +186,30 @@ impl BackupRun<'_> {
         made: &PreparedBackup,
         previous: Option<&PreviousBackup>,
     ) -> Result<v1::Point, BackupError> {
-        let paths: Vec<PathBuf> = made.uploads.iter().map(|file| file.path.clone()).collect();
+        let inline = self.load_into_recent_bundles(&made.uploads).await?;
+        let changed = changed(made, self.parent_needs(previous), inline);
+        self.commit_content(Bytes::new(), made, previous, changed).await
+    }
+
+    /// Reads files from the spool, keeps them in memory for loss detection, and returns them.
+    async fn load_into_recent_bundles(
+        &self,
+        files: &[UploadFile],
+    ) -> Result<Vec<Bytes>, BackupError> {
+        let paths: Vec<PathBuf> = files.iter().map(|file| file.path.clone()).collect();
         let read = self.engine.env.blocking("read the spool", move || {
             paths
                 .iter()
                 .map(|path| std::fs::read(path).map(Bytes::from))
                 .collect::<Result<Vec<_>, _>>()
         });
-        let inline: Vec<Bytes> = read.await?.map_err(|error: std::io::Error| {
+        let contents: Vec<Bytes> = read.await?.map_err(|error: std::io::Error| {
             ApiError::new(Code::LocalIo, format!("cannot read the spool: {error}"))
         })?;
-        for (file, bytes) in made.uploads.iter().zip(&inline) {
+        for (file, bytes) in files.iter().zip(&contents) {
             self.engine.state_dir.recent_bundles.insert(file.id(), bytes.clone());
         }
-        let changed = changed(made, self.parent_needs(previous), inline);
-        self.commit_content(Bytes::new(), made, previous, changed).await
+        Ok(contents)
     }
 
     async fn commit_content(
