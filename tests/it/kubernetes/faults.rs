@@ -275,6 +275,32 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
 }
 
 #[tokio::test]
+async fn kubernetes_list_resumes_where_the_cache_filled_up() {
+    let test = "kubernetes_list_resumes_where_the_cache_filled_up";
+    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
+    else {
+        return;
+    };
+    // The first page has 100 objects. The second one is inflated beyond the size of the cache.
+    for number in 100..220 {
+        let value = if number < 200 { "small" } else { "a whale" };
+        let map = config_map(&format!("map-{number}"), value);
+        server.create(&format!("{SHOP}/configmaps"), &map).await;
+    }
+    let second_page = ["GET", "/configmaps?", "continue="];
+    let whale = KubeProxyFault::Replace("a whale".to_owned(), "x".repeat(2 << 20));
+    proxy.add(&second_page, 1, whale);
+    assert_eq!(agent.backup().await, 1);
+    let requests = proxy.seen(&["GET", "/configmaps"]);
+    println!("{requests:#?}");
+    assert_eq!(proxy.seen(&second_page).len(), 2, "{requests:?}");
+    assert!(proxy.seen(&["GET", "/configmaps/map-"]).is_empty(), "{requests:?}");
+    let items = items(&agent).await;
+    let maps = items.iter().filter(|(path, _)| path.starts_with("core/ConfigMap/shop/map-"));
+    assert_eq!(maps.count(), 120);
+}
+
+#[tokio::test]
 async fn kubernetes_watches_resume_or_relist_when_expired() {
     let test = "kubernetes_watches_resume_or_relist_when_expired";
     let labels = "labels = \"keep=yes\"\n";

@@ -173,6 +173,19 @@ impl Lister {
         lister
     }
 
+    /// Returns the continue token of the next page, or `None` before the first and after the last.
+    pub(crate) fn continue_token(&self) -> Option<String> {
+        self.question.token.clone()
+    }
+
+    /// Starts at the page of an earlier list that `token` identifies. If the token has expired, the
+    /// list starts from the beginning.
+    pub(crate) fn resume_at(mut self, token: Option<String>) -> Self {
+        self.begun = token.is_some();
+        self.question.token = token;
+        self
+    }
+
     /// Requests only the metadata of each object.
     pub(crate) fn metadata(mut self) -> Self {
         self.question.is_metadata_only = true;

@@ -234,9 +234,14 @@ async fn collect_kind(
     let (which, earlier) =
         (policy.list_selector(&kind.name), held().kinds.earlier_versions(&kind.name));
     let fuller = EarlierVersionObjects::list(api, &earlier, &which).await?;
-    Lister::of_contents(api, kind, which)
-        .all(|listed| match listed {
+    let mut lister = Lister::of_contents(api, kind, which);
+    // The continue token of the page with the first object that did not fit in the cache.
+    let (mut has_overflowed, mut overflow_token) = (false, None);
+    loop {
+        let mut page_token = lister.continue_token();
+        let mut each = |listed: ListEvent| match listed {
             ListEvent::Begin => {
+                (has_overflowed, overflow_token, page_token) = (false, None, None);
                 for entry in entries.drain(..) {
                     held().evict(&entry.path);
                 }
@@ -261,9 +266,18 @@ async fn collect_kind(
                     ObjectFingerprint::of(&content.bytes),
                     policy.storage_class(&name),
                 ));
-                held().insert(&path, content);
+                let is_cached = held().insert(&path, content);
+                if !is_cached && !has_overflowed {
+                    (has_overflowed, overflow_token) = (true, page_token.take());
+                }
             }
-        })
-        .await?;
+        };
+        if !lister.page(&mut each).await? {
+            break;
+        }
+    }
+    if let Some(token) = overflow_token {
+        held().overflow_tokens.insert(kind.name.clone(), token);
+    }
     Ok(entries)
 }

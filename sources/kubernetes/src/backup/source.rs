@@ -84,6 +84,9 @@ struct RefetchState {
 pub(crate) struct ListingCache {
     contents: HashMap<Vec<u8>, ObjectContent>,
     bytes: usize,
+    /// For each kind, the continue token of the page with its first uncached object, unless that is
+    /// the first page.
+    pub(crate) overflow_tokens: BTreeMap<KindName, String>,
     pub(crate) kinds: ServedKinds,
     pub(crate) definitions: CrdTracker,
     /// Paths of the Endpoints that the cluster generates for Services.
@@ -147,7 +150,8 @@ impl KubernetesSource {
     }
 
     /// Fetches an uncached object. A few objects of a kind are fetched individually. For more, the
-    /// kind is listed again page by page, in step with the reads, which are also in name order.
+    /// kind is listed again from the first page that was not fully cached, in step with the reads,
+    /// which are also in name order.
     async fn refetch(&self, path: &[u8]) -> Result<ObjectContent, ReadError> {
         let name = ObjectName::parse(path).ok_or(ReadError::Vanished)?;
         if self.with_cache(|held| held.gone.get(&name.kind).is_some_and(|(_, whole)| *whole)) {
@@ -173,15 +177,19 @@ impl KubernetesSource {
         again: &mut RefetchState,
     ) -> Result<ObjectContent, ReadError> {
         again.asked += 1;
+        let token = || self.with_cache(|held| held.overflow_tokens.get(&name.kind).cloned());
+        // All objects of a new kind are read, so resuming its list is cheaper from the start.
+        let are_few =
+            again.asked <= SINGLE_MAX && (self.known.contains(&name.kind) || token().is_none());
         // A list returns only one version, so kinds with earlier stored versions are fetched
         // individually.
-        if again.asked <= SINGLE_MAX || !self.earlier_versions(&name.kind).is_empty() {
+        if are_few || !self.earlier_versions(&name.kind).is_empty() {
             return self.read_one(path).await;
         }
         if again.lister.is_none() {
             let kind = self.kind_of(name).ok_or(ReadError::Vanished)?;
             let which = self.policy().list_selector(&kind.name);
-            again.lister = Some(Lister::of_contents(&self.api, &kind, which));
+            again.lister = Some(Lister::of_contents(&self.api, &kind, which).resume_at(token()));
         }
         while !again.page.contains_key(path) {
             // The list is already past this path, so the object was deleted or created in the
@@ -331,13 +339,16 @@ impl KubernetesSource {
 }
 
 impl ListingCache {
-    pub(crate) fn insert(&mut self, path: &[u8], content: ObjectContent) {
+    /// Caches an object, and returns whether it fit.
+    pub(crate) fn insert(&mut self, path: &[u8], content: ObjectContent) -> bool {
         // Always drop the older cached copy, even if the new one does not fit.
         self.evict(path);
-        if self.bytes + content.cached_bytes() <= CACHE_BYTES_MAX {
+        let fits = self.bytes + content.cached_bytes() <= CACHE_BYTES_MAX;
+        if fits {
             self.bytes += content.cached_bytes();
             self.contents.insert(path.to_vec(), content);
         }
+        fits
     }
 
     pub(crate) fn evict(&mut self, path: &[u8]) {
