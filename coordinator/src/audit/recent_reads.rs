@@ -4,10 +4,11 @@
 //! same event.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use coordinator_core::Actor;
 use proto_types::{ClusterId, lock};
+use tokio::sync::OnceCell;
 
 /// Interval after which another read of a cluster by the same actor is recorded.
 const DEDUPLICATION_WINDOW_MS: u64 = 10 * 60 * 1000;
@@ -15,27 +16,30 @@ const DEDUPLICATION_WINDOW_MS: u64 = 10 * 60 * 1000;
 /// entry per reader.
 const READERS_MAX: usize = 4096;
 
-/// The time of each actor's last recorded read of a cluster through this node.
+/// The start of a series of reads, and a cell that is set once its event is recorded.
+type ReadSeries = (u64, Arc<OnceCell<()>>);
+
+/// Each actor's latest series of reads of a cluster through this node.
 #[derive(Debug, Default)]
 pub(crate) struct RecentReads {
-    readers: Mutex<BTreeMap<(Actor, ClusterId), u64>>,
+    readers: Mutex<BTreeMap<(Actor, ClusterId), ReadSeries>>,
 }
 
 impl RecentReads {
-    /// Returns whether this read still has to be recorded.
-    pub(crate) fn is_new(&self, actor: &Actor, cluster: ClusterId, now_ms: u64) -> bool {
-        let readers = lock(&self.readers);
-        readers
-            .get(&(actor.clone(), cluster))
-            .is_none_or(|at| now_ms.saturating_sub(*at) >= DEDUPLICATION_WINDOW_MS)
-    }
-
-    /// Marks the read as recorded.
-    pub(crate) fn mark_recorded(&self, actor: Actor, cluster: ClusterId, now_ms: u64) {
-        let mut readers = lock(&self.readers);
+    /// Returns the cell of the series that this read belongs to. Initialize it by recording the
+    /// event, so that concurrent reads wait for the same event.
+    pub(crate) fn event(&self, actor: Actor, cluster: ClusterId, now_ms: u64) -> Arc<OnceCell<()>> {
+        let (mut readers, key) = (lock(&self.readers), (actor, cluster));
+        if let Some((started_ms, event)) = readers.get(&key)
+            && now_ms.saturating_sub(*started_ms) < DEDUPLICATION_WINDOW_MS
+        {
+            return event.clone();
+        }
         if readers.len() >= READERS_MAX {
             readers.clear();
         }
-        readers.insert((actor, cluster), now_ms);
+        let event = Arc::new(OnceCell::new());
+        readers.insert(key, (now_ms, event.clone()));
+        event
     }
 }

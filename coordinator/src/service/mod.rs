@@ -289,13 +289,12 @@ impl ServiceContext {
         let Some(sender) = AuditContext::sender() else { return Ok(()) };
         let now_ms = self.env.clock.elapsed_millis();
         // An agent reads only its own data, so its reads are not audited.
-        if matches!(sender.actor, Actor::Agent(_))
-            || !self.readers.is_new(&sender.actor, cluster, now_ms)
-        {
+        if matches!(sender.actor, Actor::Agent(_)) {
             return Ok(());
         }
-        self.record_event("read-bundle", AuditSubject::cluster(cluster)).await?;
-        self.readers.mark_recorded(sender.actor, cluster, now_ms);
+        let event = self.readers.event(sender.actor, cluster, now_ms);
+        let record = || self.record_event("read-bundle", AuditSubject::cluster(cluster)).boxed();
+        event.get_or_try_init(record).await?;
         Ok(())
     }
 
