@@ -27,7 +27,7 @@ use crate::keys::personal_access::PersonalAccess;
 use crate::keys::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
 use crate::point_store::{
     COPIES_TRIED_MAX, EncryptedRange, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError,
-    read_all, read_small,
+    read_all, read_first_copy, replace_if_damaged,
 };
 
 /// Number of ranges fetched and decrypted concurrently.
@@ -188,8 +188,21 @@ impl OpenedPoint {
             _ => {}
         }
         let seen = known.and_then(|known| known.head);
-        let wraps = read_small(&*store, info.wraps, BundleKind::Wraps).await?;
-        let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await?;
+        // Fetch the bundles together. Each is checked, and its error reported, when it is needed.
+        let (wraps, keys, manifest, base_manifest) = Box::pin(futures::future::join4(
+            read_first_copy(&*store, info.wraps, BundleKind::Wraps),
+            read_first_copy(&*store, info.key_bundle, BundleKind::Key),
+            read_first_copy(&*store, info.manifest, BundleKind::Manifest),
+            async {
+                match info.base {
+                    Some(base) => read_first_copy(&*store, base, BundleKind::Manifest).await,
+                    None => Ok(Vec::new()),
+                }
+            },
+        ))
+        .await;
+        let wraps = replace_if_damaged(&*store, info.wraps, wraps?).await?;
+        let keys = replace_if_damaged(&*store, info.key_bundle, keys?).await?;
         let UnlockedKeyBundle { keys, signer, pinned } =
             unlock(&info, opener, known, &wraps, &keys)?;
         let is_signer_replaced = known.is_some_and(|known| known.has_replaced(&signer));
@@ -198,7 +211,8 @@ impl OpenedPoint {
         // All remaining bundles must be signed with the keyring's signing key.
         let expect = expect.signed_by(signer);
 
-        let opened = read_manifest(&store, info.manifest, &keys.keyring, &expect).await?;
+        let opened =
+            open_manifest(&store, info.manifest, manifest?, &keys.keyring, &expect).await?;
         SignedManifestClaims::of(&opened).check(&info, &signer)?;
         // The signed manifest is authoritative, and the file's unsigned description must agree with
         // it.
@@ -232,7 +246,9 @@ impl OpenedPoint {
         let manifest = if base.is_zero() {
             opened.manifest
         } else {
-            let base_opened = read_manifest(&store, base, &keys.keyring, &expect).await?;
+            // The check of the signed claims has shown that `info.base` is this base.
+            let base_opened =
+                open_manifest(&store, base, base_manifest?, &keys.keyring, &expect).await?;
             env.blocking("merge manifests", move || {
                 bundle::merge(base, base_opened.manifest, opened.manifest)
             })
@@ -541,13 +557,14 @@ impl OpenedPoint {
     }
 }
 
-async fn read_manifest(
+async fn open_manifest(
     store: &SharedStore,
     id: BundleId,
+    first_copy: Vec<u8>,
     keyring: &Keyring,
     expect: &BundleExpectation,
 ) -> Result<OpenedManifest, PointError> {
-    let bytes = read_small(&**store, id, BundleKind::Manifest).await?;
+    let bytes = replace_if_damaged(&**store, id, first_copy).await?;
     bundle::open_manifest(&bytes, keyring, &expect.with_id(id))
         .map_err(opening("cannot read the manifest"))
 }

@@ -379,12 +379,31 @@ pub async fn read_small(
     id: BundleId,
     kind: BundleKind,
 ) -> Result<Vec<u8>, StoreError> {
+    replace_if_damaged(store, id, read_first_copy(store, id, kind).await?).await
+}
+
+/// Reads a small bundle without checking it. Pass the result to [`replace_if_damaged`].
+pub(crate) async fn read_first_copy(
+    store: &dyn PointStore,
+    id: BundleId,
+    kind: BundleKind,
+) -> Result<Vec<u8>, StoreError> {
     let bytes = store.point().bundle(id)?.bytes;
     if bytes > MEMORY_BYTES_MAX {
         let limit = MEMORY_BYTES_MAX;
         return Err(StoreError::TooLarge { id, kind: kind.as_str(), bytes, limit });
     }
-    let mut found = read_all(store, id, 0, bytes).await?;
+    read_all(store, id, 0, bytes).await
+}
+
+/// Returns `found` if it is intact, or else another copy of the bundle. Each attempt moves on to
+/// the next coordinator, so concurrent calls could skip the one that has an intact copy.
+pub(crate) async fn replace_if_damaged(
+    store: &dyn PointStore,
+    id: BundleId,
+    mut found: Vec<u8>,
+) -> Result<Vec<u8>, StoreError> {
+    let bytes = found.len() as u64;
     for _ in 1..COPIES_TRIED_MAX {
         if BundleId::of(&found) == id {
             break;
