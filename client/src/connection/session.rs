@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
@@ -29,6 +29,9 @@ struct ActiveCredentials {
     client: Arc<FleetClient>,
 }
 
+/// The first connection of a session that reuses it.
+type SharedConnection = OnceLock<(Arc<FleetClient>, Arc<Config>)>;
+
 /// Maximum time to wait for certificate renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for querying the fleet's CA. It is short because the fleet has just responded.
@@ -45,6 +48,7 @@ pub struct Session {
     leases: ReadLeases,
     key_mode_check: Arc<Once>,
     used: Arc<Mutex<Option<ActiveCredentials>>>,
+    shared_connection: Option<Arc<SharedConnection>>,
     bucket: Option<Arc<BucketReader>>,
     undo_directory: Option<PathBuf>,
     external_keys: ExternalKeys,
@@ -61,6 +65,7 @@ impl Session {
             leases: ReadLeases::default(),
             key_mode_check: Arc::new(Once::new()),
             used: Arc::default(),
+            shared_connection: None,
             bucket: None,
             undo_directory: None,
             external_keys: ExternalKeys::default(),
@@ -101,6 +106,11 @@ impl Session {
     #[must_use]
     pub fn with_observer(&self, observer: Arc<dyn Observer>) -> Self {
         Self { observer, used: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns a session for one workflow, in which [`Self::connect`] connects only once.
+    pub(crate) fn with_shared_connection(&self) -> Self {
+        Self { shared_connection: Some(Arc::default()), ..self.clone() }
     }
 
     /// Returns a session that reads backups from a bucket instead of the coordinators.
@@ -166,7 +176,15 @@ impl Session {
 
     /// Loads the operator directory and creates a client for its fleet. No request is sent yet.
     pub fn connect(&self) -> Result<Client> {
-        self.connect_with(Config::load(&self.operator_dir()?)?, None)
+        let shared = self.shared_connection.as_deref();
+        if let Some((connection, config)) = shared.and_then(OnceLock::get).cloned() {
+            return Ok(Client { connection, config, session: self.clone() });
+        }
+        let client = self.connect_with(Config::load(&self.operator_dir()?)?, None)?;
+        if let Some(shared) = shared {
+            shared.get_or_init(|| (client.connection.clone(), client.config.clone()));
+        }
+        Ok(client)
     }
 
     /// Creates a client from a loaded config, optionally with a custom timeout for slow calls.

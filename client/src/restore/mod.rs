@@ -149,6 +149,7 @@ pub async fn restore(
     request: RestoreRequest,
     observer: &dyn RestoreObserver,
 ) -> Result<RestoreReport> {
+    let session = &session.with_shared_connection();
     RestoreContext::new(session, backup, key, request, observer)?.run(None).await
 }
 

@@ -109,6 +109,7 @@ pub async fn summarize(
         SummaryRecorder { preview, args, review: RefCell::default(), summary: RefCell::default() };
     let mode = if preview.is_some() { RestoreMode::Apply } else { RestoreMode::Diff };
     let request = RestoreRequest { mode, ..request };
+    let session = &session.with_shared_connection();
     let error = match RestoreContext::new(session, backup, key, request, &recorder) {
         Ok(context) => context.run(Some(&recorder)).await.err(),
         Err(error) => Some(error),
