@@ -23,6 +23,8 @@ mod undo;
 
 use std::sync::Arc;
 
+use futures::FutureExt;
+use futures::future::try_join;
 use point::OpenedPoint;
 use point::progress::ProgressEvent;
 pub use point::restore::{
@@ -190,10 +192,13 @@ impl<'a> RestoreContext<'a> {
         let mut undo: Option<UndoCommand> = None;
         let steps = async {
             // Open the backup, and resolve the selection against it.
-            let mut opened = found.open(self.key, session).await?;
+            let opening = Box::pin(found.open(self.key, session));
+            let losses = selection::held_backups::fetch_losses(&self, &store.point().cluster_name);
+            let (mut opened, losses) =
+                try_join(opening, Box::pin(losses).map(Ok::<_, Error>)).await?;
             origin::confirm(&self, &mut opened)?;
             self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
-            self.before_loss = selection::held_backups::find(&opened, &self).await;
+            self.before_loss = selection::held_backups::find(&opened, losses, &self).await;
             self.before_loss.iter().for_each(|backup| session.observer().warn(&backup.warning()));
             selection::objects::select(&mut self, &opened).await?;
 

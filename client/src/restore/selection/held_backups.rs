@@ -13,7 +13,7 @@ use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
 use crate::restore::RestoreContext;
 use crate::{Error, Result};
 
-/// Maximum time spent listing the held backups.
+/// Timeout for listing the findings, and for listing the backups.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An earlier backup with data that the chosen one lacks.
@@ -56,16 +56,29 @@ impl BackupBeforeLoss {
     }
 }
 
+/// Returns the findings that [`find`] needs, or `None` if the lookup fails.
+pub(crate) async fn fetch_losses(
+    context: &RestoreContext<'_>,
+    cluster: &str,
+) -> Option<Vec<v1::Finding>> {
+    if context.backup.is_file() {
+        return None;
+    }
+    tokio::time::timeout(TIMEOUT, open_losses(BackupSearch::of(context), cluster)).await.ok()?.ok()
+}
+
 /// Returns the earlier backups to recommend, oldest first. A failed lookup does not fail the
 /// restore.
 pub(crate) async fn find(
     opened: &OpenedPoint,
+    losses: Option<Vec<v1::Finding>>,
     context: &RestoreContext<'_>,
 ) -> Vec<BackupBeforeLoss> {
     if context.backup.is_file() {
         return Vec::new();
     }
-    if let Ok(Ok(held)) = tokio::time::timeout(TIMEOUT, look_up(opened, context)).await
+    if let Some(losses) = losses
+        && let Ok(Ok(held)) = tokio::time::timeout(TIMEOUT, look_up(opened, &losses, context)).await
         && let Ok(checked) = check(held, opened, context).await
     {
         return checked;
@@ -114,11 +127,11 @@ pub(crate) async fn open_losses(
 
 async fn look_up(
     opened: &OpenedPoint,
+    findings: &[v1::Finding],
     context: &RestoreContext<'_>,
 ) -> Result<Vec<(u64, Option<v1::Finding>)>> {
     let (info, repository) = (opened.info(), context.session.repository()?);
     let (cluster, chosen) = (&info.cluster_name, info.sequence.get());
-    let findings = open_losses(BackupSearch::of(context), cluster).await?;
     let relevant = findings.iter().filter(|finding| !finding.held_points.contains(&chosen));
     let held = relevant.flat_map(|it| it.held_points.iter().map(move |held| (*held, it)));
     let mut held: Vec<_> = held.filter(|(held, _)| *held < chosen).collect();
