@@ -34,11 +34,14 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
             Err(error) => Err(args::error_hints::refine_error(error, &given_args, context).await),
             done => done,
         };
-        terminal::observer::release_leases(context.session.read_leases()).await;
+        let release = terminal::observer::release_leases(context.session.read_leases());
         // Renew the user's certificate after use, unless the fleet is unavailable.
-        if !done.as_ref().is_err_and(|error| error.code() == proto_types::Code::Unavailable) {
-            context.session.renew_if_due(done.is_ok()).await;
-        }
+        let renew = Box::pin(async {
+            if !done.as_ref().is_err_and(|error| error.code() == proto_types::Code::Unavailable) {
+                context.session.renew_if_due(done.is_ok()).await;
+            }
+        });
+        futures::future::join(release, renew).await;
         done
     }))
 }
