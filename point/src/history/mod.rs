@@ -30,8 +30,8 @@ use crate::point_store::PointInfo;
 use crate::progress::{Phase, Progress, ProgressEvent};
 use reader::{ManifestView, split_transient_error};
 
-/// Number of manifests fetched and decrypted concurrently.
-const READS_AT_ONCE: usize = 8;
+/// Number of manifest entries that limits how far a wide window reads ahead.
+const ENTRIES_AT_ONCE: u64 = 200_000;
 
 /// A predicate that selects items.
 pub type HistoryItemFilter = Arc<dyn Fn(&Item) -> bool + Send + Sync>;
@@ -135,9 +135,12 @@ pub async fn walk(
     }
     let mut event =
         ProgressEvent { bytes_total: order.len() as u64, ..ProgressEvent::begin(Phase::Reading) };
+    // A full manifest has an entry for each item, and about one for each MiB of content.
+    let entries = points.iter().map(|info| info.items.saturating_add(info.logical_bytes >> 20));
+    let window = reader.window(entries, ENTRIES_AT_ONCE);
     let mut reads = stream::iter(order)
         .map(|(id, info)| async move { (id, reader.manifest(id, info, wanted).await) })
-        .buffered(READS_AT_ONCE);
+        .buffered(window);
     let mut parts: HashMap<BundleId, Result<ManifestView, String>> = HashMap::new();
     let mut unread = UnreadBackups::new();
     for (place, info) in points.iter().enumerate() {

@@ -12,6 +12,7 @@ use bundle::{
 };
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Code, HeaderError, SigningPublicKey, lock};
+use tokio::sync::Semaphore;
 
 use super::{HistoryItemFilter, LayeredItems};
 use crate::diff::ItemPlaintext;
@@ -21,8 +22,10 @@ use crate::opened::{
 };
 use crate::point_store::{PointInfo, RangeRead, coalesce, read_all, read_unlisted};
 
-/// Number of ranges fetched concurrently. Most hold one small object.
-const RANGES_AT_ONCE: usize = 8;
+/// Number of concurrent reads by default, and whenever the data is large.
+const READS_AT_ONCE: usize = 8;
+/// Maximum total size of the ranges in flight, if there are more than [`READS_AT_ONCE`].
+const RANGE_BYTES_AT_ONCE: u64 = 32 << 20;
 
 /// A decrypted manifest.
 pub(super) struct ManifestView {
@@ -48,6 +51,9 @@ pub struct HistoryReader<'a> {
     others: Option<(Vec<&'a DecryptionKey>, &'a KnownHeads)>,
     /// The keys decrypted so far, by key bundle ID.
     keys: Mutex<Vec<(BundleId, HistoryKeys)>>,
+    /// Limits the concurrent reads of key bundles, whose size is not known in advance.
+    key_reads: Semaphore,
+    reads_max: usize,
 }
 
 impl<'a> HistoryReader<'a> {
@@ -55,7 +61,13 @@ impl<'a> HistoryReader<'a> {
     pub fn of(through: &'a OpenedPoint) -> Self {
         let (keyring, secrets) = (through.keyring().clone(), through.secrets().clone());
         let keys = HistoryKeys { keyring, secrets, signer: *through.signer() };
-        Self { through, others: None, keys: Mutex::new(vec![(through.info().key_bundle, keys)]) }
+        Self {
+            through,
+            others: None,
+            keys: Mutex::new(vec![(through.info().key_bundle, keys)]),
+            key_reads: Semaphore::new(READS_AT_ONCE),
+            reads_max: READS_AT_ONCE,
+        }
     }
 
     /// Creates a reader for all of the cluster's backups that this backup's keys or one of
@@ -66,6 +78,19 @@ impl<'a> HistoryReader<'a> {
         heads: &'a KnownHeads,
     ) -> Self {
         Self { others: Some((openers, heads)), ..Self::of(through) }
+    }
+
+    /// Allows up to `reads_max` concurrent reads of small data. A search that may stop early should
+    /// keep the default, because it discards what it has read ahead.
+    #[must_use]
+    pub fn with_concurrency(self, reads_max: usize) -> Self {
+        Self { reads_max, ..self }
+    }
+
+    /// Returns how many reads to keep in flight, so that any of `sizes` together fit in `budget`.
+    pub(super) fn window(&self, sizes: impl Iterator<Item = u64>, budget: u64) -> usize {
+        let fitting = budget / sizes.max().unwrap_or(0).max(1);
+        usize::try_from(fitting).unwrap_or(usize::MAX).min(self.reads_max).max(READS_AT_ONCE)
     }
 
     /// Returns whether any backup read so far is signed with a key that a user has replaced in the
@@ -85,6 +110,7 @@ impl<'a> HistoryReader<'a> {
 
     /// Loads a backup's keys from its own key bundle.
     async fn keys_of(&self, info: &PointInfo) -> Result<HistoryKeys, PointError> {
+        let _permit = self.key_reads.acquire().await;
         let is_its = |(id, _): &&(BundleId, HistoryKeys)| *id == info.key_bundle;
         if let Some((_, keys)) = self.with_loaded_keys(|all| all.iter().find(is_its).cloned()) {
             return Ok(keys);
@@ -177,9 +203,11 @@ impl<'a> HistoryReader<'a> {
                 blobs.insert(*id, split_transient_error(found)?);
             }
         }
-        let mut ranges = stream::iter(coalesce(wanted))
+        let ranges = coalesce(wanted);
+        let window = self.window(ranges.iter().map(|range| range.length), RANGE_BYTES_AT_ONCE);
+        let mut ranges = stream::iter(ranges)
             .map(|range| async move { (self.open_range(&range).await, range) })
-            .buffer_unordered(RANGES_AT_ONCE);
+            .buffer_unordered(window);
         while let Some((plains, range)) = ranges.next().await {
             let ids = range.blobs.iter().map(|(blob, _)| blob.id);
             match split_transient_error(plains)? {

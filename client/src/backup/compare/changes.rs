@@ -27,8 +27,8 @@ pub use super::changes_report::{
     BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView,
 };
 
-/// Number of clusters read concurrently. Each issues up to eight requests, and a coordinator
-/// accepts 128 from one user.
+/// Number of clusters read concurrently. With this many, each issues up to eight requests, and a
+/// coordinator accepts 128 from one user.
 const CLUSTERS_AT_ONCE: usize = 12;
 /// Maximum number of clusters named in an error.
 const NAMED_MAX: usize = 10;
@@ -59,6 +59,7 @@ struct ChangesQuery<'a> {
     items: &'a ItemFilter,
     wanted: HistoryItemFilter,
     is_full: bool,
+    cluster_count: usize,
 }
 
 /// The changes found in one cluster.
@@ -125,8 +126,17 @@ impl Repository {
         let (wanted, is_full) = (options.items.all(), options.lines.full);
         let items = &options.items;
         let heads = Mutex::new(self.heads()?);
-        let question =
-            ChangesQuery { repository: self, keys, heads, since, until, items, wanted, is_full };
+        let question = ChangesQuery {
+            repository: self,
+            keys,
+            heads,
+            since,
+            until,
+            items,
+            wanted,
+            is_full,
+            cluster_count: clusters.len(),
+        };
         let (bar, mut advance) = session.cluster_progress(clusters.len());
         let save_pins =
             || self.save_heads(&mut question.heads.lock().unwrap_or_else(PoisonError::into_inner));
@@ -211,7 +221,7 @@ impl ChangesQuery<'_> {
         // Include the first backup after the range, which closes a gap if there is one.
         let points =
             &backups.points[backups.points.iter().take_while(is_later).count().saturating_sub(1)..];
-        let reader = backups.reader(self.keys);
+        let reader = backups.reader(self.keys, self.cluster_count);
         let what = (&self.wanted, Some(self.since));
         let (mut timeline, mut unread) =
             sources::history::timeline(&reader, points, what, &NoProgress).await?;

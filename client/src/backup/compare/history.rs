@@ -265,7 +265,7 @@ async fn search_repository(
     let mut heads = Mutex::new(repository.heads()?);
     let backups = repository.open_history(&cluster, None, keys, &heads).await?;
     repository.save_heads(heads.get_mut().unwrap_or_else(PoisonError::into_inner))?;
-    let (reader, (bar, listener)) = (backups.reader(keys), session.manifest_progress());
+    let (reader, (bar, listener)) = (backups.reader(keys, 1), session.manifest_progress());
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
             let wanted = filter(kinds);

@@ -16,6 +16,8 @@ use crate::{Client, Error, Result};
 
 /// Page size when only recent backups are needed.
 const PAGE: u64 = 200;
+/// Maximum concurrent reads of one search. A coordinator accepts 128 requests from one user.
+const READS_MAX: usize = 64;
 
 /// A backup ID, or a cluster name that refers to the cluster's latest backup.
 #[derive(Debug, Clone)]
@@ -167,7 +169,9 @@ pub(crate) struct ClusterBackups {
 }
 
 impl ClusterBackups {
-    pub(crate) fn reader<'a>(&'a self, keys: &'a [PointKey]) -> HistoryReader<'a> {
+    /// Returns a reader for a search that reads up to `clusters` clusters at a time.
+    pub(crate) fn reader<'a>(&'a self, keys: &'a [PointKey], clusters: usize) -> HistoryReader<'a> {
         HistoryReader::with(&self.opened, keys.iter().map(PointKey::opener).collect(), &self.heads)
+            .with_concurrency(READS_MAX / clusters.max(1))
     }
 }
