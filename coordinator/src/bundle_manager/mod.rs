@@ -124,6 +124,8 @@ struct BundleManagerInner {
     received: Notify,
     /// When each bundle was last verified, in elapsed milliseconds.
     verified: Mutex<HashMap<BundleId, u64>>,
+    /// The running checks for an intact copy, which concurrent reads of a bundle share.
+    copy_checks: Mutex<BTreeMap<BundleId, transfer::read::CopyCheck>>,
     /// When each bucket object was last verified, by bundle and generation.
     verified_objects: Mutex<HashMap<(BundleId, LogIndex), u64>>,
     /// The bucket objects that this node has failed to read.
@@ -219,6 +221,7 @@ impl BundleManager {
                 receiving: Mutex::default(),
                 received: Notify::new(),
                 verified: Mutex::default(),
+                copy_checks: Mutex::default(),
                 verified_objects: Mutex::default(),
                 read_failures: Mutex::default(),
                 readability_changed: Notify::new(),

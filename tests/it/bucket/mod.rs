@@ -7,6 +7,7 @@ mod listing;
 mod mismatch;
 mod personal_keys;
 mod providers;
+mod read_requests;
 mod reader;
 mod recovery;
 mod rollback;

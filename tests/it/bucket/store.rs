@@ -294,7 +294,7 @@ async fn bucket_outage_fails_uploads_and_recovers_automatically() {
 }
 
 /// Starts a fleet that stores its bundles in the bucket, and registers a cluster.
-async fn in_bucket(s3: &S3) -> (Fleet, RawCluster) {
+pub(crate) async fn in_bucket(s3: &S3) -> (Fleet, RawCluster) {
     let fleet = fleet_with(s3).await;
     let harbour = RawCluster::register(&fleet, "harbour").await;
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;

@@ -2,7 +2,7 @@
 
 mod claim;
 mod fan_out;
-mod read;
+pub(super) mod read;
 mod read_back;
 pub(crate) mod receive;
 mod upload;

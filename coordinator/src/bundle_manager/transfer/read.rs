@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::Shared;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LogIndex, lock};
 use storage::bundles::{BundleError, BundleStore};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -27,6 +29,13 @@ const PIECES_IN_FLIGHT: usize = 2;
 const VERIFIED_MS: u64 = 10_000;
 /// Number of cached verifications at which expired ones are evicted.
 const VERIFIED_MAX: usize = 1024;
+/// Minimum length of a range that counts as the continuation of a long read.
+const CONTINUATION_BYTES_MIN: u64 = 1 << 20;
+
+/// The size of an intact copy, and the generation of the bundle's object, if it has one.
+type IntactCopy = (u64, Option<LogIndex>);
+/// A running check for an intact copy. All reads that wait for it get its result.
+pub(crate) type CopyCheck = Shared<oneshot::Receiver<Result<IntactCopy, ApiError>>>;
 
 impl BundleManager {
     /// Streams a range of a bundle. A missing or damaged local copy is first fetched from a peer
@@ -37,10 +46,13 @@ impl BundleManager {
         offset: u64,
         length: u64,
     ) -> Result<ReceiverStreamOf<v1::ReadBundleResponse>, ApiError> {
+        if offset > 0 && length >= CONTINUATION_BYTES_MIN {
+            self.inner.extend_verification(bundle);
+        }
         let small = self.read_small(bundle).await;
         let (total, object) = match &small {
             Some(bytes) => (bytes.len() as u64, None),
-            None => self.ensure_intact_copy(bundle).await?,
+            None => self.join_copy_check(bundle).await?,
         };
         if offset > total {
             return Err(ApiError::new(
@@ -112,12 +124,33 @@ impl BundleManager {
         .await
     }
 
-    /// Ensures that an intact copy is on this node or in the bucket. Returns its size and the
-    /// generation of its object, if any.
-    async fn ensure_intact_copy(
-        &self,
-        bundle: BundleId,
-    ) -> Result<(u64, Option<LogIndex>), ApiError> {
+    /// Runs [`Self::ensure_intact_copy`] once for all concurrent reads of a bundle, because it may
+    /// hash the whole bundle. It continues if they time out, so that their retries can succeed.
+    async fn join_copy_check(&self, bundle: BundleId) -> Result<IntactCopy, ApiError> {
+        let (sender, receiver) = oneshot::channel();
+        let check = lock(&self.inner.copy_checks)
+            .entry(bundle)
+            .or_insert_with(|| receiver.shared())
+            .clone();
+        // The receiver was dropped if another read had started the check.
+        if !sender.is_closed() {
+            let bundle_manager = self.clone();
+            let task = async move {
+                let result = bundle_manager.ensure_intact_copy(bundle).await;
+                lock(&bundle_manager.inner.copy_checks).remove(&bundle);
+                // All readers may have disconnected.
+                let _ = sender.send(result);
+            };
+            self.inner.env.spawn.task("check-copy", Box::pin(task));
+        }
+        check.await.map_err(|_| {
+            lock(&self.inner.copy_checks).remove(&bundle);
+            ApiError::new(Code::Unavailable, "cannot verify the bundle: its task was stopped")
+        })?
+    }
+
+    /// Ensures that an intact copy is on this node or in the bucket.
+    async fn ensure_intact_copy(&self, bundle: BundleId) -> Result<IntactCopy, ApiError> {
         let now = self.inner.env.clock.elapsed_millis();
         let fresh = lock(&self.inner.verified)
             .get(&bundle)
@@ -225,6 +258,17 @@ impl BundleManagerInner {
                 Ok(Some(error_chain(&error)))
             }
             Err(error) => Err(store_error(error)),
+        }
+    }
+
+    /// Extends a verification that is still valid. A long read in many ranges then verifies the
+    /// bundle only at its start, as a single stream does.
+    fn extend_verification(&self, bundle: BundleId) {
+        let now = self.env.clock.elapsed_millis();
+        if let Some(at) = lock(&self.verified).get_mut(&bundle)
+            && now.saturating_sub(*at) < VERIFIED_MS
+        {
+            *at = now;
         }
     }
 
