@@ -28,7 +28,7 @@ use storage::bundles::{BucketBundleStore, BundleStore};
 use storage::disk::ReservedDisk;
 use storage::ledger::{Ledger, LedgerBundleRow};
 use storage::snapshots::SnapshotStore;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::errors::error_chain;
 use crate::peers::Peers;
@@ -128,6 +128,8 @@ struct BundleManagerInner {
     copy_checks: Mutex<BTreeMap<BundleId, transfer::read::CopyCheck>>,
     /// When each bucket object was last verified, by bundle and generation.
     verified_objects: Mutex<HashMap<(BundleId, LogIndex), u64>>,
+    /// Limits the bytes that were read from the bucket and are waiting to be sent to clients.
+    object_buffers: Arc<Semaphore>,
     /// The bucket objects that this node has failed to read.
     read_failures: Mutex<bucket::unreadable::ReadFailures>,
     /// Notified when an object has become unreadable or readable.
@@ -223,6 +225,7 @@ impl BundleManager {
                 verified: Mutex::default(),
                 copy_checks: Mutex::default(),
                 verified_objects: Mutex::default(),
+                object_buffers: Arc::new(Semaphore::new(transfer::read::OBJECT_BUFFER_BYTES)),
                 read_failures: Mutex::default(),
                 readability_changed: Notify::new(),
                 saving_snapshot: Arc::default(),

@@ -4,8 +4,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use proto::identity::Role;
 use proto::v1;
+use proto_types::BundleId;
 use tests::S3;
 use tests::faults::crash_points::noise;
+use tests::protocol::raw_cluster::read_bundle;
 use tests::protocol::test_bundles::TestFileContent;
 use tests::servers::s3::S3Operation;
 
@@ -42,4 +44,12 @@ async fn serving_a_bundle_takes_few_bucket_requests() {
     let gets = take_gets(&s3);
     println!("48 concurrent reads: {gets} GET requests");
     assert!((48..75).contains(&gets), "{gets}");
+
+    // The response has at least 28 messages.
+    let id = BundleId::from_slice(&bundle.bundle_id).expect("an ID");
+    let bytes = read_bundle(&viewer, &address, id).await.expect("readable");
+    assert_eq!(BundleId::of(&bytes), id);
+    let gets = take_gets(&s3);
+    println!("{} bytes: {gets} GET requests", bytes.len());
+    assert!(gets < 20, "{gets}");
 }

@@ -8,7 +8,7 @@ use futures::future::Shared;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LogIndex, lock};
 use storage::bundles::{BundleError, BundleStore};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -20,6 +20,11 @@ use crate::telemetry;
 
 /// Payload size of one message.
 const PIECE_BYTES: usize = 256 << 10;
+/// Maximum size of one request to the bucket. Clients read ranges of up to this size.
+const OBJECT_READ_BYTES_MAX: usize = 4 << 20;
+/// Memory for the bucket responses of all streams. While it is used up, such as by stalled readers,
+/// other streams read one message at a time.
+pub(crate) const OBJECT_BUFFER_BYTES: usize = 48 << 20;
 /// Maximum size of a bundle that is read and verified whole for every request.
 const SMALL_BYTES_MAX: usize = 32 << 10;
 /// Number of messages buffered between disk and network.
@@ -190,6 +195,15 @@ impl BundleManager {
         }
     }
 
+    /// Reserves memory to read several messages with one bucket request. Each permit is one byte.
+    fn reserve_object_buffer(&self, bytes_left: usize) -> Option<OwnedSemaphorePermit> {
+        if bytes_left <= PIECE_BYTES {
+            return None;
+        }
+        let bytes = u32::try_from(bytes_left.min(OBJECT_READ_BYTES_MAX)).ok()?;
+        self.inner.object_buffers.clone().try_acquire_many_owned(bytes).ok()
+    }
+
     fn stream<M: Send + 'static>(
         &self,
         bundle: BundleId,
@@ -207,8 +221,10 @@ impl BundleManager {
                 let mut at = offset;
                 // An empty range still reports the size.
                 loop {
+                    let left = usize::try_from(end - at).unwrap_or(usize::MAX);
+                    let buffer = object.and_then(|_| bundle_manager.reserve_object_buffer(left));
                     let length =
-                        usize::try_from(end - at).map_or(PIECE_BYTES, |l| l.min(PIECE_BYTES));
+                        buffer.as_ref().map_or(left.min(PIECE_BYTES), |it| it.num_permits());
                     let read = move |inner: &Arc<BundleManagerInner>| {
                         match (inner.store.read_range(&bundle, at, length), object) {
                             // The bundle may have just moved to the bucket.
@@ -221,16 +237,34 @@ impl BundleManager {
                             (read, _) => read.map_err(store_error),
                         }
                     };
-                    let piece = bundle_manager.blocking("read-piece", read).await;
-                    let got = piece.as_ref().map_or(0, |p| p.len() as u64);
-                    let last = got == 0 || at + got >= end;
-                    telemetry::read_bytes(got);
-                    let item = piece.map(|p| message(Bytes::from(p))).map_err(Status::from);
-                    // Stop if the reader has disconnected.
-                    if sender.send(item).await.is_err() || last {
+                    let mut data = match bundle_manager.blocking("read-piece", read).await {
+                        Ok(data) => Bytes::from(data),
+                        Err(error) => {
+                            // The reader may have disconnected.
+                            let _ = sender.send(Err(Status::from(error))).await;
+                            return;
+                        }
+                    };
+                    at += data.len() as u64;
+                    let is_last = data.is_empty() || at >= end;
+                    loop {
+                        let mut piece = data.split_to(data.len().min(PIECE_BYTES));
+                        if buffer.is_some() {
+                            // A queued slice would keep the whole buffer after its permit is gone.
+                            piece = Bytes::copy_from_slice(&piece);
+                        }
+                        telemetry::read_bytes(piece.len() as u64);
+                        // Stop if the reader has disconnected.
+                        if sender.send(Ok(message(piece))).await.is_err() {
+                            return;
+                        }
+                        if data.is_empty() {
+                            break;
+                        }
+                    }
+                    if is_last {
                         return;
                     }
-                    at += got;
                 }
             }),
         );
