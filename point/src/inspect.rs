@@ -13,11 +13,11 @@ use tokio::sync::mpsc;
 
 use crate::keys::pin_store::KnownHeads;
 use crate::opened::{OpenedPoint, PointError, opening};
-use crate::point_store::{ChannelReader, SharedStore, coalesce, pump};
+use crate::point_store::{ChannelReader, ReadAhead, SharedStore, coalesce};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
 /// Number of chunks buffered between the store and the verifier: about 4 MiB.
-const CHUNKS_MAX: usize = 4;
+const CHUNKS_MAX: usize = 1;
 
 /// A bundle that passed verification.
 #[derive(Debug, Clone, Serialize)]
@@ -65,6 +65,7 @@ pub async fn verify_without_key(
     };
     let mut bundles = Vec::new();
     let mut signer: Option<SigningPublicKey> = None;
+    let mut reads = ReadAhead::of_bundles(store, env, &info.bundles);
     for entry in &info.bundles {
         let expect = BundleExpectation {
             signer,
@@ -76,8 +77,8 @@ pub async fn verify_without_key(
             let reader = BufReader::with_capacity(1 << 20, chunks);
             bundle::verify_file(reader, &expect)
         });
-        let ids = [entry.id];
-        let (pumped, verified) = join(pump(&**store, &ids, sender), verifying).await;
+        let pumping = reads.pump(std::slice::from_ref(entry), sender);
+        let (pumped, verified) = join(pumping, verifying).await;
         pumped?;
         let verified = verified?.map_err(opening(bundle_kind_label(&entry.kind)))?;
         let header = verified.header.header();

@@ -13,7 +13,7 @@ use bundle::{
     KeyBundle, KeyBundleSecrets, Keyring, Manifest, ManifestError, OpenError, OpenedManifest,
     OpenedWraps, Piece, RecoverySecret,
 };
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{TryStreamExt, stream};
 use proto::env::{BlockingPanicked, Env};
 use proto_types::{
     BundleId, BundleKind, Code, KeyFingerprint, LogTime, Sequence, SignedHeader, SigningPublicKey,
@@ -26,11 +26,11 @@ use crate::keys::external_keys::ExternalKeys;
 use crate::keys::personal_access::PersonalAccess;
 use crate::keys::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
 use crate::point_store::{
-    COPIES_TRIED_MAX, EncryptedRange, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError,
-    read_all, read_first_copy, replace_if_damaged,
+    COPIES_TRIED_MAX, EncryptedRange, PointInfo, RangeRead, ReadAhead, RecencyClaim, SharedStore,
+    StoreError, read_all, read_first_copy, replace_if_damaged,
 };
 
-/// Number of ranges fetched and decrypted concurrently.
+/// Number of ranges decrypted concurrently.
 const RANGES_AT_ONCE: usize = 2;
 
 /// A key that decrypts a backup.
@@ -498,12 +498,14 @@ impl OpenedPoint {
         E: From<PointError> + Send + 'static,
     {
         let work = Arc::new(work);
-        stream::iter(ranges)
-            .map(|range| async move {
-                let bytes = read_all(&*self.store, range.bundle, range.offset, range.length).await;
-                Ok::<_, E>((range, bytes.map_err(PointError::from)?))
-            })
-            .buffered(RANGES_AT_ONCE)
+        let byte_ranges: Vec<_> = ranges.iter().map(RangeRead::byte_range).collect();
+        let reads = ReadAhead::new(&self.store, &self.env, Box::new(byte_ranges.into_iter()));
+        let downloads =
+            stream::try_unfold((ranges.into_iter(), reads), |(mut ranges, mut reads)| async move {
+                let bytes = reads.next().await.map_err(PointError::from)?;
+                Ok::<_, E>(ranges.next().zip(bytes).map(|download| (download, (ranges, reads))))
+            });
+        downloads
             .try_for_each_concurrent(RANGES_AT_ONCE, |(range, bytes)| {
                 let work = work.clone();
                 async move {

@@ -14,6 +14,7 @@ use proto::env::Env;
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime};
 use serde::Deserialize;
 use storage_bucket::{Bucket, BucketError, bundle_objects};
+use tokio::sync::Semaphore;
 
 use crate::connection::bucket_env;
 use crate::name_list::first_names;
@@ -23,6 +24,8 @@ pub(crate) const CATALOG: &str = "catalog";
 /// The object that names the fleet that owns the bucket.
 const MARKER: &str = "strongroom.json";
 const RECORDS_AT_ONCE: usize = 16;
+/// Maximum number of concurrent bundle reads. Each needs a thread and a connection.
+const BUNDLE_READS_MAX: usize = 64;
 /// Maximum number of listings. A running fleet may replace a record between listing and reading.
 const LISTINGS_MAX: usize = 5;
 
@@ -38,6 +41,7 @@ pub struct BucketReader {
     listing: CatalogListing,
     listed_at: LogTime,
     warnings: Mutex<BTreeSet<String>>,
+    bundle_reads: Semaphore,
 }
 
 impl BucketReader {
@@ -59,7 +63,8 @@ impl BucketReader {
         for cause in listing.damaged().iter().filter_map(|name| unreadable.get(name)) {
             observer.warn(&format!("some backups may not be listed: {cause}"));
         }
-        Ok(Self { objects, listing, listed_at, warnings: Mutex::default() })
+        let bundle_reads = Semaphore::new(BUNDLE_READS_MAX);
+        Ok(Self { objects, listing, listed_at, warnings: Mutex::default(), bundle_reads })
     }
 
     /// Returns the URL that the bucket was opened with.
@@ -131,6 +136,7 @@ impl BucketReader {
         let generation = self.listing.state().bundle(&bundle).and_then(|row| row.object);
         let generation =
             generation.ok_or_else(|| missing("its object is missing or has the wrong size"))?;
+        let _permit = self.bundle_reads.acquire().await;
         let reading = self.objects.request(move |bucket| {
             bucket.read_range(&bundle_objects::name(&bundle, generation), offset, bytes_max)
         });

@@ -15,11 +15,11 @@ use super::{
     ExportDescription, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME, VERSION,
     bundle_name, reader,
 };
-use crate::point_store::{ChannelReader, PointInfo, SharedStore, pump};
+use crate::point_store::{ChannelReader, PointInfo, ReadAhead, SharedStore};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
 /// Number of chunks buffered between the store and the file: about 4 MiB.
-const CHUNKS_MAX: usize = 4;
+const CHUNKS_MAX: usize = 1;
 
 /// Summary of a written export.
 #[derive(Debug, Clone)]
@@ -44,7 +44,8 @@ pub async fn write_export(
     let mut info = store.point().clone();
     // Write the keys and manifests first, so that a truncated file still has them.
     info.bundles.sort_by_key(|entry| entry.kind == BundleKind::Config.as_str());
-    let ids: Vec<BundleId> = info.bundles.iter().map(|entry| entry.id).collect();
+    let bundles = info.bundles.clone();
+    let mut reads = ReadAhead::of_bundles(store, env, &bundles);
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let inner = ChannelReader::new(receiver, env.clone());
     let out = out.to_owned();
@@ -57,7 +58,7 @@ pub async fn write_export(
         }
         writer.finish()
     });
-    let (pumped, written) = futures::join!(pump(&**store, &ids, sender), writing);
+    let (pumped, written) = futures::join!(reads.pump(&bundles, sender), writing);
     let written = written?;
     if let Err(error) = pumped {
         // This error explains why the writer saw a short bundle. If the file was finished anyway,

@@ -14,6 +14,7 @@ use proto::v1::acts_client::ActsClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
+use tokio::sync::SemaphorePermit;
 use tonic::Streaming;
 
 use super::lease::{LeaseHandle, ReadLease};
@@ -171,6 +172,7 @@ impl PointStore for FleetPointStore {
             stream: None,
             address,
             stalled_attempts: 0,
+            permit: None,
         };
         stream::try_unfold(state, |mut reading| async move {
             Ok(reading.next().await?.map(|chunk| (chunk, reading)))
@@ -215,11 +217,16 @@ struct ResumableBundleRead<'a> {
     /// Address of the coordinator that serves the stream.
     address: Arc<str>,
     stalled_attempts: u32,
+    permit: Option<SemaphorePermit<'a>>,
 }
 
 impl ResumableBundleRead<'_> {
     async fn next(&mut self) -> Result<Option<Bytes>, StoreError> {
-        self.store.lease.record_use();
+        let store = self.store;
+        store.lease.record_use();
+        if self.permit.is_none() {
+            self.permit = Some(store.client.bundle_read_permit().await);
+        }
         while self.end.is_none_or(|end| self.offset < end) {
             match self.try_next().await {
                 Ok(chunk) => {

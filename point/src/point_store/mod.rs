@@ -9,6 +9,7 @@ pub(crate) mod error;
 mod fleet;
 mod lease;
 mod read;
+mod read_ahead;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ pub use decrypt::EncryptedRange;
 pub use fleet::{FleetPointStore, hold};
 pub use lease::LeaseHandle;
 pub use read::coalesce;
-pub(crate) use read::{ChannelReader, RangeRead, pump, read_all};
+pub(crate) use read::{ChannelReader, RangeRead, read_all};
+pub(crate) use read_ahead::ReadAhead;
 
 pub use crate::point_store::error::StoreError;
 

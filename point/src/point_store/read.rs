@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 
 use super::{PointStore, StoreError};
 
-/// Maximum range size. Two ranges are fetched while two are decrypted, about 16 MiB in total.
-const RANGE_BYTES_MAX: u64 = 4 << 20;
+/// Maximum range size.
+pub(super) const RANGE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum plaintext size of one range, which matters for highly compressible data.
 const RANGE_PLAIN_MAX: u64 = 8 << 20;
 /// Largest gap between two records that is cheaper to read than to skip with another request.
@@ -27,6 +27,27 @@ pub struct RangeRead<T> {
     pub(crate) length: u64,
     /// The blobs with the caller's tags, in offset order.
     pub(crate) blobs: Vec<(BlobRef, T)>,
+}
+
+impl<T> RangeRead<T> {
+    pub(crate) const fn byte_range(&self) -> ByteRange {
+        ByteRange {
+            bundle: self.bundle,
+            offset: self.offset,
+            length: self.length,
+            ends_bundle: false,
+        }
+    }
+}
+
+/// A byte range of a bundle.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ByteRange {
+    pub(super) bundle: BundleId,
+    pub(super) offset: u64,
+    pub(super) length: u64,
+    /// Whether the read fails if the bundle continues after the range.
+    pub(super) ends_bundle: bool,
 }
 
 /// Groups blobs into as few ranges as the size and gap limits allow.
@@ -69,50 +90,35 @@ pub(crate) async fn read_all(
     offset: u64,
     length: u64,
 ) -> Result<Vec<u8>, StoreError> {
+    read_range(store, ByteRange { bundle, offset, length, ends_bundle: false }).await
+}
+
+/// Like [`read_all`], for a [`ByteRange`].
+pub(super) async fn read_range(
+    store: &dyn PointStore,
+    range: ByteRange,
+) -> Result<Vec<u8>, StoreError> {
+    let ByteRange { bundle, offset, length, ends_bundle } = range;
     let expected = usize::try_from(length).unwrap_or(usize::MAX);
     let mut bytes = Vec::with_capacity(expected);
-    let mut stream = store.read(bundle, offset, length);
+    let mut stream = store.read(bundle, offset, if ends_bundle { 0 } else { length });
     while let Some(chunk) = stream.next().await {
         let chunk = chunk?;
         // One extra byte is enough to detect an oversized response.
         bytes.extend_from_slice(&chunk[..chunk.len().min(expected + 1 - bytes.len())]);
+        if bytes.len() > expected {
+            break;
+        }
     }
     if bytes.len() != expected {
-        let found = bytes.len() as u64;
-        return Err(StoreError::Length { id: bundle, expected: length, found });
+        let (expected, found) =
+            (offset.saturating_add(length), offset.saturating_add(bytes.len() as u64));
+        return Err(StoreError::Length { id: bundle, expected, found });
     }
     Ok(bytes)
 }
 
-/// Streams whole bundles in order to a blocking reader. Stops early if the reader is dropped, in
-/// which case the reader reports the error.
-pub(crate) async fn pump(
-    store: &dyn PointStore,
-    bundles: &[BundleId],
-    sender: mpsc::Sender<Bytes>,
-) -> Result<(), StoreError> {
-    for id in bundles {
-        let expected = store.point().bundle(*id)?.bytes;
-        let mut found = 0;
-        let mut stream = store.read(*id, 0, 0);
-        while let Some(chunk) = stream.next().await {
-            let chunk = chunk?;
-            found += chunk.len() as u64;
-            if found > expected {
-                break;
-            }
-            if sender.send(chunk).await.is_err() {
-                return Ok(());
-            }
-        }
-        if found != expected {
-            return Err(StoreError::Length { id: *id, expected, found });
-        }
-    }
-    Ok(())
-}
-
-/// The blocking end of [`pump`]'s channel.
+/// The blocking end of the channel that `ReadAhead::pump` fills.
 pub(crate) struct ChannelReader {
     receiver: mpsc::Receiver<Bytes>,
     chunk: Bytes,

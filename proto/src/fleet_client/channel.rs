@@ -88,9 +88,10 @@ pub fn channel_to_any(
         .http2_keep_alive_interval(deadlines.keep_alive_interval)
         .keep_alive_timeout(deadlines.keep_alive_timeout)
         .keep_alive_while_idle(true)
-        // Sending 1 MB messages at full speed needs more than HTTP/2's default window of 64 KiB.
-        .initial_stream_window_size(4 << 20)
-        .initial_connection_window_size(8 << 20)
+        // A range of 4 MiB and its framing must fit in a stream's window, or its end costs another
+        // round trip. The connection's window covers 20 MiB of read-ahead and delayed updates.
+        .initial_stream_window_size(5 << 20)
+        .initial_connection_window_size(40 << 20)
         .connect_with_connector_lazy(connector)
 }
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use proto_types::{Code, FleetId, SessionId, lock};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -28,6 +29,9 @@ use crate::fleet_client::channel::{ChannelTimeouts, lazy_channel};
 use crate::fleet_client::generation::Generation;
 use crate::tls::{ClientTls, TlsMaterial};
 use crate::v1;
+
+/// Maximum number of concurrent bundle reads. A coordinator allows 128 requests per certificate.
+const BUNDLE_READS_MAX: usize = 96;
 
 /// Timeouts and backoff for retrying calls.
 #[derive(Debug, Clone, Copy)]
@@ -72,6 +76,7 @@ pub struct FleetClient {
     /// The latest error of each operation that is currently failing.
     errors: Mutex<BTreeMap<String, ApiError>>,
     preferred: AtomicUsize,
+    bundle_reads: Semaphore,
     policy: RetryPolicy,
     session: Mutex<WriteSession>,
 }
@@ -179,6 +184,7 @@ impl FleetClient {
             generation_file: None,
             errors: Mutex::default(),
             preferred: AtomicUsize::new(0),
+            bundle_reads: Semaphore::new(BUNDLE_READS_MAX),
             policy,
             session,
         })
@@ -199,6 +205,7 @@ impl FleetClient {
             generation_file: None,
             errors: Mutex::default(),
             preferred: AtomicUsize::new(0),
+            bundle_reads: Semaphore::new(BUNDLE_READS_MAX),
             policy: RetryPolicy { total_timeout: Duration::ZERO, ..self.policy },
             session: Mutex::new(WriteSession::new(&self.env)),
         };
@@ -302,6 +309,12 @@ impl FleetClient {
         let CoordinatorEndpoint { address, channel } =
             &known[self.preferred.load(Ordering::Relaxed) % known.len()];
         (channel.clone(), address.clone())
+    }
+
+    /// Waits until another bundle read fits in the coordinators' request limit. Keep the permit until
+    /// the read ends.
+    pub async fn bundle_read_permit(&self) -> SemaphorePermit<'_> {
+        self.bundle_reads.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Reconnects if the client certificate now comes from a different CA. Existing connections are

@@ -1,5 +1,6 @@
 //! Integration tests for restoring a backup into a directory.
 
+mod distance;
 mod export;
 mod history;
 mod pruned;

@@ -1,0 +1,150 @@
+//! Downloads a sequence of byte ranges ahead of its consumer, so that their round trips overlap.
+//!
+//! As in TCP, the window grows while reads are fast. On a slow link it stays small, because many
+//! concurrent reads would share the bandwidth and all time out.
+
+use std::collections::VecDeque;
+use std::iter::Peekable;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::ApiError;
+use proto::env::Env;
+use proto_types::{BundleId, Code};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use super::read::{ByteRange, RANGE_BYTES_MAX, read_range};
+use super::{BundleEntry, SharedStore, StoreError};
+
+/// Number of reads that may be pending regardless of the window.
+const READS_MIN: usize = 2;
+/// Maximum number of pending reads. Many incremental backups leave many small bundles.
+const READS_MAX: usize = 64;
+/// Initial and minimum window, which limits the total size of the pending reads.
+const WINDOW_BYTES_MIN: u64 = 1 << 20;
+/// Maximum window. It counts toward the memory of a restore, which may run in an agent's pod.
+const WINDOW_BYTES_MAX: u64 = 20 << 20;
+/// Factor by which the window grows in one round trip.
+const WINDOW_GROWTH: u64 = 4;
+/// Duration of a read above which the window is halved.
+const SLOW_READ: Duration = Duration::from_secs(2);
+
+/// A read whose result has not been consumed. Dropping it cancels the read.
+struct PendingRead {
+    length: u64,
+    result: oneshot::Receiver<(Result<Vec<u8>, StoreError>, Duration)>,
+}
+
+/// Returns the contents of byte ranges in order, while it downloads the following ones.
+pub(crate) struct ReadAhead {
+    store: SharedStore,
+    env: Env,
+    ranges: Peekable<Box<dyn Iterator<Item = ByteRange> + Send + Sync>>,
+    pending: VecDeque<PendingRead>,
+    window_bytes: u64,
+}
+
+impl ReadAhead {
+    /// Creates a reader for these ranges. The first call of [`Self::next`] starts the downloads.
+    pub(crate) fn new(
+        store: &SharedStore,
+        env: &Env,
+        ranges: Box<dyn Iterator<Item = ByteRange> + Send + Sync>,
+    ) -> Self {
+        Self {
+            store: store.clone(),
+            env: env.clone(),
+            ranges: ranges.peekable(),
+            pending: VecDeque::new(),
+            window_bytes: WINDOW_BYTES_MIN,
+        }
+    }
+
+    /// Creates a reader for whole bundles. Pass them to [`Self::pump`] in the same order.
+    pub(crate) fn of_bundles(store: &SharedStore, env: &Env, bundles: &[BundleEntry]) -> Self {
+        let sizes: Vec<_> = bundles.iter().map(|entry| (entry.id, entry.bytes)).collect();
+        let ranges = sizes.into_iter().flat_map(|(id, bytes)| bundle_ranges(id, bytes));
+        Self::new(store, env, Box::new(ranges))
+    }
+
+    /// Returns the contents of the next range, or `None` after the last one.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.fill_window();
+        let Some(PendingRead { length, result }) = self.pending.pop_front() else {
+            return Ok(None);
+        };
+        let (bytes, elapsed) = result.await.map_err(|_| {
+            ApiError::new(Code::Internal, "cannot read the backup: a download task was stopped")
+        })?;
+        let window_bytes = if elapsed > SLOW_READ {
+            self.window_bytes / 2
+        } else {
+            self.window_bytes + length * (WINDOW_GROWTH - 1)
+        };
+        self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        bytes.map(Some)
+    }
+
+    /// Sends the next bundles to a blocking reader. Stops early if the reader is dropped, in which
+    /// case the reader reports the error.
+    pub(crate) async fn pump(
+        &mut self,
+        bundles: &[BundleEntry],
+        sender: mpsc::Sender<Bytes>,
+    ) -> Result<(), StoreError> {
+        for entry in bundles {
+            for _ in bundle_ranges(entry.id, entry.bytes) {
+                let Some(bytes) = self.next().await? else { return Ok(()) };
+                if sender.send(Bytes::from(bytes)).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn fill_window(&mut self) {
+        while self.pending.len() < READS_MAX {
+            let pending_bytes: u64 = self.pending.iter().map(|read| read.length).sum();
+            let free_bytes = match self.pending.len() {
+                0..READS_MIN => u64::MAX,
+                _ => self.window_bytes.saturating_sub(pending_bytes),
+            };
+            let Some(range) = self.ranges.next_if(|range| range.length <= free_bytes) else {
+                return;
+            };
+            let (mut sender, result) = oneshot::channel();
+            let store = self.store.clone();
+            // A task keeps receiving while the consumer is busy. Unread responses would fill the
+            // connection's flow-control window and block the consumer's own requests.
+            let task = async move {
+                let started = Instant::now();
+                let bytes = tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    bytes = read_range(&*store, range) => bytes,
+                };
+                // The consumer may release the read lease as soon as it has the last range.
+                drop(store);
+                let _ = sender.send((bytes, started.elapsed()));
+            };
+            self.env.spawn.task("read-ahead", Box::pin(task));
+            self.pending.push_back(PendingRead { length: range.length, result });
+        }
+    }
+}
+
+/// Splits a bundle into ranges. They are generated lazily, because its listed size is untrusted.
+fn bundle_ranges(bundle: BundleId, bytes: u64) -> impl Iterator<Item = ByteRange> + Send + Sync {
+    let count = bytes.div_ceil(RANGE_BYTES_MAX).max(1);
+    (0..count).map(move |index| {
+        let offset = index * RANGE_BYTES_MAX;
+        let length = (bytes - offset).min(RANGE_BYTES_MAX);
+        ByteRange { bundle, offset, length, ends_bundle: index + 1 == count }
+    })
+}
+
+#[cfg(test)]
+#[path = "read_ahead_tests.rs"]
+mod tests;
