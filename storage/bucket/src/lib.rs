@@ -20,7 +20,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use futures::{FutureExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{
     GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
@@ -335,7 +335,9 @@ impl Bucket {
             let from = offset + read.len() as u64;
             let length = (bytes_max - read.len()).min(PART_BYTES) as u64;
             let piece = self.waits.block_on(self.get_range(&path, from, length));
-            let Some(piece) = piece.map_err(|error| self.read_error(name, error))? else { break };
+            let Some((piece, _)) = piece.map_err(|error| self.read_error(name, error))? else {
+                break;
+            };
             let is_last = (piece.len() as u64) < length;
             read.extend_from_slice(&piece);
             if is_last {
@@ -345,19 +347,22 @@ impl Bucket {
         Ok(read)
     }
 
-    /// Reads a range with one request. Returns `None` if the range starts at or after the object's
-    /// end.
+    /// Reads a range with one request, and returns it with the object's size. Returns `None` if the
+    /// range starts at or after the object's end.
     async fn get_range(
         &self,
         path: &Path,
         from: u64,
         length: u64,
-    ) -> Result<Option<bytes::Bytes>, object_store::Error> {
+    ) -> Result<Option<(bytes::Bytes, u64)>, object_store::Error> {
         let range = Some(GetRange::Bounded(from..from + length));
         let store = self.store();
         let asked = store.get_opts(path, GetOptions { range, ..GetOptions::default() }).await;
         match asked {
-            Ok(answer) => answer.bytes().await.map(Some),
+            Ok(answer) => {
+                let size = answer.meta.size;
+                Ok(Some((answer.bytes().await?, size)))
+            }
             Err(
                 error @ (object_store::Error::NotFound { .. }
                 | object_store::Error::PermissionDenied { .. }),
@@ -376,17 +381,24 @@ impl Bucket {
     pub fn digest(&self, name: &str) -> Result<([u8; 32], u64), BucketError> {
         let path = self.path(name);
         let mut hash = Sha256::new();
-        let mut bytes = 0;
+        let (mut bytes, mut size) = (0_u64, 0_u64);
         loop {
-            let piece = self.waits.block_on(self.get_range(&path, bytes, PART_BYTES as u64));
-            let Some(piece) = piece.map_err(|error| self.read_error(name, error))? else { break };
-            hash.update(&piece);
-            bytes += piece.len() as u64;
-            if piece.len() < PART_BYTES {
-                break;
+            // The first response reveals the size. The remaining parts are then read concurrently.
+            let offsets = (bytes..size.max(bytes + 1)).step_by(PART_BYTES);
+            let mut parts = stream::iter(offsets)
+                .map(|from| self.get_range(&path, from, PART_BYTES as u64))
+                .buffered(transfer::PARTS_IN_FLIGHT);
+            while let Some(part) = self.waits.block_on(parts.next()) {
+                let part = part.map_err(|error| self.read_error(name, error))?;
+                let (piece, object_size) = part.unwrap_or_default();
+                hash.update(&piece);
+                bytes += piece.len() as u64;
+                size = object_size;
+                if piece.len() < PART_BYTES {
+                    return Ok((hash.finalize(), bytes));
+                }
             }
         }
-        Ok((hash.finalize(), bytes))
     }
 
     /// Returns a reader for the whole object.

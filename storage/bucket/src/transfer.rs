@@ -11,9 +11,9 @@ use proto_types::{ByteCount, Code, Sha256};
 
 use super::{Bucket, BucketError, BucketErrorCause, BucketLimits, BucketOperation, PART_BYTES};
 
-/// Maximum number of parts uploaded concurrently. It is halved for parts larger than the default
+/// Maximum number of parts transferred concurrently. It is halved for parts larger than the default
 /// size.
-const PARTS_IN_FLIGHT: usize = 4;
+pub(super) const PARTS_IN_FLIGHT: usize = 4;
 
 impl BucketLimits {
     /// Returns the part size for an object of this size, or `None` if it is too large. Some stores

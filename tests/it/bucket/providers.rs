@@ -18,7 +18,7 @@ use tests::fleet::NODES;
 use tests::host::binary::workspace;
 use tests::protocol::raw_cluster::read_bundle;
 use tests::protocol::test_bundles::TestFileContent;
-use tests::servers::s3::{S3Operation, S3RequestFault};
+use tests::servers::s3::{S3Availability, S3Operation, S3RequestFault};
 use tests::skip::skip;
 use tests::{Cli, Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, until};
 use tokio::runtime::Runtime;
@@ -78,6 +78,30 @@ fn put(store: &BucketBundleStore, content: &[u8]) -> Result<BundleId, BundleErro
     store.begin(&id, bytes)?;
     store.write(&id, 0, content)?;
     store.finish(&id, bytes).map(|()| id)
+}
+
+#[test]
+fn digest_reads_later_parts_while_one_is_pending() {
+    let store = TestObjectStore::start();
+    let content = vec![7; 2 * PART_BYTES + 1];
+    let bucket = store.bucket(|_| {});
+    bucket.put_new("long", content.clone()).expect("written");
+    // After the first part, one request gets no response. The other part must not wait for it.
+    let faults = [S3RequestFault::Slow(Duration::ZERO), S3RequestFault::Silent];
+    store.s3.rules().once = faults.map(|fault| (S3Operation::Read, fault)).into();
+    let digest = store.runtime.spawn_blocking(move || bucket.digest("long"));
+    let started = std::time::Instant::now();
+    while store.count(S3Operation::Read) < 3 {
+        assert!(started.elapsed() < Duration::from_secs(12), "the parts are read sequentially");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    // Closing the connections makes the client retry the pending request.
+    store.s3.set_availability(S3Availability::Good);
+    let (found, bytes) = store.runtime.block_on(digest).expect("no panic").expect("readable");
+    assert_eq!(
+        (BundleId::from_bytes(found), bytes),
+        (BundleId::of(&content), content.len() as u64)
+    );
 }
 
 /// Writes a small object with a multipart upload.
