@@ -175,7 +175,10 @@ impl BackupRun<'_> {
     ) -> Result<v1::Point, BackupError> {
         let mut small = made.uploads.clone();
         small.retain(|file| file.encrypted.bytes <= RECENT_BUNDLE_BYTES_MAX);
-        self.load_into_recent_bundles(&small).await?;
+        // The bundles are already uploaded, so loss detection can download them instead.
+        if let Err(error) = self.load_into_recent_bundles(&small).await {
+            tracing::debug!(%error, "cannot keep the uploaded bundles in memory");
+        }
         let changed = changed(made, self.parent_needs(previous), Vec::new());
         self.commit_content(lease.id.clone(), made, previous, changed).await
     }
