@@ -23,8 +23,10 @@ const READS_MIN: usize = 2;
 const READS_MAX: usize = 64;
 /// Initial and minimum window, which limits the total size of the pending reads.
 const WINDOW_BYTES_MIN: u64 = 1 << 20;
-/// Maximum window. It counts toward the memory of a restore, which may run in an agent's pod.
+/// Maximum window for whole bundles.
 const WINDOW_BYTES_MAX: u64 = 20 << 20;
+/// Maximum window for blobs. A restore also holds their plaintext, and may run in an agent's pod.
+const BLOB_WINDOW_BYTES_MAX: u64 = 14 << 20;
 /// Factor by which the window grows in one round trip.
 const WINDOW_GROWTH: u64 = 4;
 /// Duration of a read above which the window is halved.
@@ -43,6 +45,7 @@ pub(crate) struct ReadAhead {
     ranges: Peekable<Box<dyn Iterator<Item = ByteRange> + Send + Sync>>,
     pending: VecDeque<PendingRead>,
     window_bytes: u64,
+    window_bytes_max: u64,
 }
 
 impl ReadAhead {
@@ -58,6 +61,7 @@ impl ReadAhead {
             ranges: ranges.peekable(),
             pending: VecDeque::new(),
             window_bytes: WINDOW_BYTES_MIN,
+            window_bytes_max: BLOB_WINDOW_BYTES_MAX,
         }
     }
 
@@ -65,7 +69,7 @@ impl ReadAhead {
     pub(crate) fn of_bundles(store: &SharedStore, env: &Env, bundles: &[BundleEntry]) -> Self {
         let sizes: Vec<_> = bundles.iter().map(|entry| (entry.id, entry.bytes)).collect();
         let ranges = sizes.into_iter().flat_map(|(id, bytes)| bundle_ranges(id, bytes));
-        Self::new(store, env, Box::new(ranges))
+        Self { window_bytes_max: WINDOW_BYTES_MAX, ..Self::new(store, env, Box::new(ranges)) }
     }
 
     /// Returns the contents of the next range, or `None` after the last one.
@@ -82,7 +86,7 @@ impl ReadAhead {
         } else {
             self.window_bytes + length * (WINDOW_GROWTH - 1)
         };
-        self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, self.window_bytes_max);
         bytes.map(Some)
     }
 
