@@ -21,7 +21,7 @@ impl Timings {
         }
     }
 
-    /// Returns each run's extra time as a whole number of round trips to the coordinators.
+    /// Returns each run's extra time in round trips to the coordinators, rounded.
     fn round_trips(&self) -> Vec<f64> {
         let delay = f64::from(COORDINATOR_MILLIS) / 1000.0;
         self.far.iter().zip(&self.near).map(|(far, near)| ((far - near) / delay).round()).collect()
