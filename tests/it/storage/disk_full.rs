@@ -212,6 +212,9 @@ async fn bad_input_externally_filled_disks_stop_no_coordinator() {
     fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"while there is room")]).await;
+    // A new coordinator allocates its reserve in the background. This is the last placeholder.
+    let has_reserve = |disk: &Tmpfs| disk.path().join("data/RESERVE-15").exists();
+    until_true("the reserves are allocated", async || disks.iter().all(has_reserve)).await;
     let fill = || disks.iter().for_each(|disk| disk.fill("ballast"));
     fill();
     let kinds = async |fleet: &Fleet| {
