@@ -20,8 +20,8 @@
 //! The default feature `server` enables [`server`] and `backup::export_offline`. Without it, the
 //! library does not depend on the coordinator, the agent, openraft or sled.
 
-// Some internal functions have callers only in `server`.
-#![cfg_attr(not(feature = "server"), allow(dead_code))]
+// Only `server` uses or exports some items.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unreachable_pub))]
 
 #[macro_use]
 mod rpc;
