@@ -317,6 +317,16 @@ impl<'k> BlobOpener<'k> {
         blob: &BlobRef,
         loaded: Option<&mut Dictionary>,
     ) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+        self.open_record(record, blob, loaded).map(|(plain, _)| plain)
+    }
+
+    /// Returns a blob's plaintext, and a bundle format that supports its encoding.
+    fn open_record(
+        &mut self,
+        record: &[u8],
+        blob: &BlobRef,
+        loaded: Option<&mut Dictionary>,
+    ) -> Result<(Zeroizing<Vec<u8>>, BundleFormat), OpenError> {
         let dek = self.keyring.dek(&blob.dek).ok_or(OpenError::UnknownDek(blob.dek))?;
         let damaged = || OpenError::Blob(blob.id);
         let limit = usize::try_from(blob.plain_len).map_err(|_| damaged())?;
@@ -336,7 +346,7 @@ impl<'k> BlobOpener<'k> {
         };
         let plain = plain.ok_or_else(damaged)?;
         let is_it = plain.len() == limit && self.keyring.blob_id(&plain) == blob.id;
-        is_it.then_some(plain).ok_or_else(damaged)
+        is_it.then_some((plain, encoding::format_of(&encoded))).ok_or_else(damaged)
     }
 
     /// Verifies that a record decrypts, and returns it for appending to another config bundle of
@@ -345,9 +355,7 @@ impl<'k> BlobOpener<'k> {
     /// # Errors
     /// Same as [`BlobOpener::open`].
     pub fn repack(&mut self, record: Vec<u8>, blob: &BlobRef) -> Result<EncryptedBlob, OpenError> {
-        self.open(&record, blob)?;
-        // The encoding is not known outside of decryption, so assume the newest without a dictionary.
-        let format = BundleFormat::V3;
+        let (_, format) = self.open_record(&record, blob, None)?;
         Ok(EncryptedBlob { format, id: blob.id, dek: blob.dek, plain_len: blob.plain_len, record })
     }
 }

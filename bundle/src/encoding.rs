@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::zstd_safe::get_frame_content_size;
 
-use crate::packing;
+use crate::packing::{self, Base64Layers};
 
 /// How a blob's plaintext is encoded before encryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +26,7 @@ const PADDED_BY_TWO: u8 = 3;
 const PACKED: u8 = 4;
 /// See [`crate::dictionary`].
 pub(crate) const WITH_DICTIONARY: u8 = 5;
+const PACKED_TWICE: u8 = 6;
 const LEVEL: i32 = 3;
 const LENGTH_BYTES: usize = 8;
 const FIRST_BUCKET: usize = 256;
@@ -51,18 +52,21 @@ pub(crate) struct Encoder {
     zstd: Compressor<'static>,
     /// Encoding byte for secrets that have nothing to pack.
     padded: u8,
-    packs: bool,
+    /// Maximum number of base64 layers to remove from secrets.
+    packs: Option<Base64Layers>,
 }
 
 impl Encoder {
     /// Creates an encoder that uses only the encodings that `format` supports.
     pub(crate) fn new(format: BundleFormat) -> Self {
         let zstd = Compressor::new(LEVEL).expect("zstd knows its own level 3");
-        let padded = match format {
-            BundleFormat::V1 => PADDED,
-            BundleFormat::V2 | BundleFormat::V3 | BundleFormat::V4 => PADDED_BY_TWO,
+        let (padded, packs) = match format {
+            BundleFormat::V1 => (PADDED, None),
+            BundleFormat::V2 => (PADDED_BY_TWO, None),
+            BundleFormat::V3 | BundleFormat::V4 => (PADDED_BY_TWO, Some(Base64Layers::One)),
+            BundleFormat::V5 => (PADDED_BY_TWO, Some(Base64Layers::Two)),
         };
-        Self { zstd, padded, packs: format >= BundleFormat::V3 }
+        Self { zstd, padded, packs }
     }
 
     /// Returns the maximum encoded size of a plaintext.
@@ -83,11 +87,13 @@ impl Encoder {
                 out.reserve_exact(self.max_encoded_len(plaintext.len(), encoding));
                 let data = start + 1 + LENGTH_BYTES;
                 out.resize(data, 0);
-                out[start] = if self.packs && packing::pack(plaintext, out) {
-                    PACKED
-                } else {
-                    out.extend_from_slice(plaintext);
-                    self.padded
+                out[start] = match self.packs.and_then(|max| packing::pack(plaintext, max, out)) {
+                    Some(Base64Layers::One) => PACKED,
+                    Some(Base64Layers::Two) => PACKED_TWICE,
+                    None => {
+                        out.extend_from_slice(plaintext);
+                        self.padded
+                    }
                 };
                 let len = out.len() - data;
                 out[start + 1..data].copy_from_slice(&(len as u64).to_le_bytes());
@@ -117,7 +123,16 @@ impl Encoder {
 /// Returns whether the data uses an encoding from a newer version. The data is authenticated, so an
 /// unknown encoding byte cannot be corruption.
 pub(crate) fn is_newer(encoded: &[u8]) -> bool {
-    encoded.first().is_some_and(|encoding| *encoding > WITH_DICTIONARY)
+    encoded.first().is_some_and(|encoding| *encoding > PACKED_TWICE)
+}
+
+/// Returns a bundle format that supports the data's encoding. It may be newer than necessary.
+pub(crate) fn format_of(encoded: &[u8]) -> BundleFormat {
+    match encoded.first() {
+        Some(&PACKED_TWICE) => BundleFormat::V5,
+        Some(&WITH_DICTIONARY) => BundleFormat::V4,
+        _ => BundleFormat::V3,
+    }
 }
 
 /// Decodes plaintexts.
@@ -138,7 +153,7 @@ impl Decoder {
         match *encoding {
             RAW if data.len() <= limit => Some(Zeroizing::new(data.to_vec())),
             ZSTD => decompress(&mut self.zstd, data, limit),
-            PADDED | PADDED_BY_TWO | PACKED => {
+            PADDED | PADDED_BY_TWO | PACKED | PACKED_TWICE => {
                 let (len, rest) = data.split_first_chunk::<LENGTH_BYTES>()?;
                 let len = usize::try_from(u64::from_le_bytes(*len)).ok()?;
                 // Accept only the canonical form: zero padding up to the smallest bucket.
@@ -147,7 +162,8 @@ impl Decoder {
                     && rest[len..].iter().all(|byte| *byte == 0);
                 match *encoding {
                     _ if !valid => None,
-                    PACKED => packing::unpack(&rest[..len], limit),
+                    PACKED => packing::unpack(&rest[..len], Base64Layers::One, limit),
+                    PACKED_TWICE => packing::unpack(&rest[..len], Base64Layers::Two, limit),
                     _ => Some(Zeroizing::new(rest[..len].to_vec())),
                 }
             }
@@ -174,6 +190,9 @@ pub(crate) fn decompress(
 
 #[cfg(test)]
 mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use proto_types::env::{Random, SystemRandom};
+
     use super::*;
 
     fn encoded(plaintext: &[u8], encoding: Encoding) -> Vec<u8> {
@@ -234,6 +253,7 @@ mod tests {
             (BundleFormat::V1, PADDED, 16384),
             (BundleFormat::V2, PADDED_BY_TWO, 8192),
             (BundleFormat::V3, PACKED, 4096),
+            (BundleFormat::V4, PACKED, 4096),
         ] {
             let out = encoded_in(format, secret.as_bytes(), Encoding::Secret);
             assert_eq!((out[0], out.len()), (byte, 1 + padded), "{format:?}");
@@ -243,6 +263,25 @@ mod tests {
         }
         let plain = encoded_in(BundleFormat::V3, b"nothing to pack", Encoding::Secret);
         assert_eq!(plain, encoded_in(BundleFormat::V2, b"nothing to pack", Encoding::Secret));
+    }
+
+    #[test]
+    fn helm_release_size_depends_only_on_decoded_length() {
+        let mut random = vec![0; 8000];
+        SystemRandom.fill(&mut random);
+        for release in [vec![0; 8000], random] {
+            let value = BASE64_STANDARD.encode(BASE64_STANDARD.encode(release));
+            let secret = format!(r#"{{"data":{{"release":"{value}"}}}}"#).into_bytes();
+            for (format, byte, padded) in
+                [(BundleFormat::V4, PACKED, 16384), (BundleFormat::V5, PACKED_TWICE, 8192)]
+            {
+                let out = encoded_in(format, &secret, Encoding::Secret);
+                assert_eq!((out[0], out.len()), (byte, 1 + padded), "{format:?}");
+                assert!(!is_newer(&out));
+                assert_eq!(format_of(&out) == BundleFormat::V5, byte == PACKED_TWICE);
+                assert_eq!(*Decoder::new().decode(&out, secret.len()).unwrap(), secret);
+            }
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use proto_types::{ClusterId, FleetId, LogTime, SignedHeader, SigningPublicKey};
 
 use crate::key_bundle::keyring_wire;
 use crate::manifest::wire::ManifestReader;
+use crate::packing::Base64Layers;
 use crate::{
     BundleExpectation, Kek, Keyring, PersonalKeyFile, RecoveryPublicFile, RecoverySecret,
     RecoveryShare, SigningKey, packing, read_key,
@@ -50,10 +51,18 @@ pub fn file(bytes: &[u8]) -> bool {
 ///
 /// # Panics
 /// Panics if a manifest with unsorted items or a keyring without keys is accepted, if a reader
-/// gets a keyring that can sign, or if read keys have two encodings.
+/// gets a keyring that can sign, if read keys have two encodings, or if packing loses data.
 pub fn plaintext(bytes: &[u8]) {
     let limit = 1 << 20;
-    assert!(packing::unpack(bytes, limit).is_none_or(|plain| plain.len() <= limit));
+    let unpacked = packing::unpack(bytes, Base64Layers::Two, limit);
+    assert!(unpacked.as_ref().is_none_or(|plain| plain.len() <= limit));
+    // Unpacked input has long runs of base64, which a fuzzer rarely finds otherwise.
+    let text = unpacked.as_ref().map_or(bytes, |plain| plain.as_slice());
+    let mut packed = Vec::new();
+    if let Some(layers) = packing::pack(text, Base64Layers::Two, &mut packed) {
+        assert!(packed.len() <= text.len(), "packing grew the data");
+        assert!(packing::unpack(&packed, layers, text.len()).is_some_and(|plain| *plain == text));
+    }
     let (id, dek) = (crate::BlobId::from_bytes([0; 32]), proto_types::DekId::ZERO);
     let blob = crate::BlobRef { id, dek, offset: 1 << 31, sealed_len: 0, plain_len: 0 };
     if let Some((location, frame)) = crate::dictionary::parse(bytes, &blob)

@@ -170,6 +170,13 @@ proptest! {
     }
 
     #[test]
+    fn fuzz_packed_secrets(edits in edits()) {
+        // An opening quote, 768 bytes that are encoded twice, and a closing quote.
+        let pieces: [&[u8]; 3] = [b"\x01\0\0\0\"\0\x03\0\x80", &[7; 768], b"\x01\0\0\0\"\0\0\0\0"];
+        fuzz::plaintext(&changed(&pieces.concat(), &edits));
+    }
+
+    #[test]
     fn fuzz_arbitrary_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         prop_assert!(!fuzz::file(&bytes));
         fuzz::plaintext(&bytes);

@@ -185,7 +185,7 @@ mod tests {
             RecordOpenError::Damaged
         );
         let nonce: [u8; NONCE_BYTES] = encrypted[4..PREFIX_BYTES].try_into().unwrap();
-        let mut newer = [6, b'x'];
+        let mut newer = [7, b'x'];
         let tag = cipher(&key)
             .encrypt_inout_detached(&Nonce::from(nonce), b"", newer.as_mut_slice().into())
             .unwrap();

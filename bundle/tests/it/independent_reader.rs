@@ -198,26 +198,32 @@ fn decrypt(key: &[u8; 32], aad: &[u8], record: &[u8]) -> Vec<u8> {
     match encoded[0] {
         0 => encoded[1..].to_vec(),
         1 => zstd::bulk::decompress(&encoded[1..], 16 << 20).unwrap(),
-        padded @ 2..=4 => {
+        padded @ (2..=4 | 6) => {
             let len = Cursor(&encoded[1..]).number(8) as usize;
-            let lengths = [&[256, 1024, 4096][..], &[512, 8192], &[4096]][usize::from(padded) - 2];
+            let lengths =
+                [&[256, 1024, 4096][..], &[512, 8192], &[4096]][usize::from(padded.min(4)) - 2];
             assert!(lengths.contains(&(encoded.len() - 1)));
             assert!(encoded[9 + len..].iter().all(|byte| *byte == 0));
             let data = &encoded[9..9 + len];
-            if padded == 4 { unpack(data) } else { data.to_vec() }
+            if padded >= 4 { unpack(data, padded) } else { data.to_vec() }
         }
         other => panic!("encoding {other}"),
     }
 }
 
-fn unpack(packed: &[u8]) -> Vec<u8> {
+fn unpack(packed: &[u8], encoding: u8) -> Vec<u8> {
     let mut rest = Cursor(packed);
     let mut plain = Vec::new();
     while !rest.0.is_empty() {
         let text_len = rest.number(4) as usize;
         plain.extend(rest.bytes(text_len));
         let binary_len = rest.number(4) as usize;
-        plain.extend(BASE64_STANDARD.encode(rest.bytes(binary_len)).into_bytes());
+        let mut characters = BASE64_STANDARD.encode(rest.bytes(binary_len % (1 << 31)));
+        if binary_len >= 1 << 31 {
+            assert_eq!(encoding, 6);
+            characters = BASE64_STANDARD.encode(characters);
+        }
+        plain.extend(characters.into_bytes());
     }
     plain
 }
@@ -363,7 +369,7 @@ fn keys(file: &ParsedBundleFile, content_key: &[u8]) -> DecryptedKeys {
 #[test]
 fn a_spec_based_reader_decrypts_newer_frozen_files() {
     let keys = keys(&open("key.bundle"), &content_key_by_recovery(&open("wraps.bundle")));
-    for (version, count, frozen) in [(2, 3, &FILES[0]), (3, 4, &FILES[1])] {
+    for (version, count, frozen) in [(2, 3, &FILES[0]), (3, 4, &FILES[1]), (5, 5, &FILES[3])] {
         let config = open_version(version, &frozen.path());
         assert_eq!(config.dek_ids.len(), 1);
         let dek_id = &config.dek_ids[0];

@@ -6,6 +6,7 @@
 
 mod bundle_writer;
 mod error;
+mod format;
 pub mod item_collector;
 pub mod known_blobs;
 mod worker;
@@ -41,8 +42,6 @@ const GROUP_BATCH_BYTES: usize = 4 << 20;
 const BATCH_BLOBS: usize = 256;
 /// Maximum number of batches being encrypted or queued: about 20 MiB of plaintext and ciphertext.
 const BATCHES_IN_FLIGHT: usize = 4;
-/// Minimum size of the Kubernetes objects to read for which dictionaries are used.
-const DICTIONARY_BYTES_MIN: u64 = 256 << 10;
 /// Maximum number of read attempts for a file that keeps changing.
 const READS_MAX: u8 = 3;
 /// Maximum length of a value encrypted with a vendor's hard-coded key, in its text encoding.
@@ -164,20 +163,7 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
     ) -> Self {
         let (sender, receiver) = sync_channel(BATCHES_IN_FLIGHT);
         let entries = sources.iter().map(|(_, entries)| entries.len()).sum();
-        let all = sources.iter().flat_map(|(_, entries)| entries);
-        let objects =
-            all.filter(|it| it.kind.shares_dictionary() && it.place == StorageClass::Config);
-        // Version 4 adds only dictionaries. Older releases can read a bundle that does not need it.
-        let format = match objects.map(|entry| entry.size).sum::<u64>() {
-            ..DICTIONARY_BYTES_MIN => input.format.min(BundleFormat::V3),
-            _ => input.format,
-        };
-        if format >= BundleFormat::V4 {
-            tracing::info!(
-                "this backup uses compression dictionaries; versions older than 0.2.0 cannot read \
-                 it, or later backups that reuse its data"
-            );
-        }
+        let format = format::choose(input.format, sources.iter().flat_map(|(_, entries)| entries));
         Self {
             scope,
             input,

@@ -9,9 +9,18 @@ pub const HELM_RECORD_PREFIX: &str = "sh.helm.release.v1.";
 ///
 /// The rule uses only the path, so that it also applies to backups from older agents.
 pub fn is_secret_object(path: &[u8]) -> bool {
+    path.starts_with(b"core/Secret/") || path.starts_with(b"core/ConfigMap/") && has_helm_name(path)
+}
+
+/// Returns whether the object at this item path is a Helm release record in a Secret, whose value
+/// is base64-encoded twice.
+pub(crate) fn is_helm_secret(path: &[u8]) -> bool {
+    path.starts_with(b"core/Secret/") && has_helm_name(path)
+}
+
+fn has_helm_name(path: &[u8]) -> bool {
     let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-    path.starts_with(b"core/Secret/")
-        || path.starts_with(b"core/ConfigMap/") && name.starts_with(HELM_RECORD_PREFIX.as_bytes())
+    name.starts_with(HELM_RECORD_PREFIX.as_bytes())
 }
 
 #[cfg(test)]

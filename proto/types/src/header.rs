@@ -48,11 +48,14 @@ pub enum BundleFormat {
     V3,
     /// Wrapped keys have a third record, for personal keys. Config bundles may have dictionaries.
     V4,
+    /// Values that are base64-encoded twice, such as Helm releases, may be stored fully decoded.
+    /// Used only for config bundles.
+    V5,
 }
 
 impl BundleFormat {
     /// The newest format.
-    pub const NEWEST: Self = Self::V4;
+    pub const NEWEST: Self = Self::V5;
 
     /// Returns the newest format that every member of a fleet at this feature level can read.
     pub fn of_level(level: Level) -> Self {
@@ -60,7 +63,8 @@ impl BundleFormat {
             0..5 => Self::V1,
             5 => Self::V2,
             6 | 7 => Self::V3,
-            _ => Self::V4,
+            8 => Self::V4,
+            _ => Self::V5,
         }
     }
     /// Returns the version number stored in the file.
@@ -70,6 +74,7 @@ impl BundleFormat {
             Self::V2 => 2,
             Self::V3 => 3,
             Self::V4 => 4,
+            Self::V5 => 5,
         }
     }
     fn from_number(number: u16) -> Result<Self, HeaderError> {
@@ -79,6 +84,7 @@ impl BundleFormat {
             2 => Ok(Self::V2),
             3 => Ok(Self::V3),
             4 => Ok(Self::V4),
+            5 => Ok(Self::V5),
             found => Err(HeaderError::UnsupportedVersion { found }),
         }
     }

@@ -94,14 +94,14 @@ fn newer_versions_and_unknown_suites_are_reported() {
 #[test]
 fn leads_encode_kind_and_version() {
     for kind in [BundleKind::Config, BundleKind::Key, BundleKind::Manifest, BundleKind::Wraps] {
-        for format in [BundleFormat::V1, BundleFormat::V2, BundleFormat::V3, BundleFormat::V4] {
+        for format in [0, 5, 6, 8, 9].map(Level::new).map(BundleFormat::of_level) {
             assert_eq!(BundleKind::from_lead(&kind.lead(format)).unwrap(), (kind, format));
         }
     }
     for (at, byte, expected) in [
         (0, b'x', HeaderError::NotABundle { place: "first" }),
         (8, 0, HeaderError::UnsupportedVersion { found: 0 }),
-        (8, 5, HeaderError::UnsupportedVersion { found: 5 }),
+        (8, 6, HeaderError::UnsupportedVersion { found: 6 }),
     ] {
         let mut lead = BundleKind::Key.lead(BundleFormat::V1);
         lead[at] = byte;
@@ -119,5 +119,5 @@ fn headers_encode_their_version() {
         [of(0), of(4), of(5), of(6), of(7)],
         [BundleFormat::V1, BundleFormat::V1, BundleFormat::V2, BundleFormat::V3, BundleFormat::V3]
     );
-    assert_eq!(of(8), BundleFormat::V4);
+    assert_eq!([of(8), of(9)], [BundleFormat::V4, BundleFormat::V5]);
 }

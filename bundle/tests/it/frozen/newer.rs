@@ -1,10 +1,11 @@
-//! Tests that the checked-in config bundles of format versions 2 to 4 are unchanged and still
+//! Tests that the checked-in config bundles of format versions 2 to 5 are unchanged and still
 //! decrypt with the keys in `fixtures/v1`. They are never regenerated.
 
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bundle::{BlobRef, ConfigEncryptor, Encoding, verify_bytes};
 use proto_types::{BundleFormat, SignedHeader};
 use sha2::{Digest, Sha256};
@@ -19,7 +20,7 @@ pub(crate) struct FormatFixture {
     sha256: &'static str,
 }
 
-pub(crate) const FILES: [FormatFixture; 3] = [
+pub(crate) const FILES: [FormatFixture; 4] = [
     FormatFixture {
         format: BundleFormat::V2,
         name: "v2/config.bundle",
@@ -35,6 +36,11 @@ pub(crate) const FILES: [FormatFixture; 3] = [
         name: "v4/config.bundle",
         sha256: "e4fa1165a7044c6a3865efe974319d51ac8edff28251e636863cf70daff8836d",
     },
+    FormatFixture {
+        format: BundleFormat::V5,
+        name: "v5/config.bundle",
+        sha256: "43104b7dc1425a4e77379bab36dd1ce54d67391b9371a266fd08de93d0ce7040",
+    },
 ];
 
 impl FormatFixture {
@@ -42,14 +48,14 @@ impl FormatFixture {
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(self.name)
     }
 
-    /// Returns the fixture's plaintexts in order. Before version 4, the last one is compressed,
+    /// Returns the fixture's plaintexts in order. Except in version 4, the ConfigMap is compressed,
     /// and the others are encoded as secrets.
     pub(crate) fn plaintexts(&self) -> Vec<Vec<u8>> {
         if self.format == BundleFormat::V4 {
             return dictionary::similar_objects("Boat");
         }
         let mut plaintexts = vec![vec![b's'; 300], vec![b't'; 5000]];
-        if self.format == BundleFormat::V3 {
+        if self.format >= BundleFormat::V3 {
             let (certificate, key) = ("QUJD".repeat(500), "/+8=");
             let secret = format!(
                 r#"{{"data":{{"tls.crt":"{certificate}","tls.key":"{certificate}{key}"}},"kind":"Secret"}}"#
@@ -57,6 +63,13 @@ impl FormatFixture {
             plaintexts.push(secret.into_bytes());
         }
         plaintexts.push(CONFIG_MAP.to_vec());
+        if self.format == BundleFormat::V5 {
+            let once = "QUJD".repeat(20);
+            let twice = BASE64_STANDARD.encode(BASE64_STANDARD.encode([0xff_u8; 3001]));
+            let secret =
+                format!(r#"{{"data":{{"a":"{once}","release":"{twice}"}},"kind":"Secret"}}"#);
+            plaintexts.push(secret.into_bytes());
+        }
         plaintexts
     }
 
@@ -69,9 +82,9 @@ impl FormatFixture {
             ConfigEncryptor::new(self.format, Vec::new(), keyring, identity(1)).unwrap();
         let plaintexts = self.plaintexts();
         let mut blobs = Vec::new();
-        for (index, plaintext) in plaintexts.iter().enumerate() {
-            let is_last = index + 1 == plaintexts.len();
-            let encoding = if is_last { Encoding::Compress } else { Encoding::Secret };
+        for plaintext in &plaintexts {
+            let encoding =
+                if *plaintext == CONFIG_MAP { Encoding::Compress } else { Encoding::Secret };
             blobs.push(config.encrypt(&keyring.identify(plaintext), encoding, &random).unwrap());
         }
         (blobs, config.finish().unwrap().1)

@@ -1,5 +1,6 @@
-//! Tests backups whose objects share compression dictionaries, against a real API server.
+//! Tests backups with compression dictionaries and packed Helm releases, against a real API server.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 use tests::faults::crash_points::noise;
 use tests::{Agent, Cli, KubeServer, SharedFleet, text};
@@ -106,4 +107,36 @@ async fn kubernetes_dictionaries_exclude_secrets_and_other_namespaces() {
         server.create("/api/v1/namespaces/default/secrets", &secret).await;
     }
     assert!(added().await > 3 * data.to_string().len() as u64);
+}
+
+#[tokio::test]
+async fn kubernetes_helm_releases_are_stored_without_base64() {
+    const RELEASE_BYTES: usize = 60_000;
+    let test = "kubernetes_helm_releases_are_stored_without_base64";
+    let Some((fleet, server, agent)) = start_cluster(test, "").await else { return };
+    agent.backup().await;
+    let release = |revision| BASE64_STANDARD.encode(noise(RELEASE_BYTES, revision));
+    let name = |revision: u64| format!("sh.helm.release.v1.web.v{revision}");
+    for revision in 1..=3 {
+        let secret = json!({"metadata": {"name": name(revision)},
+            "stringData": {"release": release(revision)}});
+        server.create("/api/v1/namespaces/default/secrets", &secret).await;
+    }
+    let backup = format!("{}@{}", agent.cluster, agent.backup().await);
+    let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
+    // Each release is padded to 64 KiB. With Helm's base64, it would be padded to 128 KiB.
+    let added = listed[0]["added_bytes"].as_u64().unwrap();
+    assert!((3 << 16..4 << 16).contains(&added), "{added}");
+
+    let (to, kek) = (fleet.scratch("helm").join("restored"), agent.kek());
+    let restore = ["restore", "--to", text(&to), "--kek", text(&kek), "--point", &backup];
+    let released = tests::host::released::below(test, proto_types::Level::new(9));
+    if let Some(old) = released.last() {
+        let output = agent.cli.with_program(&old.program).run(&restore).await;
+        assert_eq!(output.error().0, "UNSUPPORTED_VERSION");
+    }
+    let to = to.with_file_name("new");
+    agent.cli.json(&["restore", "--to", text(&to), "--kek", text(&kek), &backup]).await;
+    let restored = std::fs::read_to_string(to.join("core/Secret/default").join(name(2))).unwrap();
+    assert!(restored.contains(&BASE64_STANDARD.encode(release(2))));
 }

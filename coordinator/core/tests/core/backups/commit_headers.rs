@@ -93,7 +93,8 @@ fn invariant_k3_headers_must_match_commit() {
 /// coordinator records it in its audit log.
 #[test]
 fn level_gates_newer_bundle_formats() {
-    for (format, level_min) in [(BundleFormat::V2, 5), (BundleFormat::V3, 6)] {
+    for (format, level_min) in [(BundleFormat::V2, 5), (BundleFormat::V3, 6), (BundleFormat::V5, 9)]
+    {
         for letter in LETTERS {
             let (mut world, mut draft) = repack_draft();
             draft.edit(letter, |header| header.format = format);
