@@ -499,6 +499,7 @@ impl OpenedPoint {
     {
         let work = Arc::new(work);
         let byte_ranges: Vec<_> = ranges.iter().map(RangeRead::byte_range).collect();
+        self.store.prefetch(&byte_ranges);
         let reads = ReadAhead::new(&self.store, &self.env, Box::new(byte_ranges.into_iter()));
         let downloads =
             stream::try_unfold((ranges.into_iter(), reads), |(mut ranges, mut reads)| async move {

@@ -23,8 +23,6 @@ mod undo;
 
 use std::sync::Arc;
 
-use futures::FutureExt;
-use futures::future::try_join;
 use point::OpenedPoint;
 use point::progress::ProgressEvent;
 pub use point::restore::{
@@ -182,20 +180,18 @@ impl<'a> RestoreContext<'a> {
     /// Runs the whole restore. `recorder` holds the user's review, if there is one.
     async fn run(mut self, recorder: Option<&SummaryRecorder<'_>>) -> Result<RestoreReport> {
         let (session, mode) = (self.session, self.request.mode);
-        let found = locate::find(&self).await?;
-        let store = found.store.clone();
+        let (found, losses) =
+            selection::held_backups::with_losses(&self, Box::pin(locate::find(&self))).await?;
+        // `steps` owns the store, so its lease is released while the result is recorded.
+        let info = found.store.point().clone();
         let connection = session.last_connection().filter(|_| self.has_coordinators());
-        let audit =
-            RestoreAudit::new(session, connection, store.point(), &self.request.targets, mode);
+        let audit = RestoreAudit::new(session, connection, &info, &self.request.targets, mode);
         // Set once the plan has been shown, so that every later error reports the writes.
         let mut log: Option<WriteLog> = None;
         let mut undo: Option<UndoCommand> = None;
         let steps = async {
             // Open the backup, and resolve the selection against it.
-            let opening = Box::pin(found.open(self.key, session));
-            let losses = selection::held_backups::fetch_losses(&self, &store.point().cluster_name);
-            let (mut opened, losses) =
-                try_join(opening, Box::pin(losses).map(Ok::<_, Error>)).await?;
+            let mut opened = Box::pin(found.open(self.key, session)).await?;
             origin::confirm(&self, &mut opened)?;
             self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
             self.before_loss = selection::held_backups::find(&opened, losses, &self).await;
@@ -244,7 +240,7 @@ impl<'a> RestoreContext<'a> {
             Err(error) => selection::held_backups::advise(error, &self),
         };
         if !self.backup.is_file() {
-            error = advice::absent::explain(error, store.point(), &self).await;
+            error = advice::absent::explain(error, &info, &self).await;
         }
         if let Some(undo) = undo {
             error = error.and_remedy(&undo.instruction());

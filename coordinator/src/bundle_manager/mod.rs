@@ -122,8 +122,8 @@ struct BundleManagerInner {
     receiving: Mutex<BTreeSet<BundleId>>,
     /// Notified when such a write ends.
     received: Notify,
-    /// When each bundle was last verified, in elapsed milliseconds.
-    verified: Mutex<HashMap<BundleId, u64>>,
+    /// The recent verifications of local copies.
+    verified: Mutex<HashMap<BundleId, transfer::read::CopyVerification>>,
     /// The running checks for an intact copy, which concurrent reads of a bundle share.
     copy_checks: Mutex<BTreeMap<BundleId, transfer::read::CopyCheck>>,
     /// When each bucket object was last verified, by bundle and generation.

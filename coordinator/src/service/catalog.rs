@@ -12,6 +12,7 @@ use proto_types::{Code, LeaseId, LogIndex, LogTime, Sequence};
 use tonic::{Request, Status};
 
 use super::ServiceContext;
+use super::bulk_reads::RangeStream;
 use super::request::adapter::grpc_service;
 use super::request::selection::{self, ClusterFilter};
 use super::request::{cluster_limit, convert};
@@ -110,9 +111,14 @@ impl CatalogService {
             if convert::is_revoked(state, cluster) {
                 revoked_clusters.push(cluster.name.clone());
             }
-            let wanted =
-                state.points(&cluster.id).filter(|row| matches_filter(state, row, &message));
-            rows.extend(wanted.map(|row| (row, cluster)));
+            for row in state.points(&cluster.id).rev() {
+                if matches_filter(state, row, &message) {
+                    rows.push((row, cluster));
+                }
+                if row.committed.as_millis() < message.back_to_ms {
+                    break;
+                }
+            }
         }
         let total_size = Some(rows.len() as u64);
         // Sort in commit order, which also holds across restores of the fleet.
@@ -155,7 +161,7 @@ impl CatalogService {
         })
     }
 
-    async fn get(
+    pub(super) async fn get(
         &self,
         caller: &Caller,
         message: v1::GetPointRequest,
@@ -291,6 +297,7 @@ impl CatalogService {
 
 grpc_service!(Catalog for CatalogService {
     type ReadBundleStream = BundleStream;
+    type ReadRangesStream = RangeStream;
 
     fn list_points(v1::ListPointsRequest) -> v1::ListPointsResponse as "ListPoints", Filtered;
     fn get_point(v1::GetPointRequest) -> v1::GetPointResponse as "GetPoint", Filtered;
@@ -302,6 +309,8 @@ grpc_service!(Catalog for CatalogService {
         -> v1::EndReadLeaseResponse as "EndReadLease", Filtered;
     fn read_bundle(v1::ReadBundleRequest)
         -> BundleStream as "ReadBundle", Filtered;
+    fn open_backup(v1::OpenBackupRequest) -> v1::OpenBackupResponse as "OpenBackup", Filtered;
+    fn read_ranges(v1::ReadRangesRequest) -> RangeStream as "ReadRanges", Filtered;
 });
 
 impl CatalogService {

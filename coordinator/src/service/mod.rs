@@ -4,6 +4,7 @@
 mod access;
 mod audit;
 mod backup;
+mod bulk_reads;
 mod catalog;
 mod control;
 mod enrollment;

@@ -26,7 +26,7 @@ pub use items::LayeredItems;
 pub use reader::HistoryReader;
 
 use crate::opened::{OpenedPoint, PointError};
-use crate::point_store::PointInfo;
+use crate::point_store::{ByteRange, PointInfo};
 use crate::progress::{Phase, Progress, ProgressEvent};
 use reader::{ManifestView, split_transient_error};
 
@@ -132,6 +132,10 @@ pub async fn walk(
     for (place, info) in points.iter().enumerate() {
         let new = needs(info).filter(|id| last_use.insert(*id, place).is_none());
         order.extend(new.map(|id| (id, info)));
+    }
+    if reader.is_exhaustive {
+        let manifests: Vec<_> = order.iter().map(|(id, _)| ByteRange::whole(*id)).collect();
+        reader.through.store().prefetch(&manifests);
     }
     let mut event =
         ProgressEvent { bytes_total: order.len() as u64, ..ProgressEvent::begin(Phase::Reading) };

@@ -54,6 +54,8 @@ pub struct HistoryReader<'a> {
     /// Limits the concurrent reads of key bundles, whose size is not known in advance.
     key_reads: Semaphore,
     reads_max: usize,
+    /// Whether a walk reads all of its backups.
+    pub(super) is_exhaustive: bool,
 }
 
 impl<'a> HistoryReader<'a> {
@@ -67,6 +69,7 @@ impl<'a> HistoryReader<'a> {
             keys: Mutex::new(vec![(through.info().key_bundle, keys)]),
             key_reads: Semaphore::new(READS_AT_ONCE),
             reads_max: READS_AT_ONCE,
+            is_exhaustive: false,
         }
     }
 
@@ -80,11 +83,11 @@ impl<'a> HistoryReader<'a> {
         Self { others: Some((openers, heads)), ..Self::of(through) }
     }
 
-    /// Allows up to `reads_max` concurrent reads of small data. A search that may stop early should
-    /// keep the default, because it discards what it has read ahead.
+    /// Prefetches all manifests of a walk, and allows up to `reads_max` concurrent reads of small
+    /// data. A search that may stop early should keep the default, because it discards them.
     #[must_use]
     pub fn with_concurrency(self, reads_max: usize) -> Self {
-        Self { reads_max, ..self }
+        Self { reads_max, is_exhaustive: true, ..self }
     }
 
     /// Returns how many reads to keep in flight, so that any of `sizes` together fit in `budget`.
@@ -204,6 +207,9 @@ impl<'a> HistoryReader<'a> {
             }
         }
         let ranges = coalesce(wanted);
+        self.through
+            .store()
+            .prefetch(&ranges.iter().map(RangeRead::byte_range).collect::<Vec<_>>());
         let window = self.window(ranges.iter().map(|range| range.length), RANGE_BYTES_AT_ONCE);
         let mut ranges = stream::iter(ranges)
             .map(|range| async move { (self.open_range(&range).await, range) })

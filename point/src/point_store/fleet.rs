@@ -14,14 +14,14 @@ use proto::v1::acts_client::ActsClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
-use tokio::sync::SemaphorePermit;
+use tokio::sync::{SemaphorePermit, oneshot};
 use tonic::Streaming;
 
 use super::lease::{LeaseHandle, ReadLease};
-use super::{PointInfo, PointSelector, PointStore, RecencyClaim, StoreError};
+use super::prefetch::PrefetchCache;
+use super::read::READ_IDLE_TIMEOUT;
+use super::{ByteRange, PointInfo, PointSelector, PointStore, RecencyClaim, StoreError};
 
-/// Time without data after which a coordinator is abandoned.
-const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum consecutive retries that deliver no data before an error is returned.
 const RETRIES_WITHOUT_DATA_MAX: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -33,6 +33,8 @@ pub struct FleetPointStore {
     signing_key: SigningPublicKey,
     lease: ReadLease,
     offered_as: RecencyClaim,
+    /// `None` if the coordinator is too old to send data ahead.
+    cache: Option<PrefetchCache>,
 }
 
 impl FleetPointStore {
@@ -45,9 +47,20 @@ impl FleetPointStore {
         selector: PointSelector,
         purpose: ReadPurpose,
     ) -> Result<Self, StoreError> {
-        let response = get_point(&client, cluster, selector).await?;
         let missing = |what: &str| {
             ApiError::new(Code::Internal, format!("the coordinator's response has no {what}"))
+        };
+        let opening =
+            ReadLease::take_with_backup(client.clone(), lookup(cluster, selector), purpose);
+        let (response, lease, cache) = match opening.await {
+            Ok((lease, v1::OpenBackupResponse { backup, bundles, .. })) => {
+                let backup = backup.ok_or_else(|| missing("backup"))?;
+                (backup, Some(lease), Some(PrefetchCache::new(bundles)))
+            }
+            Err(error) if error.code() == Code::UnsupportedVersion => {
+                (get_point(&client, cluster, selector).await?, None, None)
+            }
+            Err(error) => return Err(error.into()),
         };
         let fleet = FleetId::from_slice(&response.fleet_id)?;
         let expected = client.fleet();
@@ -78,23 +91,12 @@ impl FleetPointStore {
                 answered: format!("{}@{}", info.cluster_name, info.sequence),
             });
         }
-        let request = v1::OpenReadLeaseRequest {
-            cluster_name: cluster.to_owned(),
-            sequence: info.sequence.get(),
-            purpose: purpose.into(),
-            ..Default::default()
-        };
         let signing_key = SigningPublicKey::from_slice(&about.signing_key)?;
-        let lease = match ReadLease::take(client.clone(), request.clone()).await {
-            // Older coordinators know a plain read only as a drill.
-            Err(error) if purpose == ReadPurpose::Read && error.code() == Code::InvalidArgument => {
-                let purpose = ReadPurpose::Drill.into();
-                ReadLease::take(client.clone(), v1::OpenReadLeaseRequest { purpose, ..request })
-                    .await
-            }
-            taken => taken,
-        }?;
-        Ok(Self { client, info, signing_key, lease, offered_as: selector.offered_as() })
+        let lease = match lease {
+            Some(lease) => lease,
+            None => take_lease(&client, &info, purpose).await?,
+        };
+        Ok(Self { client, info, signing_key, lease, offered_as: selector.offered_as(), cache })
     }
 
     /// Returns the cluster's signing key according to the coordinators. It is unverified until it
@@ -104,13 +106,31 @@ impl FleetPointStore {
     }
 }
 
-async fn get_point(
-    client: &FleetClient,
-    cluster: &str,
-    selector: PointSelector,
-) -> Result<v1::GetPointResponse, ApiError> {
+/// Acquires a lease with a call of its own, for a coordinator without `OpenBackup`.
+async fn take_lease(
+    client: &Arc<FleetClient>,
+    info: &PointInfo,
+    purpose: ReadPurpose,
+) -> Result<ReadLease, ApiError> {
+    let request = v1::OpenReadLeaseRequest {
+        cluster_name: info.cluster_name.clone(),
+        sequence: info.sequence.get(),
+        purpose: purpose.into(),
+        ..Default::default()
+    };
+    match ReadLease::take(client.clone(), request.clone()).await {
+        // Older coordinators know a plain read only as a drill.
+        Err(error) if purpose == ReadPurpose::Read && error.code() == Code::InvalidArgument => {
+            let purpose = ReadPurpose::Drill.into();
+            ReadLease::take(client.clone(), v1::OpenReadLeaseRequest { purpose, ..request }).await
+        }
+        taken => taken,
+    }
+}
+
+fn lookup(cluster: &str, selector: PointSelector) -> v1::GetPointRequest {
     use v1::get_point_request::Which;
-    let request = v1::GetPointRequest {
+    v1::GetPointRequest {
         cluster_name: cluster.to_owned(),
         which: Some(match selector {
             PointSelector::Newest => Which::Newest(true),
@@ -118,7 +138,15 @@ async fn get_point(
             PointSelector::Sequence(sequence) => Which::Sequence(sequence.get()),
         }),
         stale: false,
-    };
+    }
+}
+
+async fn get_point(
+    client: &FleetClient,
+    cluster: &str,
+    selector: PointSelector,
+) -> Result<v1::GetPointResponse, ApiError> {
+    let request = lookup(cluster, selector);
     client
         .call("finding the backup", |channel| {
             let request = request.clone();
@@ -164,11 +192,13 @@ impl PointStore for FleetPointStore {
     ) -> BoxStream<'_, Result<Bytes, StoreError>> {
         let end = (length > 0).then(|| offset.saturating_add(length));
         let address = Arc::default();
+        let prefetched = self.cache.as_ref().and_then(|it| it.take((bundle, offset, length)));
         let state = ResumableBundleRead {
             store: self,
             bundle,
             offset,
             end,
+            prefetched,
             stream: None,
             address,
             stalled_attempts: 0,
@@ -180,8 +210,17 @@ impl PointStore for FleetPointStore {
         .boxed()
     }
 
+    fn prefetch(&self, ranges: &[ByteRange]) {
+        if let Some(cache) = &self.cache {
+            cache.prefetch(&self.client, ranges);
+        }
+    }
+
     fn report_damaged(&self, bundle: BundleId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            if let Some(cache) = &self.cache {
+                cache.clear();
+            }
             self.client.fail_over();
             // Reading the whole bundle makes the coordinator verify its copy and repair it from a
             // peer.
@@ -213,6 +252,8 @@ struct ResumableBundleRead<'a> {
     offset: u64,
     /// End offset. For a read to the end, it is known after the first message.
     end: Option<u64>,
+    /// Receives the whole range, if it was prefetched.
+    prefetched: Option<oneshot::Receiver<Bytes>>,
     stream: Option<Streaming<v1::ReadBundleResponse>>,
     /// Address of the coordinator that serves the stream.
     address: Arc<str>,
@@ -224,10 +265,16 @@ impl ResumableBundleRead<'_> {
     async fn next(&mut self) -> Result<Option<Bytes>, StoreError> {
         let store = self.store;
         store.lease.record_use();
-        if self.permit.is_none() {
-            self.permit = Some(store.client.bundle_read_permit().await);
+        if let Some(prefetched) = self.prefetched.take()
+            && let Ok(data) = prefetched.await
+        {
+            self.end = Some(self.offset);
+            return Ok(Some(data));
         }
         while self.end.is_none_or(|end| self.offset < end) {
+            if self.permit.is_none() {
+                self.permit = Some(store.client.bundle_read_permit().await);
+            }
             match self.try_next().await {
                 Ok(chunk) => {
                     self.stalled_attempts = 0;

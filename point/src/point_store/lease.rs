@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::env::BoxFuture;
 use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
-use proto_types::{Code, lock};
+use proto_types::{Code, LeaseId, lock};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -60,6 +61,15 @@ struct ReadLeaseState {
     read_millis: AtomicU64,
 }
 
+/// The result of a call that opens a lease.
+struct AcquiredLease<T> {
+    /// The request that opens the lease again.
+    request: v1::OpenReadLeaseRequest,
+    opened: v1::OpenReadLeaseResponse,
+    /// The rest of the response.
+    output: T,
+}
+
 impl ReadLease {
     /// Acquires a lease. `request` names the backup and the purpose of the read.
     pub(super) async fn take(
@@ -67,6 +77,54 @@ impl ReadLease {
         request: v1::OpenReadLeaseRequest,
     ) -> Result<Self, ApiError> {
         let request = v1::OpenReadLeaseRequest { ttl_ms: TTL_MS, ..request };
+        let connection = client.clone();
+        let acquire = async move {
+            let opened = open(&connection, &request).await?;
+            Ok(AcquiredLease { request, opened, output: () })
+        };
+        Self::keep(client, Box::pin(acquire)).await.map(|(lease, ())| lease)
+    }
+
+    /// Finds a backup and acquires its lease in one call. Fails with `UNSUPPORTED_VERSION` if the
+    /// coordinator is too old for that.
+    pub(super) async fn take_with_backup(
+        client: Arc<FleetClient>,
+        lookup: v1::GetPointRequest,
+        purpose: v1::ReadPurpose,
+    ) -> Result<(Self, v1::OpenBackupResponse), ApiError> {
+        let (cluster_name, purpose) = (lookup.cluster_name.clone(), i32::from(purpose));
+        let new_lease_id =
+            Bytes::copy_from_slice(LeaseId::random(&*client.env().random).as_bytes());
+        let request =
+            v1::OpenBackupRequest { lookup: Some(lookup), purpose, ttl_ms: TTL_MS, new_lease_id };
+        let connection = client.clone();
+        let acquire = async move {
+            let call = connection.call("finding the backup", |channel| {
+                let request = request.clone();
+                async move { CatalogClient::new(channel).open_backup(request).await }
+            });
+            let mut output = call.await?;
+            let opened = output.lease.take().ok_or_else(|| {
+                ApiError::new(Code::Internal, "the coordinator's response has no read lease")
+            })?;
+            let point = output.backup.as_ref().and_then(|backup| backup.point.as_ref());
+            let request = v1::OpenReadLeaseRequest {
+                write_id: None,
+                cluster_name,
+                sequence: point.map_or(0, |point| point.sequence),
+                purpose,
+                ttl_ms: TTL_MS,
+            };
+            Ok(AcquiredLease { request, opened, output })
+        };
+        Self::keep(client, Box::pin(acquire)).await
+    }
+
+    /// Starts the task that runs `acquire`, and then renews and releases the lease.
+    async fn keep<T: Send + 'static>(
+        client: Arc<FleetClient>,
+        acquire: BoxFuture<'static, Result<AcquiredLease<T>, ApiError>>,
+    ) -> Result<(Self, T), ApiError> {
         let handle = LeaseHandle::default();
         let release_on_drop = handle.release_requested.clone().drop_guard();
         let (release_requested, finished) =
@@ -76,23 +134,23 @@ impl ReadLease {
         let task = async move {
             let _finished = finished;
             // Sending fails only if the reader was cancelled, which also requests the release.
-            match open(&client, &request).await {
+            match acquire.await {
                 Err(error) => drop(sender.send(Err(error))),
-                Ok(opened) => {
+                Ok(AcquiredLease { request, opened, output }) => {
                     let read_millis = AtomicU64::new(client.env().clock.elapsed_millis());
                     let id = Mutex::new(opened.lease_id);
                     let state = Arc::new(ReadLeaseState { client, request, id, read_millis });
-                    drop(sender.send(Ok(state.clone())));
+                    drop(sender.send(Ok((state.clone(), output))));
                     release_requested.run_until_cancelled(state.renew_loop(opened.ttl_ms)).await;
                     state.release().await;
                 }
             }
         };
         spawner.task("read-lease", Box::pin(task));
-        let state = acquired.await.map_err(|_| {
+        let (state, output) = acquired.await.map_err(|_| {
             ApiError::new(Code::Internal, "cannot acquire a read lease: its task was stopped")
         })??;
-        Ok(Self { state, handle, _release_on_drop: release_on_drop })
+        Ok((Self { state, handle, _release_on_drop: release_on_drop }, output))
     }
 
     /// Records that the backup is being read.

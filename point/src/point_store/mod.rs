@@ -8,6 +8,7 @@ mod decrypt;
 pub(crate) mod error;
 mod fleet;
 mod lease;
+mod prefetch;
 mod read;
 mod read_ahead;
 
@@ -29,7 +30,7 @@ use serde::{Deserialize, Serialize};
 pub use decrypt::EncryptedRange;
 pub use fleet::{FleetPointStore, hold};
 pub use lease::LeaseHandle;
-pub use read::coalesce;
+pub use read::{ByteRange, coalesce};
 pub(crate) use read::{ChannelReader, RangeRead, read_all};
 pub(crate) use read_ahead::ReadAhead;
 
@@ -306,6 +307,9 @@ pub trait PointStore: Send + Sync + 'static {
         offset: u64,
         length: u64,
     ) -> BoxStream<'_, Result<Bytes, StoreError>>;
+
+    /// Announces the next reads, so that the store can request the small ones together.
+    fn prefetch(&self, _ranges: &[ByteRange]) {}
 
     /// Reports that a bundle was damaged, so that the next read uses another copy and the damaged
     /// one is repaired if possible.

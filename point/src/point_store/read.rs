@@ -2,6 +2,7 @@
 //! to blocking readers through a short channel.
 
 use std::io::{self, Read};
+use std::time::Duration;
 
 use bundle::BlobRef;
 use bytes::{Buf, Bytes};
@@ -12,6 +13,8 @@ use tokio::sync::mpsc;
 
 use super::{PointStore, StoreError};
 
+/// Time without data after which a coordinator is abandoned.
+pub(super) const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum range size.
 pub(super) const RANGE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum plaintext size of one range, which matters for highly compressible data.
@@ -42,12 +45,24 @@ impl<T> RangeRead<T> {
 
 /// A byte range of a bundle.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ByteRange {
+pub struct ByteRange {
     pub(super) bundle: BundleId,
     pub(super) offset: u64,
     pub(super) length: u64,
     /// Whether the read fails if the bundle continues after the range.
     pub(super) ends_bundle: bool,
+}
+
+impl ByteRange {
+    /// Returns the range of a whole bundle of unknown size, to prefetch it.
+    pub(crate) const fn whole(bundle: BundleId) -> Self {
+        Self { bundle, offset: 0, length: 0, ends_bundle: true }
+    }
+
+    /// Returns the arguments of the [`PointStore::read`] for this range.
+    pub(super) const fn arguments(&self) -> (BundleId, u64, u64) {
+        (self.bundle, self.offset, if self.ends_bundle { 0 } else { self.length })
+    }
 }
 
 /// Groups blobs into as few ranges as the size and gap limits allow.
@@ -98,10 +113,10 @@ pub(super) async fn read_range(
     store: &dyn PointStore,
     range: ByteRange,
 ) -> Result<Vec<u8>, StoreError> {
-    let ByteRange { bundle, offset, length, ends_bundle } = range;
+    let ((bundle, offset, requested), length) = (range.arguments(), range.length);
     let expected = usize::try_from(length).unwrap_or(usize::MAX);
     let mut bytes = Vec::with_capacity(expected);
-    let mut stream = store.read(bundle, offset, if ends_bundle { 0 } else { length });
+    let mut stream = store.read(bundle, offset, requested);
     while let Some(chunk) = stream.next().await {
         let chunk = chunk?;
         // One extra byte is enough to detect an oversized response.

@@ -67,6 +67,8 @@ impl ReadAhead {
 
     /// Creates a reader for whole bundles. Pass them to [`Self::pump`] in the same order.
     pub(crate) fn of_bundles(store: &SharedStore, env: &Env, bundles: &[BundleEntry]) -> Self {
+        let first_range = |entry: &BundleEntry| bundle_ranges(entry.id, entry.bytes).next();
+        store.prefetch(&bundles.iter().filter_map(first_range).collect::<Vec<_>>());
         let sizes: Vec<_> = bundles.iter().map(|entry| (entry.id, entry.bytes)).collect();
         let ranges = sizes.into_iter().flat_map(|(id, bytes)| bundle_ranges(id, bytes));
         Self { window_bytes_max: WINDOW_BYTES_MAX, ..Self::new(store, env, Box::new(ranges)) }

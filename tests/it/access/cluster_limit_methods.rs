@@ -42,7 +42,7 @@ fn expectation(service: &str, method: &str) -> Expectation {
              ListWaitingActs HoldPoint ListHolds ListActs RecordBackupUse ListEnrolments Revoke
              RenewCertificate GetAuthority GetKeyStatus OrderKeys GetPolicies JudgePoints CreateTask
              GetTask ListTasks CancelTask ListClusterHistories RegisterPersonalKey GetAccessLog
-             ListAccess CheckDrillTarget",
+             ListAccess CheckDrillTarget OpenBackup ReadRanges",
         ) =>
         {
             Filtered
@@ -66,13 +66,15 @@ fn expectation(service: &str, method: &str) -> Expectation {
 }
 
 /// The request fields that refer to a cluster or to one of its objects, with names first.
-const TARGET_FIELDS: [&str; 9] = [
+const TARGET_FIELDS: [&str; 11] = [
     "cluster",
     "cluster_name",
     "clusters",
     "delete_cluster",
+    "lookup",
     "cluster_id",
     "bundle_id",
+    "ranges",
     "lease_id",
     "id",
     "act",
@@ -140,6 +142,15 @@ impl Target {
                 "cluster" | "cluster_name" | "clusters" | "delete_cluster" => self.name.into(),
                 "cluster_id" => self.id.clone(),
                 "bundle_id" => self.bundle.clone(),
+                "lookup" => {
+                    let which = Some(v1::get_point_request::Which::Sequence(1));
+                    v1::GetPointRequest { cluster_name: self.name.into(), which, stale: false }
+                        .encode_to_vec()
+                }
+                "ranges" => {
+                    let bundle_id = self.bundle.clone().into();
+                    v1::ReadBundleRequest { bundle_id, offset: 0, length: 0 }.encode_to_vec()
+                }
                 "lease_id" => self.lease.clone(),
                 "kind" => "act-waits".into(),
                 "after" => start.encode_to_vec(),

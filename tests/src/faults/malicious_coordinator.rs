@@ -3,6 +3,9 @@
 //! answer requests itself.
 //!
 //! Methods are identified by their bare name, such as `CommitPoint`.
+//!
+//! By default, the proxy lacks the bulk read methods, like an older release, so that a test can
+//! intercept each step of a read.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -40,6 +43,8 @@ type ResponseRewriter = Box<dyn Fn(&str, &[u8]) -> Option<Vec<u8>> + Send>;
 type Responder = Box<dyn FnMut(&[u8]) -> Option<Result<Vec<u8>, Status>> + Send>;
 type MessageStream = BoxStream<'static, Result<Vec<u8>, Status>>;
 
+const BULK_READ_METHODS: [&str; 2] = ["OpenBackup", "ReadRanges"];
+
 /// A failure of one call.
 #[derive(Debug, Clone, Copy)]
 pub enum CallFault {
@@ -71,6 +76,7 @@ struct ProxyState {
     responders: Vec<(&'static str, Responder)>,
     rewriters: Vec<ResponseRewriter>,
     generation: Option<Generation>,
+    has_bulk_reads: bool,
 }
 
 #[derive(Clone, Default)]
@@ -192,6 +198,11 @@ impl MaliciousCoordinator {
         self.state.lock().generation = Some(generation);
     }
 
+    /// Serves the bulk read methods too, until [`Self::reset`].
+    pub fn enable_bulk_reads(&self) {
+        self.state.lock().has_bulk_reads = true;
+    }
+
     /// Forwards all later calls unchanged.
     pub fn reset(&self) {
         let mut state = self.state.lock();
@@ -303,6 +314,10 @@ impl ProxiedCall {
     ) -> Result<Response<MessageStream>, Status> {
         let (metadata, _, mut rest) = request.into_parts();
         let first = rest.message().await?;
+        let is_bulk_read = BULK_READ_METHODS.contains(&method_name(self.path.path()));
+        if is_bulk_read && !self.state.lock().has_bulk_reads {
+            return Err(Status::unimplemented(""));
+        }
         self.record(|traffic| {
             traffic.calls += 1;
             traffic.last_request = first.clone().unwrap_or_default();

@@ -3,6 +3,8 @@
 
 use std::sync::Mutex;
 
+use futures::FutureExt;
+use futures::future::try_join;
 use point::OpenedPoint;
 use point::history::{self, HistoryReader, UnreadBackups};
 use point::keys::pin_store::KnownHeads;
@@ -14,8 +16,6 @@ use proto_types::{Code, LogTime, PointName, Sequence, check_cluster_name, count}
 use crate::backup::{BackupLocation, PointKey, Repository};
 use crate::{Client, Error, Result};
 
-/// Page size when only recent backups are needed.
-const PAGE: u64 = 200;
 /// Maximum concurrent reads of one search. A coordinator accepts 128 requests from one user.
 const READS_MAX: usize = 64;
 
@@ -68,8 +68,8 @@ impl Client {
         cluster: &str,
         since: Option<LogTime>,
     ) -> Result<Vec<PointInfo>> {
-        let (cluster_name, page_size) = (cluster.to_owned(), since.map_or(0, |_| PAGE));
-        let mut request = v1::ListPointsRequest { cluster_name, page_size, ..Default::default() };
+        let (cluster_name, back_to_ms) = (cluster.to_owned(), since.map_or(0, |it| it.as_millis()));
+        let mut request = v1::ListPointsRequest { cluster_name, back_to_ms, ..Default::default() };
         let mut points = Vec::new();
         loop {
             let page =
@@ -118,32 +118,40 @@ impl Repository {
         keys: &[PointKey],
         heads: &Mutex<KnownHeads>,
     ) -> Result<ClusterBackups> {
-        let mut points = self.point_infos(cluster, since).await?;
+        let open = |selector| Box::pin(self.open_with_shared_pins(cluster, selector, keys, heads));
+        let (points, newest) =
+            try_join(self.point_infos(cluster, since), open(PointSelector::Newest).map(Ok)).await?;
+        let Some(listed) = points.first().map(|info| info.sequence) else {
+            let message = format!("cluster {cluster} has no backups");
+            return Err(Error::new(Code::PointNotFound, message));
+        };
+        let refused = match newest {
+            Ok((opened, heads)) => {
+                // The two calls may have seen different backups. Start at the opened one, because
+                // only that is checked for rollback (invariant K3).
+                let (mut points, sequence) = (points, opened.info().sequence);
+                if sequence != listed {
+                    points.retain(|info| info.sequence < sequence);
+                    points.insert(0, opened.info().clone());
+                }
+                return Ok(ClusterBackups { opened, heads, points });
+            }
+            Err(error) if error.code() == Code::WrongKey => error,
+            Err(error) => return Err(error),
+        };
         // A cluster that lost its keys has several lineages, and the key may belong to an older
         // one.
         let older = points.windows(2).filter(|two| two[0].lineage != two[1].lineage);
-        let older = older.map(|two| PointSelector::Sequence(two[1].sequence));
-        let selectors: Vec<_> =
-            points.first().map(|_| PointSelector::Newest).into_iter().chain(older).collect();
-        let mut refused = None;
-        for selector in selectors {
-            match self.open_with_shared_pins(cluster, selector, keys, heads).await {
-                Ok((opened, heads)) => {
-                    // Only the opened backup is checked for rollback (invariant K3).
-                    if opened.info().sequence > points[0].sequence {
-                        points.insert(0, opened.info().clone());
-                    }
-                    return Ok(ClusterBackups { opened, heads, points });
-                }
-                Err(error) if error.code() == Code::WrongKey => refused = refused.or(Some(error)),
-                // The backup was pruned after it was listed.
-                Err(error) if error.code() == Code::PointNotFound && refused.is_some() => {}
+        let older: Vec<Sequence> = older.map(|two| two[1].sequence).collect();
+        for sequence in older {
+            match open(PointSelector::Sequence(sequence)).await {
+                Ok((opened, heads)) => return Ok(ClusterBackups { opened, heads, points }),
+                // The backup may have been pruned after it was listed.
+                Err(error) if matches!(error.code(), Code::WrongKey | Code::PointNotFound) => {}
                 Err(error) => return Err(error),
             }
         }
-        Err(refused.unwrap_or_else(|| {
-            Error::new(Code::PointNotFound, format!("cluster {cluster} has no backups"))
-        }))
+        Err(refused)
     }
 
     /// Removes the backups that were pruned since the listing from `unread`, and returns them.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::{Either, select};
 use point::OpenedPoint;
 use point::restore::is_empty_backup;
 use point::text::escape::plain;
@@ -10,6 +11,7 @@ use proto_types::Code;
 use serde::Serialize;
 
 use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
+use crate::backup::BackupLocation;
 use crate::restore::RestoreContext;
 use crate::{Error, Result};
 
@@ -56,15 +58,22 @@ impl BackupBeforeLoss {
     }
 }
 
-/// Returns the findings that [`find`] needs, or `None` if the lookup fails.
-pub(crate) async fn fetch_losses(
+/// Awaits `locate`, and meanwhile fetches the findings that [`find`] needs. They are `None` if
+/// their lookup fails. Its timeout starts when the backup is located, which may need a failover.
+pub(crate) async fn with_losses<T>(
     context: &RestoreContext<'_>,
-    cluster: &str,
-) -> Option<Vec<v1::Finding>> {
-    if context.backup.is_file() {
-        return None;
-    }
-    tokio::time::timeout(TIMEOUT, open_losses(BackupSearch::of(context), cluster)).await.ok()?.ok()
+    locate: impl Future<Output = Result<T>>,
+) -> Result<(T, Option<Vec<v1::Finding>>)> {
+    let BackupLocation::Fleet { cluster, .. } = context.backup else {
+        return Ok((locate.await?, None));
+    };
+    let losses = Box::pin(open_losses(BackupSearch::of(context), cluster));
+    Ok(match select(Box::pin(locate), losses).await {
+        Either::Left((found, losses)) => {
+            (found?, tokio::time::timeout(TIMEOUT, losses).await.ok().and_then(Result::ok))
+        }
+        Either::Right((losses, locate)) => (locate.await?, losses.ok()),
+    })
 }
 
 /// Returns the earlier backups to recommend, oldest first. A failed lookup does not fail the

@@ -32,6 +32,8 @@ const PIECES_IN_FLIGHT: usize = 2;
 /// How long a verified copy is served without being verified again. It is short so that the next
 /// read detects bit rot. A client detects any other corruption when it decrypts a blob.
 const VERIFIED_MS: u64 = 10_000;
+/// How long continued reads can extend a verification.
+const EXTENDED_MS_MAX: u64 = 10 * 60 * 1000;
 /// Number of cached verifications at which expired ones are evicted.
 const VERIFIED_MAX: usize = 1024;
 /// Minimum length of a range that counts as the continuation of a long read.
@@ -41,6 +43,28 @@ const CONTINUATION_BYTES_MIN: u64 = 1 << 20;
 type IntactCopy = (u64, Option<LogIndex>);
 /// A running check for an intact copy. All reads that wait for it get its result.
 pub(crate) type CopyCheck = Shared<oneshot::Receiver<Result<IntactCopy, ApiError>>>;
+
+/// A successful verification of a local copy. Its times are in elapsed milliseconds.
+pub(crate) struct CopyVerification {
+    verified_ms: u64,
+    expires_ms: u64,
+}
+
+impl CopyVerification {
+    const fn new(now: u64) -> Self {
+        Self { verified_ms: now, expires_ms: now + VERIFIED_MS }
+    }
+
+    const fn is_valid(&self, now: u64) -> bool {
+        now < self.expires_ms
+    }
+
+    fn extend(&mut self, now: u64) {
+        if self.is_valid(now) {
+            self.expires_ms = (now + VERIFIED_MS).min(self.verified_ms + EXTENDED_MS_MAX);
+        }
+    }
+}
 
 impl BundleManager {
     /// Streams a range of a bundle. A missing or damaged local copy is first fetched from a peer
@@ -157,9 +181,7 @@ impl BundleManager {
     /// Ensures that an intact copy is on this node or in the bucket.
     async fn ensure_intact_copy(&self, bundle: BundleId) -> Result<IntactCopy, ApiError> {
         let now = self.inner.env.clock.elapsed_millis();
-        let fresh = lock(&self.inner.verified)
-            .get(&bundle)
-            .is_some_and(|at| now.saturating_sub(*at) < VERIFIED_MS);
+        let fresh = lock(&self.inner.verified).get(&bundle).is_some_and(|it| it.is_valid(now));
         let here = self.holds(bundle).await?;
         let state = self.inner.raft.local().state;
         let row = state.bundle(&bundle).filter(|row| !row.depends_on_disks());
@@ -296,13 +318,11 @@ impl BundleManagerInner {
     }
 
     /// Extends a verification that is still valid. A long read in many ranges then verifies the
-    /// bundle only at its start, as a single stream does.
+    /// bundle only at its start, and again after [`EXTENDED_MS_MAX`].
     fn extend_verification(&self, bundle: BundleId) {
         let now = self.env.clock.elapsed_millis();
-        if let Some(at) = lock(&self.verified).get_mut(&bundle)
-            && now.saturating_sub(*at) < VERIFIED_MS
-        {
-            *at = now;
+        if let Some(verification) = lock(&self.verified).get_mut(&bundle) {
+            verification.extend(now);
         }
     }
 
@@ -311,8 +331,22 @@ impl BundleManagerInner {
         let now = self.env.clock.elapsed_millis();
         let mut verified = lock(&self.verified);
         if verified.len() >= VERIFIED_MAX {
-            verified.retain(|_, at| now.saturating_sub(*at) < VERIFIED_MS);
+            verified.retain(|_, it| it.is_valid(now));
         }
-        verified.insert(bundle, now);
+        verified.insert(bundle, CopyVerification::new(now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn continued_reads_cannot_extend_a_verification_forever() {
+        let mut verification = CopyVerification::new(0);
+        for now in (0..2 * EXTENDED_MS_MAX).step_by(1000) {
+            verification.extend(now);
+            assert_eq!(verification.is_valid(now), now < EXTENDED_MS_MAX, "{now}");
+        }
     }
 }
