@@ -251,7 +251,7 @@ fn list(
 /// Builds the read result for one source.
 fn encrypt_output(collector: ItemCollector, source_issues: SourceIssues) -> EncryptOutput {
     EncryptOutput {
-        bundle: None,
+        bundles: Vec::new(),
         collectors: vec![collector],
         source_issues: vec![source_issues],
         lost: vec![false],

@@ -1,5 +1,5 @@
 //! Pure decision functions: whether a new backup is needed, whether its manifest is full or a
-//! delta, and which bundles a full manifest repacks.
+//! delta, which bundles a full manifest repacks, and how many config bundles it may add.
 
 use std::collections::BTreeSet;
 
@@ -104,6 +104,40 @@ pub(crate) fn repack(usages: &[BundleUsage]) -> BTreeSet<BundleId> {
     gone
 }
 
+/// The facts, known before reading, that limit a backup's new config bundles.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SplitLimits {
+    /// Number of older config bundles that the backup may keep.
+    pub(crate) kept_bundles: usize,
+    /// Number of bundles of all kinds that the previous backup needs, and the commit may drop.
+    pub(crate) parent_bundles: usize,
+    pub(crate) sources: usize,
+    pub(crate) data_keys: usize,
+    pub(crate) coordinators: usize,
+}
+
+/// Returns the number of config bundles into which a backup may split its new data.
+///
+/// Released coordinators enforce the limits of a commit, in `coordinator/core/src/limits.rs`. The
+/// size here is an upper bound of their `CommitPoint::entry_bytes`.
+pub(crate) fn new_bundles_max(limits: SplitLimits) -> usize {
+    const ADDED_MAX: usize = 8;
+    const COMMIT_BYTES_MAX: usize = 4096;
+    /// The manifest, the key bundle and its wrapped keys.
+    const OTHER_BUNDLES: usize = 3;
+    // Two more coordinators may join during the backup.
+    let bundle_bytes = 388 + 10 * (limits.coordinators + 2);
+    let other_bytes = 256
+        + OTHER_BUNDLES * bundle_bytes
+        + 8 * limits.parent_bundles
+        + 244 * limits.sources
+        + 16 * limits.data_keys;
+    let in_commit = COMMIT_BYTES_MAX.saturating_sub(other_bytes) / bundle_bytes;
+    // Stay well below the count at which `repack` uploads live data again.
+    let before_repacking = (BUNDLES_KEPT_MAX / 2).saturating_sub(limits.kept_bundles);
+    in_commit.min(before_repacking).clamp(1, ADDED_MAX - OTHER_BUNDLES)
+}
+
 /// Returns whether any source is missing from the newest backup or failed in it.
 pub(crate) fn lacks_a_source<'a>(
     mut sources: impl Iterator<Item = &'a str>,
@@ -161,6 +195,28 @@ mod tests {
             (Some(DeltaStats { bundles: 49, ..SMALL }), false, Some(FullReason::Bundles)),
         ] {
             assert_eq!(full_manifest_reason(base, asked), expected, "{base:?} {asked}");
+        }
+    }
+
+    #[test]
+    fn decide_splits_only_within_commit_and_repack_limits() {
+        let first = SplitLimits {
+            kept_bundles: 0,
+            parent_bundles: 0,
+            sources: 1,
+            data_keys: 1,
+            coordinators: 3,
+        };
+        for (limits, expected) in [
+            (first, 5),
+            (SplitLimits { kept_bundles: 5, parent_bundles: 8, ..first }, 3),
+            (SplitLimits { kept_bundles: 40, parent_bundles: 44, ..first }, 1),
+            (SplitLimits { parent_bundles: 52, ..first }, 4),
+            (SplitLimits { sources: 16, ..first }, 1),
+            (SplitLimits { data_keys: 96, ..first }, 1),
+            (SplitLimits { coordinators: 15, ..first }, 3),
+        ] {
+            assert_eq!(new_bundles_max(limits), expected, "{limits:?}");
         }
     }
 

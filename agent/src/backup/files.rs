@@ -107,7 +107,7 @@ impl BackupFileBuilder<'_> {
     #[allow(clippy::too_many_arguments)] // each is another part of the point
     pub(super) async fn make(
         &self,
-        config: Option<UploadFile>,
+        config: Vec<UploadFile>,
         secrets: KeyBundleSecrets,
         changes: ItemListChanges,
         proofs: Vec<Proof>,
@@ -116,7 +116,7 @@ impl BackupFileBuilder<'_> {
         full: bool,
         keys_changed: bool,
     ) -> Result<PreparedBackup, BackupError> {
-        let mut uploads = Vec::from_iter(config);
+        let mut uploads = config;
         let last = items_of(previous);
         let mut point = Manifest {
             sequence: self.identity.sequence,

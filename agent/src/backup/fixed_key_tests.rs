@@ -109,6 +109,7 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
         },
         known: Arc::default(),
         spool: temp.path().join("spool"),
+        split: None,
         progress: Arc::new(NoProgress),
         bytes_total: 0,
         secret_bytes_left: Some(SECRET_BYTES_MAX),

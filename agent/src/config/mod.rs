@@ -73,11 +73,19 @@ pub struct UploadConfig {
     /// through the coordinators' Raft log. 0 always uploads before the commit. At most 11264.
     /// Ignored if a rate limit is set.
     pub carry_bytes_max: u64,
+    /// Minimum size at which a config bundle is uploaded while the next is written. It is not a
+    /// config key: only tests lower it.
+    #[serde(skip)]
+    pub split_bytes_min: u64,
 }
 
 impl Default for UploadConfig {
     fn default() -> Self {
-        Self { limit_bytes_per_second: 0, carry_bytes_max: INLINE_BYTES_MAX }
+        Self {
+            limit_bytes_per_second: 0,
+            carry_bytes_max: INLINE_BYTES_MAX,
+            split_bytes_min: 64 << 20,
+        }
     }
 }
 

@@ -81,6 +81,23 @@ impl Uploader {
         file: &UploadFile,
         sent: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Vec<u64>, ApiError> {
+        // No coordinator has any part of the bundle yet.
+        self.upload_from(file, 0, sent).await
+    }
+
+    /// Has the current coordinator acknowledge a file that is already uploaded. The data is sent
+    /// again only if it is missing.
+    pub(crate) async fn reconfirm(&self, file: &UploadFile) -> Result<(), ApiError> {
+        self.upload_from(file, file.encrypted.bytes, &|_| ()).await.map(drop)
+    }
+
+    /// Uploads a file. The first attempt starts at `offset`, and later ones query the offset.
+    async fn upload_from(
+        &self,
+        file: &UploadFile,
+        offset: u64,
+        sent: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<Vec<u64>, ApiError> {
         let clock = &self.client.env().clock;
         let handle = Arc::new(open(file)?);
         let (mut tries, mut stalled_tries) = (0, 0);
@@ -90,8 +107,7 @@ impl Uploader {
         loop {
             let (channel, address) = self.client.channel();
             let reached = Arc::new(AtomicU64::new(0));
-            // On the first attempt, no coordinator has any part of the bundle.
-            let known = (tries == 0).then_some(0);
+            let known = (tries == 0).then_some(offset);
             let attempt = self.attempt((channel, &address), file, &handle, known, &reached, sent);
             let error = match attempt.await {
                 Ok(holders) => {

@@ -28,8 +28,8 @@ pub const READS_PER_CLUSTER_MAX: usize = 64;
 
 /// Maximum number of config bundles per backup. This is twice the count at which agents repack.
 pub const CONFIG_BUNDLES_MAX: usize = 128;
-/// Maximum number of bundles that a commit adds: twice one config bundle, manifest, key bundle and
-/// wrapped keys file.
+/// Maximum number of bundles that a commit adds: five config bundles, a manifest, a key bundle and
+/// a wrapped keys file.
 pub const ADDED_MAX: usize = 8;
 /// Maximum number of bundles that a commit drops, which equals the maximum that a backup can
 /// require.

@@ -1,4 +1,4 @@
-//! Writes a config bundle file on a dedicated thread while other threads read and encrypt. Hashing
+//! Writes config bundle files on a dedicated thread while other threads read and encrypt. Hashing
 //! and writing take as long as either of those steps.
 
 use std::path::PathBuf;
@@ -6,7 +6,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{Scope, ScopedJoinHandle};
 
 use bundle::{BlobRef, ConfigEncryptor, EncryptedBundle, EncryptedGroup};
-use proto_types::BundleFormat;
+use proto_types::{BundleFormat, BundleId};
+use tokio::sync::mpsc::UnboundedSender;
 
 use crate::encrypt::{EncryptError, EncryptInput};
 
@@ -15,11 +16,20 @@ type Buffer = std::io::BufWriter<std::fs::File>;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The finished bundle and its path, if anything was written, and the position of each blob in
-/// order.
-pub(super) type BundleWriteOutput = (Option<(EncryptedBundle, PathBuf)>, Vec<BlobPosition>);
+/// A finished config bundle and its path.
+pub type SpooledBundle = (EncryptedBundle, PathBuf);
 
-/// Position of a blob in the bundle. It is kept small because there can be very many, and all use
+/// Splits the blobs into several bundles, so that one can be uploaded while the next is written.
+pub struct BundleSplit {
+    /// Size from which a bundle is full. The last one that `bundles_max` allows has no limit.
+    pub bundle_bytes: u64,
+    pub bundles_max: usize,
+    /// Receives every bundle except the last as soon as it is finished. Dropping the receiver
+    /// cancels the pipeline.
+    pub full_bundles: UnboundedSender<SpooledBundle>,
+}
+
+/// Position of a blob in its bundle. It is kept small because there can be very many, and all use
 /// the same key.
 #[derive(Clone, Copy)]
 pub(super) struct BlobPosition {
@@ -27,56 +37,139 @@ pub(super) struct BlobPosition {
     pub(super) sealed_len: u32,
 }
 
-/// Handle to the writer thread.
-pub(super) struct BundleWriter<'scope> {
-    batches: SyncSender<Vec<EncryptedGroup>>,
-    thread: ScopedJoinHandle<'scope, Result<BundleWriteOutput, EncryptError>>,
+/// A finished bundle, and the position of each of its blobs in order.
+pub(super) struct WrittenBundle {
+    pub(super) file: SpooledBundle,
+    positions: Vec<BlobPosition>,
 }
 
-impl<'scope> BundleWriter<'scope> {
-    /// Starts a bundle. `blobs` is the estimated number of blobs.
-    pub(super) fn begin<'env>(
+/// Finds a blob by its index among all blobs that were written.
+pub(super) fn locate(
+    bundles: &[WrittenBundle],
+    mut index: usize,
+) -> Option<(BundleId, BlobPosition)> {
+    for bundle in bundles {
+        match bundle.positions.get(index) {
+            Some(position) => return Some((bundle.file.0.id, *position)),
+            None => index -= bundle.positions.len(),
+        }
+    }
+    None
+}
+
+/// The thread that writes the current bundle.
+struct WriterThread<'scope> {
+    batches: SyncSender<Vec<EncryptedGroup>>,
+    thread: ScopedJoinHandle<'scope, Result<WrittenBundle, EncryptError>>,
+    /// Size of the blobs that it has received.
+    bytes: u64,
+}
+
+/// Writes the config bundles of one backup, one after the other.
+pub(super) struct BundleWriter<'scope, 'env> {
+    scope: &'scope Scope<'scope, 'env>,
+    input: &'env EncryptInput,
+    format: BundleFormat,
+    /// The estimated number of blobs.
+    blobs: usize,
+    written: Vec<WrittenBundle>,
+    current: Option<WriterThread<'scope>>,
+}
+
+impl<'scope, 'env> BundleWriter<'scope, 'env> {
+    /// Creates a writer, but no file yet. `blobs` is the estimated number of blobs.
+    pub(super) fn new(
         scope: &'scope Scope<'scope, 'env>,
         input: &'env EncryptInput,
         format: BundleFormat,
         blobs: usize,
     ) -> Self {
-        // Unbuffered, so that the encrypting side bounds the data in flight.
-        let (batches, receiver) = sync_channel(0);
-        let thread = scope.spawn(move || write(input, format, receiver.iter().flatten(), blobs));
-        Self { batches, thread }
+        Self { scope, input, format, blobs, written: Vec::new(), current: None }
     }
 
-    /// Appends blobs in order. Returns `false` if the writer has stopped, in which case
-    /// [`Self::finish`] returns the error.
-    pub(super) fn append(&self, batch: Vec<EncryptedGroup>) -> bool {
-        self.batches.send(batch).is_ok()
+    /// Appends blobs in order, to a new bundle if the current one is full.
+    pub(super) fn append(&mut self, batch: Vec<EncryptedGroup>) -> Result<(), EncryptError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let input = self.input;
+        if let Some(split) = &input.split
+            && self.written.len() + 1 < split.bundles_max
+            && self.current.as_ref().is_some_and(|current| current.bytes >= split.bundle_bytes)
+            && let Some(full) = self.finish_current()?
+        {
+            split.full_bundles.send(full).map_err(|_| EncryptError::Canceled)?;
+        }
+        let (scope, format, blobs) = (self.scope, self.format, self.blobs);
+        let number = self.written.len();
+        let current = self.current.get_or_insert_with(|| {
+            // Unbuffered, so that the encrypting side bounds the data in flight.
+            let (batches, receiver) = sync_channel::<Vec<EncryptedGroup>>(0);
+            let groups = receiver.into_iter().flatten();
+            let thread = scope.spawn(move || write(input, format, number, groups, blobs));
+            WriterThread { batches, thread, bytes: 0 }
+        });
+        let records = batch.iter().flat_map(EncryptedGroup::blobs);
+        current.bytes += records.map(|blob| blob.record().len() as u64).sum::<u64>();
+        if current.batches.send(batch).is_ok() {
+            return Ok(());
+        }
+        // The thread stops early only after an error.
+        self.finish_current()?;
+        Err(EncryptError::Lost)
+    }
+
+    fn finish_current(&mut self) -> Result<Option<SpooledBundle>, EncryptError> {
+        let Some(WriterThread { batches, thread, .. }) = self.current.take() else {
+            return Ok(None);
+        };
+        drop(batches);
+        let written = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        let file = written.file.clone();
+        self.written.push(written);
+        Ok(Some(file))
     }
 
     /// Waits until everything is written.
-    pub(super) fn finish(self) -> Result<BundleWriteOutput, EncryptError> {
-        drop(self.batches);
-        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    pub(super) fn finish(mut self) -> Result<Vec<WrittenBundle>, EncryptError> {
+        self.finish_current()?;
+        Ok(self.written)
+    }
+
+    /// Writes the backup's only batch on the current thread.
+    pub(super) fn write_only_batch(
+        self,
+        batch: Vec<EncryptedGroup>,
+    ) -> Result<Vec<WrittenBundle>, EncryptError> {
+        if batch.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(vec![write(self.input, self.format, 0, batch, self.blobs)?])
     }
 }
 
-/// Writes a bundle on the current thread. `blobs` is the estimated number of blobs.
-pub(super) fn write(
+/// Writes the bundle with this number. `blobs` is the estimated number of blobs.
+fn write(
     input: &EncryptInput,
     format: BundleFormat,
+    number: usize,
     groups: impl IntoIterator<Item = EncryptedGroup>,
     blobs: usize,
-) -> Result<BundleWriteOutput, EncryptError> {
-    let file = crate::files::create_private(&input.spool)?;
-    let buffer = Buffer::with_capacity(BUFFER_BYTES, file);
+) -> Result<WrittenBundle, EncryptError> {
+    let path = match number {
+        0 => input.spool.clone(),
+        _ => input.spool.with_extension(number.to_string()),
+    };
+    let buffer = Buffer::with_capacity(BUFFER_BYTES, crate::files::create_private(&path)?);
     let mut encryptor = ConfigEncryptor::new(format, buffer, &input.keyring, input.identity)?;
-    let mut places = Vec::with_capacity(blobs);
+    let mut positions = Vec::with_capacity(blobs);
     for group in groups {
         for BlobRef { offset, sealed_len, .. } in encryptor.append_group(&group)? {
-            places.push(BlobPosition { offset, sealed_len });
+            positions.push(BlobPosition { offset, sealed_len });
         }
     }
+    positions.shrink_to_fit();
     // No fsync is needed: after a crash the spool is cleared, and nothing refers to it.
     let (encrypted, _file) = encryptor.finish()?;
-    Ok((Some((encrypted, input.spool.clone())), places))
+    Ok(WrittenBundle { file: (encrypted, path), positions })
 }

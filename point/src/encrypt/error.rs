@@ -20,6 +20,9 @@ pub enum EncryptError {
     /// The location of an encrypted blob is unknown. This is a bug.
     #[error("part of an item was lost between reading and encryption; this is a bug")]
     Lost,
+    /// The backup ended while its items were still being read.
+    #[error("the backup was canceled")]
+    Canceled,
 }
 
 impl EncryptError {
@@ -29,7 +32,7 @@ impl EncryptError {
             Self::Spool(error) => error.code(),
             Self::Source(error) => error.code(),
             Self::Bundle(error) => error.code(),
-            Self::Lost => Code::Internal,
+            Self::Lost | Self::Canceled => Code::Internal,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The read-and-encrypt pipeline: one thread reads files, up to two encrypt, and one writes the
-//! bundle.
+//! bundles.
 //!
 //! The data in flight is bounded, so memory use does not grow with the size or number of files. The
 //! pipeline runs as one blocking job and does not contact the coordinators.
@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::Scope;
 
 use bundle::{
-    BlobId, BlobLocation, BundleIdentity, Encoding, EncryptedBundle, EncryptedGroup,
-    KeyBundleSecrets, Keyring, Piece,
+    BlobId, BlobLocation, BundleIdentity, Encoding, EncryptedGroup, KeyBundleSecrets, Keyring,
+    Piece,
 };
 use proto::env::Env;
 use proto_types::{BundleFormat, lock};
@@ -32,6 +32,7 @@ use crate::encrypt::known_blobs::KnownBlobs;
 use crate::encrypt::worker::{DictionaryGroup, EncryptJob, EncryptWorker, EncryptedBatch};
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::source::{Entry, PieceData, ReadError, Source, SourceIssue, SourceIssues, StorageClass};
+pub use bundle_writer::{BundleSplit, SpooledBundle};
 pub use error::EncryptError;
 
 /// Plaintext size at which a batch is dispatched.
@@ -61,8 +62,11 @@ pub struct EncryptInput {
     pub keyring: Arc<Keyring>,
     pub identity: BundleIdentity,
     pub known: Arc<KnownBlobs>,
-    /// Path of the bundle file, which is created only if needed.
+    /// Path of the first bundle file, which is created only if needed. Later ones get their number
+    /// as the extension.
     pub spool: PathBuf,
+    /// `None` writes a single bundle.
+    pub split: Option<BundleSplit>,
     pub progress: Arc<dyn Progress>,
     /// Total bytes to read, according to the listing.
     pub bytes_total: u64,
@@ -73,8 +77,8 @@ pub struct EncryptInput {
 
 /// Output of the encryption pipeline.
 pub struct EncryptOutput {
-    /// The finished config bundle and its path, or `None` if there was nothing new to encrypt.
-    pub bundle: Option<(EncryptedBundle, PathBuf)>,
+    /// All config bundles in order. Empty if there was nothing new to encrypt.
+    pub bundles: Vec<SpooledBundle>,
     /// The items read from each source, in input order.
     pub collectors: Vec<ItemCollector>,
     /// The read issues of each source.
@@ -87,7 +91,7 @@ pub struct EncryptOutput {
 
 /// The blobs that this backup encrypts, so that each is encrypted only once. The key is half of the
 /// blob ID, which is an HMAC and so does not collide. The value is the blob's number in the config
-/// bundle, once it is appended.
+/// bundles, once it is appended.
 type BlobClaims = Mutex<HashMap<[u8; 16], Option<NonZeroU32>>>;
 
 fn half(id: BlobId) -> [u8; 16] {
@@ -126,10 +130,8 @@ type PieceParts = [Option<(PieceData, StorageClass)>; 2];
 type Batch = (u64, Result<EncryptedBatch, bundle::SealError>);
 
 struct EncryptPipeline<'scope, 'env> {
-    scope: &'scope Scope<'scope, 'env>,
     input: &'env EncryptInput,
     format: BundleFormat,
-    entries: usize,
     collectors: Vec<ItemCollector>,
     source_issues: Vec<SourceIssues>,
     lost: Vec<bool>,
@@ -150,8 +152,7 @@ struct EncryptPipeline<'scope, 'env> {
     encrypted: u32,
     sender: SyncSender<Batch>,
     receiver: Receiver<Batch>,
-    /// `None` until there is something to write.
-    writer: Option<BundleWriter<'scope>>,
+    writer: BundleWriter<'scope, 'env>,
     event: ProgressEvent,
 }
 
@@ -165,9 +166,7 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
         let entries = sources.iter().map(|(_, entries)| entries.len()).sum();
         let format = format::choose(input.format, sources.iter().flat_map(|(_, entries)| entries));
         Self {
-            scope,
             input,
-            entries,
             format,
             collectors: sources
                 .iter()
@@ -187,7 +186,7 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
             encrypted: 0,
             sender,
             receiver,
-            writer: None,
+            writer: BundleWriter::new(scope, input, format, entries),
             event: ProgressEvent {
                 bytes_total: input.bytes_total,
                 items_changed: entries as u64,
@@ -377,6 +376,9 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
         if self.batch.is_empty() {
             return Ok(());
         }
+        if self.input.split.as_ref().is_some_and(|split| split.full_bundles.is_closed()) {
+            return Err(EncryptError::Canceled);
+        }
         while self.next_batch - self.next_append >= BATCHES_IN_FLIGHT as u64 {
             self.receive()?;
         }
@@ -401,7 +403,8 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
         self.early.insert(number, batch?);
         while let Some(batch) = self.early.remove(&self.next_append) {
             self.next_append += 1;
-            self.append(batch)?;
+            let groups = self.register(batch);
+            self.writer.append(groups)?;
         }
         self.input.progress.on(self.event);
         Ok(())
@@ -431,52 +434,34 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
         batch.groups
     }
 
-    fn append(&mut self, batch: EncryptedBatch) -> Result<(), EncryptError> {
-        let new = self.register(batch);
-        if new.is_empty() {
-            return Ok(());
-        }
-        let (scope, input, entries) = (self.scope, self.input, self.entries);
-        let writer = self
-            .writer
-            .get_or_insert_with(|| BundleWriter::begin(scope, input, self.format, entries));
-        if writer.append(new) {
-            return Ok(());
-        }
-        let ended = self.writer.take().map(BundleWriter::finish);
-        Err(ended.and_then(Result::err).unwrap_or(EncryptError::Lost))
-    }
-
     fn finish(mut self) -> Result<EncryptOutput, EncryptError> {
         let written = if self.next_batch == 0 {
             // A single batch gains nothing from other threads.
             let batch = self.worker().encrypt(std::mem::take(&mut self.batch))?;
             let groups = self.register(batch);
-            (!groups.is_empty())
-                .then(|| bundle_writer::write(self.input, self.format, groups, self.entries))
+            self.writer.write_only_batch(groups)?
         } else {
             self.send()?;
             while self.next_append < self.next_batch {
                 self.receive()?;
             }
-            self.writer.map(BundleWriter::finish)
+            self.writer.finish()?
         };
-        let (bundle, records) = written.transpose()?.unwrap_or_default();
-        let id = bundle.as_ref().map(|(encrypted, _)| encrypted.id);
         let (claims, dek) = (lock(&self.claims), self.input.keyring.current_dek());
         let place = |blob: BlobId, plain_len| {
             self.input.known.get(blob).or_else(|| {
                 let number = claims.get(&half(blob))?.as_ref()?.get() as usize;
-                let BlobPosition { offset, sealed_len } = *records.get(number - 1)?;
-                let location = BlobLocation::Config { bundle: id?, dek, offset, sealed_len };
+                let (bundle, BlobPosition { offset, sealed_len }) =
+                    bundle_writer::locate(&written, number - 1)?;
+                let location = BlobLocation::Config { bundle, dek, offset, sealed_len };
                 Some(Piece::Blob { id: blob, plain_len, location })
             })
         };
         let collectors =
             self.collectors.into_iter().map(|collector| collector.resolve_locations(place));
         Ok(EncryptOutput {
-            bundle,
             collectors: collectors.collect::<Result<_, _>>()?,
+            bundles: written.into_iter().map(|bundle| bundle.file).collect(),
             source_issues: self.source_issues,
             lost: self.lost,
             secrets: self.secrets,

@@ -110,6 +110,7 @@ impl SafetyFile {
             identity,
             known: Arc::default(),
             spool: spool.into(),
+            split: None,
             progress: progress.clone(),
             bytes_total: 0,
             secret_bytes_left: None,
@@ -175,7 +176,7 @@ impl SafetyFile {
 
         let mut info = self.describe(&manifest);
         info.manifest = encrypted.id;
-        let config = output.bundle.as_ref();
+        let config = output.bundles.first();
         let entry = |id, kind: &str, bytes| BundleEntry { id, kind: kind.to_owned(), bytes };
         info.bundles = config.map(|(c, _)| entry(c.id, "config", c.bytes)).into_iter().collect();
         info.bundles.push(entry(info.manifest, "manifest", encrypted.bytes));

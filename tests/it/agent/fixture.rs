@@ -74,10 +74,14 @@ impl AgentFixture {
     }
 
     pub(crate) async fn with_keys(keys: &'static [&'static str]) -> Self {
+        Self::in_fleet(Fleet::start_single().await, keys).await
+    }
+
+    /// Uses a running fleet. The proxy forwards to its first coordinator.
+    pub(crate) async fn in_fleet(fleet: Fleet, keys: &'static [&'static str]) -> Self {
         let temp = tempfile::tempdir().unwrap();
         let clock = Arc::new(AdjustableClock { base: tests::env().clock, ahead_ms: 0.into() });
         let env = Env { clock: clock.clone(), ..tests::env() };
-        let fleet = Fleet::start_single().await;
         std::fs::create_dir(temp.path().join("source")).unwrap();
         let recovery = &fleet.recovery;
         std::fs::write(temp.path().join("recovery.key"), recovery.to_text().as_bytes()).unwrap();

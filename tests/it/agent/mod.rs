@@ -8,6 +8,7 @@ mod mass_loss;
 mod memory;
 mod restore;
 mod sources;
+mod split_upload;
 mod tree;
 mod unprivileged;
 mod upload;

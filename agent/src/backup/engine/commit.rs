@@ -1,23 +1,20 @@
-//! Uploads a new backup's bundles and commits the backup, under a lease that keeps the coordinators
-//! from deleting uncommitted uploads. Local state is updated only after they acknowledge the
-//! commit.
+//! Commits a new backup. Local state is updated only after the coordinators acknowledge the commit.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bundle::{Keyring, Manifest};
 use bytes::Bytes;
 use point::encrypt::EncryptError;
-use point::progress::{Phase, Progress, ProgressEvent};
+use point::progress::{Phase, ProgressEvent};
 use point::source::EntryVersion;
 use proto::v1::backup_client::BackupClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, PointStatement, Sequence};
 
 use super::BackupOrigin;
+use super::backup_upload::BackupUpload;
 use super::confirmation::CommittedBackup;
 use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
 use crate::backup::BackupError;
@@ -29,142 +26,32 @@ use crate::backup::previous::PreviousBackup;
 use crate::backup::version_cache::ItemNameHash;
 use crate::recent_bundles::RECENT_BUNDLE_BYTES_MAX;
 use crate::state_dir::StateDir;
-use crate::upload::{AgentUploadLease, BandwidthLimiter, UploadFile, Uploader};
-
-/// Lease duration, which is how long the uploads of a crashed agent stay pinned. A running agent
-/// renews its lease.
-const LEASE_MILLIS: u64 = 10 * 60 * 1000;
+use crate::upload::{AgentUploadLease, UploadFile};
 
 impl BackupRun<'_> {
-    /// Uploads the new bundles and commits them. The config bundle holds most of the data, so its
-    /// upload starts while the small files are built. A small backup is sent inline in the commit
-    /// request.
-    pub(super) async fn upload_and_commit(
+    /// Commits a backup whose bundles are uploaded, or are small enough to be sent inline.
+    pub(super) async fn commit_prepared(
         &self,
-        config: Option<UploadFile>,
-        making: impl Future<Output = Result<PreparedBackup, BackupError>> + Send,
+        upload: &BackupUpload<'_>,
+        made: &PreparedBackup,
         previous: Option<&PreviousBackup>,
-    ) -> Result<(PreparedBackup, v1::Point), BackupError> {
-        let limit = match self.request.limit_bytes_per_second {
-            0 => self.engine.config.upload.limit_bytes_per_second,
-            limit => limit,
-        };
-        let inline_max = self.engine.config.upload.carry_bytes_max;
-        let is_inline = |files: &[UploadFile]| {
-            limit == 0 && files.iter().map(|file| file.encrypted.bytes).sum::<u64>() <= inline_max
-        };
-        let config = Vec::from_iter(config);
-        if !is_inline(&config) {
-            return self.upload_then_commit(config, making, previous, limit).await;
-        }
-        let made = making.await?;
-        if is_inline(&made.uploads) {
-            match self.commit_inline(&made, previous).await {
+    ) -> Result<v1::Point, BackupError> {
+        if !upload.has_lease() {
+            match self.commit_inline(made, previous).await {
                 Err(BackupError::Api(error))
                     if matches!(error.code(), Code::UploadFirst | Code::LevelTooLow) =>
                 {
                     tracing::debug!(%error, "uploading the backup separately before committing it");
                 }
-                done => return Ok((made, done?)),
+                done => return done,
             }
+            upload.keep_lease_during(Box::pin(upload.send(&made.uploads))).await?;
         }
-        self.upload_then_commit(Vec::new(), std::future::ready(Ok(made)), previous, limit).await
-    }
-
-    /// Uploads `ahead` immediately and the remaining files as soon as they are built, then commits.
-    async fn upload_then_commit(
-        &self,
-        ahead: Vec<UploadFile>,
-        making: impl Future<Output = Result<PreparedBackup, BackupError>> + Send,
-        previous: Option<&PreviousBackup>,
-        limit: u64,
-    ) -> Result<(PreparedBackup, v1::Point), BackupError> {
-        let (lease, renew_every) = self.open_lease(previous).await?;
-        let uploader = Uploader {
-            client: self.engine.client.clone(),
-            lease: lease.clone(),
-            limiter: BandwidthLimiter::new(limit, self.engine.env.clock.clone()),
-            waits: self.engine.uploads.clone(),
-        };
-        let sent = UploadProgress::new(&*self.progress);
-        let uploading = async {
-            let making = async {
-                let made = making.await?;
-                let is_ahead = |file: &&UploadFile| ahead.iter().any(|sent| sent.id() == file.id());
-                let others = made.uploads.iter().filter(|file| !is_ahead(file));
-                upload(&uploader, others, &sent).await?;
-                Ok(made)
-            };
-            let ((), made) = futures::try_join!(upload(&uploader, ahead.iter(), &sent), making)?;
-            Ok::<_, BackupError>(made)
-        };
-        let result = async {
-            let made = tokio::select! {
-                uploaded = uploading => uploaded?,
-                ended = self.renew_lease_loop(&lease, renew_every) => return Err(ended),
-            };
-            let point = self.commit_changed(&made, previous, &lease).await?;
-            Ok((made, point))
-        }
-        .await;
+        let result = self.commit_changed(made, previous, &upload.uploader().await?.lease).await;
         if result.is_err() {
-            self.end_lease(&lease).await;
+            upload.end_lease().await;
         }
         result
-    }
-
-    async fn open_lease(
-        &self,
-        previous: Option<&PreviousBackup>,
-    ) -> Result<(AgentUploadLease, Duration), BackupError> {
-        let request = v1::OpenUploadRequest {
-            write_id: Some(self.engine.client.next_write_id()),
-            epoch: self.session.epoch.get(),
-            parent_sequence: self.parent(previous).map_or(0, |head| head.sequence.get()),
-            ttl_ms: LEASE_MILLIS,
-        };
-        let response = self
-            .engine
-            .client
-            .call("starting the upload", |channel| {
-                let request = request.clone();
-                async move { BackupClient::new(channel).open_upload(request).await }
-            })
-            .await?;
-        let lease = AgentUploadLease { id: response.lease_id, log_index: response.log_index };
-        // The lease survives two failed renewals.
-        Ok((lease, Duration::from_millis(response.ttl_ms / 3)))
-    }
-
-    /// Renews the lease until the future is dropped. Returns only on a non-retryable error.
-    async fn renew_lease_loop(
-        &self,
-        lease: &AgentUploadLease,
-        renew_every: Duration,
-    ) -> BackupError {
-        loop {
-            tokio::time::sleep(renew_every).await;
-            let request = v1::RenewUploadRequest {
-                write_id: Some(self.engine.client.next_write_id()),
-                lease_id: lease.id.clone(),
-            };
-            let renewed = self
-                .engine
-                .client
-                .call("renewing the upload lease", |channel| {
-                    let request = request.clone();
-                    async move { BackupClient::new(channel).renew_upload(request).await }
-                })
-                .await;
-            match renewed {
-                Ok(_) => {}
-                // The next renewal or the commit reveals whether the lease was lost.
-                Err(error) if error.is_retryable() => {
-                    tracing::warn!(%error, "cannot renew the upload lease");
-                }
-                Err(error) => return error.into(),
-            }
-        }
     }
 
     async fn commit_changed(
@@ -320,27 +207,6 @@ impl BackupRun<'_> {
         Ok(point)
     }
 
-    /// Releases the lease so that the uploaded bundles can be garbage-collected. Otherwise the
-    /// lease expires.
-    async fn end_lease(&self, lease: &AgentUploadLease) {
-        let request = v1::EndUploadRequest {
-            write_id: Some(self.engine.client.next_write_id()),
-            lease_id: lease.id.clone(),
-            failed: true,
-        };
-        let ended = self
-            .engine
-            .client
-            .call("releasing the upload lease", |channel| {
-                let request = request.clone();
-                async move { BackupClient::new(channel).end_upload(request).await }
-            })
-            .await;
-        if let Err(error) = ended {
-            tracing::debug!(%error, "cannot release the upload lease");
-        }
-    }
-
     /// Updates local state after an unchanged backup is acknowledged. `changes` has only new
     /// versions, which are still worth caching.
     pub(super) fn acknowledge_unchanged(
@@ -442,49 +308,6 @@ impl BackupRun<'_> {
             }
         }
     }
-}
-
-/// Tracks the upload progress across a backup's files.
-struct UploadProgress<'a> {
-    progress: &'a dyn Progress,
-    bytes: AtomicU64,
-    bytes_total: AtomicU64,
-}
-
-impl<'a> UploadProgress<'a> {
-    const fn new(progress: &'a dyn Progress) -> Self {
-        Self { progress, bytes: AtomicU64::new(0), bytes_total: AtomicU64::new(0) }
-    }
-
-    /// Records that a file's offset moved from `before` to `now`. It moves backward if the upload
-    /// resumes from an earlier offset.
-    fn moved(&self, before: u64, now: u64) {
-        let relaxed = Ordering::Relaxed;
-        let change = now.wrapping_sub(before);
-        self.progress.on(ProgressEvent {
-            bytes_done: self.bytes.fetch_add(change, relaxed).wrapping_add(change),
-            bytes_total: self.bytes_total.load(relaxed),
-            ..ProgressEvent::begin(Phase::Uploading)
-        });
-    }
-}
-
-/// Uploads files concurrently. A backup has up to four: config bundle, key bundle, wrapped keys and
-/// manifest.
-async fn upload(
-    uploader: &Uploader,
-    files: impl Iterator<Item = &UploadFile> + Clone,
-    sent: &UploadProgress<'_>,
-) -> Result<(), BackupError> {
-    let bytes = files.clone().map(|file| file.encrypted.bytes).sum();
-    sent.bytes_total.fetch_add(bytes, Ordering::Relaxed);
-    let uploads = files.map(|file| async move {
-        let at = AtomicU64::new(0);
-        let moved = |bytes| sent.moved(at.swap(bytes, Ordering::Relaxed), bytes);
-        uploader.upload(file, &moved).await
-    });
-    futures::future::try_join_all(uploads).await?;
-    Ok(())
 }
 
 /// Moves the `kept` bundles from the spool into the local cache, and deletes all other cached

@@ -4,9 +4,10 @@
 //! backup starts by asking the coordinators for the newest backup.
 //!
 //! A backup starts in `retry`, which repeats attempts. Each attempt needs a `session`, takes the
-//! steps in `run` and `commit`, and ends with `report` and `cache`.
+//! steps in `run`, `backup_upload` and `commit`, and ends with `report` and `cache`.
 
 mod access;
+mod backup_upload;
 mod cache;
 mod commit;
 mod confirmation;

@@ -1,13 +1,14 @@
 //! The steps of one backup, in order: list, compare, choose the manifest type, read and encrypt,
-//! build the small files, upload and commit. The last steps are in `files` and `commit`.
+//! build the small files, upload and commit. The last steps are in `files`, `backup_upload` and
+//! `commit`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use bundle::BundleIdentity;
+use bundle::{BundleIdentity, Keyring};
 use point::encrypt::known_blobs::KnownBlobs;
-use point::encrypt::{self, EncryptError, EncryptInput, SourceReadList};
+use point::encrypt::{self, BundleSplit, EncryptError, EncryptInput, SourceReadList};
 use point::progress::{Phase, Progress, ProgressEvent};
 use point::source::{
     MemorySource, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
@@ -18,13 +19,14 @@ use proto::v1::catalog_client::CatalogClient;
 use proto_types::{BundleId, LogTime, Sequence};
 use tokio_util::sync::CancellationToken;
 
+use super::backup_upload::BackupUpload;
 use super::session::AgentSession;
 use super::{BackupRequest, Engine, prefetch};
 use crate::backup::BackupError;
 use crate::backup::assemble::{self, SourceSurvey};
 use crate::backup::changes::ItemListChanges;
-use crate::backup::decide::{self, DeltaStats, FullReason};
-use crate::backup::files::{self, BackupFileBuilder};
+use crate::backup::decide::{self, DeltaStats, FullReason, SplitLimits};
+use crate::backup::files::{self, BackupFileBuilder, PreparedBackup};
 use crate::backup::findings::{self, SourceIssueCounts};
 use crate::backup::loss::CommittedChange;
 use crate::backup::previous::PreviousBackup;
@@ -55,6 +57,13 @@ impl Drop for SourceCloseGuard {
     fn drop(&mut self) {
         self.0.iter().for_each(|source| source.close());
     }
+}
+
+/// The result of reading the items that may have changed.
+enum ReadOutcome {
+    /// Only the item versions changed, and those are worth caching.
+    Unchanged(Box<ItemListChanges>),
+    Changed(Box<PreparedBackup>),
 }
 
 /// The result of a successful backup run.
@@ -295,9 +304,13 @@ impl BackupRun<'_> {
         };
         let entries = surveys.iter_mut().map(SourceSurvey::take_entries);
         let to_read: Vec<SourceReadList> = sources.iter().cloned().zip(entries).collect();
-        let bytes_total =
+        let bytes_total: u64 =
             to_read.iter().flat_map(|(_, entries)| entries).map(|entry| entry.size).sum();
         let kept = assemble::kept_secret_bytes(&surveys, previous.as_ref());
+        let bundles_max = self.new_bundles_max(previous.as_ref(), &repacked, &keyring);
+        let bundle_bytes =
+            bytes_total.div_ceil(bundles_max as u64).max(self.engine.config.upload.split_bytes_min);
+        let (sender, full_bundles) = tokio::sync::mpsc::unbounded_channel();
         let input = EncryptInput {
             format: self.session.format(),
             env: self.engine.env.clone(),
@@ -305,69 +318,107 @@ impl BackupRun<'_> {
             identity,
             known: Arc::new(known),
             spool: self.spool.join("config"),
+            split: Some(BundleSplit { bundle_bytes, bundles_max, full_bundles: sender }),
             progress: self.progress.clone(),
             bytes_total,
             secret_bytes_left: Some(encrypt::SECRET_BYTES_MAX.saturating_sub(kept)),
         };
-        let mut output = self
-            .engine
-            .env
-            .blocking("read and encrypt", move || encrypt::encrypt(&input, to_read))
-            .await??;
-        let lost_one = |survey: &SourceSurvey| SourceError::stopped_responding(&survey.source);
-        for ((survey, found), lost) in
-            surveys.iter_mut().zip(&output.source_issues).zip(&output.lost)
-        {
-            if *lost {
-                *survey =
-                    self.carry_over(&lost_one(survey), &mut source_issues, previous.as_ref())?;
-            } else {
-                self.record_issues(&mut source_issues, &survey.source, found)?;
+        let (known, full) = (previous.as_ref(), full.is_some());
+        let upload = BackupUpload::new(self, known);
+        let (mut has_missed, mut read_failures) = (false, Vec::new());
+        let preparing = async {
+            // The job owns `input`, so `full_bundles` ends with it.
+            let encrypting = move || encrypt::encrypt(&input, to_read);
+            let mut output = self.engine.env.blocking("read and encrypt", encrypting).await??;
+            let lost_one = |survey: &SourceSurvey| SourceError::stopped_responding(&survey.source);
+            for ((survey, found), lost) in
+                surveys.iter_mut().zip(&output.source_issues).zip(&output.lost)
+            {
+                if *lost {
+                    *survey = self.carry_over(&lost_one(survey), &mut source_issues, known)?;
+                } else {
+                    self.record_issues(&mut source_issues, &survey.source, found)?;
+                }
+            }
+            read_failures = self.record_read_failures(&sources)?;
+            if surveys.iter().all(|survey| survey.is_failed) {
+                return Err(BackupError::Sources(surveys.iter().map(lost_one).collect()));
+            }
+            has_missed =
+                self.verify_sources(&sources, &mut surveys, &mut source_issues, known).await?;
+            let changes = assemble::assemble(&surveys, &mut output, known);
+            let proofs = files::proofs(&surveys, &source_issues);
+            if let Some(known) = known
+                && !self.request.full
+                && !rotated
+                && changes.is_same_list()
+                && proofs == known.current.proofs
+            {
+                return Ok(ReadOutcome::Unchanged(Box::new(changes)));
+            }
+            let files = BackupFileBuilder {
+                env: &self.engine.env,
+                bundle_loader: self.engine.bundle_loader(self.session),
+                recovery: &self.engine.recovery,
+                keyring: &keyring,
+                identity,
+                parent: self.parent(known),
+                spool: &self.spool,
+            };
+            let secrets = std::mem::take(&mut output.secrets);
+            let has_full_bundles = output.bundles.len() > 1;
+            let last_id = output.bundles.last().map(|(encrypted, _)| encrypted.id);
+            let mut config = Vec::new();
+            for (encrypted, path) in std::mem::take(&mut output.bundles) {
+                // No item refers to data read from a source that later became unreachable. If such
+                // a bundle is already uploaded, it is deleted when the lease ends.
+                if changes.needs(encrypted.id) {
+                    config.push(UploadFile { path, encrypted });
+                }
+            }
+            let last = config.last().filter(|file| Some(file.id()) == last_id).cloned();
+            let metadata = files::metadata(&surveys);
+            // Free these before the upload, which may be slow, because they are large with very
+            // many items.
+            drop((output, surveys));
+            let making =
+                files.make(config, secrets, changes, proofs, metadata, known, full, rotated);
+            let made = upload.send_rest(last, has_full_bundles, Box::pin(making)).await?;
+            Ok(ReadOutcome::Changed(Box::new(made)))
+        };
+        let prepared = upload.send_during(full_bundles, Box::pin(preparing)).await?;
+        match prepared {
+            ReadOutcome::Unchanged(changes) => {
+                upload.end_lease().await;
+                let point = self.commit_unchanged(known.ok_or(EncryptError::Lost)?).await?;
+                let outcome =
+                    self.acknowledge_unchanged(previous, *changes, point, source_issues)?;
+                Ok(BackupRunOutcome { read_failures, ..outcome })
+            }
+            ReadOutcome::Changed(made) => {
+                let point = self.commit_prepared(&upload, &made, known).await?;
+                let outcome = self.acknowledge(*made, keyring, previous, point, source_issues);
+                Ok(BackupRunOutcome { has_missed, read_failures, ..outcome })
             }
         }
-        let read_failures = self.record_read_failures(&sources)?;
-        if surveys.iter().all(|survey| survey.is_failed) {
-            return Err(BackupError::Sources(surveys.iter().map(lost_one).collect()));
-        }
-        let has_missed = self
-            .verify_sources(&sources, &mut surveys, &mut source_issues, previous.as_ref())
-            .await?;
-        let changes = assemble::assemble(&surveys, &mut output, previous.as_ref());
-        let proofs = files::proofs(&surveys, &source_issues);
-        if let Some(known) = &previous
-            && !self.request.full
-            && !rotated
-            && changes.is_same_list()
-            && proofs == known.current.proofs
-        {
-            // Only the item versions changed, and those are worth caching.
-            let point = self.commit_unchanged(known).await?;
-            let outcome = self.acknowledge_unchanged(previous, changes, point, source_issues)?;
-            return Ok(BackupRunOutcome { read_failures, ..outcome });
-        }
-        let files = BackupFileBuilder {
-            env: &self.engine.env,
-            bundle_loader: self.engine.bundle_loader(self.session),
-            recovery: &self.engine.recovery,
-            keyring: &keyring,
-            identity,
-            parent: self.parent(previous.as_ref()),
-            spool: &self.spool,
-        };
-        let secrets = std::mem::take(&mut output.secrets);
-        // No item refers to data read from a source that later became unreachable.
-        let config = output.bundle.take().filter(|(encrypted, _)| changes.needs(encrypted.id));
-        let config = config.map(|(encrypted, path)| UploadFile { path, encrypted });
-        let metadata = files::metadata(&surveys);
-        // Free these before the upload, which may be slow, because they are large with very many
-        // items.
-        drop((output, surveys));
-        let (known, full) = (previous.as_ref(), full.is_some());
-        let making =
-            files.make(config.clone(), secrets, changes, proofs, metadata, known, full, rotated);
-        let (made, point) = self.upload_and_commit(config, Box::pin(making), known).await?;
-        let outcome = self.acknowledge(made, keyring, previous, point, source_issues);
-        Ok(BackupRunOutcome { has_missed, read_failures, ..outcome })
+    }
+
+    /// Returns the number of config bundles that this backup may add.
+    fn new_bundles_max(
+        &self,
+        previous: Option<&PreviousBackup>,
+        repacked: &BTreeSet<BundleId>,
+        keyring: &Keyring,
+    ) -> usize {
+        let client = &self.engine.client;
+        let older = previous.map(PreviousBackup::config_bundles).unwrap_or_default();
+        decide::new_bundles_max(SplitLimits {
+            kept_bundles: older.difference(repacked).count(),
+            parent_bundles: self.parent_needs(previous).map_or(0, BTreeSet::len),
+            sources: self.engine.config.sources.len(),
+            data_keys: keyring.dek_ids().len(),
+            coordinators: client.configured_addresses().len() + client.discovered_addresses().len(),
+        })
     }
 
     /// Has each source verify the data that was read. Returns whether a follow-up backup is needed.

@@ -48,6 +48,8 @@ impl BundleManager {
         let started = self.inner.env.clock.elapsed_millis();
         telemetry::upload_started(upload.lease, upload.bundle, upload.bytes, upload.offset);
         match self.store_and_replicate(upload, split_chunks(pieces)).await {
+            // The agent only reconfirmed a bucket object, whose upload is already counted.
+            Ok(holders) if holders.is_empty() && upload.offset == upload.bytes => Ok(holders),
             Ok(holders) => {
                 let millis = self.inner.env.clock.elapsed_millis().saturating_sub(started);
                 let seconds = Duration::from_millis(millis).as_secs_f64();
