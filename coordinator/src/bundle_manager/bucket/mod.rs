@@ -220,7 +220,9 @@ impl BundleManager {
             }
         }
         copy.finish().await?;
-        telemetry::bundle_stored(upload.bundle, upload.bytes, "bucket");
+        if upload.offset < upload.bytes {
+            telemetry::bundle_stored(upload.bundle, upload.bytes, "bucket");
+        }
         Ok(())
     }
 
@@ -277,22 +279,27 @@ impl BundleManager {
         .await
     }
 
-    /// Reads an uploaded object back in full and returns its header, or `None` if there is no
-    /// intact object.
-    pub(crate) async fn uploaded_object(
+    /// Returns whether an upload has an intact object for the bundle, which is read back in full
+    /// unless that was done recently.
+    pub(crate) async fn has_uploaded_object(
         &self,
         bundle: BundleId,
         lease_index: LogIndex,
-    ) -> Result<Option<SignedHeader>, ApiError> {
+    ) -> Result<bool, ApiError> {
         let generation = self.object_generation(lease_index);
-        if !self.inner.raft.local().state.is_announced(generation, &bundle)
-            || !self.verify_object(bundle, generation).await?
-        {
-            return Ok(None);
-        }
+        let is_announced = self.inner.raft.local().state.is_announced(generation, &bundle);
+        Ok(is_announced && self.verify_object(bundle, generation).await?)
+    }
+
+    /// Reads the header of an uploaded object.
+    pub(crate) async fn uploaded_object_header(
+        &self,
+        bundle: BundleId,
+        lease_index: LogIndex,
+    ) -> Result<SignedHeader, ApiError> {
+        let generation = self.object_generation(lease_index);
         self.blocking("read-object-header", move |inner| {
-            let store = inner.objects(generation)?;
-            store.header(&bundle).map(Some).map_err(store_error)
+            inner.objects(generation)?.header(&bundle).map_err(store_error)
         })
         .await
     }

@@ -49,12 +49,16 @@ pub(crate) async fn describe_added_bundles(
     ids: &[BundleId],
 ) -> Result<Vec<AddedBundle>, ApiError> {
     let bundle_manager = &shared.bundle_manager;
-    let mut in_bucket = BTreeMap::new();
-    for id in ids {
-        if let Some(signed) = bundle_manager.uploaded_object(*id, index).await? {
-            in_bucket.insert(*id, signed);
+    // Verifying takes much memory, so only the headers are read concurrently.
+    let mut headers = Vec::new();
+    for &id in ids {
+        if bundle_manager.has_uploaded_object(id, index).await? {
+            headers.push(async move {
+                bundle_manager.uploaded_object_header(id, index).await.map(|signed| (id, signed))
+            });
         }
     }
+    let mut in_bucket = BTreeMap::from_iter(futures::future::try_join_all(headers).await?);
     if !in_bucket.is_empty() {
         // This node can see the objects that it wrote, but the other nodes must see them too before
         // a backup is committed (invariant B1).
