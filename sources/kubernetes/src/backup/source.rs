@@ -23,7 +23,7 @@ use crate::api::list::{ListEvent, Lister};
 use crate::api::stored_versions::{self, EarlierStoredVersion};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::catalog::KindCatalog;
-use crate::objects::field_owners::{ObjectContent, managed_fields_json};
+use crate::objects::field_owners::ObjectContent;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::{managed_fields, normalize, run_detection, terminating, volume_snapshot};
 use crate::{CLUSTER_ITEM, KubeSelectionPolicy, KubernetesConfig};
@@ -446,7 +446,6 @@ pub(crate) fn backup_content(
     name: &ObjectName,
     mut object: Value,
 ) -> ObjectContent {
-    let managed_fields = managed_fields_json(&object);
     // List items omit `apiVersion` and `kind`.
     object["apiVersion"] = kind.api_version().into();
     object["kind"] = kind.name.kind.clone().into();
@@ -458,6 +457,7 @@ pub(crate) fn backup_content(
     );
     let of_storage = volume_snapshot::status_to_back_up(&kind.name, &object);
     let essential = crate::objects::operator_rules::essential_status(&kind.name, &object);
+    let all_managers = managed_fields::take(&mut object).unwrap_or_default();
     normalize::normalize(&kind.name, &mut object, keeps_status);
     if let Some(status) = essential.filter(|_| !keeps_status) {
         object["status"] = status;
@@ -465,7 +465,7 @@ pub(crate) fn backup_content(
     managed_fields::put(&mut object, managers);
     terminating::set_deletion_timestamp(&mut object, since);
     volume_snapshot::insert_status(&mut object, of_storage);
-    ObjectContent { bytes: normalize::encode(&object), managed_fields }
+    ObjectContent::new(object, all_managers)
 }
 
 /// Returns the distinct kinds in a sorted sequence of object paths.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use super::managed_fields::{self, RESTORE_MANAGER};
+use super::normalize;
 
 /// Names that the API server invents for fields whose writer it does not know.
 const INVENTED_MANAGERS: [&str; 2] = ["before-first-apply", "ancient-changes"];
@@ -16,46 +17,68 @@ const MANAGERS_MAX: u8 = 26;
 /// An object as it is stored in a backup.
 pub(crate) struct ObjectContent {
     pub(crate) bytes: Zeroizing<Vec<u8>>,
+    owners: FieldOwners,
+}
+
+enum FieldOwners {
+    Recorded(Vec<u8>),
     /// The object's `managedFields` as JSON. They are parsed only if the object has changed.
-    pub(crate) managed_fields: String,
+    Unparsed(String),
 }
 
 impl From<Zeroizing<Vec<u8>>> for ObjectContent {
     fn from(bytes: Zeroizing<Vec<u8>>) -> Self {
-        Self { bytes, managed_fields: String::new() }
+        Self { bytes, owners: FieldOwners::Recorded(Vec::new()) }
     }
 }
 
 impl ObjectContent {
+    /// Encodes a normalized object. `managed_fields` are those that the server returned, which a
+    /// list may have left unparsed, as a string. Parsed ones are recorded now, so that neither they
+    /// nor the object have to be parsed again.
+    pub(crate) fn new(object: Value, managed_fields: Value) -> Self {
+        let bytes = normalize::encode(&object);
+        let owners = match managed_fields {
+            Value::String(json) => FieldOwners::Unparsed(json),
+            parsed => {
+                let entries = serde_json::from_value::<Vec<ManagedFieldsEntry>>(parsed);
+                FieldOwners::Recorded(entries.map(|it| record(object, &it)).unwrap_or_default())
+            }
+        };
+        Self { bytes, owners }
+    }
+
     /// Returns the number of bytes that the object occupies in a cache.
     pub(crate) fn cached_bytes(&self) -> usize {
-        self.bytes.len() + self.managed_fields.len()
+        let owners = match &self.owners {
+            FieldOwners::Recorded(record) => record.len(),
+            FieldOwners::Unparsed(json) => json.len(),
+        };
+        self.bytes.len() + owners
     }
 
     /// Returns the value for [`bundle::Item::field_managers`], which is empty if they are unknown.
     pub(crate) fn field_managers(&self) -> Vec<u8> {
-        let Ok(entries) = serde_json::from_str::<Vec<ManagedFieldsEntry>>(&self.managed_fields)
-        else {
+        let json = match &self.owners {
+            FieldOwners::Recorded(record) => return record.clone(),
+            FieldOwners::Unparsed(json) => json,
+        };
+        let Ok(entries) = serde_json::from_str::<Vec<ManagedFieldsEntry>>(json) else {
             return Vec::new();
         };
-        let Ok(mut object) = serde_json::from_slice(&self.bytes) else { return Vec::new() };
-        managed_fields::take(&mut object);
-        super::rollout::remove_recorded(&mut object);
-        let mut encoder =
-            OwnershipEncoder { entries: &entries, names: Vec::new(), out: Vec::new() };
-        let sets = entries.iter().filter_map(|entry| Some((entry, entry.fields.as_object()?)));
-        encoder.encode(&object, &sets.collect::<Vec<_>>());
-        encoder.finish()
+        let Ok(object) = serde_json::from_slice(&self.bytes) else { return Vec::new() };
+        record(object, &entries)
     }
 }
 
-/// Returns an object's `managedFields` as JSON. A list may have left them unparsed, as a string.
-pub(crate) fn managed_fields_json(object: &Value) -> String {
-    match &object["metadata"]["managedFields"] {
-        Value::Null => String::new(),
-        Value::String(json) => json.clone(),
-        entries => entries.to_string(),
-    }
+/// Encodes the owner of each field of a normalized object.
+fn record(mut object: Value, entries: &[ManagedFieldsEntry]) -> Vec<u8> {
+    managed_fields::take(&mut object);
+    super::rollout::remove_recorded(&mut object);
+    let mut encoder = OwnershipEncoder { entries, names: Vec::new(), out: Vec::new() };
+    let sets = entries.iter().filter_map(|entry| Some((entry, entry.fields.as_object()?)));
+    encoder.encode(&object, &sets.collect::<Vec<_>>());
+    encoder.finish()
 }
 
 #[derive(Default, Deserialize)]
@@ -86,7 +109,7 @@ impl<'a> OwnershipEncoder<'a> {
             Value::Object(fields) if has_children && !fields.is_empty() => {
                 self.out.push(CHILDREN);
                 for (name, value) in fields {
-                    let key = format!("f:{name}");
+                    let key = ["f:", name.as_str()].concat();
                     let sets = sets
                         .iter()
                         .filter_map(|(entry, set)| Some((*entry, set.get(&key)?.as_object()?)));

@@ -5,7 +5,6 @@ use point::diff::field_managers::ChangeAttribution;
 use serde_json::{Map, Value, json};
 
 use crate::objects::field_owners::ObjectContent;
-use crate::objects::normalize;
 
 const MANAGERS: [&str; 3] = ["helm", "kubectl edit", "flüx"];
 
@@ -15,9 +14,11 @@ fn version(object: Value, managers: &[(&str, Option<u8>, Value)]) -> (Value, Vec
         let time = second.map(|second| format!("2026-01-01T00:00:{second:02}Z"));
         json!({"manager": manager, "time": time, "fieldsV1": fields})
     });
-    let managed_fields = Value::from_iter(entries).to_string();
-    let content = ObjectContent { bytes: normalize::encode(&object), managed_fields };
-    (object, content.field_managers())
+    let entries = Value::from_iter(entries);
+    let unparsed = ObjectContent::new(object.clone(), entries.to_string().into());
+    let record = ObjectContent::new(object.clone(), entries).field_managers();
+    assert_eq!(record, unparsed.field_managers());
+    (object, record)
 }
 
 fn attribute(old: &(Value, Vec<u8>), new: &(Value, Vec<u8>)) -> String {
@@ -214,7 +215,7 @@ fn kubernetes_invalid_field_managers_never_cause_a_panic() {
             json!([{"manager": "helm", "time": "2026-01-01T00:00:00Z", "fieldsV1": field_sets[0]}]);
         let entries = damage(entries.to_string().as_bytes(), &mut random);
         let managed_fields = String::from_utf8_lossy(&entries).into_owned();
-        let content = ObjectContent { bytes: normalize::encode(&other.0), managed_fields };
+        let content = ObjectContent::new(other.0.clone(), managed_fields.into());
         for record in [damage(&new.1, &mut random), other.1, content.field_managers()] {
             for found in [
                 ChangeAttribution::of_added(&record),
