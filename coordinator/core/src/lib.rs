@@ -48,6 +48,7 @@ pub use retention::verdicts::RetentionVerdicts;
 pub use state::State;
 pub use state::access::enrollment::{EnrollmentStatus, Revocations};
 pub use state::access::keys::{ATTESTATION_VALIDITY_MS, AttestationSummary};
+pub use state::bucket::BundleCounts;
 pub use state::downgrade::FIRST_RELEASE_LEVEL;
 pub use state::protection::ProtectionPlan;
 pub use state::query::{ClusterStatus, MissingBundle, UnderReplicatedBundle};

@@ -75,6 +75,15 @@ fn proof(row: &Proof) -> v1::SourceProof {
 
 /// Converts a backup to its message, without the bundle list.
 pub fn point(state: &State, row: &PointRow, cluster: &Cluster) -> v1::Point {
+    point_with_counts(row, cluster, state.bundle_counts(row))
+}
+
+/// Converts a backup, which the state may no longer have, to its message.
+pub fn point_with_counts(
+    row: &PointRow,
+    cluster: &Cluster,
+    counts: coordinator_core::BundleCounts,
+) -> v1::Point {
     v1::Point {
         cluster_id: bytes_of(row.cluster.as_bytes()),
         cluster_name: cluster.name.clone(),
@@ -95,9 +104,9 @@ pub fn point(state: &State, row: &PointRow, cluster: &Cluster) -> v1::Point {
         unchanged: row.statement.is_some(),
         bundles: Vec::new(),
         statement_signature: row.statement.map(|s| bytes_of(&s)).unwrap_or_default(),
-        absent_bundles: state.absent_of(row),
-        unreadable_bundles: state.unreadable_of(row),
-        bucket_bundles: in_bucket(state, row).count() as u64,
+        absent_bundles: counts.absent.into(),
+        unreadable_bundles: counts.unreadable.into(),
+        bucket_bundles: counts.in_bucket.into(),
         bucket_seen_ms: 0,
         original_sequence: row.original_sequence.map_or(0, proto_types::Sequence::get),
     }

@@ -99,8 +99,11 @@ fn message(state: &State, entry: &FeedEntry, update: &StateUpdate) -> v1::Update
         StateUpdateKind::ClusterDeleted => {
             cluster.map(|row| What::ClusterDeleted(convert::cluster_as(row, true)))
         }
-        StateUpdateKind::Point(point) => {
-            cluster.map(|row| What::Point(convert::point(state, point, row)))
+        StateUpdateKind::Point(point, at_commit) => {
+            // The state no longer knows the bundles of a backup that was pruned or deleted.
+            let current = state.point(&point.cluster, point.sequence);
+            let counts = current.map_or(*at_commit, |row| state.bundle_counts(row));
+            cluster.map(|row| What::Point(convert::point_with_counts(point, row, counts)))
         }
         StateUpdateKind::PointsRemoved(sequences) => {
             let sequences = sequences.iter().map(|sequence| sequence.get()).collect();

@@ -88,7 +88,7 @@ impl UpdateFeed {
     /// Frees the bundle lists of a pruned backup in the update that reports its commit.
     ///
     /// The update shares the backup's row with the state, and would keep all of it in memory. The
-    /// lists are most of the row. Watchers only receive counts of their bundles, which become zero.
+    /// lists are most of the row. Watchers receive only the counts of bundles, which the update has.
     pub(crate) fn release_bundle_lists(&self, pruned: &PointRow) {
         let mut kept = lock(&self.0);
         let Ok(at) = kept.entries.binary_search_by_key(&pruned.index, |entry| entry.index) else {
@@ -96,7 +96,7 @@ impl UpdateFeed {
         };
         for update in &mut Arc::make_mut(&mut kept.entries[at]).updates {
             // The index of a restored backup refers to another log, so compare the backup too.
-            if let StateUpdateKind::Point(row) = &mut update.what
+            if let StateUpdateKind::Point(row, _) = &mut update.what
                 && (row.cluster, row.sequence) == (pruned.cluster, pruned.sequence)
             {
                 let row = Arc::make_mut(row);
@@ -130,6 +130,7 @@ impl UpdateFeed {
 
 #[cfg(test)]
 mod tests {
+    use coordinator_core::BundleCounts;
     use proto_types::{BundleId, Epoch, Sequence};
 
     use super::*;
@@ -173,7 +174,8 @@ mod tests {
     #[test]
     fn feed_frees_bundle_lists_of_pruned_backups_only() {
         let (feed, bundles) = (UpdateFeed::default(), [BundleId::of(b"config")]);
-        let commit = |row| StateUpdateKind::Point(Arc::new(row));
+        let counts = BundleCounts { in_bucket: 1, ..BundleCounts::default() };
+        let commit = |row| StateUpdateKind::Point(Arc::new(row), counts);
         for sequence in 1..=3 {
             let mut updates = Vec::with_capacity(4);
             updates.push(StateUpdate { cluster: None, what: commit(backup(sequence, &bundles)) });

@@ -5,6 +5,17 @@ use proto_types::{BundleId, LogIndex};
 use super::State;
 use crate::model::{BundleLocation, BundleLocationState, BundleRow, ObjectRow, PointRow, Voters};
 
+/// The numbers of a backup's bundles in each condition.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct BundleCounts {
+    /// Bundles without a readable copy.
+    pub absent: u32,
+    /// The absent bundles whose only copy is an unreadable object.
+    pub unreadable: u32,
+    /// Bundles that the log records as stored in the bucket.
+    pub in_bucket: u32,
+}
+
 impl State {
     /// Returns the bundle storage location, or the destination of a migration in progress.
     pub fn location(&self) -> &BundleLocationState {
@@ -43,10 +54,15 @@ impl State {
         self.bundles().filter(|(_, row)| row.has_unreadable_object())
     }
 
-    /// Counts a backup's bundles whose only copy is an unreadable object.
-    pub fn unreadable_of(&self, point: &PointRow) -> u64 {
-        let rows = self.bundles_of(point);
-        rows.filter(|(_, row)| row.has_unreadable_object() && row.is_unreadable()).count() as u64
+    /// Counts a backup's bundles by their condition.
+    pub fn bundle_counts(&self, point: &PointRow) -> BundleCounts {
+        let mut counts = BundleCounts::default();
+        for (_, row) in self.bundles_of(point) {
+            counts.absent += u32::from(row.is_unreadable());
+            counts.unreadable += u32::from(row.is_unreadable() && row.has_unreadable_object());
+            counts.in_bucket += u32::from(row.object.is_some());
+        }
+        counts
     }
 
     /// Counts the bundles that are not on the disks of a quorum of `voters`, whether or not they

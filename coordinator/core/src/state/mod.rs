@@ -5,7 +5,7 @@
 //! between them, and other crates use the query methods.
 
 pub(crate) mod access;
-mod bucket;
+pub(crate) mod bucket;
 pub(crate) mod downgrade;
 mod members;
 pub(crate) mod preconditions;

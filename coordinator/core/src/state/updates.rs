@@ -10,6 +10,7 @@ use imbl::ordmap::DiffItem;
 use proto_types::{ClusterId, LeaseId, Sequence};
 
 use super::State;
+use super::bucket::BundleCounts;
 use crate::model::{
     Cluster, Finding, FindingKey, FindingScope, Hold, PointRow, PrincipalId, PrincipalRow,
 };
@@ -35,8 +36,8 @@ pub enum StateUpdateKind {
     },
     /// The cluster and all of its data were deleted.
     ClusterDeleted,
-    /// A backup was committed.
-    Point(Arc<PointRow>),
+    /// A backup was committed. The counts are those at the commit.
+    Point(Arc<PointRow>, BundleCounts),
     /// Backups were pruned, oldest first.
     PointsRemoved(Vec<Sequence>),
     /// A finding was opened or changed.
@@ -168,7 +169,8 @@ impl WatchSnapshot {
         for item in self.points.diff(&now.points) {
             match (item, found.last_mut()) {
                 (DiffItem::Add((cluster, _), row), _) => {
-                    found.push((*cluster, StateUpdateKind::Point(row.clone())));
+                    let counts = now.bundle_counts(row);
+                    found.push((*cluster, StateUpdateKind::Point(row.clone(), counts)));
                 }
                 (
                     DiffItem::Remove((cluster, sequence), _),

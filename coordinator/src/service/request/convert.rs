@@ -8,6 +8,7 @@ use coordinator_core::{
 use coordinator_messages::in_bucket;
 pub(crate) use coordinator_messages::{
     bytes_of, cluster, cluster_as, finding, is_revoked, numbers, point, point_with_bundles,
+    point_with_counts,
 };
 use proto::{ApiError, v1};
 use proto_types::{

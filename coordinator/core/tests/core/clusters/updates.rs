@@ -68,7 +68,8 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
             StateUpdateKind::Cluster { is_revoked, .. } => {
                 put(String::new(), cluster_text(row.unwrap(), *is_revoked))
             }
-            StateUpdateKind::Point(point) => {
+            StateUpdateKind::Point(point, counts) => {
+                assert_eq!(*counts, after.bundle_counts(point));
                 put(point.sequence.to_string(), point.index.to_string())
             }
             StateUpdateKind::Finding(key, row) => put(format!("{key:?}"), finding_text(row)),
@@ -102,7 +103,7 @@ fn updates_cover_only_the_applied_entry() {
         let updates = before.updates(&world.state).unwrap();
         let [update] = &updates[..] else { panic!("{updates:?}") };
         assert!(
-            matches!(&update.what, StateUpdateKind::Point(point) if Some(&**point) == world.head(n))
+            matches!(&update.what, StateUpdateKind::Point(point, _) if Some(&**point) == world.head(n))
         );
     }
 }
