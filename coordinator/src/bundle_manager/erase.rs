@@ -62,6 +62,8 @@ impl BundleManager {
         let gate = self.inner.gate.clone().lock_owned().await;
         self.blocking("erase-keys", move |inner| {
             let _gate = gate;
+            // Garbage collection may have deleted some of the files without syncing yet.
+            inner.check_inline_sync(inner.inline.sync())?;
             erase_files(inner, &clusters)?;
             let Some(bucket) = &inner.bucket else { return Ok(()) };
             for (generation, bundle) in objects {

@@ -286,7 +286,7 @@ fn remove_abandoned(
         if arriving.contains(&bundle) || (state.is_needed(&bundle) && !state.is_released(&bundle)) {
             continue;
         }
-        if inner.remove(bundle)? {
+        if inner.remove(bundle, false)? {
             removed.push(bundle);
         } else {
             busy.insert(bundle);

@@ -26,7 +26,7 @@ struct InlineBundleWriterInner {
     /// Bundles that are written but not yet referenced by the published state, with a reference
     /// count. They must not be treated as abandoned.
     arriving: Mutex<BTreeMap<BundleId, usize>>,
-    /// Bundles that are written but not known to be on stable storage.
+    /// Bundles whose write or deletion is not known to be on stable storage.
     unsynced: Mutex<BTreeSet<BundleId>>,
     /// Held while files are being written.
     writing: Mutex<()>,
@@ -108,6 +108,13 @@ impl InlineBundleWriter {
             inner.ledger.put_bundle(id, row)?;
         }
         Ok(arriving)
+    }
+
+    /// Deletes any bundle, and leaves it to the next [`Self::sync`] to make that durable.
+    pub(crate) fn unlink(&self, id: &BundleId) -> Result<(), BundleError> {
+        self.inner.store.unlink(id)?;
+        lock(&self.inner.unsynced).insert(*id);
+        Ok(())
     }
 
     /// Returns the written bundles that the published state does not reference yet.

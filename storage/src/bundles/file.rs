@@ -555,6 +555,15 @@ impl BundleStore for FileBundleStore {
         }
     }
 
+    fn unlink(&self, id: &BundleId) -> Result<(), BundleError> {
+        let path = self.path(id);
+        let change = self.record_pending_removal(&path)?;
+        disk::remove_if_exists(&*self.disk, &path).map_err(io_error("remove", &path))?;
+        lock(&self.suspects).remove(id);
+        change.into_iter().for_each(|change| self.pending.done(change));
+        Ok(())
+    }
+
     fn list(&self) -> Result<Vec<StoredBundle>, BundleError> {
         let mut bundles = Vec::new();
         for outer in sub_dirs(&*self.disk, &self.root)? {

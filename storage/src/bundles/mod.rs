@@ -62,7 +62,7 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
         self.finish(id, bytes.len() as u64)
     }
 
-    /// Makes all bundles written with `put` durable. After an error, their state is unknown.
+    /// Makes every earlier `put` and `unlink` durable. After an error, their state is unknown.
     fn sync(&self) -> Result<(), BundleError> {
         Ok(())
     }
@@ -118,6 +118,12 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
     /// Durably deletes a bundle. Succeeds if it is not stored. The caller must ensure that deleting
     /// it is safe (B2).
     fn delete(&self, id: &BundleId) -> Result<(), BundleError>;
+
+    /// Like [`BundleStore::delete`], but the bundle may reappear after a power loss until the next
+    /// [`BundleStore::sync`].
+    fn unlink(&self, id: &BundleId) -> Result<(), BundleError> {
+        self.delete(id)
+    }
 
     /// Lists all stored bundles, ordered by ID.
     fn list(&self) -> Result<Vec<StoredBundle>, BundleError>;

@@ -370,6 +370,21 @@ fn invariant_r2_restart_recreates_entries_dropped_by_sync() {
 }
 
 #[test]
+fn bundles_unlinked_without_directory_syncs_stay_deleted_after_sync() {
+    let disk = SimDisk::new();
+    let store = on_sim(&disk);
+    let (unlinked, kept) = (put(&store, 32, 100).0, put(&store, 33, 100).0);
+    disk.fail_path(DiskOperation::SyncDir, &dir_of(32), io::ErrorKind::Other, 1);
+    store.unlink(&unlinked).unwrap();
+    store.unlink(&unlinked).unwrap();
+    disk.clear_faults();
+    store.sync().unwrap();
+    drop(store);
+    disk.crash(CrashLoss::Unsynced);
+    assert_eq!(on_sim(&disk).list().unwrap(), [StoredBundle { id: kept, bytes: 100 }]);
+}
+
+#[test]
 fn bundles_are_deleted_from_a_full_disk() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
