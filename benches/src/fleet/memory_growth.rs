@@ -1,8 +1,6 @@
 //! Measures whether the coordinators' memory levels off while a retention policy prunes backups as
 //! fast as agents make them.
 
-use std::fs::OpenOptions;
-use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
 
@@ -15,7 +13,7 @@ use super::rates::DurableWriter;
 use crate::process::{self, interrupt};
 use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
-use crate::strongroom::{BenchFleet, NODES, StrongroomBinary, json};
+use crate::strongroom::{BenchFleet, StrongroomBinary, json};
 
 const AGENTS: usize = 50;
 /// Number of backups that each agent makes between two samples.
@@ -45,8 +43,13 @@ pub(crate) fn measure(
     report: &mut BenchmarkReport,
 ) -> Result<()> {
     let directory = work.join("memory");
-    let (runtime, mut fleet) = super::start_empty(program, &directory)?;
-    enable_pruning(&mut fleet, &directory.join("policy.yaml"))?;
+    proto::tls::install_crypto_provider();
+    let runtime = tokio::runtime::Runtime::new()?;
+    let fleet = BenchFleet::start_with(program, &directory.join("ours"), None, SHORT_GRACE_PERIOD)?;
+    // The policy needs no approval while the fleet has no clusters.
+    let policy_file = directory.join("policy.yaml");
+    std::fs::write(&policy_file, POLICY)?;
+    process::run(fleet.operator().args(["policy", "apply"]).arg(policy_file))?;
     runtime.block_on(agents::enroll(&fleet, 0..AGENTS))?;
     let mut writers = Vec::new();
     for number in 0..AGENTS {
@@ -57,10 +60,15 @@ pub(crate) fn measure(
         writers = runtime.block_on(back_up(writers))?;
         let mebibytes = fleet.anonymous_bytes()?.into_iter().map(|bytes| bytes >> 20);
         let mebibytes: Vec<u64> = mebibytes.collect();
-        let (backups, bundles) = count_stored(&fleet)?;
+        // The counts only explain the samples, so a failed query does not end the long run.
+        let stored = match count_stored(&fleet) {
+            Ok((backups, bundles)) => format!(
+                "the first cluster has {backups} backups, and the coordinators have {bundles:?} bundles"
+            ),
+            Err(error) => format!("cannot count the stored backups: {error:#}"),
+        };
         print_progress(&format!(
-            "{} backups in {} s: anonymous memory {mebibytes:?} MiB; the first cluster has \
-             {backups} backups, and the coordinators have {bundles:?} bundles",
+            "{} backups in {} s: anonymous memory {mebibytes:?} MiB; {stored}",
             sample * BACKUPS_PER_SAMPLE * AGENTS,
             began.elapsed().as_secs(),
         ));
@@ -69,28 +77,19 @@ pub(crate) fn measure(
     }
     let (earlier, last) = samples[SAMPLES / 2..].split_at(SAMPLES / 4);
     report.add(FIGURE, &RunSamples { ours: last.to_vec(), peer: earlier.to_vec() })?;
-    let (backups, _) = count_stored(&fleet)?;
+    let (backups, bundles) = count_stored(&fleet)?;
     ensure!(
         usize::try_from(backups)? < SAMPLES * BACKUPS_PER_SAMPLE / 4,
         "pruning did not keep up: the first cluster still has {backups} backups"
     );
+    // Each backup adds two bundles.
+    let bundles_max = u64::try_from(2 * AGENTS * SAMPLES * BACKUPS_PER_SAMPLE / 4)?;
+    ensure!(
+        bundles.iter().all(|count| *count < bundles_max),
+        "deletion did not keep up: the coordinators still have {bundles:?} bundles"
+    );
     drop(writers);
     super::end(fleet, &directory)
-}
-
-/// Shortens the grace period and applies the policy. It needs no approval while the fleet has no
-/// clusters.
-fn enable_pruning(fleet: &mut BenchFleet, policy_file: &Path) -> Result<()> {
-    for at in 0..NODES {
-        fleet.stop_node(at)?;
-        let config = fleet.data_dir(at).with_file_name("coordinator.toml");
-        OpenOptions::new().append(true).open(config)?.write_all(SHORT_GRACE_PERIOD.as_bytes())?;
-        fleet.start_node(at)?;
-        fleet.wait_healthy()?;
-    }
-    std::fs::write(policy_file, POLICY)?;
-    process::run(fleet.operator().args(["policy", "apply"]).arg(policy_file))?;
-    Ok(())
 }
 
 /// Makes [`BACKUPS_PER_SAMPLE`] backups with each agent.
