@@ -212,6 +212,22 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     until_left(&cli, "harbour", &[2, 1_000_001, 1_000_002]).await;
 }
 
+/// Returns the first backup that a watch reports after this position.
+async fn next_watched_backup(fleet: &Fleet, after: Option<v1::ReadInfo>) -> v1::Point {
+    let channel = fleet.operator(Role::Viewer).channel(&fleet.address(fleet.leader().await));
+    let mut client = v1::updates_client::UpdatesClient::new(channel);
+    let request = v1::WatchRequest { after, ..Default::default() };
+    let mut responses = client.watch(request).await.expect("a watch").into_inner();
+    until("the watch reports a backup", async || {
+        let updates = responses.message().await.expect("a response")?.updates;
+        updates.into_iter().find_map(|update| match update.what? {
+            v1::update::What::Point(point) => Some(point),
+            _ => None,
+        })
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -221,11 +237,15 @@ async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
     change_and_back_up(&agent, 1).await;
     cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
-    for number in 2..=4 {
+    change_and_back_up(&agent, 2).await;
+    let before_third = fleet.status(1).await.read;
+    for number in 3..=4 {
         change_and_back_up(&agent, number).await;
     }
     let last = change_and_back_up(&agent, 5).await;
     until_left(&cli, "harbour", &[4, 5]).await;
+    let pruned = next_watched_backup(&fleet, before_third).await;
+    assert!(pruned.sequence == 3 && pruned.bucket_bundles > 0, "{pruned:?}");
     let status: Value =
         wait_for_bundle_status(&fleet, "all is deleted", |status| is_settled(status, "bucket"))
             .await;
