@@ -47,10 +47,12 @@ proto::metric_names! {
     STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this coordinator, by `way` (upload, log, repair, bucket).";
     POINTS Counter "strongroom_points_committed_total" "Backups committed through this coordinator.";
     POINTS_REMOVED Counter "strongroom_points_removed_total" "Backups that this coordinator pruned as leader.";
+    RESTORES Counter "strongroom_restores_total" "Finished restores that users reported to this coordinator, by `member_cluster` and result (succeeded, failed). Excludes previews and restores without coordinators.";
     NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this coordinator, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
     PROVED_POINT Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "Commit time of a cluster's newest complete backup that has no lost bundles, by `member_cluster`; 0 if there is none.";
     CLUSTER_PROTECTED Gauge "strongroom_cluster_protected" "1 if a cluster is protected and 0 if not, by `member_cluster`; NaN if it is revoked or deleted, or while this coordinator has no leader.";
     UNPROTECTED_REASONS Gauge "strongroom_cluster_unprotected_reasons" "Reasons why a cluster is not protected, by `member_cluster` and `reason`; absent until the first, 0 after the last has ended.";
+    CLUSTER_LABEL Gauge "strongroom_cluster_label" "1 for each label of a cluster, by `member_cluster` and `cluster_label` (such as `env=prod`); 0 after the label is removed.";
     CLUSTER_POINTS Gauge "strongroom_cluster_points" "Retained backups, by `member_cluster`.";
     CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Encrypted size of a cluster's backups, excluding replicas, by `member_cluster`.";
     CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Open findings of a cluster, by `member_cluster` and severity.";
@@ -384,6 +386,26 @@ pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
     }
     let ends = figures.and_then(|figures| figures.certificate_ends).map_or(f64::NAN, seconds);
     gauge!(CERTIFICATE_EXPIRY.name, &[member(), ("party", "agent".to_owned())]).set(ends);
+    // Initialize the series to zero, so that `increase()` includes the first restore.
+    for has_succeeded in [true, false] {
+        restores(name, has_succeeded).increment(0);
+    }
+}
+
+/// Updates whether a cluster has a label, which is given as `KEY=VALUE`.
+pub(crate) fn cluster_label(cluster: String, label: String, is_set: bool) {
+    let labels = [("member_cluster", cluster), ("cluster_label", label)];
+    gauge!(CLUSTER_LABEL, &labels).set(f64::from(is_set));
+}
+
+/// Counts a restore whose result a user has reported.
+pub(crate) fn restore_finished(cluster: &str, has_succeeded: bool) {
+    restores(cluster, has_succeeded).increment(1);
+}
+
+fn restores(cluster: &str, has_succeeded: bool) -> metrics::Counter {
+    let result = if has_succeeded { "succeeded" } else { "failed" };
+    counter!(RESTORES, "member_cluster" => cluster.to_owned(), "result" => result)
 }
 
 /// The metric values of one cluster's verdict.

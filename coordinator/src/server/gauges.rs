@@ -31,6 +31,8 @@ const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(120);
 const KINDS_MAX: usize = 128;
 /// Maximum number of distinct source names per cluster, for the same reason.
 const SOURCES_MAX: usize = 2 * coordinator_core::limits::PROOFS_MAX;
+/// Maximum number of distinct labels that one cluster ever reports. Further labels are omitted.
+const LABELS_MAX: usize = 4 * coordinator_core::limits::LABELS_MAX;
 /// Label for all kinds or sources beyond the limit.
 const OTHER: &str = "other";
 
@@ -112,6 +114,9 @@ async fn refresh_state(shared: &ServiceContext) {
             for ((cluster, source), time) in overview.sources(&state) {
                 telemetry::source_backup(cluster, source, time);
             }
+            for ((cluster, label), is_set) in overview.labels(&state) {
+                telemetry::cluster_label(cluster, label, is_set);
+            }
             for (which, count) in overview.findings(&state) {
                 telemetry::open_findings(&which, count);
             }
@@ -153,6 +158,8 @@ struct GaugeTracker {
     kinds: BTreeMap<FindingScopeLabel, BTreeSet<String>>,
     /// Every source label that was ever reported, by cluster name.
     sources: BTreeMap<String, BTreeSet<String>>,
+    /// Every `KEY=VALUE` that was ever reported, by cluster name.
+    labels: BTreeMap<String, BTreeSet<String>>,
     /// The kinds of the reasons in the last verdict, by cluster name.
     reasons: BTreeMap<String, Vec<String>>,
 }
@@ -248,6 +255,24 @@ impl GaugeTracker {
         times
     }
 
+    /// Returns whether each label is still set, by cluster name and `KEY=VALUE`.
+    fn labels(&mut self, state: &State) -> BTreeMap<(String, String), bool> {
+        let known = self.labels.iter().flat_map(|(cluster, labels)| {
+            labels.iter().map(move |label| ((cluster.clone(), label.clone()), false))
+        });
+        let mut are_set: BTreeMap<_, _> = known.collect();
+        for cluster in state.clusters() {
+            let reported = self.labels.entry(cluster.name.clone()).or_default();
+            for label in cluster.labels.iter().map(|(key, value)| format!("{key}={value}")) {
+                if reported.len() < LABELS_MAX || reported.contains(&label) {
+                    reported.insert(label.clone());
+                    are_set.insert((cluster.name.clone(), label), true);
+                }
+            }
+        }
+        are_set
+    }
+
     /// Returns the number of open findings per series. A series is returned once with 0 after its
     /// last finding clears.
     fn findings(&mut self, state: &State) -> BTreeMap<FindingSeries, u64> {
@@ -334,6 +359,14 @@ mod tests {
         assert_eq!(reported.map(|((_, source), _)| source).collect::<Vec<_>>(), [OTHER]);
         let gone = overview.sources(&State::default());
         assert!(gone.len() == SOURCES_MAX + 1 && gone.values().all(Option::is_none), "{gone:?}");
+    }
+
+    #[test]
+    fn metrics_reset_removed_cluster_labels() {
+        let mut overview = GaugeTracker::default();
+        overview.labels.insert("c1".to_owned(), ["former=yes".to_owned()].into());
+        assert!(!overview.labels(&fleet())[&("c1".to_owned(), "former=yes".to_owned())]);
+        assert!(overview.labels(&State::default()).values().all(|is_set| !is_set));
     }
 
     #[test]

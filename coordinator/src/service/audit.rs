@@ -414,9 +414,8 @@ impl AuditService {
         let message = request.get_ref();
         let cluster = convert::cluster_id(&message.cluster_id, "cluster_id")?;
         // The backup itself may have been pruned since it was read.
-        if self.0.view(false).await?.state.cluster(&cluster).is_none() {
-            return Err(selection::unknown_cluster(&cluster.to_string()));
-        }
+        let name = self.0.view(false).await?.state.cluster(&cluster).map(|row| row.name.clone());
+        let name = name.ok_or_else(|| selection::unknown_cluster(&cluster.to_string()))?;
         let (action, text) = proto::messages::backup_use::describe(message)?;
         let sequence = Some(Sequence::new(message.sequence));
         let subject = AuditSubject { sequence, ..AuditSubject::cluster(cluster) }.with_text(&text);
@@ -424,8 +423,16 @@ impl AuditService {
             RecordEvent { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
         match self.0.write(message.write_id.as_ref(), Command::RecordEvent(Box::new(event))).await?
         {
-            Outcome::EventRecorded { .. } => Ok(v1::RecordBackupUseResponse {}),
-            outcome => Err(super::unexpected(&outcome)),
+            Outcome::EventRecorded { .. } => {}
+            outcome => return Err(super::unexpected(&outcome)),
         }
+        if let Some(v1::record_backup_use_request::Usage::Restore(restore)) = &message.usage
+            && !restore.dry_run
+            && matches!(restore.result(), v1::RestoreResult::Succeeded | v1::RestoreResult::Failed)
+        {
+            let has_succeeded = restore.result() == v1::RestoreResult::Succeeded;
+            crate::telemetry::restore_finished(&name, has_succeeded);
+        }
+        Ok(v1::RecordBackupUseResponse {})
     }
 }

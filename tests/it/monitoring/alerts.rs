@@ -29,7 +29,8 @@ const EMPTY_WHEN_HEALTHY: [&str; 3] =
 const TILES_BY_VERDICT: [&str; 3] =
     ["fleet/Worst backup age", "fleet/Age of last complete backup", "cluster/Last complete backup"];
 /// Values for Grafana's user-selected and built-in variables.
-const VARIABLES: [(&str, &str); 6] = [
+const VARIABLES: [(&str, &str); 7] = [
+    ("$cluster_label", ".*"),
     ("$job", "strongroom"),
     ("$member_cluster", "mill"),
     ("$agents", "strongroom-agents"),
@@ -283,8 +284,18 @@ async fn alerts_and_panels_reflect_live_fleet() {
     agent.backup().await;
     harbour.open_session(&address).await.expect("a session");
     harbour.backup(&address, &[TestFileContent::file("a", &noise(50_000, 2))]).await;
+    let labeled = fleet.admin_cli().run(&["cluster", "label", "mill", "env=prod"]).await;
+    assert_eq!(labeled.exit, 0, "{}", labeled.stderr);
     watchers.wait_until_no_alerts().await;
     watchers.all_panels_are_filled().await;
+    let has_label = [("cluster_label", "env=prod")];
+    watchers.shows(("fleet/$cluster_label", 0), &has_label, 1.0).await;
+    // A preview is not a restore.
+    for flags in [&["--dry-run"][..], &[]] {
+        let restored = agent.restore(flags, &fleet.scratch("restored").join("mill")).await;
+        assert_eq!(restored.exit, 0, "{}", restored.stderr);
+    }
+    watchers.shows(("fleet/Restores", 0), &[("result", "succeeded")], 1.0).await;
     let status = fleet.status(1).await;
     for cluster in &status.clusters {
         let name = [("member_cluster", &*cluster.cluster.as_ref().expect("a cluster").name)];

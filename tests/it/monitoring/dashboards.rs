@@ -114,6 +114,9 @@ fn dashboards_have_valid_panels_variables_and_layout() {
             for expression in targets.iter().map(|target| text(&target["expr"])) {
                 let chosen = expression.matches("{job=").count();
                 assert!(chosen > 0 && chosen == expression.matches('{').count(), "{place}");
+                if name == "fleet" && expression.contains("member_cluster") {
+                    assert!(expression.contains("$cluster_label"), "{place} ignores the filter");
+                }
             }
         }
     }
@@ -177,7 +180,9 @@ fn dashboards_show_the_verdict_and_the_oldest_source() {
     let series = clusters.into_iter().flat_map(|(cluster, protected, rpo, backup, source)| {
         let metrics = [
             ("protected", "", protected),
+            ("points", "", 1),
             ("rpo_seconds", "", rpo * 3600),
+            ("drill_passed_timestamp_seconds", "", 90 * 3600),
             ("newest_proved_point_timestamp_seconds", "", backup * 3600),
             ("source_backup_timestamp_seconds", ", source='vault'", source * 3600),
         ];
@@ -187,23 +192,38 @@ fn dashboards_show_the_verdict_and_the_oldest_source() {
             json!({"series": format!("strongroom_cluster_{name}{{{labels}}}"), "values": values})
         })
     });
+    // `weekly` has lost the label, and `failing` has never had one.
+    let labels = [("late", "1x1"), ("weekly", "0x1")].map(|(cluster, values)| {
+        let labels =
+            format!("job='strongroom', member_cluster='{cluster}', cluster_label='env=prod'");
+        json!({"series": format!("strongroom_cluster_label{{{labels}}}"), "values": values})
+    });
+    let (all, late) = (".*", "{member_cluster='late'}");
     let cases = [
-        ("fleet/Not protected", 0, "{}", 2),
-        ("fleet/Worst backup age", 0, "{}", 3 * 3600),
-        ("fleet/Age of last complete backup", 1, "{member_cluster='weekly'}", 72 * 3600),
-        ("cluster/Last complete backup", 0, "{}", 3 * 3600),
-        ("cluster/Age of last complete backup", 2, "{}", 2 * 3600),
+        ("fleet/Clusters", 0, all, "{}", 3),
+        ("fleet/Clusters", 0, "env=prod", "{}", 1),
+        ("fleet/Not protected", 0, all, "{}", 2),
+        ("fleet/Not protected", 0, "env=prod", "{}", 1),
+        ("fleet/Worst backup age", 0, all, "{}", 3 * 3600),
+        ("fleet/Age of last complete backup", 1, all, "{member_cluster='weekly'}", 72 * 3600),
+        ("fleet/Age of last complete backup", 0, "env=prod", late, 3 * 3600),
+        ("fleet/All clusters", 0, "env=prod", late, 3 * 3600),
+        ("fleet/All clusters", 6, "env=prod", late, 0),
+        ("fleet/All clusters", 7, "env=prod", late, 2 * 3600),
+        ("fleet/All clusters", 9, "env=prod", late, 10 * 3600),
+        ("cluster/Last complete backup", 0, all, "{}", 3 * 3600),
+        ("cluster/Age of last complete backup", 2, all, "{}", 2 * 3600),
     ];
-    let cases = cases.map(|(place, number, labels, value)| {
+    let cases = cases.map(|(place, number, filter, labels, value)| {
         let query = queries().into_iter().filter(|query| query.place == place).nth(number);
         let expression = query.expect(place).expression.replace("$job", "strongroom");
         let (expression, samples) = (
-            expression.replace("$member_cluster", "late"),
+            expression.replace("$member_cluster", "late").replace("$cluster_label", filter),
             json!([{"labels": labels, "value": value}]),
         );
         json!({"expr": expression, "eval_time": "100h", "exp_samples": samples})
     });
-    let series: Vec<_> = series.collect();
+    let series: Vec<_> = series.chain(labels).collect();
     let test = json!({"interval": "100h", "input_series": series, "promql_expr_test": cases});
     let file = tempfile::NamedTempFile::new().expect("a file");
     let tests = json!({"evaluation_interval": "100h", "tests": [test]});

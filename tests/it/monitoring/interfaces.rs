@@ -65,10 +65,11 @@ async fn health_and_reflection(fleet: &Fleet) {
     assert!(names.contains(&"grpc.health.v1.Health"), "{names:?}");
 }
 
-/// Returns all metrics except those for scheduled snapshots and open findings, which this fleet
+/// Returns all metrics except those for scheduled snapshots, open findings and labels, which this fleet
 /// does not have. `recovery/schedule.rs` and `alerts.rs` test those.
 fn expected_metrics() -> impl Iterator<Item = &'static coordinator::telemetry::Metric> {
-    let elsewhere = ["strongroom_snapshot", "strongroom_findings_standing"];
+    let elsewhere =
+        ["strongroom_snapshot", "strongroom_findings_standing", "strongroom_cluster_label"];
     let all = METRICS.iter().chain(COMMON);
     all.filter(move |metric| !elsewhere.iter().any(|name| metric.name.starts_with(name)))
 }
