@@ -83,7 +83,7 @@ await scenario(async () => {
   for (const [path, text] of [["/clusters/harbour", "Not protected"], ["/findings", "mass-deletion"], ["/pending", "quay"], ["/backups/harbour@1", "access grant viewer --cluster harbour"]]) {
     await viewer.go(path);
     await viewer.see(text);
-    assert.equal(await viewer.page.locator("main button").count(), 0, path);
+    assert.equal(await viewer.page.locator("main [method=post] button").count(), 0, path);
   }
   await viewer.lacks(/file-1/);
   await viewer.audit("no-key");

@@ -234,6 +234,16 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
+// A timeline is one stop for the Tab key. The arrow keys, Home and End move within it.
+document.addEventListener("keydown", (event) => {
+  const periods = [...document.querySelectorAll(".periods a")];
+  const index = periods.findIndex((period) => period === event.target);
+  const next = periods[{ ArrowLeft: index - 1, ArrowRight: index + 1, Home: 0, End: periods.length - 1 }[event.key] ?? -1];
+  if (index < 0 || event.altKey || event.metaKey || !(next instanceof HTMLElement)) return;
+  event.preventDefault();
+  next.focus();
+});
+
 document.addEventListener("change", showTargetFields);
 addEventListener("popstate", load);
 // A page from the back/forward cache could still show revealed secrets.

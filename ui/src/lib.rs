@@ -5,19 +5,25 @@
 //! `pages` has a template of the same name in `templates/`.
 
 mod activity;
+mod background_cache;
 mod change_feed;
 mod code_view;
 mod connection;
+mod deletions;
 mod layout;
 mod pages;
 mod params;
+mod problems;
+mod prose;
 mod request;
 mod restore_form;
 mod restore_jobs;
 mod routes;
+mod runbooks;
 mod security;
 mod state;
 mod text;
+mod timeline;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

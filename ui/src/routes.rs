@@ -14,7 +14,7 @@ use proto_types::Code;
 use crate::layout::{self, Reply};
 use crate::pages::{
     audit, browse, changes, cluster, findings, fleet, history, pending, report, restore,
-    restore_job, tasks,
+    restore_job, runbook, tasks,
 };
 use crate::request::PageRequest;
 use crate::security::{self, AccessGuard};
@@ -34,6 +34,7 @@ pub(crate) fn router(state: Arc<UiState>, guard: Arc<AccessGuard>) -> Router {
     let pages = Router::new()
         .route("/", handle(GET, fleet::show))
         .route("/clusters/{id}", handle(GET, cluster::show))
+        .route("/clusters/{id}/at", handle(GET, cluster::open_time))
         .route("/clusters/{id}/tasks", handle(POST, cluster::start_task))
         .route("/clusters/{id}/holds", handle(POST, cluster::hold))
         // A POST request to these two pages reveals secret values.
@@ -47,6 +48,7 @@ pub(crate) fn router(state: Arc<UiState>, guard: Arc<AccessGuard>) -> Router {
         )
         .route("/findings", handle(GET, findings::list))
         .route("/findings/clear", handle(POST, findings::clear))
+        .route("/runbooks/{id}", handle(GET, async |it: &PageRequest| runbook::show(it)))
         .route("/tasks", handle(GET, tasks::list))
         .route("/tasks/{id}", handle(GET, tasks::show))
         .route("/tasks/{id}/cancel", handle(POST, tasks::cancel))

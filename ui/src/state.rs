@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use client::backup::PointKey;
+use client::backup::{DeletedNamespace, PointKey};
+use client::fleet::timeline::ClusterTimeline;
 use client::restore::RestoreRequest;
 use client::{Error, Result, Session};
 use proto_types::Code;
 use tokio::runtime::Handle;
 
+use crate::background_cache::BackgroundCache;
 use crate::change_feed::ChangeFeeds;
 use crate::connection::FleetConnection;
 use crate::restore_jobs::RestoreJobs;
@@ -33,6 +35,11 @@ pub struct UiOptions {
 
 pub(crate) struct UiState {
     pub(crate) options: UiOptions,
+    /// By cluster name.
+    pub(crate) deletions: BackgroundCache<Vec<DeletedNamespace>>,
+    /// By cluster ID. Tiles have their own cache, so that a cluster's page never waits for them.
+    pub(crate) timelines: BackgroundCache<ClusterTimeline>,
+    pub(crate) tile_timelines: BackgroundCache<ClusterTimeline>,
     pub(crate) connection: FleetConnection,
     pub(crate) restores: RestoreJobs,
     pub(crate) feeds: ChangeFeeds,
@@ -43,6 +50,9 @@ impl UiState {
         let connection = FleetConnection::new(options.session.clone());
         Self {
             options,
+            deletions: BackgroundCache::default(),
+            timelines: BackgroundCache::default(),
+            tile_timelines: BackgroundCache::default(),
             connection,
             restores: RestoreJobs::default(),
             feeds: ChangeFeeds::default(),

@@ -28,6 +28,7 @@ mod verify;
 pub use self::compare::changes::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
 };
+pub use self::compare::deleted_namespaces::DeletedNamespace;
 pub use self::compare::diff::{DiffRequest, DiffView};
 pub use self::compare::history::{
     HistoryRequest, HistoryView, ItemHistory, ItemVersionView, UnreadView, history,

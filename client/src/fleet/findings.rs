@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
+use proto_types::shared_finding_kinds::KEY_LINEAGE_BEGUN;
 use serde::Serialize;
 
 use crate::datetime::format_millis;
@@ -86,6 +87,13 @@ fn completed_remedy(finding: &v1::Finding) -> String {
 }
 
 impl FindingView {
+    /// Returns whether the finding reports missing data, and holds the last backup that has it.
+    pub fn is_data_loss(&self) -> bool {
+        !self.held_points.is_empty()
+            && self.severity != "info"
+            && self.kind != KEY_LINEAGE_BEGUN.name
+    }
+
     /// Returns the finding's scope: a cluster, a node or the fleet.
     pub fn scope(&self) -> String {
         match (&self.cluster, self.node_id) {

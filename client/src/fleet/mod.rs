@@ -20,6 +20,7 @@ pub mod report;
 mod settings;
 pub mod status;
 pub mod tasks;
+pub mod timeline;
 pub mod verdict;
 
 pub use self::settings::{BundleLocationView, ConfirmedView, TimePreview};

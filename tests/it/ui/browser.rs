@@ -46,6 +46,22 @@ async fn ui_in_chromium_browses_and_restores_objects() {
 }
 
 #[tokio::test]
+async fn ui_in_chromium_restores_a_deleted_namespace_in_four_clicks() {
+    let test = "ui_in_chromium_restores_a_deleted_namespace_in_four_clicks";
+    let Some(fleet) = start_fleet(test).await else { return };
+    let directory = fleet.scratch("server");
+    let Some(server) = KubeServer::start(test, &directory).await else { return };
+    let source = crate::kubernetes::backup::source(&server, "admin", "");
+    let agent = Agent::enroll_with(&fleet, "harbour", &directory, &source).await;
+    agent.backup().await;
+    let admin = User::first_signer(&fleet).await;
+    admin.json(&admin.grant("--cluster harbour")).await;
+    let viewer = User::new(&fleet, "viewer", Role::Viewer).await;
+    let fixture = json!({"admin": admin.directory, "viewer": viewer.directory, "agent": agent.config(), "server": directory, "ca": directory.join("ca.pem")});
+    run_scenario("incident", &fleet, fixture).await;
+}
+
+#[tokio::test]
 async fn ui_in_chromium_manages_the_fleet() {
     let Some(fleet) = start_fleet("ui_in_chromium_manages_the_fleet").await else { return };
     let source = fleet.scratch("source");

@@ -1,10 +1,10 @@
 //! The audit log.
 
 use askama::Template;
-use client::Result;
 use client::access::audit::AuditFilter;
 use client::access::audit::entry::EntryView;
 use client::datetime::TimeArgumentUsage;
+use client::{Observer, Result};
 
 use crate::layout::Reply;
 use crate::params::Pager;
@@ -35,7 +35,17 @@ pub(crate) async fn list(request: &PageRequest) -> Result<Reply> {
         refused: query.has("refused"),
     };
     let limit = query.page() * EVENTS_PER_PAGE + 1;
-    let events = request.client.audit_events(&filter, limit as u64, false).await?;
+    request.client.require_quorum().await?;
+    let (events, is_truncated) = match query.has("reads") || filter.act.is_some() {
+        true => (request.client.audit_events(&filter, limit as u64, false).await?, false),
+        false => request.client.audit_events_without_reads(&filter, limit).await?,
+    };
+    if is_truncated {
+        request.activity.warn(
+            "older events were not searched, because the log has too many reads. To find them, set \
+             an action or an earlier time",
+        );
+    }
     let (events, pager) = request.paginate(&events, EVENTS_PER_PAGE);
     Reply::page(
         "Audit log",

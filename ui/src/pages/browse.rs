@@ -1,7 +1,7 @@
 //! The contents of one backup: a tree, with a folder, an item or search results beside it.
 
 use askama::Template;
-use client::backup::{BackupBrowser, BackupRef, ItemId, ItemText, PointView, TreeEntry};
+use client::backup::{BackupBrowser, BackupRef, ItemId, ItemText, PointView, TreeEntry, TrustView};
 use client::{Error, Observer, Result};
 use point::diff::long_lines::collapse;
 use point::point_store::PointSelector;
@@ -34,6 +34,7 @@ struct BrowsePage<'a> {
 
 #[derive(Default)]
 struct Contents {
+    trust: Option<TrustView>,
     tree: Vec<TreeRow>,
     /// The name and URL of each folder above the current position.
     parents: Vec<(String, String)>,
@@ -199,6 +200,7 @@ async fn contents(
             .map(|(at, name)| (name.clone(), folder_url(page, &folder[..=at])))
             .collect(),
         restore_all_url: restore_url(browser.folder_restore_args(&[]).unwrap_or_default()),
+        trust: Some(browser.trust()),
         ..Contents::default()
     };
     Position { page, entries, folder: &folder, item: entry.as_ref().map(|it| &it.id) }

@@ -1,5 +1,7 @@
 //! One cluster: its backups, sources, agent and policy, and the actions on it.
 
+use std::time::{Duration, Instant};
+
 use askama::Template;
 use client::backup::{HoldView, ListOptions, PointView, ProofView, status_word};
 use client::datetime::TimeArgumentUsage;
@@ -9,15 +11,22 @@ use client::fleet::tasks::{TaskRequest, TaskView};
 use client::restore::drill::DrillRecordView;
 use client::selector::Selector;
 use client::{Error, Observer, Result};
+use point::point_store::PointSelector;
 use proto::v1::TaskKind;
 use proto_types::{Code, PointName};
 
+use crate::deletions::Deletions;
 use crate::layout::{IN_PROGRESS, LIVE, Reply};
 use crate::params::Pager;
+use crate::problems::{self, ProblemRow};
 use crate::request::PageRequest;
 use crate::text;
+use crate::timeline::{self, RANGES, Timeline, TimelineFacts};
 
 const BACKUPS_PER_PAGE: usize = 25;
+/// How long the page waits for the timeline, and how long that is reused if there is no new backup.
+const TIMELINE_WAIT: Duration = Duration::from_millis(500);
+const TIMELINE_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Template)]
 #[template(path = "cluster.html")]
@@ -25,6 +34,9 @@ struct ClusterPage<'a> {
     request: &'a PageRequest,
     detail: &'a ClusterDetailView,
     health: (&'static str, String),
+    problems: Vec<ProblemRow>,
+    /// `None` while it is loading.
+    timeline: Option<Result<Timeline>>,
     /// Newest first.
     rows: Vec<BackupRow<'a>>,
     pager: Pager,
@@ -36,8 +48,6 @@ struct BackupRow<'a> {
     backup: &'a PointView,
     drill: Option<&'a DrillRecordView>,
     hold: Option<&'a HoldView>,
-    /// The position on the timeline, as a percentage.
-    x: String,
 }
 
 impl ClusterPage<'_> {
@@ -74,6 +84,7 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
             drills => drills,
         }
     };
+    client.require_quorum().await?;
     // Read the task first, so that the list includes the backup of a task that has succeeded.
     let task = match request.query.get("task").parse() {
         Ok(id) => {
@@ -88,31 +99,56 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     )?;
     detail.clock_warning.iter().for_each(|warning| request.activity.warn(warning));
     let (backups, pager) = request.paginate(&listed.backups, BACKUPS_PER_PAGE);
-    let [newest, oldest] =
-        [backups.first(), backups.last()].map(|it| it.map_or(0, |it| it.committed_ms));
-    let rows = backups.iter().map(|backup| {
-        let age = newest.saturating_sub(backup.committed_ms) as f64
-            / newest.saturating_sub(oldest).max(1) as f64;
-        BackupRow {
-            backup,
-            drill: drills.iter().rfind(|drill| drill.point == backup.point),
-            hold: detail.holds.iter().find(|hold| hold.point == backup.point),
-            x: format!("{:.1}%", 100.0 - age * 100.0),
-        }
+    let rows = backups.iter().map(|backup| BackupRow {
+        backup,
+        drill: drills.iter().rfind(|drill| drill.point == backup.point),
+        hold: detail.holds.iter().find(|hold| hold.point == backup.point),
     });
-    let is_busy = task.as_ref().is_some_and(|task| task.state == "running");
+
+    let (status, now, findings) = (&detail.status, detail.now, Vec::from_iter(&detail.findings));
+    let version = format!("{} {}", status.cluster.head_sequence, status.points);
+    let cache = &request.state.timelines;
+    let history = timeline::load(request, cache, status, (version, TIMELINE_LIFETIME), now);
+    let (history, deletions) = futures::join!(
+        history.wait_until(Instant::now() + TIMELINE_WAIT),
+        Deletions::look_up(request, &detail.findings)
+    );
+    let timeline = history.map(|loaded| {
+        loaded.map(|history| {
+            let facts = TimelineFacts {
+                status,
+                history: &history,
+                findings: &findings,
+                deletions: &deletions,
+                now,
+            };
+            facts.full(request)
+        })
+    });
+    let is_busy = task.as_ref().is_some_and(|task| task.state == "running")
+        || timeline.is_none()
+        || deletions.is_loading();
     let page = ClusterPage {
         request,
         detail: &detail,
-        health: text::health(
-            &detail.status.verdict,
-            detail.status.health(&Vec::from_iter(&detail.findings), detail.now),
-        ),
+        health: text::health(&status.verdict, status.health(&findings, now)),
+        problems: problems::rows(request, &detail.needs, &deletions),
+        timeline,
         rows: rows.collect(),
         pager: Pager { total: usize::try_from(detail.status.points).ok(), ..pager },
         task,
     };
     Reply::page(name, &page, Some(if is_busy { IN_PROGRESS } else { LIVE }))
+}
+
+/// Opens the newest backup at a point in time.
+pub(crate) async fn open_time(request: &PageRequest) -> Result<Reply> {
+    let text = request.query.text("time").ok_or_else(|| Error::usage("enter a point in time"))?;
+    let time = request.parse_time("Point in time", text, TimeArgumentUsage::AsOf)?.time;
+    let backup = request.client.get_backup(&request.id, PointSelector::At(time)).await?;
+    let time = client::datetime::local(time, request.zone());
+    let notice = format!("{} is the last kept backup as of {time}.", backup.point);
+    Ok(Reply::Redirect { url: format!("/backups/{}", backup.point), notice })
 }
 
 pub(crate) async fn start_task(request: &PageRequest) -> Result<Reply> {

@@ -4,8 +4,10 @@ use askama::Template;
 use client::Result;
 use client::fleet::findings::{FindingKey, FindingView};
 
-use crate::layout::{LIVE, Reply};
+use crate::deletions::Deletions;
+use crate::layout::{IN_PROGRESS, LIVE, Reply};
 use crate::params::Pager;
+use crate::problems::ProblemRow;
 use crate::request::PageRequest;
 use crate::text;
 
@@ -15,15 +17,19 @@ const FINDINGS_PER_PAGE: usize = 50;
 #[template(path = "findings.html")]
 struct FindingsPage<'a> {
     request: &'a PageRequest,
-    findings: &'a [FindingView],
+    findings: Vec<(&'a FindingView, ProblemRow)>,
     pager: Pager,
 }
 
 pub(crate) async fn list(request: &PageRequest) -> Result<Reply> {
+    request.client.require_quorum().await?;
     let mut findings = request.client.list_findings(None, false).await?;
     findings.sort_by_key(|it| (it.severity != "critical", it.severity != "warning", it.since_ms));
+    let deletions = Deletions::look_up(request, &findings).await;
     let (findings, pager) = request.paginate(&findings, FINDINGS_PER_PAGE);
-    Reply::page("Findings", &FindingsPage { request, findings, pager }, Some(LIVE))
+    let findings = findings.iter().map(|it| (it, ProblemRow::of_finding(request, it, &deletions)));
+    let page = FindingsPage { request, findings: findings.collect(), pager };
+    Reply::page("Findings", &page, Some(if deletions.is_loading() { IN_PROGRESS } else { LIVE }))
 }
 
 pub(crate) async fn clear(request: &PageRequest) -> Result<Reply> {

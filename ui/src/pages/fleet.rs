@@ -1,21 +1,30 @@
 //! The fleet overview: the summary of the verdicts, the worst problems, the clusters and the coordinators.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use askama::Template;
+use client::fleet::findings::FindingView;
 use client::fleet::status::cluster_health::ClusterHealth;
+use client::fleet::status::health_summary::{HealthProblem, ProblemCause};
 use client::fleet::status::{ClusterStatusView, StatusFailure, StatusOptions, StatusReportView};
 use client::selector::Selector;
 use client::{Error, Observer, Result};
 
-use crate::layout::{LIVE, Reply};
+use crate::deletions::Deletions;
+use crate::layout::{IN_PROGRESS, LIVE, Reply};
 use crate::params::Pager;
+use crate::problems::{self, ProblemRow};
 use crate::request::PageRequest;
 use crate::text;
+use crate::timeline::{self, Timeline, TimelineFacts};
 
 const TILES_PER_PAGE: usize = 240;
 const PROBLEMS_SHOWN: usize = 3;
 const PROBLEMS_MAX: usize = 100;
+/// With more tiles, the page does not wait for their timelines. They appear when it updates.
+const AWAITED_TILES_MAX: usize = 12;
+const TIMELINE_WAIT: Duration = Duration::from_millis(300);
 /// The value of `group` that turns grouping off. It is not a valid label key.
 const NO_GROUP: &str = "-";
 
@@ -28,6 +37,13 @@ struct FleetPage<'a> {
     outage: Option<Error>,
     protected: usize,
     unhealthy: usize,
+    /// The problems that are always visible, and those that the user can expand.
+    problems: Vec<ProblemRow>,
+    more_problems: Vec<ProblemRow>,
+    /// Number of problems that are in neither list.
+    omitted_problems: usize,
+    /// By cluster name. A timeline is absent while it is loading, or if it failed to load.
+    timelines: BTreeMap<&'a str, Timeline>,
     label_keys: BTreeSet<&'a str>,
     group_key: &'a str,
     groups: Vec<&'a [ClusterTile<'a>]>,
@@ -36,6 +52,7 @@ struct FleetPage<'a> {
 
 struct ClusterTile<'a> {
     status: &'a ClusterStatusView,
+    findings: Vec<&'a FindingView>,
     health: ClusterHealth,
     /// The value of the label by which the tiles are grouped.
     group: Option<&'a String>,
@@ -58,6 +75,10 @@ impl FleetPage<'_> {
             (_, 0) => "good",
             _ => "warn",
         }
+    }
+
+    fn timeline(&self, tile: &ClusterTile<'_>) -> Option<&Timeline> {
+        self.timelines.get(tile.status.cluster.name.as_str())
     }
 
     fn backups(&self) -> u64 {
@@ -96,18 +117,76 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     });
     let (tiles, pager) = request.paginate(&tiles, TILES_PER_PAGE);
     let groups = tiles.chunk_by(|a, b| a.group == b.group).collect();
+    // Without a quorum, backups can be neither listed nor decrypted.
+    let (deletions, timelines) = if outage.is_some() {
+        (Deletions::default(), BTreeMap::new())
+    } else {
+        let deletions = Deletions::look_up(request, &report.status.findings).await;
+        let timelines = timelines(request, report, tiles, &deletions).await;
+        (deletions, timelines)
+    };
+    let (first, rest) = split_problems(&report.standing.needs);
     let page = FleetPage {
         request,
         report,
         outage,
         protected,
         unhealthy,
+        problems: problems::rows(request, first, &deletions),
+        omitted_problems: rest.len().saturating_sub(PROBLEMS_MAX),
+        more_problems: problems::rows(request, rest.into_iter().take(PROBLEMS_MAX), &deletions),
+        timelines,
         label_keys,
         group_key,
         groups,
         pager,
     };
-    Reply::page("Fleet", &page, Some(LIVE))
+    Reply::page("Fleet", &page, Some(if deletions.is_loading() { IN_PROGRESS } else { LIVE }))
+}
+
+/// Separates the worst problems and the newest data losses from the other problems.
+fn split_problems(all: &[HealthProblem]) -> (Vec<&HealthProblem>, Vec<&HealthProblem>) {
+    let losses = all.iter().enumerate().filter_map(|(index, problem)| match &problem.cause {
+        ProblemCause::Finding(it) if it.is_data_loss() => Some((it.since_ms, index)),
+        _ => None,
+    });
+    let losses: BTreeSet<(u64, usize)> = losses.collect();
+    let newest: Vec<usize> = losses.iter().rev().take(PROBLEMS_SHOWN).map(|it| it.1).collect();
+    let (mut first, mut rest) = (Vec::new(), Vec::new());
+    for (index, problem) in all.iter().enumerate() {
+        let is_first = index < PROBLEMS_SHOWN || newest.contains(&index);
+        let list = if is_first { &mut first } else { &mut rest };
+        list.push(problem);
+    }
+    (first, rest)
+}
+
+/// Returns the timelines of the tiles that have been loaded, and loads the others in the background.
+async fn timelines<'a>(
+    request: &PageRequest,
+    report: &StatusReportView,
+    tiles: &[ClusterTile<'a>],
+    deletions: &Deletions,
+) -> BTreeMap<&'a str, Timeline> {
+    let (is_awaited, now) = (tiles.len() <= AWAITED_TILES_MAX, report.now);
+    // On average, a large page reloads one history per second.
+    let lifetime = Duration::from_secs(tiles.len().max(60) as u64);
+    let mut histories = Vec::new();
+    for tile in tiles {
+        let version = if is_awaited { tile.status.cluster.head_sequence } else { 0 };
+        let (cache, freshness) = (&request.state.tile_timelines, (version.to_string(), lifetime));
+        histories.push(timeline::load(request, cache, tile.status, freshness, now));
+    }
+    let deadline = Instant::now() + if is_awaited { TIMELINE_WAIT } else { Duration::ZERO };
+    let mut timelines = BTreeMap::new();
+    for (tile, history) in tiles.iter().zip(histories) {
+        if let Some(Ok(history)) = history.wait_until(deadline).await {
+            let (status, findings) = (tile.status, &tile.findings[..]);
+            let facts = TimelineFacts { status, history: &history, findings, deletions, now };
+            timelines.insert(status.cluster.name.as_str(), facts.small(request));
+        }
+    }
+    timelines
 }
 
 /// Returns the tiles by group, and worst first within a group.
@@ -116,14 +195,17 @@ fn tiles<'a>(report: &'a StatusReportView, group_key: &str) -> Vec<ClusterTile<'
     for finding in &report.status.findings {
         findings.entry(finding.cluster.as_ref()).or_default().push(finding);
     }
-    let tiles = report.status.clusters.iter().map(|status| ClusterTile {
-        status,
-        health: status
-            .health(&findings.remove(&Some(&status.cluster.name)).unwrap_or_default(), report.now),
-        group: status.cluster.labels.get(group_key),
-        backup_age_ms: status
-            .last_good_backup_ms()
-            .map(|at| report.now.as_millis().saturating_sub(at)),
+    let tiles = report.status.clusters.iter().map(|status| {
+        let findings = findings.remove(&Some(&status.cluster.name)).unwrap_or_default();
+        ClusterTile {
+            status,
+            health: status.health(&findings, report.now),
+            findings,
+            group: status.cluster.labels.get(group_key),
+            backup_age_ms: status
+                .last_good_backup_ms()
+                .map(|at| report.now.as_millis().saturating_sub(at)),
+        }
     });
     let mut tiles: Vec<_> = tiles.collect();
     tiles.sort_by_key(|it| (it.group.is_none(), it.group, it.health, &it.status.cluster.name));

@@ -1,7 +1,7 @@
 //! The versions of one item, and a diff of any two.
 
 use askama::Template;
-use client::backup::{BackupBrowser, ItemDiff, ItemId, ItemVersionView, gaps_note};
+use client::backup::{BackupBrowser, ItemDiff, ItemId, ItemVersionView, TrustView, gaps_note};
 use client::{Error, Observer, Result};
 use point::diff::RenderedChange;
 
@@ -31,6 +31,7 @@ struct Comparison<'a> {
     old: &'a str,
     new: &'a str,
     diff: RenderedChange,
+    trust: TrustView,
     has_secrets: bool,
     is_collapsed: bool,
 }
@@ -67,11 +68,19 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let comparison = match request.query.text("old").or(previous.map(|it| &*it.first_point)) {
         Some(old) => {
             let backups = futures::join!(request.browse(old), request.browse(new));
+            let backups = [backups.0?, backups.1?];
             let ItemDiff { rendered, has_secrets } =
-                BackupBrowser::diff_pair([&*backups.0?, &*backups.1?], id, request.is_post).await?;
+                BackupBrowser::diff_pair([&*backups[0], &*backups[1]], id, request.is_post).await?;
             let diff = rendered.clone().finished(request.query.has("full"));
             let is_collapsed = diff.lines != rendered.lines;
-            Some(Comparison { old, new, diff, has_secrets, is_collapsed })
+            Some(Comparison {
+                old,
+                new,
+                diff,
+                trust: backups[1].trust(),
+                has_secrets,
+                is_collapsed,
+            })
         }
         None => None,
     };

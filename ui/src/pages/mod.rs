@@ -11,4 +11,5 @@ pub(crate) mod pending;
 pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod restore_job;
+pub(crate) mod runbook;
 pub(crate) mod tasks;

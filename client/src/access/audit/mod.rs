@@ -20,6 +20,9 @@ use crate::{Client, Error, Result};
 /// Long, because verification reads the entire log on every coordinator.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
+/// Maximum number of events that one listing skips.
+const SKIPPED_EVENTS_MAX: u64 = 50_000;
+
 /// Idle timeout for the export stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -171,6 +174,21 @@ pub async fn verify_file(
     })
 }
 
+fn list_request(filter: &AuditFilter, stale: bool) -> v1::ListActsRequest {
+    let text = |text: &Option<String>| text.clone().unwrap_or_default();
+    v1::ListActsRequest {
+        stale,
+        since_ms: filter.since.map_or(0, LogTime::as_millis),
+        until_ms: filter.until.map_or(0, LogTime::as_millis),
+        actor: text(&filter.actor),
+        act: text(&filter.act),
+        cluster: text(&filter.cluster),
+        refused_only: filter.refused,
+        page_size: 0,
+        before: 0,
+    }
+}
+
 impl Client {
     /// Lists up to `limit` matching audit events, newest first.
     pub async fn audit_events(
@@ -179,19 +197,35 @@ impl Client {
         limit: u64,
         stale: bool,
     ) -> Result<Vec<EntryView>> {
-        let text = |text: &Option<String>| text.clone().unwrap_or_default();
-        let request = v1::ListActsRequest {
-            stale,
-            since_ms: filter.since.map_or(0, LogTime::as_millis),
-            until_ms: filter.until.map_or(0, LogTime::as_millis),
-            actor: text(&filter.actor),
-            act: text(&filter.act),
-            cluster: text(&filter.cluster),
-            refused_only: filter.refused,
-            page_size: 0,
-            before: 0,
+        self.audit_pages(list_request(filter, stale), limit).await
+    }
+
+    /// Like [`Self::audit_events`], but skips the accepted read leases for browsing and searching.
+    /// Also returns whether it stopped early because there were too many of those.
+    pub async fn audit_events_without_reads(
+        &self,
+        filter: &AuditFilter,
+        limit: usize,
+    ) -> Result<(Vec<EntryView>, bool)> {
+        let is_read = |it: &EntryView| {
+            it.act == "open-read-lease" && it.subject.text == "read" && it.outcome == "accepted"
         };
-        self.audit_pages(request, limit).await
+        let mut request = v1::ListActsRequest { page_size: 1000, ..list_request(filter, false) };
+        let (mut entries, mut skipped) = (Vec::new(), 0);
+        loop {
+            let page =
+                rpc!(self, "listing audit events", AuditClient::list_acts, request.clone()).await?;
+            let (reads, others): (Vec<_>, Vec<_>) =
+                page.entries.iter().map(EntryView::of).partition(is_read);
+            skipped += reads.len() as u64;
+            entries.extend(others);
+            let is_complete = page.next_before == 0 || entries.len() >= limit;
+            if is_complete || skipped >= SKIPPED_EVENTS_MAX {
+                entries.truncate(limit);
+                return Ok((entries, !is_complete));
+            }
+            request.before = page.next_before;
+        }
     }
 
     /// Reads pages of audit events until there are `limit` of them.

@@ -2,5 +2,6 @@
 
 pub(crate) mod changes;
 mod changes_report;
+pub(crate) mod deleted_namespaces;
 pub(crate) mod diff;
 pub(crate) mod history;

@@ -133,10 +133,16 @@ impl BackupBrowser {
         self.item(id).map(TreeEntry::of)
     }
 
-    /// Reports an unverified signature, withheld items and sources that are not complete.
+    /// Returns how far the backup's origin and freshness are verified.
+    pub fn trust(&self) -> TrustView {
+        TrustView::of(&self.opened)
+    }
+
+    /// Reports a replaced signing key, withheld items and sources that are not complete. For a
+    /// signing key that is not pinned, see [`Self::trust`].
     pub fn warn(&self, observer: &dyn Observer) {
         // Browsing an older backup needs no note.
-        TrustView { newer_seen: None, ..TrustView::of(&self.opened) }.warn(observer);
+        TrustView { newer_seen: None, ..self.trust() }.warn_of_problems(observer);
         for source in incomplete_sources(&self.opened) {
             let (name, status) = (&source.source, status_word(&source.state));
             observer.warn(&format!(

@@ -28,10 +28,27 @@ pub struct HealthProblem {
     pub what: String,
     /// Suggested fix, including the command to run.
     pub help: String,
+    /// The origin of the problem, for choosing an action.
+    #[serde(skip)]
+    pub cause: ProblemCause,
     /// Sort key within a severity: coordinators, then clusters, then findings, with the oldest
     /// first.
     #[serde(skip)]
     place: (u8, u64),
+}
+
+/// The origin of a [`HealthProblem`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum ProblemCause {
+    /// A coordinator is unreachable.
+    CoordinatorUnreachable,
+    /// A cluster is not protected. `kind` is one of the names in [`kind`].
+    Verdict { cluster: String, kind: String },
+    /// A cluster's agent has stopped.
+    AgentStopped { cluster: String },
+    /// A finding is open.
+    Finding(Box<FindingView>),
 }
 
 /// The fleet's problems and a one-sentence summary of its backup health.
@@ -117,7 +134,8 @@ fn cluster_problems(
             None => format!("cluster {name} is more than 24 hours behind: {}", first_names(&late)),
         };
         let place = (1, status.freshness_rank(now));
-        HealthProblem { severity: "critical", what, help: reason.help.clone(), place }
+        let cause = ProblemCause::Verdict { cluster: name.clone(), kind: reason.kind.clone() };
+        HealthProblem { severity: "critical", what, help: reason.help.clone(), cause, place }
     });
     problems.collect()
 }
@@ -133,6 +151,7 @@ fn stopped_agent_problem(cluster: &ClusterView) -> HealthProblem {
         help: "start the agent, or check its log and its connection to the coordinators; if the cluster \
                is gone, run `strongroom cluster revoke NAME`"
             .to_owned(),
+        cause: ProblemCause::AgentStopped { cluster: cluster.name.clone() },
         place: (1, u64::MAX),
     }
 }
@@ -144,6 +163,7 @@ fn unreachable_node_problem(node: &NodeView, has_majority: bool) -> HealthProble
         severity,
         what: format!("{} at {} is unreachable", node.name, node.address),
         help: unreachable_node_help(&node.address, page),
+        cause: ProblemCause::CoordinatorUnreachable,
         place: (0, node.node_id),
     }
 }
@@ -169,6 +189,7 @@ fn finding_problem(finding: &FindingView, zone: &TimeZone) -> HealthProblem {
         severity: finding.severity,
         what: format!("{}, since {since}: {}", finding.name(), finding.message),
         help: format!("{remedy}; for details, run `strongroom explain {kind}`"),
+        cause: ProblemCause::Finding(Box::new(finding.clone())),
         place: (2, finding.since_ms),
     }
 }
