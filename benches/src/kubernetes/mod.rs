@@ -178,11 +178,34 @@ pub(crate) fn measure_ui(
             ),
         ];
         crate::ui::measure(&server.runtime, &fleet, &directory, &size, &pages, report)?;
+        measure_open(&fleet, &size, report)?;
     }
     agent.stop(&mut MemoryPeaks::default())?;
     fleet.stop(&mut MemoryPeaks::default())?;
     drop(server);
     Ok(std::fs::remove_dir_all(&directory)?)
+}
+
+/// Measures `open` from its start until kubectl has printed one object, and until it has listed all.
+fn measure_open(fleet: &BenchFleet, size: &str, report: &mut BenchmarkReport) -> Result<()> {
+    let kubectl = server::find_binary("kubectl")?;
+    let key = fleet.shares().map(|share| format!("--share={}", share.display()));
+    for (name, arguments, target) in [
+        ("first_answer", "get cm/object-05000 -n load -o yaml", Some(1.0)),
+        ("list", "get cm,secret -A", None),
+    ] {
+        let mut samples = RunSamples::default();
+        for _ in 0..RUNS {
+            let mut open = fleet.operator();
+            open.args(["open", "big"]).args(&key).arg("--").arg(&kubectl);
+            samples.ours.push(process::run(open.args(arguments.split(' ')))?.wall.as_secs_f64());
+            samples.peer.push(1.0);
+        }
+        let name = format!("open_{size}_{name}").leak();
+        let note = "from the start of strongroom open until kubectl has exited";
+        report.add(Figure { target, note, ..figure(name, "s", 1.0, "limit") }, &samples)?;
+    }
+    Ok(())
 }
 
 /// Measures an agent's list requests and CPU use while nothing changes.

@@ -5,9 +5,9 @@ use std::fmt::Write;
 use clap::Command;
 
 /// Listed first, each with its summary.
-const EVERYDAY: [&str; 13] = [
-    "status", "ui", "backup", "restore", "undo", "changes", "cluster", "finding", "explain",
-    "policy", "agent", "key", "dev",
+const EVERYDAY: [&str; 14] = [
+    "status", "ui", "backup", "restore", "undo", "open", "changes", "cluster", "finding",
+    "explain", "policy", "agent", "key", "dev",
 ];
 
 /// Listed by name only. A command that is in no list appears under "Other".

@@ -100,6 +100,8 @@ pub enum Command {
     Restore(Box<restore::RestoreArgs>),
     /// Reverse this machine's last restore, or an earlier one
     Undo(crate::commands::undo::UndoArgs),
+    /// Run kubectl, Helm, k9s or a shell against a backup, read-only
+    Open(Box<crate::commands::open::OpenArgs>),
     /// Discover applications to back up in a cluster
     #[command(subcommand)]
     Source(source::SourceCommand),
@@ -157,8 +159,11 @@ fn command() -> clap::Command {
 /// Parses a command line whose first element is the program name.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ParseOutcome {
     let home = std::env::var("HOME").unwrap_or_default();
-    let arguments: Vec<OsString> =
-        arguments.into_iter().map(|argument| expand_tilde(argument, &home)).collect();
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    // The arguments after `--` may belong to another program.
+    for argument in arguments.iter_mut().take_while(|argument| **argument != "--") {
+        *argument = expand_tilde(std::mem::take(argument), &home);
+    }
     match try_parse_cli(&arguments) {
         Ok(cli) => ParseOutcome::Run(Box::new(cli)),
         Err(error) if !error.use_stderr() => ParseOutcome::Print(help::render(&error)),

@@ -14,6 +14,7 @@ pub mod finding;
 pub mod flags;
 pub mod fleet_tasks;
 pub mod key;
+pub mod open;
 pub mod policy;
 pub mod restore;
 pub mod status;

@@ -82,7 +82,7 @@ const fn exit_code(signal: Signal) -> i32 {
 }
 
 /// Terminates the process by `signal`.
-fn terminate(signal: Signal) -> ! {
+pub(super) fn terminate(signal: Signal) -> ! {
     if !is_init() {
         // This returns only for an unknown signal.
         let _ = emulate_default_handler(signal.as_raw());
@@ -219,11 +219,44 @@ pub(crate) fn on_interrupt(last: impl Future<Output = ()> + Send + 'static) -> R
     Ok(())
 }
 
+/// The signals that would terminate the process, for a command that handles them all itself.
+pub(crate) struct FatalSignals(Option<mpsc::Receiver<(&'static str, SignalAction)>>);
+
+impl FatalSignals {
+    /// Installs handlers, except for the signals that the parent set to be ignored.
+    pub(crate) fn listen() -> Result<Self> {
+        let ignored = ignored();
+        let active = SIGNAL_ACTIONS.into_iter().filter(|(signal, ..)| !is_in(ignored, *signal));
+        let active: Vec<_> = active.collect();
+        Ok(Self(if active.is_empty() { None } else { Some(subscribe(&active)?) }))
+    }
+
+    /// Creates a receiver that never gets a signal.
+    pub(crate) const fn none() -> Self {
+        Self(None)
+    }
+
+    /// Waits for the next signal.
+    pub(crate) async fn next(&mut self) -> Signal {
+        if let Some(signals) = &mut self.0
+            && let Some((name, _)) = signals.recv().await
+            && let Some((signal, ..)) = SIGNAL_ACTIONS.into_iter().find(|(_, of, _)| *of == name)
+        {
+            return signal;
+        }
+        std::future::pending().await
+    }
+}
+
+const fn is_in(mask: u64, signal: Signal) -> bool {
+    (mask >> (signal.as_raw() - 1)) & 1 == 1
+}
+
 /// Returns the interrupts that the parent did not set to be ignored.
 fn active_interrupts() -> Vec<(Signal, &'static str, SignalAction)> {
     let ignored = ignored();
     let is_active = |(signal, name, _): &(Signal, &str, SignalAction)| {
-        INTERRUPTS.contains(name) && (ignored >> (signal.as_raw() - 1)) & 1 == 0
+        INTERRUPTS.contains(name) && !is_in(ignored, *signal)
     };
     SIGNAL_ACTIONS.into_iter().filter(is_active).collect()
 }

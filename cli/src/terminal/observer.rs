@@ -11,7 +11,7 @@ use client::{Observer, ProgressIndicator, ProgressUnit, ReadLeases, Result};
 use indicatif::ProgressBar;
 
 use crate::output::Screen;
-use crate::process::signals;
+use crate::process::signals::{self, FatalSignals};
 use crate::views::restore::write_lines;
 
 /// Maximum time to wait for the coordinators when releasing leases.
@@ -64,6 +64,16 @@ impl Observer for Screen {
         }
         Ok(())
     }
+}
+
+/// Makes the caller responsible for all signals, and for releasing the read leases after one.
+pub(crate) fn claim_interrupts(screen: &Screen) -> Result<FatalSignals> {
+    // Signals belong to the program that captures the output.
+    if screen.captured().is_some() {
+        return Ok(FatalSignals::none());
+    }
+    *HAS_HANDLER.lock().unwrap_or_else(PoisonError::into_inner) = true;
+    FatalSignals::listen()
 }
 
 async fn clean_up(screen: Screen, leases: ReadLeases) {

@@ -75,6 +75,8 @@ neuvector {verify,list,get} @
 neuvector {verify,list,get} export.conf --keys @
 neuvector diff {@ export.conf,export.conf @,export.conf export.conf --keys @}
 neuvector {split,join} --to new {@,export.conf --keys @}
+open --from point.srx {--kek,--recovery-key,--share} @
+open --recovery-key recovery.key --from @streamed
 operator add a --role viewer --recovery-key @
 operator enroll --dir new --token-file @
 operator recover --dir new --recovery-key recovery.key --config @

@@ -8,6 +8,7 @@
 #![doc = include_str!("../../examples/verify_backup.rs")]
 //! ```
 
+mod api_server;
 mod compare;
 mod export;
 pub mod formats;
@@ -25,6 +26,7 @@ pub(crate) mod store;
 mod trust;
 mod verify;
 
+pub use self::api_server::{ApiServerOptions, BackupApiServer};
 pub use self::compare::changes::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
 };

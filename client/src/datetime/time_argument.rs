@@ -45,7 +45,9 @@ pub struct TimeArgument {
 }
 
 fn before_deletion_error(hint: &str) -> String {
-    format!("only `strongroom restore` accepts {BEFORE_DELETION}{hint}. Here, {EXPECTED}")
+    format!(
+        "only `strongroom open` and `strongroom restore` accept {BEFORE_DELETION}{hint}. Here, {EXPECTED}"
+    )
 }
 
 /// Like [`parse_time`], with an error that starts with the `label` of the flag or form field.
@@ -57,7 +59,7 @@ pub fn parse_labeled_time(
 ) -> crate::Result<TimeArgument> {
     parse_time(text, time_usage, now).map_err(|cause| {
         let message = match text.trim() == BEFORE_DELETION {
-            true => before_deletion_error(", and its --dry-run prints the backup ID"),
+            true => before_deletion_error(", and `restore --dry-run` prints the backup ID"),
             false => cause.clone(),
         };
         crate::Error::usage(message).with_detail(proto::detail::CAUSE, &cause).during(label)

@@ -4,7 +4,7 @@
 //! One background task acquires, renews and releases each lease, so cancelling the reader cannot
 //! interrupt any of these steps. The lease of a killed reader expires within minutes.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,9 +36,15 @@ pub(super) struct ReadLease {
 pub struct LeaseHandle {
     release_requested: CancellationToken,
     task_finished: CancellationToken,
+    is_kept_while_idle: Arc<AtomicBool>,
 }
 
 impl LeaseHandle {
+    /// Renews the lease until it is released, even if the backup is not read for hours.
+    pub fn keep_while_idle(&self) {
+        self.is_kept_while_idle.store(true, Ordering::Relaxed);
+    }
+
     /// Releases the lease, and waits for the coordinators. Use this only if the next step depends
     /// on the release, such as exiting the process. Otherwise, drop the store.
     pub async fn release_and_wait(&self) {
@@ -129,6 +135,7 @@ impl ReadLease {
         let release_on_drop = handle.release_requested.clone().drop_guard();
         let (release_requested, finished) =
             (handle.release_requested.clone(), handle.task_finished.clone().drop_guard());
+        let is_kept_while_idle = handle.is_kept_while_idle.clone();
         let (sender, acquired) = oneshot::channel();
         let spawner = client.env().spawn.clone();
         let task = async move {
@@ -141,7 +148,8 @@ impl ReadLease {
                     let id = Mutex::new(opened.lease_id);
                     let state = Arc::new(ReadLeaseState { client, request, id, read_millis });
                     drop(sender.send(Ok((state.clone(), output))));
-                    release_requested.run_until_cancelled(state.renew_loop(opened.ttl_ms)).await;
+                    let renewing = state.renew_loop(opened.ttl_ms, &is_kept_while_idle);
+                    release_requested.run_until_cancelled(renewing).await;
                     state.release().await;
                 }
             }
@@ -173,11 +181,12 @@ impl ReadLeaseState {
     }
 
     /// Renews the lease each time a third of its duration has passed.
-    async fn renew_loop(&self, ttl_ms: u64) {
+    async fn renew_loop(&self, ttl_ms: u64, is_kept_while_idle: &AtomicBool) {
         let every = Duration::from_millis((ttl_ms / 3).max(1));
         loop {
             tokio::time::sleep(every).await;
-            if self.now().saturating_sub(self.read_millis.load(Ordering::Relaxed)) > IDLE_MS_MAX {
+            let idle_ms = self.now().saturating_sub(self.read_millis.load(Ordering::Relaxed));
+            if idle_ms > IDLE_MS_MAX && !is_kept_while_idle.load(Ordering::Relaxed) {
                 continue;
             }
             let kept = match self.renew().await {

@@ -1,6 +1,7 @@
 //! Server-side connection limits and TLS handshakes. The certificate can be renewed at runtime, and
 //! each handshake presents the current one.
 
+pub mod loopback;
 pub mod status_server;
 
 use std::collections::HashMap;

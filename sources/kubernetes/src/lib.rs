@@ -6,6 +6,7 @@
 pub mod api;
 pub mod auto_restore;
 mod backup;
+pub mod backup_api;
 mod config;
 pub mod finding_kinds;
 mod objects;

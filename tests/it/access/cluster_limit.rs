@@ -124,6 +124,12 @@ async fn limited_user_works_with_matching_clusters_only() {
     let task = run(user, &["backup", "now", "-l", "env"]).await;
     assert_eq!(task["runs"].as_array().unwrap().len(), 1, "{task}");
 
+    // Both clusters have only files, which `open` reports after it has decrypted a backup.
+    for (cluster, code) in [(OWN, "NOTHING_MATCHES"), (OTHER, "CLUSTER_NOT_FOUND")] {
+        let opened = operate(user, &["open", cluster, "--kek", text(&kek)]).await;
+        assert_eq!(opened.error().0, code);
+    }
+
     // A name with a typo is not corrected to the other cluster.
     let typo = operate(user, &["cluster", "show", "secret-quai"]).await.error();
     let other = operate(user, &["cluster", "show", OTHER]).await.error();

@@ -266,6 +266,10 @@ async fn unverified_backup_reaches_a_cluster_only_with_its_fingerprint() {
 
     let (kubeconfig, kek, shares) =
         (server.kubeconfig("admin"), agent.kek(), fleet.recovery_shares());
+    let kubectl = tests::servers::peers::program("kubectl").expect("kubectl is installed");
+    let get = ["--kek", text(&kek), "--", text(&kubectl), "get", "cm/app", "-o", "json"];
+    assert_eq!(machine.json("open harbour -n shop", &get).await["data"]["a"], "b");
+
     let restore = format!("restore harbour cm/app -n shop --kubeconfig {}", text(&kubeconfig));
     let with_shares =
         async |more: &str| machine.run(&format!("{restore}{more}"), &share_flags(&shares)).await;

@@ -9,5 +9,6 @@ mod faults;
 mod field_managers;
 mod lost_cluster;
 mod objects;
+mod open;
 pub(crate) mod restore;
 pub(crate) mod shell;

@@ -49,12 +49,16 @@ pub fn tied_to_stdin(program: &Path) -> Command {
     command
 }
 
-/// Returns the path of a version of Vault, Consul, MinIO, Helm or moto.
+/// Returns the path of a version of Vault, Consul, MinIO, Helm, k9s or moto.
 pub fn server(name: &str, version: &str) -> Result<PathBuf, String> {
     let home = || std::env::home_dir().unwrap_or_default().join(".cache/strongroom-tools");
     let tools = std::env::var_os("STRONGROOM_TOOLS").map_or_else(home, PathBuf::from);
     let program = tools.join(format!("{name}-{version}/bin/{name}"));
-    let group = if name == "moto_server" { "kms" } else { name };
+    let group = match name {
+        "moto_server" => "kms",
+        "k9s" => "helm",
+        name => name,
+    };
     program.exists().then_some(program).ok_or(format!("{group}: {name} {version} is missing"))
 }
 

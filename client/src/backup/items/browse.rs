@@ -9,7 +9,7 @@ use point::diff::RenderedChange;
 use point::history::item_comparison::is_key;
 use point::history::items::find;
 use point::items::document::{DocumentBody, ItemDocument, SecretDisplay};
-use point::point_store::PointSelector;
+use point::point_store::{PointInfo, PointSelector};
 use point::restore::incomplete_sources;
 use proto::v1;
 use proto::v1::audit_client::AuditClient;
@@ -21,7 +21,7 @@ use sources::history::TEXT_BYTES_MAX;
 
 use super::{targets, tree};
 use crate::backup::store::reader::backup_id;
-use crate::backup::{BackupRef, ItemId, PointKey, TreeEntry, TrustView, status_word};
+use crate::backup::{BackupRef, ItemId, PointKey, Repository, TreeEntry, TrustView, status_word};
 use crate::{Client, Observer, Result};
 
 /// Maximum content that a search holds in memory, and that it reads in total.
@@ -86,14 +86,38 @@ pub struct SearchResult<'a> {
 impl Client {
     /// Decrypts a backup with whichever key belongs to its cluster.
     pub async fn browse(&self, backup: &BackupRef, keys: &[PointKey]) -> Result<BackupBrowser> {
-        let newest_keys = self.newest_keys(backup, keys).await?;
+        let newest_keys = self.repository().newest_keys(backup, keys).await?;
         let opened = self.open_backup((&backup.cluster, backup.selector()), keys).await?;
         let entries = tree::entries(&opened.manifest().items);
         Ok(BackupBrowser { client: self.clone(), opened, entries, newest_keys })
     }
 
+    /// Records in the audit log that a backup's secret values are about to be shown.
+    pub(crate) async fn record_reveal(&self, info: &PointInfo) -> Result<()> {
+        let request = v1::RecordBackupUseRequest {
+            write_id: Some(self.next_write_id()),
+            cluster_id: info.cluster.as_bytes().to_vec().into(),
+            sequence: info.sequence.get(),
+            usage: Some(Usage::Reveal(v1::RevealUse {})),
+        };
+        let recorded = rpc!(self, "writing the audit log", AuditClient::record_backup_use, request);
+        recorded.await.map(drop).map_err(|error| {
+            match error.during("cannot reveal secret values") {
+                error
+                    if matches!(error.code(), Code::UnsupportedVersion | Code::InvalidArgument) =>
+                {
+                    error
+                        .with_remedy("upgrade the coordinators, or restore the item to a directory")
+                }
+                error => error,
+            }
+        })
+    }
+}
+
+impl Repository {
     /// Returns the keys in the cluster's newest backup, if that is another one and is readable.
-    async fn newest_keys(
+    pub(crate) async fn newest_keys(
         &self,
         backup: &BackupRef,
         keys: &[PointKey],
@@ -102,7 +126,12 @@ impl Client {
         if backup.sequence.is_none_or(|sequence| sequence.get() == newest) {
             return Ok(BTreeSet::new());
         }
-        match self.open_backup((&backup.cluster, PointSelector::Newest), keys).await {
+        let open = async {
+            let located =
+                self.locate(&backup.cluster, PointSelector::Newest, v1::ReadPurpose::Read);
+            located.await?.open_with_any(keys, self.session()).await
+        };
+        match open.await {
             Ok(newest) => Ok(newest
                 .manifest()
                 .items
@@ -141,16 +170,7 @@ impl BackupBrowser {
     /// Reports a replaced signing key, withheld items and sources that are not complete. For a
     /// signing key that is not pinned, see [`Self::trust`].
     pub fn warn(&self, observer: &dyn Observer) {
-        // Browsing an older backup needs no note.
-        TrustView { newer_seen: None, ..self.trust() }.warn_of_problems(observer);
-        for source in incomplete_sources(&self.opened) {
-            let (name, status) = (&source.source, status_word(&source.state));
-            observer.warn(&format!(
-                "source {name} has the status {status} in {}: {}",
-                self.id(),
-                source.reason
-            ));
-        }
+        warn_about_backup(&self.opened, observer);
     }
 
     /// Releases the read lease.
@@ -269,32 +289,23 @@ impl BackupBrowser {
         let is_key = |item: &Item| is_key || self.newest_keys.contains(&item.key);
         let document = documents::read(&self.opened, &[item], &is_key, secrets).await?.remove(0);
         if document.has_secrets && secrets == SecretDisplay::Revealed {
-            self.record_reveal().await?;
+            self.client.record_reveal(self.opened.info()).await?;
         }
         Ok(document)
     }
+}
 
-    async fn record_reveal(&self) -> Result<()> {
-        let (client, info) = (&self.client, self.opened.info());
-        let request = v1::RecordBackupUseRequest {
-            write_id: Some(client.next_write_id()),
-            cluster_id: info.cluster.as_bytes().to_vec().into(),
-            sequence: info.sequence.get(),
-            usage: Some(Usage::Reveal(v1::RevealUse {})),
-        };
-        let recorded =
-            rpc!(client, "writing the audit log", AuditClient::record_backup_use, request);
-        recorded.await.map(drop).map_err(|error| {
-            match error.during("cannot reveal secret values") {
-                error
-                    if matches!(error.code(), Code::UnsupportedVersion | Code::InvalidArgument) =>
-                {
-                    error
-                        .with_remedy("upgrade the coordinators, or restore the item to a directory")
-                }
-                error => error,
-            }
-        })
+/// Reports a replaced signing key, withheld items and sources that are not complete.
+pub(crate) fn warn_about_backup(opened: &OpenedPoint, observer: &dyn Observer) {
+    // Browsing an older backup needs no note.
+    TrustView { newer_seen: None, ..TrustView::of(opened) }.warn_of_problems(observer);
+    for source in incomplete_sources(opened) {
+        let (name, status) = (&source.source, status_word(&source.state));
+        observer.warn(&format!(
+            "source {name} has the status {status} in {}: {}",
+            backup_id(opened.info()),
+            source.reason
+        ));
     }
 }
 

@@ -31,6 +31,17 @@ pub(crate) async fn groups(api: &KubeApi) -> Result<Vec<APIGroupDiscovery>, ApiF
     Ok(groups)
 }
 
+/// Returns the server's version, or `None` if the request fails. No backup or restore depends on it.
+pub(crate) async fn server_version(api: &KubeApi) -> Option<String> {
+    let operation = RequestDescription { verb: "get", resource: "the path /version".to_owned() };
+    let get = || {
+        let request = http::Request::get("/version");
+        request.body(Vec::new()).map_err(::kube::core::request::Error::BuildRequest)
+    };
+    let version: Value = api.request(&operation, get).await.ok()?;
+    version["gitVersion"].as_str().map(str::to_owned)
+}
+
 async fn get_discovery(api: &KubeApi, path: &str) -> Result<Value, ApiFailure> {
     let operation = RequestDescription { verb: "get", resource: format!("the path {path}") };
     let get = || {

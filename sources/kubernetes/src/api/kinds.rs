@@ -132,7 +132,11 @@ pub struct ServedKinds {
 impl ServedKinds {
     /// Runs API discovery.
     pub async fn discover(api: &KubeApi) -> Result<Self, ApiFailure> {
-        Ok(Self::of(discovery::groups(api).await?))
+        let version = async { Ok(discovery::server_version(api).await) };
+        let (groups, version) = tokio::try_join!(discovery::groups(api), version)?;
+        let mut kinds = Self::of(groups);
+        kinds.catalog.set_server_version(version);
+        Ok(kinds)
     }
 
     /// Builds the index. Versions are in the server's order of preference.
@@ -154,6 +158,7 @@ impl ServedKinds {
                     kinds.catalog.add(ApiResource {
                         cluster_key_secret: None,
                         selection: None,
+                        server_version: None,
                         group: name.clone(),
                         kind: kind.clone(),
                         versions: vec![number.clone()],

@@ -46,6 +46,11 @@ const SHORT: [(&str, &str, &[&str]); 30] = [
     ("storage.k8s.io", "VolumeAttributesClass", &["vac"]),
 ];
 
+/// Returns the short names of a built-in kind.
+pub(crate) fn built_in_short_names(kind: &KindName) -> &'static [&'static str] {
+    SHORT.iter().find(|(group, of, _)| kind.is(group, of)).map_or(&[], |(.., names)| *names)
+}
+
 /// The discovery data of one kind. Its JSON form is stored in manifests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -66,6 +71,9 @@ pub(crate) struct ApiResource {
     /// For the kind `Namespace`, the agent's selection. It is stored here for the same reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) selection: Option<Box<RecordedSelection>>,
+    /// For the kind `Namespace`, the API server's version, such as `v1.34.3`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) server_version: Option<String>,
 }
 
 /// Resolves the names of kinds. Kinds without an entry still match by their regular plural and built-in short names.
@@ -108,6 +116,18 @@ impl KindCatalog {
     pub(crate) fn set_selection(&mut self, selection: RecordedSelection) {
         if let Some(resource) = self.0.get_mut(&KindName::new("", "Namespace")) {
             resource.selection = Some(Box::new(selection));
+        }
+    }
+
+    /// Returns the API server's version. Older agents do not record it.
+    pub(crate) fn server_version(&self) -> Option<&str> {
+        self.0.get(&KindName::new("", "Namespace"))?.server_version.as_deref()
+    }
+
+    /// Records the API server's version.
+    pub(crate) fn set_server_version(&mut self, version: Option<String>) {
+        if let Some(resource) = self.0.get_mut(&KindName::new("", "Namespace")) {
+            resource.server_version = version;
         }
     }
 

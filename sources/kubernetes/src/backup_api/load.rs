@@ -1,0 +1,57 @@
+//! Builds the API of a backup from its manifest. It reads at most one object of each kind.
+
+use std::collections::BTreeSet;
+
+use bundle::{Item, ItemKey, ItemKind};
+use point::history::HistoryReader;
+use point::history::item_comparison::is_key;
+use point::items::document::SecretDisplay;
+use point::opened::{OpenedPoint, PointError};
+
+use super::{BackupApi, ObjectEntry};
+use crate::{KindCatalog, ObjectName};
+
+/// Returns the names of the sources that have Kubernetes objects.
+pub fn object_sources(items: &[Item]) -> BTreeSet<&str> {
+    let objects = items.iter().filter(|item| item.kind == ItemKind::Object);
+    objects.map(|item| item.key.source.as_str()).collect()
+}
+
+impl BackupApi {
+    /// Indexes the objects of one source. `other_keys` are treated as if they were stored as keys.
+    pub async fn load(
+        point: &OpenedPoint,
+        source: &str,
+        other_keys: &BTreeSet<ItemKey>,
+        secrets: SecretDisplay,
+    ) -> Result<Self, PointError> {
+        let (info, manifest) = (point.info(), point.manifest());
+        let metadata = manifest.metadata.get(source).map_or(&[][..], Vec::as_slice);
+        let mut catalog = KindCatalog::decode(metadata);
+        if catalog.is_empty() {
+            catalog.add_backup(point).await?;
+        }
+        let mut entries = Vec::new();
+        for (index, item) in manifest.items.iter().enumerate() {
+            if item.kind == ItemKind::Object
+                && item.key.source == source
+                && let Some(name) = ObjectName::parse(&item.key.path)
+            {
+                let is_key = is_key(item) || other_keys.contains(&item.key);
+                entries.push(ObjectEntry { index, name, is_key });
+            }
+        }
+        let backup = format!("{}@{}", info.cluster_name, info.sequence);
+        let mut api = Self::new(backup, catalog, entries, secrets);
+        let samples = api.version_samples();
+        let items: Vec<_> = samples.iter().map(|it| (info, &manifest.items[it.index])).collect();
+        let contents = HistoryReader::of(point).contents(&items).await?;
+        for (sample, content) in samples.iter().zip(contents) {
+            // A damaged object is reported when it is requested.
+            if let Ok(content) = content {
+                api.use_version_of(&sample.name.kind, &content);
+            }
+        }
+        Ok(api)
+    }
+}

@@ -1,0 +1,212 @@
+//! Tests `strongroom open` with kubectl, Helm and k9s, against the API server that was backed up.
+
+use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use proto_types::Code;
+use tests::cli::{CliOutput, clear_inherited_env};
+use tests::servers::peers;
+use tests::{Cli, text};
+
+use crate::kubernetes::shell::{KubeShell, assert_mentions};
+
+const CRD: &str = r#"
+- apiVersion: apiextensions.k8s.io/v1
+  kind: CustomResourceDefinition
+  metadata: {name: quays.example.com}
+  spec:
+    group: example.com
+    scope: Namespaced
+    names: {kind: Quay, plural: quays, shortNames: [qy]}
+    versions:
+    - name: v1
+      served: true
+      storage: true
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+      additionalPrinterColumns:
+      - {name: Depth, type: integer, jsonPath: .spec.depth}
+      - {name: Ship, type: string, jsonPath: '.spec.berths[?(@.side=="east")].ship'}
+      - {name: Tier, type: string, jsonPath: '.metadata.labels.example\.com/tier', priority: 1}
+"#;
+const OBJECTS: &str = "
+- apiVersion: example.com/v1
+  kind: Quay
+  metadata: {name: north, labels: {example.com/tier: gold}}
+  spec: {depth: 12, berths: [{side: west, ship: anna}, {side: east, ship: bertha}]}
+- {apiVersion: example.com/v1, kind: Quay, metadata: {name: south}, spec: {depth: 7}}
+";
+/// Commands whose output is the same for the cluster and its backup.
+const READS: &str = r#"
+kubectl version -o json | jq .serverVersion.gitVersion
+kubectl api-resources --api-group apps --no-headers
+kubectl get qy -A -o wide --show-labels
+kubectl get quays -n shop --sort-by .spec.depth
+kubectl get quays -n shop -l 'example.com/tier notin (gold)' -o name
+kubectl get secrets -A --field-selector type=Opaque,metadata.name!=other -o name
+kubectl get deploy,quays,secrets -n shop -o json | jq -S '.items[] | del(.status, .metadata) + {name: .metadata.name}'
+kubectl describe deploy/frontend -n shop | grep -E 'Image|Selector'
+kubectl get clusterrole system:basic-user -o name
+kubectl get quay absent -n shop 2>&1 || echo $?
+helm list -A
+helm history cafe -n shop
+helm get values cafe -n shop
+"#;
+/// Defines `k9s_shows VIEW TEXT`, which waits until k9s has drawn the text in a pseudo-terminal.
+const K9S: &str = r#"
+export K9S_CONFIG_DIR=$HOME/k9s K9S_LOGS_DIR=$HOME/k9s TERM=xterm SHELL=/bin/sh
+mkdir -p k9s && echo 'k9s: {skipLatestRevCheck: true}' >k9s/config.yaml
+k9s_shows() {
+    { timeout 60 sh -c "until grep -aqs $2 $1.screen; do sleep 0.1; done" || true; printf '\003'; } |
+        script -qfec "stty cols 160 rows 40; k9s --splashless -n shop -c $1" "$1.screen" >/dev/null
+    grep -aq "$2" "$1.screen" || { cat "$1.screen" k9s/k9s.log; exit 1; }
+}
+"#;
+
+struct OpenTest {
+    shell: KubeShell,
+    /// Has kubectl, Helm and k9s.
+    path: String,
+    temporary: PathBuf,
+}
+
+impl OpenTest {
+    fn with_environment(&self, mut command: Command) -> Command {
+        let home = self.shell.agent.directory();
+        clear_inherited_env(&mut command);
+        command.current_dir(home).env("HOME", home).env("PATH", &self.path);
+        command.env("TMPDIR", &self.temporary).env("SHELL", "/bin/sh");
+        command.env("KUBECONFIG", self.shell.server.kubeconfig("admin"));
+        command
+    }
+
+    /// Builds `open` with space-separated flags. An empty script leaves out the command.
+    fn command(&self, cli: &Cli, flags: &str, script: &str) -> Command {
+        let open = cli.table_command(&["open", "--kek", text(&self.shell.agent.kek())]);
+        // The test runner may ignore signals, which its children would inherit.
+        let mut command = Command::new("env");
+        command.arg("--default-signal").arg(open.get_program()).args(open.get_args());
+        command.args(flags.split(' '));
+        if !script.is_empty() {
+            command.args(["--", "bash", "-euo", "pipefail", "-c", script]);
+        }
+        self.with_environment(command)
+    }
+
+    async fn open(&self, flags: &str, script: &str) -> CliOutput {
+        Cli::finish(self.command(&self.shell.agent.cli, flags, script)).await
+    }
+
+    async fn reveal_count(&self) -> usize {
+        let agent = &self.shell.agent;
+        let events = agent.cli.json(&["audit", "list", &agent.cluster, "--limit", "0"]).await;
+        events.as_array().unwrap().iter().filter(|it| it["act"] == "reveal-secret").count()
+    }
+
+    fn assert_clean(&self) {
+        let left: Vec<_> = std::fs::read_dir(&self.temporary).unwrap().collect();
+        assert!(left.is_empty(), "{left:?}");
+    }
+}
+
+#[tokio::test]
+async fn kubernetes_open_answers_like_the_api_server() {
+    let name = "kubernetes_open_answers_like_the_api_server";
+    let k9s = peers::server("k9s", "0.50.18").inspect_err(|it| tests::skip::skip(name, it));
+    let Ok(k9s) = k9s else { return };
+    let Some(shell) = KubeShell::start(name, &[]).await else { return };
+    let programs = [k9s, peers::server("helm", "4").unwrap(), peers::program("kubectl").unwrap()];
+    let directories = programs.each_ref().map(|it| text(it.parent().unwrap())).join(":");
+    let path = format!("{directories}:{}", std::env::var("PATH").unwrap());
+    let temporary = shell.agent.directory().join("temporary");
+    std::fs::create_dir(&temporary).unwrap();
+    let test = OpenTest { shell, path, temporary };
+    let (shell, agent) = (&test.shell, &test.shell.agent);
+
+    shell.create(CRD).await;
+    shell.run("until kubectl get quays; do sleep 0.1; done").await;
+    shell.create(OBJECTS).await;
+    shell.write("chart/Chart.yaml", "{apiVersion: v2, name: cafe, version: 1.0.0}");
+    shell.write(
+        "secret.yaml",
+        "{apiVersion: v1, kind: Secret, metadata: {name: db}, stringData: {password: hunter2}}",
+    );
+    let create = "kubectl apply --validate=false -f secret.yaml
+        kubectl create deploy frontend --image nginx:1
+        helm4 install cafe chart -n shop --set color=red";
+    shell.run(create).await;
+    let backup = format!("{}@{}", agent.cluster, agent.backup().await);
+    let mut live = Command::new("bash");
+    live.args(["-euo", "pipefail", "-c", READS]);
+    let live = Cli::finish(test.with_environment(live)).await.success().stdout;
+    assert_mentions(&live, &["bertha", "gold", "nginx:1", "color: red", "NotFound"]);
+    shell
+        .run("kubectl delete deploy/frontend; kubectl delete ns/shop --wait=false; rm -r .kube")
+        .await;
+    agent.backup().await;
+
+    let opened = test.open(&format!("{backup} --include-secrets"), READS).await.success();
+    assert_eq!(opened.stdout, live);
+    assert_eq!(opened.stderr.matches("lack status").count(), 1, "{}", opened.stderr);
+    assert_eq!(test.reveal_count().await, 1);
+
+    let script = format!(
+        r#"{K9S}
+        k9s_shows deployments frontend
+        k9s_shows quays bertha
+        stat -c 'mode %a' "$KUBECONFIG"
+        kubectl get secret/db -o yaml
+        kubectl describe secret/db
+        kubectl auth can-i list secrets
+        for refused in 'helm list' 'kubectl auth can-i delete secrets' 'kubectl --token wrong get ns' \
+            'kubectl apply -f secret.yaml' 'kubectl delete deploy/frontend'; do
+            if $refused 2>&1; then exit 1; fi
+        done
+        if grep -rl frontend "$TMPDIR"; then exit 1; fi
+        kill -INT $PPID
+        kubectl get deploy
+        exit 42"#
+    );
+    let flags = format!("{} -n shop --at before-deletion", agent.cluster);
+    let hidden = test.open(&flags, &script).await;
+    assert_eq!(hidden.exit, 42, "{}{}", hidden.stdout, hidden.stderr);
+    let parts = ["mode 600", "password: KGhpZGRlbik=", "--include-secrets", "logged in", "nginx:1"];
+    assert_mentions(&hidden.stdout, &parts);
+    assert_eq!(
+        hidden.stdout.matches("is a backup, and is read-only").count(),
+        2,
+        "{}",
+        hidden.stdout
+    );
+    assert!(!hidden.stdout.contains("hunter2") && !hidden.stdout.contains("aHVudGVyMg"));
+    assert!(!agent.directory().join(".kube").exists());
+    test.assert_clean();
+
+    // Without a command, the shell reads the script from standard input.
+    let export = agent.directory().join("export");
+    agent.cli.json(&["backup", "export", "--point", &backup, "--out", text(&export)]).await;
+    shell.write("script", "kubectl get secret/db -n shop -o jsonpath={.data.password}");
+    let mut from_file =
+        test.command(&Cli::without_operator(), "--from export --include-secrets", "");
+    from_file.stdin(std::fs::File::open(agent.directory().join("script")).unwrap());
+    let output = tokio::process::Command::from(from_file).output().await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "aHVudGVyMg==", "{output:?}");
+    assert_eq!(test.reveal_count().await, 1);
+
+    for (script, signal) in [
+        ("kill -TERM $PPID; exec sleep 600", 15),
+        ("kill -HUP $PPID; exec sleep 600", 1),
+        ("kill -KILL $$", 9),
+    ] {
+        let mut command = test.command(&agent.cli, &format!("{} --at now", agent.cluster), script);
+        command.stdin(Stdio::null());
+        // The output ends only after the child has exited too.
+        let output = tokio::process::Command::from(command).output().await.unwrap();
+        assert_eq!(output.status.signal(), Some(signal), "{script}: {output:?}");
+        test.assert_clean();
+    }
+
+    let kek = agent.kek();
+    let wrong = agent.cli.run(&["open", &backup, "--source", "absent", "--kek", text(&kek)]).await;
+    wrong.assert_refused("a wrong source", Code::NothingMatches, &["one of: kubernetes"]);
+}
