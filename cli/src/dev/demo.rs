@@ -9,6 +9,7 @@ use proto_types::Code;
 use serde::Serialize;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::DemoMode;
 use super::fleet::DemoFleet;
@@ -29,6 +30,8 @@ pub(super) struct Demo<'a> {
     pub(super) agent: Option<ServerProcess>,
     /// The agents of the additional example clusters.
     pub(super) example_agents: Vec<ServerProcess>,
+    /// The API servers of those clusters.
+    pub(super) example_servers: Vec<AbortOnDropHandle<()>>,
     /// The UI server, and the token that stops it.
     pub(super) ui: Option<(JoinHandle<Result<()>>, CancellationToken)>,
     /// The cluster that is currently being backed up.
@@ -70,6 +73,7 @@ impl<'a> Demo<'a> {
             fleet: None,
             agent: None,
             example_agents: Vec::new(),
+            example_servers: Vec::new(),
             ui: None,
             cluster: DemoCluster::default(),
         })

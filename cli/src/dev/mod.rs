@@ -5,6 +5,7 @@
 //! evaluation and testing.
 
 mod demo;
+mod example_cluster;
 mod files;
 mod fleet;
 mod once;

@@ -147,18 +147,17 @@ pub(super) fn certify_agent(
 }
 
 /// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`
-/// as long as it responds. `root` contains its `agent` and `source` directories.
+/// as long as it responds. `root` contains its `agent` directory.
 pub(super) fn write_agent_config(
     state: &DemoStateDir,
     first: usize,
     cluster: &str,
     socket: &Path,
     root: &Path,
-    keys: &[&str],
+    source: Value,
 ) -> Result<PathBuf> {
     let mut coordinators = state.addresses();
     coordinators.rotate_left(first);
-    let source = root.join("source");
     let config = json!({
         "cluster": cluster,
         "coordinators": coordinators,
@@ -168,7 +167,7 @@ pub(super) fn write_agent_config(
         "tls": {"ca": "ca.pem", "certificate": "agent.pem", "key": "agent.key"},
         // The demo triggers each backup explicitly.
         "backups": {"schedule": "never"},
-        "sources": [{"kind": "directory", "path": source.to_string_lossy(), "keys": keys}],
+        "sources": [source],
     });
     let path = root.join("agent/agent.toml");
     write_config(&path, &config).map(|()| path)

@@ -7,6 +7,7 @@
 //! - `logs`: one JSON log per process
 //! - `exports`: exported backups
 //! - `source`: the files that the agent backs up
+//! - `examples`: the objects and the agent of each simulated Kubernetes cluster
 //! - `restored`: restored files, for comparison
 
 use std::fs::File;

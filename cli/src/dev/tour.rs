@@ -2,7 +2,7 @@
 //! for experiments until Ctrl-C. Later runs skip the tour and only start the fleet.
 
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::shell::quoted;
@@ -14,7 +14,7 @@ use super::demo::Demo;
 use super::files::compare::TreeSnapshot;
 use super::files::{copy, examples};
 use super::state::{COORDINATORS, RECOVERY_KEY};
-use super::steps::{DemoPoint, DemoRestoreKey};
+use super::steps::{DemoPoint, DemoRestoreKey, INCIDENT_CLUSTER};
 use crate::commands::ui::TerminalMessages;
 use crate::output::count;
 
@@ -214,8 +214,12 @@ impl Demo<'_> {
             text.push_str(&format!(" PATH={}:$PATH", quoted(&directory)));
         }
         text.push('\n');
-        for command in self.commands() {
+        let has_kubectl = find_in_path(OsStr::new("kubectl")).is_some();
+        for command in self.commands(has_kubectl) {
             text.push_str(&format!("  {program} {command}\n"));
+        }
+        if !has_kubectl {
+            text.push_str("Install kubectl to query any backup with `strongroom open`.\n");
         }
         text.push_str(&format!("\nOpen the web UI:\n{url}\n"));
         text.push_str(
@@ -229,29 +233,33 @@ impl Demo<'_> {
     /// Returns the program name, and its directory if `PATH` does not resolve to this binary.
     fn program(&self) -> (String, Option<String>) {
         let name = self.exe.file_name().unwrap_or_default();
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let first = std::env::split_paths(&path).map(|at| at.join(name)).find(|at| at.is_file());
+        let first = find_in_path(name);
         let is_found = first.and_then(|at| at.canonicalize().ok()).is_some_and(|at| at == self.exe);
         let directory = self.exe.parent().filter(|_| !is_found);
         (quoted(&name.to_string_lossy()), directory.map(|at| at.to_string_lossy().into_owned()))
     }
 
     /// Returns the suggested commands, to be run in the state directory.
-    fn commands(&self) -> Vec<String> {
-        let mut commands: Vec<String> =
-            ["status", "backup list", "backup now --config agent/agent.toml"]
-                .map(str::to_owned)
-                .into();
-        let key = format!("--recovery-key operator/{RECOVERY_KEY}");
-        if let Some((lost, _)) = &self.state.saved.lost_cluster {
-            commands.push(format!("changes --since 7d {key}"));
-            commands.push(format!("backup history secret.yaml --cluster {lost} {key}"));
-            commands.push(format!("restore --backup {lost}@1 --to restored/before {key}"));
+    fn commands(&self, has_kubectl: bool) -> Vec<String> {
+        let cluster = INCIDENT_CLUSTER;
+        let mut commands = vec![
+            "status".to_owned(),
+            format!("changes --cluster {cluster} --since 7d"),
+            "find payments --deleted".to_owned(),
+        ];
+        if has_kubectl {
+            commands.push(format!("open {cluster}@1 -- kubectl get deploy,quays -A"));
         }
-        let live = &self.cluster.name;
         commands.push(format!(
-            "restore --cluster {live} --at now --to restored/now --kek agent/kek.key"
+            "restore {cluster} -n payments --at before-deletion --to restored/payments --format yaml"
         ));
+        commands.push("backup now --config agent/agent.toml".to_owned());
+        if let Some((lost, _)) = &self.state.saved.lost_cluster {
+            commands.push(format!("backup history secret.yaml --cluster {lost}"));
+            commands.push(format!(
+                "restore {lost}@1 --to restored/before --recovery-key operator/{RECOVERY_KEY}"
+            ));
+        }
         commands
     }
 
@@ -269,4 +277,10 @@ impl Demo<'_> {
             }
         }
     }
+}
+
+/// Returns the file that `PATH` resolves a program name to.
+fn find_in_path(name: &OsStr) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).map(|at| at.join(name)).find(|at| at.is_file())
 }

@@ -1,13 +1,16 @@
 //! Tests that `strongroom dev` prints commands that work as shown, and reuses its directory.
 
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tests::cli::clear_inherited_env;
+use tests::cli::{clear_inherited_env, runbook};
 use tests::host::binary;
+use tests::servers::peers;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::{ChildStdout, Command};
+use tokio::process::{Child, ChildStdout, Command};
 
 /// Long enough for the demo to finish on a heavily loaded machine.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -29,15 +32,45 @@ async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, end: &str) -> Vec
     printed
 }
 
+/// Returns `PATH` with the tests' kubectl, if it is installed.
+fn path_with_kubectl() -> OsString {
+    let tools = peers::program("kubectl").ok().and_then(|path| Some(path.parent()?.to_owned()));
+    let inherited = std::env::var_os("PATH").unwrap_or_default();
+    std::env::join_paths(std::env::split_paths(&inherited).chain(tools)).expect("valid paths")
+}
+
+fn start_dev(directory: &Path) -> (Child, Lines<BufReader<ChildStdout>>) {
+    let mut command = std::process::Command::new(binary::strongroom());
+    clear_inherited_env(&mut command);
+    command.env("PATH", path_with_kubectl());
+    command.arg("dev").current_dir(directory).stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut dev = Command::from(command).kill_on_drop(true).spawn().expect("it starts");
+    let lines = BufReader::new(dev.stdout.take().expect("a pipe")).lines();
+    (dev, lines)
+}
+
+async fn stop_dev(mut dev: Child, mut lines: Lines<BufReader<ChildStdout>>) {
+    let process = i32::try_from(dev.id().expect("it runs")).expect("an id");
+    kill_process(Pid::from_raw(process).expect("not 0"), Signal::INT).expect("an own process");
+    read_until(&mut lines, "Stopped").await;
+    assert!(dev.wait().await.expect("it ends").success());
+}
+
+/// Runs commands in one shell, and returns their output. Panics if one fails.
+async fn run_in_shell(commands: &[&str]) -> String {
+    let mut shell = std::process::Command::new("bash");
+    clear_inherited_env(&mut shell);
+    shell.env("PATH", path_with_kubectl());
+    shell.args(["-c", &format!("set -e\n{}", commands.join("\n"))]).current_dir("/");
+    let done = tests::Cli::finish(shell).await;
+    assert_eq!(done.exit, 0, "{commands:#?}\n{}{}", done.stdout, done.stderr);
+    done.stdout
+}
+
 #[tokio::test]
 async fn dev_prints_commands_that_work_verbatim() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let mut command = std::process::Command::new(binary::strongroom());
-    clear_inherited_env(&mut command);
-    command.arg("dev").current_dir(&directory).stdin(Stdio::null()).stdout(Stdio::piped());
-    let mut dev = Command::from(command).kill_on_drop(true).spawn().expect("it starts");
-    let mut lines = BufReader::new(dev.stdout.take().expect("a pipe")).lines();
-
+    let (dev, mut lines) = start_dev(directory.path());
     let printed = read_until(&mut lines, "Ctrl-C ").await;
     assert!(
         printed[0].starts_with("strongroom makes encrypted backups "),
@@ -50,25 +83,35 @@ async fn dev_prints_commands_that_work_verbatim() {
     // Skip the first two lines, whose length depends on the test directory's path.
     let long: Vec<_> = typed.iter().skip(2).filter(|line| line.len() > 100).collect();
     assert!(typed.len() >= 8 && long.is_empty(), "{long:?} of {typed:#?}");
-    let mut shell = std::process::Command::new("bash");
-    clear_inherited_env(&mut shell);
-    shell.args(["-c", &format!("set -e\n{}", typed.join("\n"))]).current_dir("/");
-    let done = tests::Cli::finish(shell).await;
-    assert_eq!(done.exit, 0, "{typed:#?}\n{}{}", done.stdout, done.stderr);
-    for restored in ["before", "now"] {
-        let secret = format!("state/dev/restored/{restored}/apps/berths/secret.yaml");
-        assert!(directory.path().join(&secret).is_file(), "{secret}");
+    let output = run_in_shell(&typed).await;
+    for expected in ["source-mass-deletion", "by kubectl-edit", "by external-secrets"] {
+        assert!(output.contains(expected), "{expected}: {output}");
+    }
+    let restored = directory.path().join("state/dev/restored");
+    assert!(restored.join("before/apps/berths/secret.yaml").is_file());
+    assert!(output.contains("6 items compared, all equal"), "{output}");
+    let has_kubectl = typed.iter().any(|line| line.contains("kubectl"));
+    assert!(has_kubectl || peers::program("kubectl").is_err(), "{typed:#?}");
+    assert!(!has_kubectl || output.contains("CARGO"), "the CRD's printer columns: {output}");
+    let readme = std::fs::read_to_string(binary::workspace().join("README.md")).expect("a page");
+    let block = runbook::blocks(&readme).into_iter().find(|block| block.text.contains("prod-eu"));
+    for line in block.expect("the README's demo commands").text.lines() {
+        assert!(typed.contains(&line) || (!has_kubectl && line.contains("kubectl")), "{line}");
     }
 
     let ui = tests::ui::UiSession::sign_in(&printed.join("\n")).await;
     assert_eq!(ui.page("/").await.matches("card tile").count(), 6);
-    let history = "/clusters/rotterdam/history?item=directory/apps/berths/deployment.yaml";
+    let history = "/clusters/prod-eu/history?item=kubernetes/apps/Deployment/berths/api";
     assert!(ui.page(history).await.contains("3 versions"));
+    stop_dev(dev, lines).await;
 
-    let process = i32::try_from(dev.id().expect("it runs")).expect("an id");
-    kill_process(Pid::from_raw(process).expect("not 0"), Signal::INT).expect("an own process");
-    read_until(&mut lines, "Stopped").await;
-    assert!(dev.wait().await.expect("it ends").success());
+    // After a restart, the agent finds the same objects at the API server's new address.
+    let (dev, mut lines) = start_dev(directory.path());
+    read_until(&mut lines, "Ctrl-C ").await;
+    let back_up = "strongroom backup now --config examples/prod-eu/agent/agent.toml";
+    let output = run_in_shell(&[typed[0], typed[1], back_up]).await;
+    assert!(output.contains("nothing changed, complete"), "{output}");
+    stop_dev(dev, lines).await;
 }
 
 #[tokio::test]

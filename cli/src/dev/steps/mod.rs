@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use client::{Error, Result};
 use proto_types::{ByteCount, ClusterId, Code};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::demo::{Demo, DemoCluster};
 use super::files::compare::TreeSnapshot;
@@ -23,6 +23,7 @@ use super::process::ServerProcess;
 use super::state::{COORDINATORS, LEGACY_PKI, RECOVERY_KEY};
 use super::{setup, wait};
 use crate::output::count;
+pub(super) use example_fleet::INCIDENT_CLUSTER;
 
 /// Timeout for the agent to open its session and respond on its socket.
 const AGENT_DEADLINE: Duration = Duration::from_secs(60);
@@ -105,17 +106,19 @@ impl Demo<'_> {
         self.reporter.begin("enrolling the cluster");
         self.state.destroy("agent")?;
         let root = self.state.root().to_owned();
-        self.cluster = self.register(name, &root, keys, &[]).await?;
+        let path = root.join("source").to_string_lossy().into_owned();
+        let source = json!({"kind": "directory", "path": path, "keys": keys});
+        self.cluster = self.register(name, &root, source, &[]).await?;
         self.reporter
             .detail(&format!("Registered cluster {name} with the signing key of its agent."))
     }
 
-    /// Sets up a cluster whose `agent` and `source` directories are in `root`.
+    /// Sets up a cluster with one source. Its `agent` directory is in `root`.
     pub(super) async fn register(
         &mut self,
         name: &str,
         root: &Path,
-        keys: &[&str],
+        source: Value,
         labels: &[&str],
     ) -> Result<DemoCluster> {
         let directory = root.join("agent");
@@ -145,7 +148,7 @@ impl Demo<'_> {
         // receives the upload.
         let (leader, _) = self.fleet()?.leader().await?;
         let agent_config =
-            setup::write_agent_config(&self.state, leader, name, &socket, root, keys)?;
+            setup::write_agent_config(&self.state, leader, name, &socket, root, source)?;
         Ok(DemoCluster { name: name.to_owned(), id, agent_config, socket })
     }
 

@@ -18,13 +18,18 @@ impl Demo<'_> {
         self.reporter.begin("starting the web UI");
         let (context, operator) = (self.context, self.state.path("operator"));
         let key = operator.join(RECOVERY_KEY);
-        let session = Session::new(Some(operator), context.env.clone(), Arc::new(TerminalMessages));
+        let undo = operator.join("undo");
+        let session = Session::new(Some(operator), context.env.clone(), Arc::new(TerminalMessages))
+            .with_undo_directory(undo);
+        // Without a context, the UI restores objects as YAML files, never into the user's clusters.
+        let kubeconfig = self.state.path("operator/empty.kubeconfig");
+        proto::atomic_file::write_atomically(&kubeconfig, b"apiVersion: v1\nkind: Config\n")?;
         let options = UiOptions {
             session: session.with_time_zone(context.now.time_zone().clone()),
             keys: vec![LoadedRecoveryKey::from_file(&key)?.into()],
             key_args: vec![vec!["--recovery-key".to_owned(), key.display().to_string()]],
             seal_args: Vec::new(),
-            kubeconfig: None,
+            kubeconfig: Some(kubeconfig),
             working_dir: self.state.root().to_owned(),
             parse_restore: crate::commands::restore::parse_request,
         };
