@@ -117,6 +117,7 @@ pub(crate) async fn run(arguments: &OpenArgs, context: &Context) -> Result<()> {
     let key = arguments.key.read(context)?;
     let mut signals = claim_interrupts(&context.screen)?;
     let started = tokio::select! {
+        biased;
         server = start(arguments, location, &key, context) => Ok(server?),
         signal = signals.next() => Err(signal),
     };

@@ -46,7 +46,7 @@ kubectl get quays -n shop -l 'example.com/tier notin (gold)' -o name
 kubectl get secrets -A --field-selector type=Opaque,metadata.name!=other -o name
 kubectl get deploy,quays,secrets -n shop -o json | jq -S '.items[] | del(.status, .metadata) + {name: .metadata.name}'
 kubectl describe deploy/frontend -n shop | grep -E 'Image|Selector'
-kubectl get clusterrole system:basic-user -o name
+kubectl get clusterrole shop:reader -o name
 kubectl get quay absent -n shop 2>&1 || echo $?
 helm list -A
 helm history cafe -n shop
@@ -132,6 +132,7 @@ async fn kubernetes_open_answers_like_the_api_server() {
         "{apiVersion: v1, kind: Secret, metadata: {name: db}, stringData: {password: hunter2}}",
     );
     let create = "kubectl apply --validate=false -f secret.yaml
+        kubectl create clusterrole shop:reader --verb get --resource pods
         kubectl create deploy frontend --image nginx:1
         helm4 install cafe chart -n shop --set color=red";
     shell.run(create).await;

@@ -15,7 +15,7 @@ use super::response::{JSON, read_failure, status};
 use super::table::TableLayout;
 use super::{BackupApi, ObjectEntry};
 use crate::objects::document::hide_values;
-use crate::objects::object_diff::public_fields;
+use crate::objects::object_diff::{LAST_APPLIED, public_fields};
 use crate::objects::rollout;
 use crate::{KindName, ObjectName};
 
@@ -182,6 +182,10 @@ impl BackupApi {
             return Some((object, false));
         };
         hide_values(&mut object, public, self.secrets);
+        // kubectl parses this annotation, and fails on a placeholder.
+        if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
+            annotations.remove(LAST_APPLIED);
+        }
         // Clients reject the whole response unless these values are Base64.
         let binary = if entry.name.kind.is("", "Secret") { "data" } else { "binaryData" };
         let values = object.get_mut(binary).and_then(Value::as_object_mut);

@@ -25,7 +25,7 @@ pub(crate) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
 pub(crate) const NON_SECRET_FIELDS: [&str; 5] =
     ["apiVersion", "kind", "metadata", "type", "immutable"];
 /// This annotation duplicates the object, so its content is not shown.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Annotations and labels that name an object's application, broadest first.
 const APP_NAME_KEYS: [(&str, &str); 5] = [
     ("annotations", "meta.helm.sh/release-name"),
