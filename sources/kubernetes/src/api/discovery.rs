@@ -7,6 +7,7 @@ use ::kube::core::discovery::v2::{
     ACCEPT_AGGREGATED_DISCOVERY_V2, APIGroupDiscovery, APIGroupDiscoveryList, APIResourceDiscovery,
     APISubresourceDiscovery, APIVersionDiscovery, GroupVersionKind,
 };
+use proto_types::Code;
 use serde_json::Value;
 
 use super::{ApiFailure, KubeApi, RequestDescription};
@@ -31,15 +32,18 @@ pub(crate) async fn groups(api: &KubeApi) -> Result<Vec<APIGroupDiscovery>, ApiF
     Ok(groups)
 }
 
-/// Returns the server's version, or `None` if the request fails. No backup or restore depends on it.
-pub(crate) async fn server_version(api: &KubeApi) -> Option<String> {
+/// Returns the server's version. No backup depends on it, so only rejected credentials are an error.
+pub(crate) async fn server_version(api: &KubeApi) -> Result<Option<String>, ApiFailure> {
     let operation = RequestDescription { verb: "get", resource: "the path /version".to_owned() };
     let get = || {
         let request = http::Request::get("/version");
         request.body(Vec::new()).map_err(::kube::core::request::Error::BuildRequest)
     };
-    let version: Value = api.request(&operation, get).await.ok()?;
-    version["gitVersion"].as_str().map(str::to_owned)
+    match api.request::<Value>(&operation, get).await {
+        Ok(version) => Ok(version["gitVersion"].as_str().map(str::to_owned)),
+        Err(failure) if failure.code() == Code::Unauthenticated => Err(failure),
+        Err(_) => Ok(None),
+    }
 }
 
 async fn get_discovery(api: &KubeApi, path: &str) -> Result<Value, ApiFailure> {

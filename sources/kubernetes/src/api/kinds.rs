@@ -132,8 +132,8 @@ pub struct ServedKinds {
 impl ServedKinds {
     /// Runs API discovery.
     pub async fn discover(api: &KubeApi) -> Result<Self, ApiFailure> {
-        let version = async { Ok(discovery::server_version(api).await) };
-        let (groups, version) = tokio::try_join!(discovery::groups(api), version)?;
+        let (groups, version) =
+            tokio::try_join!(discovery::groups(api), discovery::server_version(api))?;
         let mut kinds = Self::of(groups);
         kinds.catalog.set_server_version(version);
         Ok(kinds)
