@@ -1,6 +1,7 @@
 //! Progress reporting for backups, restores, exports and verification. Events contain only numbers,
 //! and no names or paths, so any listener may log them.
 
+use std::ops::ControlFlow;
 use std::sync::Weak;
 
 /// The current phase of an operation.
@@ -72,6 +73,25 @@ impl ProgressEvent {
     }
 }
 
+/// Whether a restored item is ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReadinessState {
+    Failed,
+    InProgress,
+    /// The item does not report its readiness.
+    Unknown,
+    Ready,
+}
+
+/// The current readiness of a restored item.
+#[derive(Debug, Clone)]
+pub struct ReadinessUpdate {
+    pub path: String,
+    pub state: ReadinessState,
+    /// Empty if the item is ready.
+    pub reason: String,
+}
+
 /// A progress listener. It is called frequently and from any thread, and must not block.
 pub trait Progress: Send + Sync + 'static {
     /// Reports progress.
@@ -80,6 +100,12 @@ pub trait Progress: Send + Sync + 'static {
     /// Reports that the operation is waiting for a source to become ready. The next event ends the
     /// wait.
     fn on_wait(&self, _why: &str) {}
+
+    /// Reports all items that a restore is waiting for. `Break` ends the wait as a timeout does.
+    /// Unlike events, the items have names, so they must not be logged.
+    fn on_readiness(&self, _items: &[ReadinessUpdate]) -> ControlFlow<()> {
+        ControlFlow::Continue(())
+    }
 }
 
 /// Forwards events only while the listener is alive, so that abandoned work does not keep it alive.

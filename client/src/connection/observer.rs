@@ -1,8 +1,9 @@
 //! Callbacks for the messages and progress that a workflow produces while it runs.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use point::progress::{Progress, ProgressEvent};
+use point::progress::{Progress, ProgressEvent, ReadinessUpdate};
 
 use crate::{ReadLeases, Result, Session};
 
@@ -48,6 +49,11 @@ pub trait ProgressIndicator: Send + Sync {
     /// Reports a note while the indicator is visible.
     fn note(&self, _message: &str) {}
 
+    /// Shows all items that a restore is waiting for. `Break` ends the wait as a timeout does.
+    fn readiness(&self, _items: &[ReadinessUpdate]) -> ControlFlow<()> {
+        ControlFlow::Continue(())
+    }
+
     /// Removes the indicator.
     fn finish(&self) {}
 }
@@ -64,6 +70,10 @@ impl Progress for ByteProgress {
 
     fn on_wait(&self, reason: &str) {
         self.0.note(&format!("waiting {reason}"));
+    }
+
+    fn on_readiness(&self, items: &[ReadinessUpdate]) -> ControlFlow<()> {
+        self.0.readiness(items)
     }
 }
 

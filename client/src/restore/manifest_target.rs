@@ -47,7 +47,7 @@ impl RestoreTarget for ManifestTarget {
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let ManifestFiles { files: manifests, warnings, terminating, commands } =
+            let ManifestFiles { files: manifests, origins, warnings, terminating, commands } =
                 source_kubernetes::to_manifests(point, &request.choice, self.include_secrets)
                     .await?;
             let request = RestoreOptions { choice: RestoreItemSelection::default(), ..request };
@@ -56,6 +56,7 @@ impl RestoreTarget for ManifestTarget {
                 .plan_files(self.manifests.get_or_init(|| manifests), &request)
                 .await?;
             (files.warnings, files.skipped_terminating) = (warnings, terminating);
+            files.converted_from = origins;
             files.next_commands =
                 commands.iter().map(|steps| command_line(&self.directory.to, steps)).collect();
             Ok(Box::new(files) as Box<dyn TargetRestore>)

@@ -54,6 +54,7 @@ pub use self::undo::journal::{
     JournalState, JournaledRestore, UndoCommand, journaled_restores, remove_expired_journals,
 };
 use self::undo::journal_writer::JournalWriter;
+pub use self::undo::reviewed::{UndoSummary, summarize_undo};
 pub use self::undo::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, undo};
 use crate::backup::{BackupLocation, PointKey, TrustView, require_intact};
 use crate::{Client, Error, ProgressUnit, Result, Session};
@@ -235,6 +236,10 @@ impl<'a> RestoreContext<'a> {
         };
         let done: Result<RestoreReport> = steps.await;
         audit.record_result(done.as_ref().err().map(Error::code)).await;
+        if let Some(recorder) = recorder {
+            // A summary has a field for it, instead of a sentence in the error.
+            undo.take().into_iter().for_each(|undo| recorder.set_undo(undo));
+        }
         let mut error = match done {
             Ok(report) => return Ok(report),
             Err(error) => selection::held_backups::advise(error, &self),

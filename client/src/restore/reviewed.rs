@@ -1,14 +1,17 @@
 //! A restore in two steps: a preview, and later a run that writes only the previewed items.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use point::OpenedPoint;
 use point::restore::{
     ExtraItem, ItemDifference, PlanReview, PlanTotals, PlanValidation, RestoreMode, RestoreOutcome,
-    RestorePlan, TargetReport, TargetReview, incomplete_sources,
+    RestorePlan, TargetReport, TargetRestore, TargetReview, incomplete_sources,
 };
+use source_kubernetes::restore::readiness_summary;
 
-use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest};
+use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest, UndoCommand};
+use crate::backup::items::targets::escaped;
 use crate::backup::{BackupLocation, PointKey, status_word};
 use crate::restore::agent_reinstall::RepeatedArgs;
 use crate::{Error, Result, Session, shell};
@@ -21,6 +24,8 @@ pub struct RestoreSummary {
     /// Empty if planning failed, in which case nothing was changed.
     pub targets: Vec<TargetSummary>,
     pub error: Option<Error>,
+    /// Set if the restore changed something and has an undo journal, even if it failed.
+    pub undo: Option<UndoCommand>,
 }
 
 /// One target's part of a [`RestoreSummary`].
@@ -39,6 +44,9 @@ pub struct TargetSummary {
     pub validation: PlanValidation,
     /// The items that exist at the target, but are not in the backup.
     pub extras: Vec<ExtraItem>,
+    /// For each item that can be left out by itself, the exclude pattern that does so. Only a
+    /// preview has them.
+    pub exclude_patterns: BTreeMap<String, String>,
     review: TargetReview,
 }
 
@@ -135,6 +143,17 @@ impl SummaryRecorder<'_> {
         self.review.replace(review);
         Ok(())
     }
+
+    pub(super) fn set_undo(&self, undo: UndoCommand) {
+        self.summary.borrow_mut().undo = Some(undo);
+    }
+}
+
+fn exclude_patterns(part: &dyn TargetRestore) -> BTreeMap<String, String> {
+    let deleted = part.extras().into_iter().filter(|extra| extra.is_deleted);
+    let deleted = deleted.map(|extra| (extra.path.clone(), extra.path.into_bytes()));
+    let items = part.excludable().into_iter().chain(deleted);
+    items.map(|(name, path)| (name, format!("/{}", escaped(&path)))).collect()
 }
 
 impl RestoreObserver for SummaryRecorder<'_> {
@@ -155,6 +174,10 @@ impl RestoreObserver for SummaryRecorder<'_> {
                 report: None,
                 validation: validation.clone(),
                 extras: part.extras(),
+                exclude_patterns: match self.preview {
+                    None => exclude_patterns(part),
+                    Some(_) => BTreeMap::new(),
+                },
                 review,
             });
         }
@@ -163,18 +186,21 @@ impl RestoreObserver for SummaryRecorder<'_> {
         });
         let warnings = incomplete.chain(notes.iter().cloned());
         let warnings = warnings.chain(plan.parts().flat_map(|part| part.warnings())).collect();
-        self.summary.replace(RestoreSummary { warnings, targets, error: None });
+        self.summary.replace(RestoreSummary { warnings, targets, ..Default::default() });
         Ok(())
     }
 
-    fn finished(&self, report: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
+    fn finished(&self, _: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
         let mut summary = self.summary.borrow_mut();
         for (target, output) in summary.targets.iter_mut().zip(&outcome.outputs) {
             target.differences = output.differences.clone().unwrap_or_default();
             target.report.clone_from(&output.report);
-        }
-        if let Some(last) = summary.targets.last_mut().and_then(|target| target.report.as_mut()) {
-            last.notes.extend(report.undo.as_ref().map(|undo| undo.instruction()));
+            if let Some(TargetReport { readiness: Some(readiness), notes, .. }) = &mut target.report
+            {
+                // These lines repeat `readiness` as a table for the terminal.
+                let lines = readiness_summary(readiness);
+                notes.retain(|note| !lines.contains(note));
+            }
         }
         Ok(())
     }

@@ -88,6 +88,14 @@ pub trait TargetRestore {
     }
     /// Returns the planned items, sorted by name.
     fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_>;
+    /// Returns the planned items that can be excluded one by one. Each has its name at the target,
+    /// and the path that an exclude pattern must match.
+    fn excludable(&self) -> Vec<(String, Vec<u8>)> {
+        let items = self.planned().filter(|item| !item.is_companion && !item.path.is_empty());
+        items
+            .map(|item| (String::from_utf8_lossy(item.path).into_owned(), item.path.to_vec()))
+            .collect()
+    }
     /// Returns the existing items that are not in the backup, sorted by name.
     fn extras(&self) -> Vec<ExtraItem> {
         Vec::new()

@@ -269,6 +269,14 @@ impl BackupBrowser {
         Ok(targets::item_args(item, self.opened.info(), has_children, true))
     }
 
+    /// Returns the `restore` flag of the target that suits one source, or the whole backup.
+    pub fn usual_target_flag(&self, source: Option<&str>) -> &'static str {
+        let items = self.opened.manifest().items.iter();
+        targets::usual_target_flag(
+            items.filter(|it| source.is_none_or(|name| it.key.source == name)),
+        )
+    }
+
     /// Returns the `restore` arguments that select a folder and its usual target, if there are any.
     pub fn folder_restore_args(&self, folder: &[String]) -> Option<Vec<String>> {
         let entries = self.entries.iter().filter(|entry| entry.folders.starts_with(folder));

@@ -64,6 +64,12 @@ pub(crate) fn target_args(item: &Item, info: &PointInfo, is_other: bool) -> Vec<
     args.into_iter().map(str::to_owned).collect()
 }
 
+/// Returns the flag of the target that suits these items.
+pub(crate) fn usual_target_flag<'a>(items: impl Iterator<Item = &'a Item>) -> &'static str {
+    let flags = items.filter_map(|item| Some(origin_flags(item, false)?[0]));
+    flags.min_by_key(|flag| *flag != "--to-kubernetes").unwrap_or("--to")
+}
+
 /// Returns a remedy for a requested item that none of the selected targets accepts, if a snapshot
 /// is involved.
 pub(crate) fn wrong_target_hint(targets: &[Box<dyn RestoreTarget>], item: &Item) -> Option<String> {
@@ -99,12 +105,18 @@ pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
     let is_file = origin_flags(item, false).is_none();
     let mut pattern = String::new();
     if is_file && info.proofs.len() > 1 {
-        pattern.push_str(&format!("/{}", item.key.source));
+        pattern.push_str(&format!("/{}", plain(&item.key.source)));
     }
     // A bare name would match at any depth.
     if is_file || !path.contains(&b'/') {
         pattern.push('/');
     }
+    pattern + &escaped(path)
+}
+
+/// Escapes a path for use in a pattern.
+pub(crate) fn escaped(path: &[u8]) -> String {
+    let mut pattern = String::new();
     for chunk in path.utf8_chunks() {
         for c in chunk.valid().chars() {
             if matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\') {

@@ -3,6 +3,7 @@
 
 pub(crate) mod journal;
 pub(crate) mod journal_writer;
+pub(crate) mod reviewed;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,7 +56,7 @@ pub struct UndoReport {
 }
 
 /// One target's part of an [`UndoReport`].
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct UndoTargetView {
     /// The target's kind.

@@ -20,6 +20,7 @@ mod undo_plan;
 mod write_records;
 mod xattrs;
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -144,6 +145,7 @@ impl DirectoryTarget {
             warnings: Vec::new(),
             skipped_terminating: Vec::new(),
             next_commands: Vec::new(),
+            converted_from: BTreeMap::new(),
         })
     }
 }
@@ -184,6 +186,8 @@ pub struct DirectoryRestore<'p> {
     pub skipped_terminating: Vec<String>,
     /// The shell commands that put the restored files to use.
     pub next_commands: Vec<String>,
+    /// If the caller converted items to these files, the original path of each file.
+    pub converted_from: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl DirectoryRestore<'_> {
@@ -327,6 +331,20 @@ impl TargetRestore for DirectoryRestore<'_> {
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(diff::diff(self.point, &self.plan, &self.to))
+    }
+
+    fn excludable(&self) -> Vec<(String, Vec<u8>)> {
+        let manifest = self.point.manifest();
+        let items = self.plan.items.iter().map(|planned| (planned, &manifest.items[planned.index]));
+        let files =
+            items.filter(|(it, item)| !it.path.is_empty() && item.kind != ItemKind::Directory);
+        files
+            .map(|(planned, item)| {
+                let original = self.converted_from.get(&item.key.path).cloned();
+                let own = || point::restore::qualified_path(item, manifest.proofs.len() > 1);
+                (String::from_utf8_lossy(&planned.path).into_owned(), original.unwrap_or_else(own))
+            })
+            .collect()
     }
 
     fn skipped_terminating(&self) -> Vec<String> {

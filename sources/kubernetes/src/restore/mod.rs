@@ -212,6 +212,11 @@ impl TargetRestore for KubernetesRestore<'_> {
         Box::new(self.plan.planned())
     }
 
+    fn excludable(&self) -> Vec<(String, Vec<u8>)> {
+        let objects = self.plan.objects.iter();
+        objects.map(|object| (object.path.clone(), object.backup_path().into_bytes())).collect()
+    }
+
     fn extras(&self) -> Vec<ExtraItem> {
         let deleted = self.plan.deletions.iter().map(plan::PlannedDeletion::view);
         let mut extras: Vec<ExtraItem> = deleted.chain(self.kept_extras.iter().cloned()).collect();

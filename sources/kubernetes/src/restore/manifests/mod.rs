@@ -33,6 +33,8 @@ const TRANSIENT_OMITTED: &str = "finished and transient objects are written only
 pub struct ManifestFiles {
     /// A view of the backup with one file per object.
     pub files: OpenedPoint,
+    /// The path of each file's object.
+    pub origins: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Warnings about omitted objects, and about those that kubectl cannot fully restore.
     pub warnings: Vec<String>,
     /// The paths of the objects that are omitted because they were being deleted.
@@ -155,13 +157,14 @@ pub async fn to_manifests(
     warnings.extend(conversion.warnings.iter().map(|(text, all)| format!("{}: {text}", list(all))));
 
     let seconds = i64::try_from(point.info().taken_ms.as_millis() / 1000).unwrap_or(0);
-    let (mut files, mut commands) = (Vec::new(), Vec::new());
+    let (mut files, mut commands, mut origins) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (source, manifests) in conversion.manifests {
         let root = if sources.len() > 1 { format!("{source}/") } else { String::new() };
         let (texts, placements): (Vec<_>, Vec<_>) = manifests.into_iter().unzip();
         let (paths, steps) = layout::arrange(&root, &placements);
         commands.push(steps);
         for ((mut item, text), path) in texts.into_iter().zip(paths) {
+            origins.insert(path.clone().into_bytes(), item.key.path.clone());
             (item.key.path, item.modified) = (path.into_bytes(), FileTime { seconds, nanos: 0 });
             files.push((item, text));
         }
@@ -169,7 +172,7 @@ pub async fn to_manifests(
     let terminating = omitted.iter().filter(|(_, reason)| **reason == TERMINATING_OMITTED);
     let terminating =
         terminating.map(|(key, _)| String::from_utf8_lossy(&key.path).into_owned()).collect();
-    Ok(ManifestFiles { files: point.with_items(files), warnings, terminating, commands })
+    Ok(ManifestFiles { files: point.with_items(files), origins, warnings, terminating, commands })
 }
 
 fn parse(item: &Item, bytes: &[u8]) -> Option<(ObjectName, Value)> {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
-use point::progress::{Phase, Progress, ProgressEvent};
+use point::progress::{Phase, Progress, ProgressEvent, ReadinessState, ReadinessUpdate};
 use point::restore::{ItemReadiness, ReadinessReport};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ pub(super) struct ReadinessWaiter<'a> {
 }
 
 impl ReadinessWaiter<'_> {
-    /// Polls until no object is in progress, or until the timeout.
+    /// Polls until no object is in progress, until the timeout, or until the listener ends the wait.
     pub(super) async fn wait(
         &self,
         objects: Vec<&PlannedObject>,
@@ -71,7 +71,8 @@ impl ReadinessWaiter<'_> {
             let _ = tokio::time::timeout(remaining().saturating_add(OVERTIME), polled).await;
             let has_unknown = objects.iter().any(|it| matches!(it.state, Readiness::Unknown(_)));
             settled_at = is_settled(&objects).then(|| settled_at.unwrap_or_else(Instant::now));
-            if remaining().is_zero()
+            if progress.on_readiness(&updates(&objects)).is_break()
+                || remaining().is_zero()
                 || settled_at.is_some_and(|it| !has_unknown || it.elapsed() > STATUS_GRACE)
             {
                 break;
@@ -81,6 +82,7 @@ impl ReadinessWaiter<'_> {
         let explained = stream::iter(&mut objects)
             .for_each_concurrent(MAX_CONCURRENT_REQUESTS, |it| self.explain(it));
         let _ = tokio::time::timeout(OVERTIME, explained).await;
+        let _ = progress.on_readiness(&updates(&objects));
         let mut report = ReadinessReport::default();
         for AwaitedObject { planned, state, .. } in objects {
             let path = planned.path.clone();
@@ -252,6 +254,19 @@ impl ReadinessWaiter<'_> {
         let kind = self.kinds.get(&KindName::new("", kind))?;
         Lister::new(self.api, kind, ListSelector { namespace, ..selector }).collect().await.ok()
     }
+}
+
+fn updates(objects: &[AwaitedObject<'_>]) -> Vec<ReadinessUpdate> {
+    let update = |object: &AwaitedObject<'_>| {
+        let (state, reason) = match object.state.clone() {
+            Readiness::Ready => (ReadinessState::Ready, String::new()),
+            Readiness::InProgress(reason) => (ReadinessState::InProgress, reason),
+            Readiness::Failed(reason) => (ReadinessState::Failed, reason),
+            Readiness::Unknown(reason) => (ReadinessState::Unknown, reason),
+        };
+        ReadinessUpdate { path: object.planned.path.clone(), state, reason }
+    };
+    objects.iter().map(update).collect()
 }
 
 fn is_settled(objects: &[AwaitedObject<'_>]) -> bool {
