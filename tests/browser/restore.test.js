@@ -2,24 +2,15 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import { json } from "node:stream/consumers";
 import { Tab, until } from "./harness.js";
+import { kube, serverFile } from "./kubernetes.js";
 import { backUp, cli, fixture, openUi, run, scenario } from "./scenario.js";
 
 const SHOP = "/api/v1/namespaces/shop";
 /** The Secret's values, as text and in base64. */
 const SECRET = /hunter|aHVudGVy/;
-const serverFile = (name) => readFileSync(`${fixture.server}/${name}`);
-const { clusters, users } = JSON.parse(serverFile("admin.kubeconfig"));
-
-async function kube(method, path, object) {
-  const headers = { authorization: `Bearer ${users[0].user.token}`, "content-type": "application/apply-patch+yaml", connection: "close" };
-  const query = object ? "?fieldManager=deployer&force=true" : "";
-  const body = object && JSON.stringify({ ...object, metadata: { ...object.metadata, name: path.split("/").at(-1) } });
-  return (await fetch(clusters[0].cluster.server + path + query, { method, headers, body })).json();
-}
 const setPassword = (password) =>
   kube("PATCH", `${SHOP}/secrets/db`, { apiVersion: "v1", kind: "Secret", metadata: { annotations: { copy: password } }, data: { password: btoa(password) } });
 const password = async () => atob((await kube("GET", `${SHOP}/secrets/db`)).data.password);
@@ -96,8 +87,7 @@ await scenario(async () => {
   await tab.lacks(SECRET);
 
   await tab.press("Restore this version", 2);
-  await tab.audit("restore-form");
-  await preview();
+  await tab.see("Review the restore");
   await tab.lacks(SECRET);
   await confirm("harbour");
   await tab.see("was not started");
@@ -121,6 +111,7 @@ await scenario(async () => {
   await cli(`restore ${backups[2]} --to restored`);
   await tab.press("Restore again");
   await tab.page.getByRole("radio", { name: "Directory" }).check();
+  await tab.field("Directory on this machine").fill("restored");
   await preview();
   await tab.see("Overwrite", ".list");
   await tab.lacks(SECRET);
@@ -128,10 +119,12 @@ await scenario(async () => {
   // A conflict blocks the restore, and so does an overwrite that the preview did not list.
   await tab.go(`/backups/${backups[0]}?folder=kubernetes/shop/ConfigMap`);
   await tab.press("Restore this folder");
-  await preview();
+  await tab.see("Review the restore");
   assert.deepEqual(await tab.page.locator(".list p").allInnerTexts(), ["core/ConfigMap/shop/web"]);
   await tab.go(`/backups/${backups[0]}?folder=kubernetes/shop`);
   await tab.press("Restore this folder");
+  await tab.see("Review the restore");
+  await tab.press("Change options");
   await tab.field("Point in time").fill((await cli(`backup show ${backups[0]}`)).committed);
   await preview();
   await tab.see(backups[0], ".route");

@@ -71,6 +71,7 @@ function showPage(page, isSameView) {
   document.title = page.title;
   byId("app").replaceWith(page.getElementById("app") ?? "");
   showTargetFields();
+  showSelection();
   if (isSameView && restoreFocus()) {
     byId("tree")?.scrollTo(0, treeOffset ?? 0);
   } else {
@@ -182,6 +183,45 @@ function showTargetFields() {
   }
 }
 
+/**
+ * Switches the restore form to the defaults for its cluster, except where the user has chosen a value.
+ * @param {HTMLSelectElement} cluster
+ */
+async function suggestTarget(cluster) {
+  const [name, form] = [cluster.value, cluster.form];
+  const result = await send(`/restores?cluster=${encodeURIComponent(name)}`);
+  if (!result || !form || cluster.value !== name) return;
+  const page = parse(result.text);
+  for (const field of ["target", "to", "context"]) {
+    const [shown, suggested] = [form, page.forms.namedItem("restore")].map((it) => /** @type {HTMLInputElement | null} */ (it?.elements.namedItem(field)));
+    if (shown && suggested && !form.hasAttribute(`data-chose-${field}`)) shown.value = suggested.value;
+  }
+  showTargetFields();
+}
+
+/** Updates the checkbox for all items of a plan, and offers a new preview if the selection has changed. */
+function showSelection() {
+  const [all, items] = [/** @type {HTMLInputElement | null} */ (byId("all-items")), planItems()];
+  if (!all) return;
+  all.checked = items.every((item) => item.checked);
+  all.indeterminate = !all.checked && items.some((item) => item.checked);
+  byId("plan").toggleAttribute("data-changed", items.some((item) => item.checked !== item.defaultChecked));
+}
+
+const planItems = () => /** @type {HTMLInputElement[]} */ ([...document.querySelectorAll("#plan [name=item]")]);
+
+/**
+ * Follows a link. A link that names a backup and items continues to their preview, which changes
+ * nothing. An address from elsewhere only fills in the form.
+ * @param {string} url
+ */
+async function follow(url) {
+  const [mayPreview, started] = [!location.pathname.startsWith("/restores"), navigation + 1];
+  await visit(url);
+  const form = document.querySelector("#restore[data-complete]");
+  if (mayPreview && started === navigation && form instanceof HTMLFormElement) form.requestSubmit();
+}
+
 function switchTheme() {
   const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
   const next = (localStorage.getItem("theme") || system) === "dark" ? "light" : "dark";
@@ -202,7 +242,7 @@ document.addEventListener("click", async (event) => {
   if (element instanceof HTMLAnchorElement) {
     event.preventDefault();
     if (element.hash) byId("main").focus();
-    else await visit(element.pathname + element.search);
+    else await follow(element.pathname + element.search);
   } else if (element.id === "theme") {
     switchTheme();
   } else if (element.dataset.copy) {
@@ -221,6 +261,8 @@ document.addEventListener("submit", async (event) => {
   const body = new URLSearchParams(fields.map(([name, value]) => [name, String(value)]));
   const url = form.getAttribute("action") ?? "";
   form.dataset.pending = "true";
+  // Back from the preview shows the form as it was submitted.
+  if (form.id === "restore") history.replaceState(null, "", `${url}?${body}`);
   if (form.method === "post") await visit(url, { isForm: true, body });
   else await visit(fields.length ? `${url}?${body}` : url, { isForm: true });
   delete form.dataset.pending;
@@ -244,7 +286,16 @@ document.addEventListener("keydown", (event) => {
   next.focus();
 });
 
-document.addEventListener("change", showTargetFields);
+document.addEventListener("change", ({ target }) => {
+  if (!(target instanceof HTMLInputElement || target instanceof HTMLSelectElement)) return;
+  if (target.form?.id === "restore") {
+    target.form.toggleAttribute(`data-chose-${target.name}`, true);
+    if (target instanceof HTMLSelectElement && target.name === "cluster") suggestTarget(target);
+  }
+  if (target instanceof HTMLInputElement && target.id === "all-items") for (const item of planItems()) item.checked = target.checked;
+  showTargetFields();
+  showSelection();
+});
 addEventListener("popstate", load);
 // A page from the back/forward cache could still show revealed secrets.
 addEventListener("pagehide", () => byId("app").replaceChildren());

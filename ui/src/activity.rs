@@ -1,8 +1,10 @@
 //! Collects the warnings and the progress of a workflow, for a page to display.
 
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
 use client::{Client, Observer, ProgressIndicator, ProgressUnit};
+use point::progress::ReadinessUpdate;
 
 use crate::state::lock;
 
@@ -19,6 +21,9 @@ pub(crate) struct ActivitySnapshot {
     pub(crate) done: u64,
     /// Zero while it is unknown.
     pub(crate) total: u64,
+    /// The items that a restore waits for, those that need attention first.
+    pub(crate) readiness: Vec<ReadinessUpdate>,
+    is_wait_stopped: bool,
 }
 
 impl Activity {
@@ -29,6 +34,11 @@ impl Activity {
 
     pub(crate) fn snapshot(&self) -> ActivitySnapshot {
         lock(&self.0).clone()
+    }
+
+    /// Makes a restore stop waiting for readiness. It does not affect the writes.
+    pub(crate) fn stop_waiting(&self) {
+        lock(&self.0).is_wait_stopped = true;
     }
 }
 
@@ -61,5 +71,12 @@ impl ProgressIndicator for Activity {
 
     fn note(&self, message: &str) {
         Observer::note(self, message);
+    }
+
+    fn readiness(&self, items: &[ReadinessUpdate]) -> ControlFlow<()> {
+        let mut state = lock(&self.0);
+        state.readiness = items.to_vec();
+        state.readiness.sort_by_key(|item| item.state);
+        if state.is_wait_stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }

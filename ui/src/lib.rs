@@ -18,6 +18,7 @@ mod prose;
 mod request;
 mod restore_form;
 mod restore_jobs;
+mod restore_rows;
 mod routes;
 mod runbooks;
 mod security;
@@ -33,6 +34,7 @@ use client::{Error, Result};
 use proto_types::Code;
 use tokio::net::TcpListener;
 
+pub use self::restore_form::restore_flags;
 use self::security::AccessGuard;
 pub use self::state::UiOptions;
 use self::state::UiState;

@@ -27,6 +27,11 @@ impl Params {
         self.0.iter().map(|(name, _)| name.as_str())
     }
 
+    /// Returns all values of a repeated field.
+    pub(crate) fn all(&self, name: &str) -> Vec<&str> {
+        self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str()).collect()
+    }
+
     /// Replaces a field.
     pub(crate) fn with(mut self, name: &str, value: impl ToString) -> Self {
         self.0.retain(|(key, _)| key != name);

@@ -1,7 +1,7 @@
 //! Converts between the restore form and the arguments of `strongroom restore`.
 //!
-//! Only the flags in this file can come from the browser. None of them names a kubeconfig, a server
-//! address or a credential.
+//! Only the flags in this file can come from the browser. None of them names a file to read, a
+//! program, a server address or a credential.
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +10,10 @@ use client::{Error, Result};
 
 use crate::params::Params;
 
-/// The flag and the label of each target.
-pub(crate) const TARGETS: [(&str, &str); 5] = [
+/// The field value and the label of each target. Except for `yaml`, the value is the target's flag.
+pub(crate) const TARGETS: [(&str, &str); 6] = [
     ("to-kubernetes", "Kubernetes"),
+    ("yaml", "YAML files"),
     ("to", "Directory"),
     ("to-vault", "Vault"),
     ("to-consul", "Consul"),
@@ -20,24 +21,81 @@ pub(crate) const TARGETS: [(&str, &str); 5] = [
 ];
 
 /// The fields that are passed as the flag of the same name, once for each line.
-const FLAG_FIELDS: [&str; 9] = [
+const FLAG_FIELDS: [&str; 14] = [
     "source",
     "namespace",
     "kind",
     "selector",
+    "helm-release",
     "include",
     "exclude",
     "map-namespace",
+    "map-storage-class",
+    "map-image",
     "secret-version",
+    "neuvector-namespace",
+    "neuvector-wait",
     "on-conflict",
 ];
-const OTHER_FIELDS: [&str; 7] = ["cluster", "at", "target", "to", "context", "other", "prune"];
+/// The checkboxes that are passed as the flag of the same name.
+const SWITCH_FIELDS: [&str; 6] = [
+    "prune",
+    "include-secrets",
+    "allow-pod-restart",
+    "allow-running-vault",
+    "keep-sessions",
+    "without-newer-resources",
+];
+const OTHER_FIELDS: [&str; 8] =
+    ["cluster", "at", "target", "to", "context", "other", "wait-timeout", "safety-dir"];
+/// The flags that `OTHER_FIELDS` set, apart from those in `TARGETS`.
+const OTHER_FLAGS: [&str; 8] = [
+    "format",
+    "context",
+    "into-cluster",
+    "into-other-vault",
+    "into-other-consul",
+    "wait",
+    "wait-timeout",
+    "safety-dir",
+];
+/// The fields that select some of a backup's items, with their names in a sentence.
+const SELECTION_FIELDS: [(&str, &str); 5] = [
+    ("namespace", "namespace "),
+    ("helm-release", "Helm release "),
+    ("kind", "kind "),
+    ("selector", "labels "),
+    ("include", ""),
+];
+
+/// Returns the names of the flags of `strongroom restore` that the form can set.
+pub fn restore_flags() -> Vec<&'static str> {
+    let targets = TARGETS.into_iter().map(|(flag, _)| flag).filter(|flag| *flag != "yaml");
+    targets.chain(FLAG_FIELDS).chain(SWITCH_FIELDS).chain(OTHER_FLAGS).collect()
+}
+
+/// Describes the items that a form selects, unless it selects whole sources.
+pub(crate) fn selection(form: &Params) -> Option<String> {
+    let parts = SELECTION_FIELDS.into_iter().filter_map(|(name, label)| {
+        Some(format!("{label}{}", form.text(name)?.lines().collect::<Vec<_>>().join(", ")))
+    });
+    Some(parts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+}
 
 /// The settings of a restore that come from this machine.
 pub(crate) struct LocalSettings<'a> {
     pub(crate) kubeconfig: Option<&'a Path>,
     pub(crate) contexts: &'a [KubeContext],
     pub(crate) working_dir: &'a Path,
+}
+
+impl LocalSettings<'_> {
+    /// Returns the absolute form of a typed path.
+    fn resolve(&self, path: &str) -> String {
+        let in_home = Path::new(path).strip_prefix("~").ok().zip(std::env::home_dir());
+        let path = in_home.map_or(PathBuf::from(path), |(rest, home)| home.join(rest));
+        self.working_dir.join(path).to_string_lossy().into_owned()
+    }
 }
 
 /// Returns the URL of the form, filled in with a backup and the arguments that the client suggests.
@@ -55,24 +113,25 @@ pub(crate) fn url(backup: &str, args: &[String]) -> String {
             form = form.with(if flag == "point" { "at" } else { flag }, value);
         }
     }
-    form.url("/restores")
+    // The form suggests a directory that does not exist yet.
+    form.with("to", "").url("/restores")
 }
 
 /// Returns the arguments for the items and the target in a submitted form.
 pub(crate) fn arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<String>> {
-    if let Some(name) =
-        form.names().find(|name| !FLAG_FIELDS.contains(name) && !OTHER_FIELDS.contains(name))
-    {
+    let known = [&FLAG_FIELDS[..], &SWITCH_FIELDS, &OTHER_FIELDS].concat();
+    if let Some(name) = form.names().find(|name| !known.iter().any(|it| it == name)) {
         return Err(Error::usage(format!("the field {name:?} cannot be set from the browser")));
     }
     let mut args = target_arguments(form, local)?;
-    args.extend(form.has("prune").then(|| "--prune".to_owned()));
+    args.extend(SWITCH_FIELDS.iter().filter(|name| form.has(name)).map(|name| format!("--{name}")));
     for name in FLAG_FIELDS {
         for line in form.get(name).lines().filter(|line| !line.trim().is_empty()) {
             match name {
                 // A path can start or end with a space.
                 "include" | "exclude" => args.extend(flag(name, line)),
-                "namespace" | "kind" | "map-namespace" => {
+                "namespace" | "kind" | "helm-release" | "map-namespace" | "map-storage-class"
+                | "map-image" => {
                     let values = line.split([',', ' ']).filter(|value| !value.is_empty());
                     args.extend(values.flat_map(|value| flag(name, value)));
                 }
@@ -80,17 +139,24 @@ pub(crate) fn arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<
             }
         }
     }
+    if let Some(directory) = form.text("safety-dir") {
+        args.extend(flag("safety-dir", &local.resolve(directory)));
+    }
+    let timeout = form.text("wait-timeout");
+    if form.get("target") == "to-kubernetes" && timeout != Some("none") {
+        args.push("--wait".to_owned());
+        args.extend(timeout.into_iter().flat_map(|timeout| flag("wait-timeout", timeout)));
+    }
     Ok(args)
 }
 
 fn target_arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<String>> {
     let target = form.get("target");
-    if target == "to" {
+    if matches!(target, "to" | "yaml") {
         let path =
             form.text("to").ok_or_else(|| Error::usage("enter the directory to restore into"))?;
-        let in_home = Path::new(path).strip_prefix("~").ok().zip(std::env::home_dir());
-        let path = in_home.map_or(PathBuf::from(path), |(rest, home)| home.join(rest));
-        return Ok(flag("to", &local.working_dir.join(path).to_string_lossy()));
+        let format = if target == "yaml" { flag("format", target) } else { Vec::new() };
+        return Ok([flag("to", &local.resolve(path)), format].concat());
     }
     if !TARGETS.iter().any(|(known, _)| *known == target) {
         return Err(Error::usage("choose a target"));
@@ -118,7 +184,7 @@ fn target_arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<Stri
 }
 
 /// Returns a flag with its value, in a form in which the value cannot be read as another flag.
-fn flag(name: &str, value: &str) -> Vec<String> {
+pub(crate) fn flag(name: &str, value: &str) -> Vec<String> {
     match value.starts_with('-') {
         true => vec![format!("--{name}={value}")],
         false => vec![format!("--{name}"), value.to_owned()],
@@ -144,16 +210,29 @@ mod tests {
                 "target=to-kubernetes&context=lab&other=on&namespace=a,+b&include=x%0D%0A%0D%0Ay"
             )
             .unwrap(),
-            "--to-kubernetes --context lab --into-cluster lab-1 --namespace a --namespace b --include x --include y"
+            "--to-kubernetes --context lab --into-cluster lab-1 --namespace a --namespace b --include x --include y --wait"
         );
     }
 
     #[test]
-    fn prune_checkbox_becomes_a_flag() {
+    fn checkboxes_and_the_yaml_target_become_flags() {
         assert_eq!(
-            command("target=to-kubernetes&namespace=a&prune=on").unwrap(),
+            command("target=to-kubernetes&namespace=a&prune=on&wait-timeout=none").unwrap(),
             "--to-kubernetes --prune --namespace a"
         );
+        assert_eq!(
+            command("target=yaml&to=d&include-secrets=on&safety-dir=s").unwrap(),
+            "--to /w/d --format yaml --include-secrets --safety-dir /w/s"
+        );
+    }
+
+    #[test]
+    fn every_field_has_a_control() {
+        let template = include_str!("../templates/restore.html");
+        for name in [&FLAG_FIELDS[..], &SWITCH_FIELDS, &OTHER_FIELDS].concat() {
+            let forms = [format!("(\"{name}\", "), format!("name=\"{name}\"")];
+            assert!(forms.iter().any(|form| template.contains(form)), "{name}");
+        }
     }
 
     #[test]

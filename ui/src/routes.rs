@@ -14,7 +14,7 @@ use proto_types::Code;
 use crate::layout::{self, Reply};
 use crate::pages::{
     audit, browse, changes, cluster, findings, fleet, history, pending, report, restore,
-    restore_job, runbook, tasks,
+    restore_job, runbook, tasks, undo,
 };
 use crate::request::PageRequest;
 use crate::security::{self, AccessGuard};
@@ -46,6 +46,10 @@ pub(crate) fn router(state: Arc<UiState>, guard: Arc<AccessGuard>) -> Router {
             "/restores/{id}",
             handle(GET, restore_job::show).merge(handle(POST, restore_job::confirm)),
         )
+        .route("/restores/{id}/options", handle(POST, restore_job::change_options))
+        .route("/restores/{id}/stop-waiting", handle(POST, restore_job::stop_waiting))
+        .route("/restores/{id}/undo", handle(GET, undo::show).merge(handle(POST, undo::preview)))
+        .route("/restores/{id}/undo/confirm", handle(POST, undo::confirm))
         .route("/findings", handle(GET, findings::list))
         .route("/findings/clear", handle(POST, findings::clear))
         .route("/runbooks/{id}", handle(GET, async |it: &PageRequest| runbook::show(it)))

@@ -63,7 +63,9 @@ pub(crate) fn tone(status: &str) -> &'static str {
         | "refused" | "conflict" | "deleted" | "bad" => "bad",
         "warning" | "incomplete" | "empty" | "unchecked" | "offline" | "unsupported"
         | "overwrite" => "warn",
-        _ if status.ends_with("overdue") => "warn",
+        _ if status.ends_with("overdue") || matches!(status, "not ready" | "partly undone") => {
+            "warn"
+        }
         "running" | "pending" | "started" => "busy",
         _ => "neutral",
     }

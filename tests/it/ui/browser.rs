@@ -32,7 +32,16 @@ async fn run_scenario(name: &str, fleet: &Fleet, mut fixture: Value) {
 
 #[tokio::test]
 async fn ui_in_chromium_browses_and_restores_objects() {
-    let test = "ui_in_chromium_browses_and_restores_objects";
+    run_with_api_server("ui_in_chromium_browses_and_restores_objects", "restore").await;
+}
+
+#[tokio::test]
+async fn ui_in_chromium_chooses_waits_and_undoes() {
+    run_with_api_server("ui_in_chromium_chooses_waits_and_undoes", "recovery").await;
+}
+
+/// Runs a scenario against the cluster `harbour`, whose source is a real API server.
+async fn run_with_api_server(test: &str, scenario: &str) {
     let Some(fleet) = start_fleet(test).await else { return };
     let directory = fleet.scratch("server");
     let Some(server) = KubeServer::start(test, &directory).await else { return };
@@ -42,7 +51,7 @@ async fn ui_in_chromium_browses_and_restores_objects() {
     let admin = User::first_signer(&fleet).await;
     admin.json(&admin.grant("--cluster harbour")).await;
     let fixture = json!({"admin": admin.directory, "agent": agent.config(), "server": directory, "ca": directory.join("ca.pem")});
-    run_scenario("restore", &fleet, fixture).await;
+    run_scenario(scenario, &fleet, fixture).await;
 }
 
 #[tokio::test]

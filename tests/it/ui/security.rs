@@ -9,13 +9,17 @@ use tests::host::process::Process;
 use tests::ui::{UiSession, send};
 use tests::{Agent, Cli, SharedFleet, text, until};
 
-const ACTIONS: [&str; 9] = [
+const ACTIONS: [&str; 13] = [
     "/clusters/a/tasks",
     "/clusters/a/holds",
     "/clusters/a/history",
     "/backups/a@1",
     "/restores",
     "/restores/1",
+    "/restores/1/options",
+    "/restores/1/stop-waiting",
+    "/restores/1/undo",
+    "/restores/1/undo/confirm",
     "/findings/clear",
     "/tasks/1/cancel",
     "/pending/1",
@@ -111,7 +115,7 @@ async fn ui_forbids_caching_framing_and_inline_scripts() {
 #[tokio::test]
 async fn ui_accepts_no_kubeconfig_from_the_browser() {
     let (fleet, ui, _) = start().await;
-    for field in ["kubeconfig=k", "context=--kubeconfig%3Dk", "vault-address=a"] {
+    for field in ["kubeconfig=k", "context=--kubeconfig%3Dk", "vault-address=a", "transform=f"] {
         let form = format!("cluster={}&target=to-kubernetes&{field}", fleet.cluster());
         assert_eq!(ui.post("/restores", &form).await.0, 400, "{field}");
     }

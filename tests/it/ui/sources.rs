@@ -54,7 +54,8 @@ async fn restore_after(ui: &UiSession, path: &str, edit: impl Future<Output = ()
             .unwrap()
             .replace("&#38;", "&")
     };
-    let (job, preview) = ui.preview(&after(&ui.page(path).await, "href=\"/restores?")).await;
+    let form = after(&ui.page(path).await, "href=\"/restores?") + "&to=restored";
+    let (job, preview) = ui.preview(&form).await;
     assert!(!preview.contains("hunter"), "{preview}");
     edit.await;
     assert_eq!(ui.post(&job, &format!("confirm={}", after(&preview, "name: <code>"))).await.0, 200);
@@ -175,6 +176,13 @@ async fn ui_restores_exactly_the_chosen_files() {
     assert_eq!(restored(), [true, false, false]);
     restore(&ui, &format!("{backup}?folder=directory/a*")).await;
     assert_eq!(restored(), [true, true, false]);
+
+    // The form suggests a directory that does not exist yet.
+    let taken = format!("restored/{}", agent.cluster);
+    std::fs::create_dir(agent.directory().join(&taken)).unwrap();
+    let form = ui.page(&format!("/restores?cluster={}", agent.cluster)).await;
+    assert!(form.contains("value=\"to\" checked"), "{form}");
+    assert!(form.contains(&format!("value=\"{taken}-2\"")), "{form}");
 }
 
 #[tokio::test]

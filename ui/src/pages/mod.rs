@@ -13,3 +13,4 @@ pub(crate) mod restore;
 pub(crate) mod restore_job;
 pub(crate) mod runbook;
 pub(crate) mod tasks;
+pub(crate) mod undo;

@@ -1,9 +1,11 @@
 //! The form that chooses the backup, the items and the target of a restore.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
 
 use askama::Template;
-use client::backup::{BackupLocation, BackupRef};
+use client::backup::BackupRef;
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
 use client::restore::{KubeContext, before_deletion, list_contexts};
 use client::{Error, Result};
@@ -11,11 +13,34 @@ use point::point_store::PointSelector;
 
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::request::PageRequest;
-use crate::restore_form::{self, LocalSettings, TARGETS};
-use crate::restore_jobs::{JobStage, RestoreJob};
-use crate::security::random_hex;
+use crate::restore_form::{self, TARGETS};
+use crate::restore_jobs::{RestoreChoices, RestoreJob, form_arguments};
 use crate::state::run_detached;
 use crate::text;
+
+/// The directory below which the form suggests a new one.
+const DEFAULT_PARENT: &str = "restored";
+
+const WAIT_TIMEOUTS: [(&str, &str); 5] = [
+    ("", "Up to 5 minutes"),
+    ("1m", "Up to 1 minute"),
+    ("15m", "Up to 15 minutes"),
+    ("1h", "Up to 1 hour"),
+    ("none", "Do not wait"),
+];
+
+/// The fields under "More options".
+const RARE_FIELDS: [&str; 9] = [
+    "map-storage-class",
+    "map-image",
+    "safety-dir",
+    "allow-pod-restart",
+    "allow-running-vault",
+    "neuvector-namespace",
+    "neuvector-wait",
+    "keep-sessions",
+    "without-newer-resources",
+];
 
 const CONFLICT_POLICIES: [(&str, &str); 4] = [
     ("fail", "Stop, and change nothing"),
@@ -28,36 +53,98 @@ const CONFLICT_POLICIES: [(&str, &str); 4] = [
 #[template(path = "restore.html")]
 struct RestoreFormPage<'a> {
     request: &'a PageRequest,
-    clusters: Vec<String>,
-    contexts: Result<Vec<KubeContext>>,
+    clusters: &'a [String],
+    cluster: &'a str,
+    /// Empty if there is no kubeconfig.
+    contexts: &'a [KubeContext],
+    context: &'a str,
+    /// The reason why no Kubernetes cluster can be the target, if that is so.
+    no_cluster: Option<String>,
     target: &'a str,
+    directory: String,
+    /// Whether the query names a backup and items, and enables no deletion or other risky option.
+    is_complete: bool,
+    has_rare_options: bool,
     jobs: Vec<Arc<RestoreJob>>,
 }
 
 pub(crate) async fn form(request: &PageRequest) -> Result<Reply> {
     request.keys()?;
+    let (query, options) = (&request.query, &request.state.options);
     let mut clusters: Vec<_> =
         request.client.clusters(false).await?.into_iter().map(|it| it.name).collect();
     clusters.sort();
-    let contexts = list_contexts(request.state.options.kubeconfig.clone()).map_err(Error::from);
-    let target = request.query.text("target").unwrap_or(if contexts.is_ok() {
-        "to-kubernetes"
-    } else {
-        "to"
-    });
+    let is_only = clusters.len() == 1 && !query.has("cluster");
+    let cluster = clusters.iter().find(|name| is_only || *name == query.get("cluster"));
+    let cluster = cluster.map_or("", String::as_str);
+    let (contexts, no_cluster) = match list_contexts(options.kubeconfig.clone()) {
+        Err(error) => (Vec::new(), Some(Error::from(error).cli_message().to_owned())),
+        // Without a kubeconfig, the UI runs in a pod and uses its ServiceAccount.
+        Ok(all) if all.is_empty() && options.kubeconfig.is_some() => {
+            (all, Some("the kubeconfig has no contexts".to_owned()))
+        }
+        Ok(all) => (all, None),
+    };
+    let context = (contexts.iter().find(|it| it.name == query.get("context")))
+        .or_else(|| contexts.iter().find(|it| it.name == cluster))
+        .or_else(|| contexts.iter().find(|it| it.is_current));
+    let backup = match BackupRef::parse(query.get("at")) {
+        Ok(BackupRef { sequence: Some(number), .. }) => format!("{cluster}@{}", number.get()),
+        _ => cluster.to_owned(),
+    };
+    let target = match query.text("target") {
+        Some(target) => target,
+        None => usual_target(request, &backup).await.unwrap_or("to-kubernetes"),
+    };
+    let has_rare_options = RARE_FIELDS.iter().any(|name| query.has(name));
     let jobs = request.state.restores.all();
     let refresh = jobs.iter().any(|job| job.status() == "running").then_some(IN_PROGRESS);
-    Reply::page("Restore", &RestoreFormPage { request, clusters, contexts, target, jobs }, refresh)
+    let page = RestoreFormPage {
+        request,
+        clusters: &clusters,
+        cluster,
+        contexts: &contexts,
+        context: context.map_or("", |context| context.name.as_str()),
+        target: if target == "to-kubernetes" && no_cluster.is_some() { "yaml" } else { target },
+        no_cluster,
+        directory: (query.text("to").map(str::to_owned))
+            .unwrap_or_else(|| new_directory(&options.working_dir, &backup)),
+        is_complete: !cluster.is_empty()
+            && query.has("at")
+            && restore_form::selection(query).is_some()
+            && !(has_rare_options || query.has("prune") || query.has("other")),
+        has_rare_options,
+        jobs,
+    };
+    Reply::page("Restore", &page, refresh)
+}
+
+/// Returns the target that suits the contents of a backup. If the backup is unreadable, the preview
+/// reports that.
+async fn usual_target(request: &PageRequest, backup: &str) -> Option<&'static str> {
+    // A refresh keeps the fields, and only objects have a namespace.
+    if backup.is_empty() || request.is_refresh || request.query.has("namespace") {
+        return None;
+    }
+    let browser = request.state.connection.browse(&request.client, backup, request.keys().ok()?);
+    let flag = browser.await.ok()?.usual_target_flag(request.query.text("source"));
+    Some(flag.trim_start_matches('-'))
+}
+
+/// Returns a relative path that does not exist yet, so that nothing in it can conflict.
+fn new_directory(working_dir: &Path, backup: &str) -> String {
+    let first = format!("{DEFAULT_PARENT}/{}", if backup.is_empty() { "backup" } else { backup });
+    let (mut path, mut number) = (first.clone(), 1);
+    while working_dir.join(&path).exists() {
+        number += 1;
+        path = format!("{first}-{number}");
+    }
+    path
 }
 
 pub(crate) async fn preview(request: &PageRequest) -> Result<Reply> {
-    let (form, options, keys) = (&request.form, &request.state.options, request.keys()?);
-    let local = LocalSettings {
-        kubeconfig: options.kubeconfig.as_deref(),
-        contexts: &list_contexts(options.kubeconfig.clone()).unwrap_or_default(),
-        working_dir: &options.working_dir,
-    };
-    let mut args = restore_form::arguments(form, &local)?;
+    let (form, state, keys) = (&request.form, &request.state, request.keys()?);
+    let args = form_arguments(form, &state.options)?;
     let cluster = form.text("cluster").ok_or_else(|| Error::usage("choose a cluster"))?;
     let (selector, notice) = match form.text("at") {
         Some(BEFORE_DELETION) => find_before_deletion(request, cluster, &args).await?,
@@ -65,25 +152,9 @@ pub(crate) async fn preview(request: &PageRequest) -> Result<Reply> {
     };
     // Fix the backup now, so that the restore uses the one that was previewed.
     let (backup, key_index) = request.client.resolve_backup(cluster, selector, keys).await?;
-    let location = BackupLocation::from(BackupRef::parse(&backup.point).map_err(Error::usage)?);
-    args.insert(0, backup.point.clone());
-    (options.parse_restore)(&args)?;
-    let job = RestoreJob {
-        id: random_hex::<6>(),
-        created: request.client.env().clock.now(),
-        form: form.clone(),
-        backup,
-        location,
-        args,
-        key_index,
-        preview: Arc::new(JobStage {
-            activity: request.activity.clone(),
-            summary: OnceLock::new(),
-        }),
-        run: OnceLock::new(),
-    };
-    let url = format!("/restores/{}", job.id);
-    request.state.restores.add(request.state.clone(), job);
+    let choices =
+        RestoreChoices { form: form.clone(), left_out: BTreeMap::new(), backup, key_index };
+    let url = state.restores.add(state.clone(), choices, request.activity.clone())?;
     Ok(Reply::Redirect { url, notice })
 }
 

@@ -1,19 +1,18 @@
 //! The plan, the confirmation, the progress and the result of one restore.
 
-use std::collections::HashSet;
-
 use askama::Template;
-use client::restore::{RestoreSummary, RestoreWrites, TargetSummary};
+use client::restore::{RestoreSummary, TargetSummary};
 use client::{Error, Result, shell};
-use point::diff::RenderedChange;
-use point::restore::{ItemOutcome, RestoreAction, SafetyCopy, collapse_skipped};
+use point::progress::ReadinessState;
+use point::restore::SafetyCopy;
 use proto_types::Code;
 
-use crate::activity::ActivitySnapshot;
+use crate::activity::{Activity, ActivitySnapshot};
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Pager;
 use crate::request::PageRequest;
-use crate::restore_jobs::RestoreJob;
+use crate::restore_jobs::{RestoreChoices, RestoreJob};
+use crate::restore_rows::{ItemRow, plan_rows, readiness_row, summary_rows};
 use crate::text;
 
 const ITEMS_PER_PAGE: usize = 50;
@@ -33,111 +32,21 @@ struct RestoreJobPage<'a> {
     predicted_failures: u64,
     /// A sentence about the changes that a failed preview or restore made.
     changes_before_failure: String,
-    activity: ActivitySnapshot,
+    /// The error, unless it is only that restored items are not ready.
+    failure: Option<&'a Error>,
+    activity: &'a ActivitySnapshot,
+    /// Each with its tone.
+    messages: Vec<(&'static str, &'a str)>,
+    /// The first of the items that the restore waits for, or waited for.
+    readiness: Vec<ItemRow<'a>>,
+    ready: usize,
+    /// Whether the preview omits Secrets from YAML files.
+    omits_secrets: bool,
+    /// Whether the rows have checkboxes.
+    has_choices: bool,
     rows: &'a [ItemRow<'a>],
     pager: Pager,
     command: String,
-}
-
-/// An item in the plan or the result.
-struct ItemRow<'a> {
-    tone: &'static str,
-    status: &'static str,
-    path: &'a str,
-    note: String,
-    diff: RenderedChange,
-}
-
-/// Returns the items of a plan or a result.
-fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
-    let planned = target.differences.iter().map(|item| {
-        let status = match item.action {
-            RestoreAction::Create => "create",
-            RestoreAction::Overwrite => "overwrite",
-            RestoreAction::Adjust => "adjust",
-            RestoreAction::Unchanged => "equal",
-            RestoreAction::Skip => "skip",
-            RestoreAction::Conflict => "conflict",
-            RestoreAction::Refused => "refused",
-        };
-        let mut notes = [std::slice::from_ref(&item.reason), &item.changes].concat();
-        notes.dedup();
-        notes.extend(item.rendered.note.clone());
-        let (note, diff) = (notes.join("; "), item.rendered.clone().finished(false));
-        ItemRow { tone: text::tone(status), status, path: &item.path, note, diff }
-    });
-    let reported = target.report.iter().flat_map(|report| &report.items).map(|item| {
-        let (tone, status) = match item.outcome {
-            ItemOutcome::Created => ("good", "created"),
-            ItemOutcome::Overwritten => ("good", "overwritten"),
-            ItemOutcome::Recreated => ("good", "recreated"),
-            ItemOutcome::Unchanged => ("neutral", "equal"),
-            ItemOutcome::Skipped => ("warn", "skipped"),
-            ItemOutcome::Failed => ("bad", "failed"),
-            ItemOutcome::NotEqual => ("bad", "not equal"),
-            ItemOutcome::NotCompared => ("bad", "unchecked"),
-        };
-        ItemRow::without_diff(tone, status, &item.path, &item.note)
-    });
-    planned.chain(reported).collect()
-}
-
-impl<'a> ItemRow<'a> {
-    fn without_diff(tone: &'static str, status: &'static str, path: &'a str, note: &str) -> Self {
-        Self { tone, status, path, note: note.to_owned(), diff: RenderedChange::default() }
-    }
-}
-
-/// Returns a target's rows, including its extra items and, in a preview, the results of validation.
-fn target_rows(target: &TargetSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
-    let mut rows = rows(target);
-    for extra in &target.extras {
-        if !extra.is_deleted {
-            let note = format!("not in the backup, and kept: {}", extra.reason);
-            rows.push(ItemRow::without_diff("warn", "extra", &extra.path, &note));
-        } else if !is_confirmed {
-            rows.push(ItemRow::without_diff("bad", "delete", &extra.path, &extra.reason));
-        }
-    }
-    let deleted = target.report.iter().flat_map(|report| report.deleted());
-    rows.extend(deleted.map(|path| ItemRow::without_diff("good", "deleted", path, "")));
-    for row in rows.iter_mut().filter(|_| !is_confirmed) {
-        if let Some(failure) = target.validation.failures.get(row.path) {
-            row.note = format!("cannot {}: {failure}", row.status);
-            (row.tone, row.status) = ("bad", "will fail");
-        } else if target.validation.recreated.contains(row.path) {
-            row.note = format!("deleted and created again; {}", row.note);
-            row.status = "recreate";
-        }
-    }
-    let skip_reason = |row: &ItemRow<'_>| {
-        (row.status.starts_with("skip") && row.diff.lines.is_empty()).then(|| row.note.clone())
-    };
-    let mut collapsed = Vec::new();
-    for (mut row, others) in collapse_skipped(rows, skip_reason) {
-        if others > 0 {
-            row.note = format!("and {}: {}", text::count(others, "more item"), row.note);
-        }
-        collapsed.push(row);
-    }
-    collapsed
-}
-
-/// Returns all rows of a stage, those that need attention first.
-fn summary_rows(summary: &RestoreSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
-    let mut rows: Vec<_> =
-        summary.targets.iter().flat_map(|target| target_rows(target, is_confirmed)).collect();
-    // A report may list only problems, and a restore that stopped has none.
-    let listed: HashSet<&str> = rows.iter().map(|row| row.path).collect();
-    let writes = summary.error.iter().filter_map(Error::writes).flat_map(RestoreWrites::items);
-    for (state, item) in writes.filter(|(_, item)| !listed.contains(item.path.as_str())) {
-        let tone = if state == "unknown" { "bad" } else { "good" };
-        rows.push(ItemRow::without_diff(tone, state, &item.path, ""));
-    }
-    rows.sort_by_key(|row| {
-        ["bad", "warn", "good", "neutral"].iter().position(|tone| *tone == row.tone)
-    });
-    rows
 }
 
 /// Describes the changes that a preview or a restore made before it failed.
@@ -152,10 +61,29 @@ fn changes_before_failure(error: &Error, is_confirmed: bool) -> String {
         None if is_confirmed && error.code() == Code::Internal => {
             "The state of the target is unknown. Preview the restore again to see it.".to_owned()
         }
-        _ => "Nothing was changed. If you need a flag that the form does not offer, add it to the \
-              command below."
-            .to_owned(),
+        _ => "Nothing was changed.".to_owned(),
     }
+}
+
+/// Returns the warnings and notes of a stage, without those that another one repeats or continues.
+fn messages<'a>(
+    summary: &'a RestoreSummary,
+    activity: &'a ActivitySnapshot,
+) -> Vec<(&'static str, &'a str)> {
+    let notes = activity.notes.iter().map(|note| ("neutral", note.as_str()));
+    let warnings = summary.warnings.iter().chain(&activity.warnings);
+    let covers = |long: &str, short: &str| {
+        long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with(", "))
+    };
+    let mut kept: Vec<(&'static str, &'a str)> = Vec::new();
+    for (tone, message) in notes.chain(warnings.map(|warning| ("warn", warning.as_str()))) {
+        if !kept.iter().any(|(_, other)| covers(other, message)) {
+            kept.retain(|(_, other)| !covers(message, other));
+            kept.push((tone, message));
+        }
+    }
+    kept.sort_by_key(|(tone, _)| *tone != "warn");
+    kept
 }
 
 pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
@@ -163,19 +91,34 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let run = job.run.get();
     let stage = run.unwrap_or(&job.preview);
     let summary = stage.summary.get();
+    let activity = &stage.activity.snapshot();
     let targets = job.preview.summary.get().into_iter().flat_map(|preview| &preview.targets);
     let predicted_failures: u64 = targets.map(TargetSummary::predicted_failures).sum();
-    let title = match (run, summary.map(|summary| summary.error.is_none())) {
-        (None, None) => "Preparing the preview",
-        (None, Some(true)) => "Review the restore",
-        (None, Some(false)) => "The preview failed",
-        (Some(_), None) => "Restoring",
-        (Some(_), Some(true)) => "Restore complete",
-        (Some(_), Some(false)) => "The restore failed",
-    };
-    let rows = summary.map(|summary| summary_rows(summary, run.is_some())).unwrap_or_default();
     let error = summary.and_then(|summary| summary.error.as_ref());
-    let (rows, pager) = request.paginate(&rows, ITEMS_PER_PAGE);
+    let failure = error.filter(|error| error.code() != Code::NotReady);
+    let title = match (run, summary) {
+        (None, None) => "Preparing the preview",
+        (None, Some(_)) if error.is_some() => "The preview failed",
+        (None, Some(_)) => "Review the restore",
+        (Some(_), None) if activity.readiness.is_empty() => "Restoring",
+        (Some(_), None) => "Waiting for readiness",
+        (Some(_), Some(_)) if failure.is_some() => "The restore failed",
+        (Some(_), Some(_)) if error.is_some() => "Restored, but not ready",
+        (Some(_), Some(_)) => "Restore complete",
+    };
+    let all_rows = match (run, summary) {
+        (_, None) => Vec::new(),
+        (None, Some(preview)) => plan_rows(preview, &job.choices.left_out),
+        (Some(_), Some(result)) => summary_rows(result, true),
+    };
+    let (rows, pager) = request.paginate(&all_rows, ITEMS_PER_PAGE);
+    let mut messages = summary.map(|summary| messages(summary, activity)).unwrap_or_default();
+    // The page has a button for this flag.
+    let names_flag = |text: &str| run.is_none() && text.contains("--include-secrets");
+    let omits_secrets = messages.iter().any(|(_, message)| names_flag(message))
+        || error.is_some_and(|error| names_flag(error.cli_message()));
+    messages.retain(|(_, message)| !names_flag(message));
+    let awaited = activity.readiness.iter().take(ITEMS_PER_PAGE);
     let page = RestoreJobPage {
         request,
         job,
@@ -184,10 +127,17 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         summary,
         previewed: job.preview.summary.get().and_then(|preview| preview.targets.first()),
         predicted_failures,
-        changes_before_failure: error
+        changes_before_failure: failure
             .map(|it| changes_before_failure(it, run.is_some()))
             .unwrap_or_default(),
-        activity: stage.activity.snapshot(),
+        failure,
+        activity,
+        messages,
+        readiness: awaited.map(|item| readiness_row(item, summary.is_none())).collect(),
+        ready: activity.readiness.iter().filter(|it| it.state == ReadinessState::Ready).count(),
+        omits_secrets,
+        has_choices: all_rows.iter().filter(|row| row.choice.is_some()).count() > 1
+            || run.is_none() && !job.choices.left_out.is_empty(),
         rows,
         pager,
         command: shell::restore_command(&job.args, &job.key_args(&request.state.options)),
@@ -195,8 +145,68 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     Reply::page(title, &page, summary.is_none().then_some(IN_PROGRESS))
 }
 
+/// Starts the restore or, if the checkboxes differ from the plan, previews the checked items.
 pub(crate) async fn confirm(request: &PageRequest) -> Result<Reply> {
-    let jobs = &request.state.restores;
-    jobs.confirm(request.state.clone(), jobs.get(&request.id)?, request.form.get("confirm"))?;
-    Ok(Reply::Redirect { url: request.path.clone(), notice: String::new() })
+    let (jobs, form) = (&request.state.restores, &request.form);
+    let job = jobs.get(&request.id)?;
+    let (shown, checked) = (form.all("shown"), form.all("item"));
+    let (mut choices, mut is_changed) = (job.choices.clone(), false);
+    let rows = job.preview.summary.get().map(|preview| plan_rows(preview, &job.choices.left_out));
+    for row in rows.unwrap_or_default() {
+        let Some(choice) = row.choice else { continue };
+        let index = choice.index.to_string();
+        let is_checked = checked.contains(&index.as_str());
+        if shown.contains(&index.as_str()) && is_checked != choice.is_checked {
+            is_changed = true;
+            match is_checked {
+                true => choices.left_out.remove(row.path),
+                false => choices.left_out.insert(row.path.to_owned(), choice.pattern.to_owned()),
+            };
+        }
+    }
+    if is_changed {
+        return preview_again(request, choices);
+    }
+    jobs.confirm(request.state.clone(), job.clone(), form.get("confirm"))?;
+    Ok(Reply::Redirect { url: job.url(), notice: String::new() })
+}
+
+/// Previews the same backup and items with an option that a button of the preview sets.
+pub(crate) async fn change_options(request: &PageRequest) -> Result<Reply> {
+    let mut choices = request.state.restores.get(&request.id)?.choices.clone();
+    for name in ["on-conflict", "include-secrets"] {
+        if let Some(value) = request.form.text(name) {
+            choices.form = choices.form.with(name, value);
+        }
+    }
+    preview_again(request, choices)
+}
+
+fn preview_again(request: &PageRequest, choices: RestoreChoices) -> Result<Reply> {
+    let url = request.state.restores.add(request.state.clone(), choices, Activity::default())?;
+    Ok(Reply::Redirect { url, notice: String::new() })
+}
+
+pub(crate) async fn stop_waiting(request: &PageRequest) -> Result<Reply> {
+    let job = request.state.restores.get(&request.id)?;
+    let run = job.run.get().ok_or_else(|| Error::usage("the restore has not started"))?;
+    run.activity.stop_waiting();
+    Ok(Reply::Redirect { url: job.url(), notice: String::new() })
+}
+
+#[cfg(test)]
+mod tests {
+    use client::Observer;
+
+    use super::*;
+
+    #[test]
+    fn origin_warning_is_shown_once() {
+        let (activity, both) = (Activity::default(), "origin: unverified, freshness: unverified");
+        activity.note(both);
+        let warnings = vec!["origin: unverified".to_owned(), "a source failed".to_owned()];
+        let summary = RestoreSummary { warnings, ..RestoreSummary::default() };
+        let expected = [("warn", "a source failed"), ("neutral", both)];
+        assert_eq!(messages(&summary, &activity.snapshot()), expected);
+    }
 }

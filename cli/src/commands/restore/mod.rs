@@ -353,3 +353,38 @@ impl RestorePrinter<'_> {
         self.arguments.operands.first().filter(|it| !operands::is_object(it))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// The flags that the restore form of the UI does not set, grouped by the reason.
+    const NOT_IN_THE_UI: [&str; 5] = [
+        // The UI passes a backup ID and its own kubeconfig, and always previews.
+        "cluster at point kubeconfig dry-run diff",
+        // It reads backups only from the coordinators.
+        "from fingerprint partial",
+        // The browser must not name a key or a program,
+        "kek recovery-key share shares seal-config seal-key seal-command vault-keys keys-to socket",
+        // or a file to read, whose content an error could quote,
+        "transform rules vault-ca vault-token-file consul-ca consul-token-file neuvector-ca \
+         neuvector-key-file neuvector-password-file",
+        // or a server that would receive the user's credentials.
+        "vault-address app-binding consul-address neuvector-address",
+    ];
+
+    #[test]
+    fn ui_offers_every_restore_flag_that_is_safe() {
+        let command = RestoreArgs::augment_args(clap::Command::new("restore"));
+        let mut flags: BTreeSet<&str> =
+            command.get_arguments().filter_map(clap::Arg::get_long).collect();
+        for flag in
+            ui::restore_flags().into_iter().chain(NOT_IN_THE_UI.iter().flat_map(|it| it.split(' ')))
+        {
+            assert!(flags.remove(flag), "--{flag} does not exist, or is listed twice");
+        }
+        assert!(flags.is_empty(), "add these to the UI's form or to NOT_IN_THE_UI: {flags:?}");
+    }
+}
