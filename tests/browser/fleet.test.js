@@ -64,7 +64,7 @@ await scenario(async () => {
   await tab.go("/backups/harbour");
   await tab.press("Next");
   await tab.see("101–121 of 121");
-  for (const link of [/img id=/, "History", "Restore this version", "Preview restore", "Changes"]) {
+  for (const link of [/img id=/, "History", "Restore this version", "Change options", "Changes"]) {
     await tab.press(link);
     await page.locator("progress").waitFor({ state: "detached" });
     await tab.see(MARKUP, "main");
