@@ -10,6 +10,7 @@ mod providers;
 mod read_requests;
 mod reader;
 mod recovery;
+mod resumed_upload;
 mod rollback;
 pub(crate) mod store;
 mod superseded;

@@ -86,6 +86,43 @@ impl BundleManagerInner {
         lock(&self.verified_objects).remove(&(bundle, generation));
     }
 
+    /// Reads back an object that an upload found complete, unless this node has ever done so. The
+    /// node that wrote it may have failed before reading it back (invariant B1). Blocking.
+    pub(super) fn require_read_back(
+        &self,
+        bundle: BundleId,
+        generation: LogIndex,
+    ) -> Result<(), ApiError> {
+        let was_read_back = lock(&self.verified_objects).contains_key(&(bundle, generation));
+        if was_read_back || self.read_back_object(bundle, generation)? == BucketObjectStatus::Whole
+        {
+            return Ok(());
+        }
+        Err(ApiError::new(
+            Code::Unavailable,
+            format!(
+                "the bucket has no intact copy of the uploaded bundle {}; upload it again",
+                bundle.short()
+            ),
+        ))
+    }
+
+    /// Reads an object in full, and quarantines it if it is damaged. Blocking.
+    fn read_back_object(
+        &self,
+        bundle: BundleId,
+        generation: LogIndex,
+    ) -> Result<BucketObjectStatus, ApiError> {
+        let failed = |error| self.object_read_error((bundle, generation), error);
+        let find_mark = || self.check_bucket_marker();
+        let status = check_object(&self.objects(generation)?, find_mark, failed, &bundle);
+        if !matches!(status, Ok(BucketObjectStatus::Whole)) {
+            // Otherwise a resumed upload would rely on an earlier verification.
+            self.forget_object(bundle, generation);
+        }
+        status
+    }
+
     fn is_verified(&self, bundle: BundleId, generation: LogIndex) -> bool {
         let now = self.env.clock.elapsed_millis();
         let verified = lock(&self.verified_objects);
@@ -315,11 +352,8 @@ impl BundleManager {
             return Ok(true);
         }
         for look in 1.. {
-            let found = self.blocking("verify-object", move |inner| {
-                let failed = |error| inner.object_read_error((bundle, generation), error);
-                let find_mark = || inner.check_bucket_marker();
-                check_object(&inner.objects(generation)?, find_mark, failed, &bundle)
-            });
+            let found = self
+                .blocking("verify-object", move |inner| inner.read_back_object(bundle, generation));
             match found.await? {
                 BucketObjectStatus::Whole => {
                     self.inner.remember_object(bundle, generation);

@@ -114,7 +114,12 @@ impl BundleManager {
         let copy = self.begin_copy(receiving, move |receiving, pieces| {
             let (inner, bundle) = (&receiving.inner, receiving.bundle);
             let store = inner.objects(generation)?;
-            write(inner, &store, bundle, (upload.bytes, upload.offset), pieces)?;
+            let resumed_at = write(inner, &store, bundle, (upload.bytes, upload.offset), pieces)
+                .inspect_err(|_| inner.forget_object(bundle, generation))?;
+            if resumed_at == upload.bytes {
+                // The store reads back only an object that it has just written.
+                inner.require_read_back(bundle, generation)?;
+            }
             inner.remember_object(bundle, generation);
             Ok(())
         });
@@ -216,13 +221,14 @@ impl BundleManager {
     }
 }
 
+/// Completes a bundle in `store`, and returns the number of bytes that it already had.
 fn write(
     inner: &BundleManagerInner,
     store: &dyn BundleStore,
     bundle: BundleId,
     (bytes, offset): (u64, u64),
     mut pieces: mpsc::Receiver<Bytes>,
-) -> Result<(), ApiError> {
+) -> Result<u64, ApiError> {
     let wrote = |result: Result<_, BundleError>| {
         if result.as_ref().is_err_and(is_fatal)
             && let Err(error) = store.abandon(&bundle)
@@ -232,7 +238,8 @@ fn write(
         }
         inner.check_write(result)
     };
-    let mut have = wrote(store.begin(&bundle, bytes))?;
+    let resumed_at = wrote(store.begin(&bundle, bytes))?;
+    let mut have = resumed_at;
     if have < offset {
         return Err(ApiError::new(
             Code::Unavailable,
@@ -271,7 +278,7 @@ fn write(
     }
     // Checks the digest and fsyncs the file and directory, so that the bundle survives a power
     // failure (R2). A bucket object is read back instead.
-    wrote(store.finish(&bundle, bytes).map(|()| 0)).map(drop)
+    wrote(store.finish(&bundle, bytes).map(|()| resumed_at))
 }
 
 #[cfg(test)]
