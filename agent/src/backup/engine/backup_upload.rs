@@ -28,6 +28,9 @@ const LEASE_MILLIS: u64 = 10 * 60 * 1000;
 /// Number of config bundles that are uploaded at a time. The second uses the network while the
 /// coordinators sync the first, or read it back from the bucket.
 const CONFIG_UPLOADS_MAX: usize = 2;
+/// Number of uploads of all kinds at a time. The coordinators' `limits.uploads_per_cluster_max`
+/// assumes four per agent, and a rejected upload moves the agent to another coordinator.
+const UPLOADS_MAX: usize = 4;
 
 /// The uploads of one backup.
 pub(super) struct BackupUpload<'a> {
@@ -40,6 +43,7 @@ pub(super) struct BackupUpload<'a> {
     lease: OnceCell<(Uploader, Duration)>,
     lease_opened: Notify,
     config_slots: Semaphore,
+    upload_slots: Semaphore,
     /// Whether a config bundle was uploaded during encryption.
     is_split: AtomicBool,
     /// The config bundles that are stored in the bucket.
@@ -60,6 +64,7 @@ impl<'a> BackupUpload<'a> {
             lease: OnceCell::new(),
             lease_opened: Notify::new(),
             config_slots: Semaphore::new(CONFIG_UPLOADS_MAX),
+            upload_slots: Semaphore::new(UPLOADS_MAX),
             is_split: AtomicBool::new(false),
             in_bucket: Mutex::default(),
             progress: UploadProgress {
@@ -144,10 +149,11 @@ impl<'a> BackupUpload<'a> {
     async fn send_file(&self, file: UploadFile) -> Result<(), BackupError> {
         self.progress.bytes_total.fetch_add(file.encrypted.bytes, Ordering::Relaxed);
         let uploader = self.uploader().await?;
-        let _slot = match is_config(&file) {
+        let _config_slot = match is_config(&file) {
             true => Some(self.config_slots.acquire().await.map_err(|_| EncryptError::Lost)?),
             false => None,
         };
+        let _slot = self.upload_slots.acquire().await.map_err(|_| EncryptError::Lost)?;
         let at = AtomicU64::new(0);
         let moved = |bytes| self.progress.moved(at.swap(bytes, Ordering::Relaxed), bytes);
         let holders = uploader.upload(&file, &moved).await?;
@@ -166,10 +172,15 @@ impl<'a> BackupUpload<'a> {
             return Ok(());
         }
         let files = std::mem::take(&mut *lock(&self.in_bucket));
-        let uploader = self.uploader().await?;
-        let confirmations: Vec<_> = files.iter().map(|file| uploader.reconfirm(file)).collect();
+        let confirmations: Vec<_> = files.iter().map(|file| self.reconfirm(file)).collect();
         futures::future::try_join_all(confirmations).await?;
         Ok(())
+    }
+
+    async fn reconfirm(&self, file: &UploadFile) -> Result<(), BackupError> {
+        let uploader = self.uploader().await?;
+        let _slot = self.upload_slots.acquire().await.map_err(|_| EncryptError::Lost)?;
+        Ok(uploader.reconfirm(file).await?)
     }
 
     /// Returns whether an upload has opened the lease.
