@@ -8,10 +8,12 @@ use std::time::Duration;
 use jiff::tz::TimeZone;
 use point::keys::external_keys::ExternalKeys;
 use point::point_store::SharedStore;
+use proto::ca_rotation::CaHistory;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::renewal;
 use proto::tls::{TlsFiles, TlsMaterial};
+use proto_types::lock;
 use vault_format::vault::SealKey;
 
 use crate::connection::bucket_reader::BucketReader;
@@ -27,6 +29,15 @@ struct ActiveCredentials {
     files: TlsFiles,
     tls: Arc<TlsMaterial>,
     client: Arc<FleetClient>,
+    prefetched_ca: Option<PrefetchedCa>,
+}
+
+/// The fleet's CAs, fetched together with a workflow's last request.
+#[derive(Clone)]
+struct PrefetchedCa {
+    history: Option<CaHistory>,
+    /// When they were received, in elapsed milliseconds.
+    received_ms: u64,
 }
 
 /// The first connection of a session that reuses it.
@@ -36,6 +47,8 @@ type SharedConnection = OnceLock<(Arc<FleetClient>, Arc<Config>)>;
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for querying the fleet's CA. It is short because the fleet has just responded.
 const CA_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum age of a [`PrefetchedCa`] that replaces a query.
+const PREFETCHED_CA_AGE_MS_MAX: u64 = 2000;
 
 /// The environment of a user's workflows. It creates [`Client`]s on demand, so workflows that can
 /// run without coordinators take a session. Clones share their state.
@@ -203,6 +216,7 @@ impl Session {
             files: config.tls.clone(),
             tls: Arc::new(tls),
             client: client.clone(),
+            prefetched_ca: None,
         };
         *self.used.lock().unwrap_or_else(PoisonError::into_inner) = Some(used);
         Ok(Client { connection: client, config: Arc::new(config), session: self.clone() })
@@ -233,13 +247,35 @@ impl Session {
     /// Fails if the fleet does not respond, or reports a root that the trusted root did not
     /// designate.
     pub async fn sync_authority(&self) -> Result<bool> {
-        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(ActiveCredentials { files, tls, client }) = used else { return Ok(false) };
-        match renewal::fetch_authorities(&client).await? {
+        self.sync_authority_with(None).await
+    }
+
+    /// Like [`Self::sync_authority`], but queries the fleet only without `prefetched`.
+    async fn sync_authority_with(&self, prefetched: Option<PrefetchedCa>) -> Result<bool> {
+        let used = lock(&self.used).clone();
+        let Some(ActiveCredentials { files, tls, client, .. }) = used else { return Ok(false) };
+        let history = match prefetched {
+            Some(prefetched) => prefetched.history,
+            None => renewal::fetch_authorities(&client).await?,
+        };
+        match history {
             Some(ca_history) => {
                 Ok(renewal::follow_authority(&self.env, &files, &tls, &ca_history).await?)
             }
             None => Ok(false),
+        }
+    }
+
+    /// Fetches the fleet's CAs, so that a [`Self::renew_if_due`] that follows at once needs no
+    /// request. After a failure, that call queries the fleet itself and reports the error.
+    pub(crate) async fn prefetch_authority(&self) {
+        let Some(client) = self.last_connection() else { return };
+        let fetch = tokio::time::timeout(CA_CHECK_TIMEOUT, renewal::fetch_authorities(&client));
+        let Ok(Ok(history)) = fetch.await else { return };
+        let received_ms = self.env.clock.elapsed_millis();
+        let mut used = lock(&self.used);
+        if let Some(used) = used.as_mut().filter(|used| Arc::ptr_eq(&used.client, &client)) {
+            used.prefetched_ca = Some(PrefetchedCa { history, received_ms });
         }
     }
 
@@ -248,9 +284,13 @@ impl Session {
     ///
     /// Call it after the last request. `has_answered` is whether the fleet responded to that.
     pub async fn renew_if_due(&self, has_answered: bool) {
+        let now_ms = self.env.clock.elapsed_millis();
+        let prefetched = lock(&self.used).as_mut().and_then(|used| used.prefetched_ca.take());
+        let prefetched = prefetched
+            .filter(|it| now_ms.saturating_sub(it.received_ms) <= PREFETCHED_CA_AGE_MS_MAX);
         let looked = async {
             // If the fleet did not respond, do not wait for it again.
-            if has_answered { self.sync_authority().await } else { Ok(false) }
+            if has_answered { self.sync_authority_with(prefetched).await } else { Ok(false) }
         };
         let is_behind = match tokio::time::timeout(CA_CHECK_TIMEOUT, looked).await {
             Ok(Ok(is_behind)) => is_behind,
@@ -265,7 +305,9 @@ impl Session {
         let is_due = |used: &ActiveCredentials| {
             is_behind || used.tls.certificate_metadata().renewal_time() <= self.env.clock.now()
         };
-        let Some(ActiveCredentials { files, tls, client }) = used.filter(is_due) else { return };
+        let Some(ActiveCredentials { files, tls, client, .. }) = used.filter(is_due) else {
+            return;
+        };
         let ask = |request| {
             let client = client.clone();
             async move { renewal::request_certificate(&client, request).await }

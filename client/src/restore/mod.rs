@@ -23,6 +23,7 @@ mod undo;
 
 use std::sync::Arc;
 
+use futures::future::join;
 use point::OpenedPoint;
 use point::progress::ProgressEvent;
 pub use point::restore::{
@@ -235,7 +236,12 @@ impl<'a> RestoreContext<'a> {
             require_intact(&opened).map(|()| report)
         };
         let done: Result<RestoreReport> = steps.await;
-        audit.record_result(done.as_ref().err().map(Error::code)).await;
+        let recording = audit.record_result(done.as_ref().err().map(Error::code));
+        if done.is_ok() && self.has_coordinators() {
+            join(recording, Box::pin(session.prefetch_authority())).await;
+        } else {
+            recording.await;
+        }
         if let Some(recorder) = recorder {
             // A summary has a field for it, instead of a sentence in the error.
             undo.take().into_iter().for_each(|undo| recorder.set_undo(undo));

@@ -25,9 +25,9 @@ async fn restore_of_one_file_takes_few_round_trips() {
     let (output, trips) = round_trips("restore", restore).await;
     let _ = output.success();
     assert_eq!(std::fs::read(out.join("menu")).expect("restored"), b"lentil stew");
-    // Three to connect, then the backup, the audit event of the start, the content, the audit event
-    // of the result, and the check for a new CA.
-    assert!((3.0..9.5).contains(&trips), "{trips}");
+    // Three to connect, then the backup, the audit event of the start, the content, and the audit
+    // event of the result together with the check for a new CA.
+    assert!((3.0..8.0).contains(&trips), "{trips}");
 }
 
 #[tests::simulated]
