@@ -14,11 +14,11 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use proto::messages::bulk_read::{MESSAGE_BYTES_MAX, RANGES_MAX, STREAM_BYTES_MAX};
 use proto::{ApiError, v1};
-use proto_types::{BundleId, ClusterId, LeaseId, Sequence};
+use proto_types::{BundleId, ClusterId, Code, LeaseId, Sequence};
 use tonic::{Request, Status};
 
 use super::CatalogService;
-use super::request::{cluster_limit, convert, selection};
+use super::request::{cluster_limit, convert};
 use crate::bundle_manager::BundleManager;
 
 /// Time after which a read, which may be waiting for a repair, is left to `ReadBundle`.
@@ -87,7 +87,10 @@ impl CatalogService {
         };
         let mut backup = self.get(&caller, lookup.clone()).boxed().await?;
         let state = self.0.raft.local().state;
-        let cluster = selection::cluster(&state, &lookup.cluster_name)?.id;
+        // Use the cluster that `get` authorized, because its name may since have been reused.
+        let cluster = backup.point.as_ref().map_or(&[][..], |point| &point.cluster_id[..]);
+        let cluster = ClusterId::from_slice(cluster)
+            .map_err(|_| ApiError::new(Code::Internal, "the backup has no cluster ID"))?;
         let leased = state.read(&lease).filter(|row| row.cluster == cluster);
         if let Some(sequence) = leased.map(|row| row.sequence) {
             // This is a retry, and the cluster may have a newer backup than the leased one.

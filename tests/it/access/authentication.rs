@@ -94,8 +94,20 @@ async fn assert_other_cluster_denied(
         which: Some(v1::get_point_request::Which::Newest(true)),
         stale: true,
     };
-    let refused = catalog.get_point(request).await.answer();
+    let refused = catalog.get_point(request.clone()).await.answer();
     assert_refused("another's point", refused, Code::PermissionDenied, &[]);
+    let request = v1::OpenBackupRequest {
+        lookup: Some(v1::GetPointRequest { stale: false, ..request }),
+        purpose: v1::ReadPurpose::Restore.into(),
+        ttl_ms: 1000,
+        ..Default::default()
+    };
+    let refused = catalog.open_backup(request).await.answer();
+    assert_refused("opening another's backup", refused, Code::PermissionDenied, &[]);
+    let bundle_id = point.manifest_id.clone();
+    let ranges = vec![v1::ReadBundleRequest { bundle_id, offset: 0, length: 0 }];
+    let refused = catalog.read_ranges(v1::ReadRangesRequest { ranges }).await.answer();
+    assert_refused("another's ranges", refused, Code::PermissionDenied, &[]);
     let request = v1::OpenReadLeaseRequest {
         write_id: Some(other.party.write_id()),
         cluster_name: harbour.name.clone(),
