@@ -3,7 +3,7 @@
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { Tab, launchBrowser, startServer } from "./harness.js";
+import { Tab, launchBrowser, startServer, until } from "./harness.js";
 
 const [program, directory] = process.argv.slice(2);
 const data = mkdtempSync(`${tmpdir()}/demo-`);
@@ -17,26 +17,44 @@ async function capture(name, colorScheme = "light") {
   await tab.page.screenshot({ path: `${directory}/ui-${name}.png`, caret: "initial" });
 }
 
-await tab.press(/^rotterdam/);
+const { page } = tab;
+const PROBLEM = "Namespace payments was deleted";
+
+await tab.go("/clusters/prod-eu");
 await tab.press("Run drill");
 await tab.see("Succeeded", "#task");
+await page.locator("#timeline .periods .deletion").first().waitFor();
 await capture("cluster");
-await tab.go("/backups/rotterdam@5?item=directory/apps/berths/deployment.yaml");
+
+await tab.go("/backups/prod-eu@5?item=kubernetes/apps/Deployment/berths/api");
 await capture("browse");
 await tab.press("History");
-await tab.field("Old version").selectOption("rotterdam@1");
+await tab.field("Old version").selectOption("prod-eu@1");
 await tab.press("Compare");
+await tab.see("spec.replicas");
 await capture("history", "dark");
-await tab.press("Restore this version", 1);
-await tab.field("Directory on this machine").fill("examples/rotterdam/source");
-await tab.field("If an item exists").selectOption("overwrite");
-await tab.press("Preview restore");
-await tab.see("Review the restore");
-await capture("restore");
+
 await tab.go("/changes?selector=env=prod");
-await tab.see("deployment.yaml");
+await tab.see("payments", "main");
+await page.locator("progress").waitFor({ state: "detached" });
 await capture("changes", "dark");
-for (const [link, name] of [["Audit log", "audit"], ["Report", "report"], ["Fleet", "fleet"]]) {
+
+await tab.go("/");
+await page.locator("[role=search] input").first().fill("gateway");
+await page.keyboard.press("Enter");
+await page.locator('a[href*="Deployment/payments/gateway"]').first().waitFor();
+await page.locator("progress").waitFor({ state: "detached" });
+await capture("search");
+
+await tab.go("/");
+await tab.see(PROBLEM, ".problems");
+await until("the tiles' timelines", async () => (await page.locator(".tile .periods").count()) === (await page.locator(".tile").count()));
+await capture("fleet");
+await page.locator(".problems > li").filter({ hasText: PROBLEM }).getByRole("link", { name: /^Restore/ }).first().click();
+await tab.see("Review the restore", "h1");
+await capture("restore");
+
+for (const [link, name] of [["Audit log", "audit"], ["Report", "report"]]) {
   await tab.press(link);
   await capture(name);
 }

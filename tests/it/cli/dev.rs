@@ -9,6 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tests::cli::{clear_inherited_env, runbook};
 use tests::host::binary;
 use tests::servers::peers;
+use tests::ui::UiSession;
+use tests::wait::until;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
@@ -67,6 +69,29 @@ async fn run_in_shell(commands: &[&str]) -> String {
     done.stdout
 }
 
+/// Follows the Restore button of the demo's problem, and accepts the form's default directory.
+async fn restore_payments_in_ui(ui: &UiSession) {
+    let after = |page: &str, start: &str| {
+        let rest = page.split_once(start).unwrap_or_else(|| panic!("{start}: {page}")).1;
+        rest.split(['"', '<']).next().unwrap_or_default().replace("&#38;", "&")
+    };
+    let fleet = until("the UI names the deleted namespace", async || {
+        Some(ui.page("/").await).filter(|page| page.contains("Namespace payments was deleted"))
+    })
+    .await;
+    let query = after(&fleet, "href=\"/restores?");
+    let form = ui.page(&format!("/restores?{query}")).await;
+    assert!(form.contains("the kubeconfig has no contexts"), "{form}");
+    let directory = after(&form, "value=\"restored/");
+    let fields = format!("{}&to=restored/{directory}", query.replace("to-kubernetes", "yaml"));
+    let (job, preview) = ui.preview(&fields).await;
+    let (status, page) =
+        ui.post(&job, &format!("confirm={}", after(&preview, "name: <code>"))).await;
+    assert_eq!(status, 200, "{page}");
+    let result = ui.finished(&job).await;
+    assert!(result.contains("Restore complete") && result.contains("gateway"), "{result}");
+}
+
 #[tokio::test]
 async fn dev_prints_commands_that_work_verbatim() {
     let directory = tempfile::tempdir().expect("a directory can be made");
@@ -99,10 +124,11 @@ async fn dev_prints_commands_that_work_verbatim() {
         assert!(typed.contains(&line) || (!has_kubectl && line.contains("kubectl")), "{line}");
     }
 
-    let ui = tests::ui::UiSession::sign_in(&printed.join("\n")).await;
+    let ui = UiSession::sign_in(&printed.join("\n")).await;
     assert_eq!(ui.page("/").await.matches("card tile").count(), 6);
     let history = "/clusters/prod-eu/history?item=kubernetes/apps/Deployment/berths/api";
     assert!(ui.page(history).await.contains("3 versions"));
+    restore_payments_in_ui(&ui).await;
     stop_dev(dev, lines).await;
 
     // After a restart, the agent finds the same objects at the API server's new address.
