@@ -32,7 +32,7 @@ await scenario(async () => {
   // A new cluster appears without a reload, and without disturbing the input.
   await tab.press("Fleet");
   await tab.see("The only cluster is protected");
-  await page.keyboard.type("/qu");
+  await tab.field("Cluster name").pressSequentially("qu");
   await cli(`cluster register quay --label env=lab --signing-key ${(await cli("agent init --dir quay")).signing_public_key}`);
   await tab.see(/env=lab\s+quay/, "#clusters");
   await tab.see("1 of 2 clusters");

@@ -87,6 +87,51 @@ await scenario(async () => {
   await tab.see("df -i", "pre");
   await tab.audit("runbook");
 
+  // The search finds the deleted objects, and skips the backup in which their namespace is terminating.
+  await page.keyboard.type("/PAYM");
+  await page.keyboard.press("Enter");
+  await tab.see(new RegExp(`Deleted\\s*core/Namespace/payments.*last in ${last}`, "s"), "#results li:first-child");
+  await tab.audit("search");
+  await tab.field("Name").fill("ledger-1");
+  await tab.field("Kinds").fill("cm");
+  await tab.field("Only deleted").check();
+  await tab.press("Search");
+  await tab.see(/^3 results$/, "h2");
+  const previews = async (button, included, excluded) => {
+    await tab.press(button);
+    await tab.see("Review the restore", "h1");
+    await tab.see(last, ".route");
+    await tab.see(included, "#plan");
+    if (excluded) await tab.lacks(excluded);
+  };
+  await previews("Restore core/ConfigMap/payments/ledger-10 in harbour", "ledger-10", /ledger-11/);
+  await tab.go("/clusters/harbour/history?item=kubernetes/core/Namespace/payments");
+  await previews("Restore with contents", "ledger-11");
+
+  // Changes shows the deletion as one row, and Back returns to the same position.
+  await tab.press("Changes");
+  await tab.see(/Namespace payments with 12 objects/, "#deletions");
+  assert.equal(await page.locator("#feed li", { hasText: "Deleted" }).count(), 1);
+  await tab.audit("deleted-namespace");
+  await page.setViewportSize({ width: 1280, height: 400 });
+  const change = tab.control("core/ConfigMap/payments/ledger-9");
+  await change.scrollIntoViewIfNeeded();
+  const position = await page.evaluate("scrollY");
+  assert.ok(position > 0);
+  await change.click();
+  await tab.see("ledger-9", "h1");
+  await page.goBack();
+  await tab.see("Changes", "h1");
+  assert.equal(await page.evaluate("scrollY"), position);
+  await page.setViewportSize({ width: 1280, height: 900 });
+  await previews("Restore namespace payments in harbour", "ledger-11");
+  for (const [query, rows] of [["q=ledger-0", 3], ["q=ledger-0&deleted=on", 1], ["q=ledger-0&kind=secret", 0],
+    [`q=ledger-0&until=${encodeURIComponent((await cli(`backup show ${last}`)).committed)}`, 2]]) {
+    await tab.go(`/changes?${query}`);
+    await page.locator("progress").waitFor({ state: "detached" });
+    assert.equal(await page.locator("#feed .list > li").count(), rows, query);
+  }
+
   // The restore takes at most four clicks from the first page, including the one into the field.
   await tab.go("/");
   await page.evaluate("clicks = 0; addEventListener('click', (event) => { clicks += event.isTrusted; }, true)");

@@ -87,7 +87,14 @@ function showPage(page, isSameView) {
 function updatePage(page) {
   /** @param {Document} of */
   const outline = (of) => [of.title, ...[...of.querySelectorAll("[data-live]")].map((it) => it.id)].join();
-  if (outline(page) !== outline(document)) return showPage(page, true);
+  if (outline(page) !== outline(document)) {
+    // The user may be typing in the search box.
+    const [finder, focused] = [byId("finder"), document.activeElement];
+    showPage(page, true);
+    if (!finder || finder !== focused) return;
+    byId("finder")?.replaceWith(finder);
+    return finder.focus();
+  }
   const [restoreFocus, selection] = [rememberFocus(), getSelection()];
   const interval = page.getElementById("app")?.dataset.refresh ?? "";
   byId("app").dataset.refresh = interval;
@@ -119,14 +126,14 @@ function scheduleRefresh() {
 /**
  * Opens a page or submits a form. If a form is rejected, it stays on the page with its input.
  * @param {string} url
- * @param {{isForm?: boolean, body?: URLSearchParams, replace?: boolean}} [options]
+ * @param {{isForm?: boolean, body?: URLSearchParams, replace?: boolean, returnTo?: number}} [options] `returnTo` is the scroll position after Back or Forward.
  * @returns {Promise<void>}
  */
-async function visit(url, { isForm, body, replace } = {}) {
+async function visit(url, { isForm, body, replace, returnTo } = {}) {
   const started = ++navigation;
   clearTimeout(refreshTimer);
   document.body.setAttribute("aria-busy", "true");
-  const result = await send(url, body);
+  const result = await send(url, body, returnTo === undefined ? {} : { "strongroom-return": "1" });
   if (started !== navigation) return;
   if (result) {
     const { response, text } = result;
@@ -146,8 +153,11 @@ async function visit(url, { isForm, body, replace } = {}) {
         showFormError(error);
       } else {
         const isSameView = url.split("?")[0] === location.pathname;
-        if (!body) history[replace || url === currentUrl() ? "replaceState" : "pushState"](null, "", url);
+        const isNewEntry = !body && !replace && url !== currentUrl();
+        if (isNewEntry) history.replaceState({ scrollY }, "");
+        if (!body) history[isNewEntry ? "pushState" : "replaceState"]({ scrollY: returnTo }, "", url);
         showPage(page, isSameView);
+        if (returnTo !== undefined) scrollTo(0, returnTo);
       }
     }
   }
@@ -228,12 +238,15 @@ function switchTheme() {
   localStorage.setItem("theme", (document.documentElement.dataset.theme = next === system ? "" : next));
 }
 
-/** Loads the page in the address bar, after exchanging its sign-in token if it has one. */
-async function load() {
+/**
+ * Loads the page in the address bar, after exchanging its sign-in token if it has one.
+ * @param {number} [returnTo]
+ */
+async function load(returnTo) {
   const token = new URLSearchParams(location.hash.slice(1)).get("token");
   const result = token && (await send("/session", token));
   if (result && result.response.ok) localStorage.setItem("session", result.text);
-  await visit(currentUrl(), { replace: true });
+  await visit(currentUrl(), { replace: true, returnTo });
 }
 
 document.addEventListener("click", async (event) => {
@@ -269,7 +282,7 @@ document.addEventListener("submit", async (event) => {
 });
 
 document.addEventListener("keydown", (event) => {
-  const search = document.querySelector("[role=search] input");
+  const search = byId("finder");
   if (event.key === "/" && search instanceof HTMLElement && !document.activeElement?.matches("input, textarea, select")) {
     event.preventDefault();
     search.focus();
@@ -296,7 +309,9 @@ document.addEventListener("change", ({ target }) => {
   showTargetFields();
   showSelection();
 });
-addEventListener("popstate", load);
+// The browser would restore the scroll position before the page has loaded.
+history.scrollRestoration = "manual";
+addEventListener("popstate", ({ state }) => load(state?.scrollY ?? 0));
 // A page from the back/forward cache could still show revealed secrets.
 addEventListener("pagehide", () => byId("app").replaceChildren());
 addEventListener("pageshow", (event) => event.persisted && load());

@@ -6,10 +6,10 @@
 
 mod activity;
 mod background_cache;
-mod change_feed;
 mod code_view;
 mod connection;
 mod deletions;
+mod fleet_search;
 mod layout;
 mod pages;
 mod params;

@@ -19,6 +19,11 @@ impl Params {
         Some(self.get(name).trim()).filter(|value| !value.is_empty())
     }
 
+    /// Returns the words of a field, which commas or spaces separate.
+    pub(crate) fn list(&self, name: &str) -> Vec<String> {
+        self.get(name).split([',', ' ']).filter(|it| !it.is_empty()).map(str::to_owned).collect()
+    }
+
     pub(crate) fn has(&self, name: &str) -> bool {
         self.text(name).is_some()
     }

@@ -32,6 +32,8 @@ pub(crate) struct PageRequest {
     pub(crate) is_post: bool,
     /// Whether the script is updating a page that is already open.
     pub(crate) is_refresh: bool,
+    /// Whether the user returns to the page with Back or Forward.
+    pub(crate) is_return: bool,
 }
 
 impl PageRequest {
@@ -49,6 +51,7 @@ impl PageRequest {
             form: Params::parse(body),
             is_post: head.method == Method::POST,
             is_refresh: head.headers.contains_key("strongroom-refresh"),
+            is_return: head.headers.contains_key("strongroom-return"),
         })
     }
 

@@ -14,7 +14,7 @@ use proto_types::Code;
 use crate::layout::{self, Reply};
 use crate::pages::{
     audit, browse, changes, cluster, findings, fleet, history, pending, report, restore,
-    restore_job, runbook, tasks, undo,
+    restore_job, runbook, search, tasks, undo,
 };
 use crate::request::PageRequest;
 use crate::security::{self, AccessGuard};
@@ -40,6 +40,7 @@ pub(crate) fn router(state: Arc<UiState>, guard: Arc<AccessGuard>) -> Router {
         // A POST request to these two pages reveals secret values.
         .route("/clusters/{id}/history", handle(GET.or(POST), history::show))
         .route("/backups/{id}", handle(GET.or(POST), browse::show))
+        .route("/search", handle(GET, search::show))
         .route("/changes", handle(GET, changes::show))
         .route("/restores", handle(GET, restore::form).merge(handle(POST, restore::preview)))
         .route(

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use client::backup::{DeletedNamespace, PointKey};
+use client::backup::{ChangesView, DeletedNamespace, FindView, PointKey};
 use client::fleet::timeline::ClusterTimeline;
 use client::restore::RestoreRequest;
 use client::{Error, Result, Session};
@@ -11,8 +11,8 @@ use proto_types::Code;
 use tokio::runtime::Handle;
 
 use crate::background_cache::BackgroundCache;
-use crate::change_feed::ChangeFeeds;
 use crate::connection::FleetConnection;
+use crate::fleet_search::RecentSearches;
 use crate::restore_jobs::RestoreJobs;
 
 /// The user's credentials and local settings. The browser can change none of them.
@@ -42,7 +42,8 @@ pub(crate) struct UiState {
     pub(crate) tile_timelines: BackgroundCache<ClusterTimeline>,
     pub(crate) connection: FleetConnection,
     pub(crate) restores: RestoreJobs,
-    pub(crate) feeds: ChangeFeeds,
+    pub(crate) feeds: RecentSearches<ChangesView>,
+    pub(crate) searches: RecentSearches<FindView>,
 }
 
 impl UiState {
@@ -55,7 +56,8 @@ impl UiState {
             tile_timelines: BackgroundCache::default(),
             connection,
             restores: RestoreJobs::default(),
-            feeds: ChangeFeeds::default(),
+            feeds: RecentSearches::new(),
+            searches: RecentSearches::new(),
         }
     }
 }

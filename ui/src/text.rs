@@ -58,7 +58,7 @@ pub(crate) fn ago(millis: impl Borrow<u64>) -> String {
 pub(crate) fn tone(status: &str) -> &'static str {
     match status.split([' ', ':']).next().unwrap_or_default() {
         "complete" | "succeeded" | "passed" | "met" | "applied" | "accepted" | "create"
-        | "created" | "added" => "good",
+        | "created" | "added" | "present" => "good",
         "critical" | "failed" | "failed," | "damaged" | "unreadable" | "missed" | "expired"
         | "refused" | "conflict" | "deleted" | "bad" => "bad",
         "warning" | "incomplete" | "empty" | "unchecked" | "offline" | "unsupported"

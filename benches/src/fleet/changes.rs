@@ -1,4 +1,5 @@
-//! Measures `strongroom changes` over many clusters, each with a new backup of one changed file.
+//! Measures `strongroom changes` and `strongroom find` over many clusters, each with a new backup
+//! of one changed file.
 
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -17,6 +18,7 @@ use crate::strongroom::{BenchFleet, json};
 /// The usual number of clusters.
 pub(super) const CLUSTERS: usize = 300;
 const LIMIT_SECONDS: f64 = 2.0;
+const FIND_LIMIT_SECONDS: f64 = 3.0;
 const RUNS: usize = 3;
 
 /// Runs the benchmark on an empty fleet and reports the result.
@@ -63,6 +65,33 @@ pub(super) fn measure(
         peer_name: "limit",
         how: "",
         note: "every cluster is pinned and has one new backup; decrypted with the recovery key",
+    };
+    report.add(figure, &samples)?;
+    measure_find(fleet, clusters, report)
+}
+
+/// Searches all backups of all clusters for every name.
+fn measure_find(fleet: &BenchFleet, clusters: usize, report: &mut BenchmarkReport) -> Result<()> {
+    let mut samples = RunSamples { ours: Vec::new(), peer: vec![FIND_LIMIT_SECONDS] };
+    for run in 1..=RUNS {
+        print_progress(&format!("find in {clusters} clusters, run {run} of {RUNS}"));
+        let shares = fleet.shares().map(|share| format!("--share={}", share.display()));
+        let finished =
+            process::run(fleet.operator().args(["-o", "json", "find", "*"]).args(shares))?;
+        let view = json(&finished)?;
+        let searched = view["clusters"].as_array().into_iter().flatten();
+        let found = searched.filter(|it| it["points"] == RUNS + 1 && it["matches"] != 0).count();
+        ensure!(found == clusters, "found items in all backups of {found} of {clusters} clusters");
+        samples.ours.push(finished.wall.as_secs_f64());
+    }
+    let figure = Figure {
+        name: format!("find_{clusters}_clusters").leak(),
+        unit: "s",
+        better: BetterDirection::Less,
+        target: (clusters == CLUSTERS).then_some(1.0),
+        peer_name: "limit",
+        how: "",
+        note: "every cluster is pinned and has four backups; decrypted with the recovery key",
     };
     report.add(figure, &samples)
 }

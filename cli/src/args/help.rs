@@ -5,8 +5,8 @@ use std::fmt::Write;
 use clap::Command;
 
 /// Listed first, each with its summary.
-const EVERYDAY: [&str; 14] = [
-    "status", "ui", "backup", "restore", "undo", "open", "changes", "cluster", "finding",
+const EVERYDAY: [&str; 15] = [
+    "status", "ui", "backup", "restore", "undo", "open", "find", "changes", "cluster", "finding",
     "explain", "policy", "agent", "key", "dev",
 ];
 

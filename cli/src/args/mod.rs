@@ -96,6 +96,8 @@ pub enum Command {
     Task(crate::commands::fleet_tasks::task::TaskCommand),
     /// List changes across clusters, newest first
     Changes(crate::commands::changes::ChangesArgs),
+    /// Find objects and files by name in all backups, even deleted ones
+    Find(Box<crate::commands::find::FindArgs>),
     /// Restore a backup, or selected objects and files from it
     Restore(Box<restore::RestoreArgs>),
     /// Reverse this machine's last restore, or an earlier one

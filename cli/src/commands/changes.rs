@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use client::backup::{
-    BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
+    BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, ErrorView, GroupView,
+    UnreadView,
 };
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
@@ -24,6 +25,8 @@ use crate::views::diff::indented_diff;
 /// Maximum number of changes or clusters listed per group, and of names per sentence, without
 /// `--full`.
 const LISTED_MAX: usize = 20;
+pub(super) const ORIGIN_UNVERIFIED: &str =
+    "origin unverified (the signing key is not pinned on this machine)";
 
 /// Arguments of `changes`.
 #[derive(Debug, Args)]
@@ -116,16 +119,10 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs) -> String {
     }
     let mut name = |what: &str, predicate: fn(&ClusterChangesView) -> bool| {
         let names = view.clusters.iter().filter(|of| predicate(of)).map(|of| of.cluster.as_str());
-        let names: Vec<&str> = names.collect();
-        let more = names.len().saturating_sub(most);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let named = names[..names.len().min(most)].join(", ");
-        text.extend((!names.is_empty()).then(|| format!("{what}: {}{more}\n", plain(&named))));
+        text.push_str(&cluster_names(what, &names.collect::<Vec<_>>(), most));
     };
     name("no backups in this time range (nothing changed, or no backup ran)", |of| of.is_quiet);
-    name("origin unverified (the signing key is not pinned on this machine)", |of| {
-        of.origin == Some("unproven")
-    });
+    name(ORIGIN_UNVERIFIED, |of| of.origin == Some("unproven"));
     let late = view.clusters.iter().flat_map(|of| &of.late_sources).map(String::as_str);
     let late = Vec::from_iter(late.collect::<BTreeSet<_>>()).join(", ");
     if !late.is_empty() {
@@ -133,17 +130,36 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs) -> String {
             "changes in these sources appear only after the next scheduled or manual backup";
         text.push_str(&format!("{message}: {}\n", plain(&late)));
     }
-    for ClusterChangesView { cluster, notes, unread, error, .. } in &view.clusters {
-        let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
-            let more = (run.len() > 1).then(|| format!(" and {} older", run.len() - 1));
-            format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
-        });
-        let error = error.iter().map(|of| format!("NOT READ: {}: {}", of.code, of.message));
-        for line in notes.iter().cloned().chain(unread).chain(error) {
-            text.push_str(&(plain(&format!("{cluster}: {line}")) + "\n"));
-        }
+    for of in &view.clusters {
+        text.push_str(&cluster_notes(&of.cluster, &of.notes, &of.unread, of.error.as_ref()));
     }
     text
+}
+
+/// Returns a line with the label and up to `most` of the names, or nothing if there are none.
+pub(super) fn cluster_names(label: &str, names: &[&str], most: usize) -> String {
+    if names.is_empty() {
+        return String::new();
+    }
+    let more = names.len().saturating_sub(most);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("{label}: {}{more}\n", plain(&names[..names.len().min(most)].join(", ")))
+}
+
+/// Returns the lines that report the missing information of one cluster.
+pub(super) fn cluster_notes(
+    cluster: &str,
+    notes: &[String],
+    unread: &[UnreadView],
+    error: Option<&ErrorView>,
+) -> String {
+    let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
+        let more = (run.len() > 1).then(|| format!(" and {} older", run.len() - 1));
+        format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
+    });
+    let error = error.map(|of| format!("NOT READ: {}: {}", of.code, of.message));
+    let lines = notes.iter().cloned().chain(unread).chain(error);
+    lines.map(|line| plain(&format!("{cluster}: {line}")) + "\n").collect()
 }
 
 fn describe_group(view: &GroupView, most: usize) -> String {

@@ -10,6 +10,7 @@ pub mod cluster;
 pub(crate) mod completion_script;
 pub mod control_plane;
 pub mod explain;
+pub mod find;
 pub mod finding;
 pub mod flags;
 pub mod fleet_tasks;

@@ -95,7 +95,9 @@ impl OpenArgs {
             }
             Some(_) if self.is_before_deletion() && self.namespace.is_none() => {
                 Err(Error::usage(format!("--at {BEFORE_DELETION} needs the deleted namespace"))
-                    .with_remedy("pass it with -n. To find deletions, run `strongroom changes`"))
+                    .with_remedy(
+                        "pass it with -n. To find deletions, run `strongroom find NAME --deleted`",
+                    ))
             }
             Some(at) if !self.is_before_deletion() => {
                 let at = context.parse_time("--at", at, TimeArgumentUsage::AsOf)?;

@@ -35,7 +35,7 @@ backup diff a@1 a@2 {--kek,--recovery-key,--share} @
 backup history x {--kek,--recovery-key,--share} @
 backup history x --recovery-key recovery.key --from @streamed
 {backup diff a@1 a@2,backup history x,backup verify a,changes,ui --no-browser} {--seal-config,--seal-key} @
-changes {--kek,--recovery-key,--share} @
+{changes,find x} {--kek,--recovery-key,--share} @
 cluster enroll --file @
 cluster enroll a --recovery-key @
 cluster enroll a --again {--kek,--share,--recovery-key recovery.key --kubeconfig} @

@@ -29,9 +29,11 @@ mod verify;
 pub use self::api_server::{ApiServerOptions, BackupApiServer};
 pub use self::compare::changes::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
+    NamespaceDeletionView,
 };
 pub use self::compare::deleted_namespaces::DeletedNamespace;
 pub use self::compare::diff::{DiffRequest, DiffView};
+pub use self::compare::find::{ClusterSearchView, FindRequest, FindView, FoundItem, PeriodView};
 pub use self::compare::history::{
     HistoryRequest, HistoryView, ItemHistory, ItemVersionView, UnreadView, history,
 };
@@ -40,7 +42,7 @@ pub use self::hold::HoldView;
 pub(crate) use self::info::non_empty_hex;
 pub use self::info::{BundleView, PointView, ProofView, status_word};
 pub use self::items::browse::{BackupBrowser, ItemDiff, ItemText, SearchResult};
-pub use self::items::filter::{DiffOptions, ItemFilter};
+pub use self::items::filter::{DiffOptions, ItemFilter, NameFilter};
 pub use self::items::id::ItemId;
 pub use self::items::tree::TreeEntry;
 pub use self::list::{BackupList, ListOptions};

@@ -82,7 +82,7 @@ impl Client {
         selector: PointSelector,
         keys: &[PointKey],
     ) -> Result<(PointView, usize)> {
-        let index = self.choose_key(cluster, selector, keys).await?;
+        let index = self.repository().choose_key(cluster, selector, keys).await?;
         let opened = self.open_backup((cluster, selector), &keys[index..=index]).await?;
         TrustView::of(&opened).warn(self.observer());
         Ok((PointView::from(opened.info()), index))

@@ -54,7 +54,7 @@ pub struct ClusterVerification {
 }
 
 /// The error that prevented reading a cluster.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub struct ErrorView {
     pub code: &'static str,
     pub message: String,

@@ -4,6 +4,7 @@
 mod diff;
 mod labels;
 mod name_matcher;
+mod name_search;
 mod render;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use proto_types::LogTime;
 pub use diff::{ChangedItem, PointDiff, diff};
 pub use labels::matching_labels;
 pub use name_matcher::{ItemNameMatcher, nearest};
+pub use name_search::NameSearch;
 pub(crate) use render::CONTEXT_BYTES_MAX;
 use render::context_items;
 pub use render::{BackupComparison, ComparedBackup, DiffDetail, TEXT_BYTES_MAX, render_changes};

@@ -121,6 +121,8 @@ async fn read_only_access_is_enough_for_every_command() {
     assert_eq!(column(&diff["added"], "path"), json!(["large"]));
     let changes = machine.json("changes", &shares).await;
     assert!(changes["groups"].to_string().contains("large"), "{changes}");
+    let found = machine.json("find LARGE", &shares).await;
+    assert!(found["items"][0]["command"].to_string().contains(" --from "), "{found}");
     assert_eq!(machine.json("backup verify harbour@3", &kek).await["decrypted"], true);
     assert_eq!(machine.json("backup verify --all", &[]).await["intact"], 1);
 

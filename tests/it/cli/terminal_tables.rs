@@ -42,6 +42,8 @@ const COMMANDS: &[&str] = &[
     "cluster token list",
     "consul list FIXTURES/vault/format/tests/fixtures/consul/consul-1.7.3.snap",
     "explain",
+    "find menu --kek DIR/harbour/state/kek.key",
+    "find menu -o wide --kek DIR/harbour/state/kek.key",
     "finding list",
     "neuvector list FIXTURES/neuvector/format/tests/fixtures/example.conf",
     "node list",

@@ -4,3 +4,4 @@ mod before_deletion;
 pub(crate) mod changes;
 mod changes_sources;
 mod deleted_files;
+mod find;

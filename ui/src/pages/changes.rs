@@ -1,26 +1,25 @@
 //! The feed of changes across the fleet.
 
-use std::time::Duration;
-
 use askama::Template;
-use client::Result;
 use client::backup::{
     ChangeView, ChangesRequest, ChangesView, ClusterChangesView, DiffOptions, GroupView,
-    ItemFilter, ItemId,
+    ItemFilter, ItemId, NameFilter, NamespaceDeletionView,
 };
-use client::datetime::TimeArgumentUsage;
+use client::datetime::{BEFORE_DELETION, TimeArgumentUsage};
+use client::{Error, Result};
 
 use super::history;
 use crate::activity::ActivitySnapshot;
+use crate::fleet_search::SearchSnapshot;
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Pager;
 use crate::request::PageRequest;
-use crate::text;
+use crate::{restore_form, text};
 
 const CHANGES_PER_PAGE: usize = 50;
-const CLUSTERS_NAMED_MAX: usize = 20;
-/// A search that ends within this time needs no progress bar.
-const FIRST_WAIT: Duration = Duration::from_millis(150);
+pub(super) const CLUSTERS_NAMED_MAX: usize = 20;
+/// Maximum number of deleted namespaces above the other changes.
+const DELETIONS_MAX: usize = 20;
 
 #[derive(Template)]
 #[template(path = "changes.html")]
@@ -30,6 +29,8 @@ struct ChangesPage<'a> {
     view: Option<&'a ChangesView>,
     is_complete: bool,
     activity: ActivitySnapshot,
+    /// Empty except on the first page.
+    deletions: &'a [NamespaceDeletionView],
     groups: Vec<&'a [(&'a GroupView, &'a ChangeView)]>,
     /// The clusters with an error or a note, errors first.
     caveats: Vec<&'a ClusterChangesView>,
@@ -45,32 +46,49 @@ fn history_url(group: &GroupView, change: &ChangeView) -> String {
     format!("{}&new={}", history::url(cluster, &id), change.point)
 }
 
+/// Returns the URL that previews the restore of a deleted namespace with its contents.
+fn restore_url(deletion: &NamespaceDeletionView) -> String {
+    match &deletion.last_point {
+        Some(backup) => restore_form::url(backup, &deletion.restore_args),
+        None => {
+            let at = ["--at".to_owned(), BEFORE_DELETION.to_owned()];
+            restore_form::url(&deletion.cluster, &[&deletion.restore_args[..], &at].concat())
+        }
+    }
+}
+
+pub(super) fn name_filter(request: &PageRequest) -> NameFilter {
+    let query = &request.query;
+    let (pattern, kinds) = (query.get("q").to_owned(), query.list("kind"));
+    NameFilter { pattern, kinds, only_deleted: query.has("deleted") }
+}
+
+pub(super) fn item_filter(request: &PageRequest) -> ItemFilter {
+    ItemFilter { namespace: request.query.list("namespace"), source: None }
+}
+
 pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     request.keys()?;
     let since = request.query.text("since").unwrap_or("24h");
-    let list = |name| {
-        request
-            .query
-            .get(name)
-            .split([',', ' '])
-            .filter(|it| !it.is_empty())
-            .map(str::to_owned)
-            .collect()
-    };
+    let start = request.parse_time("Since", since, TimeArgumentUsage::Since)?;
+    let parse_end =
+        |text| request.parse_time("Until", text, TimeArgumentUsage::Until(Some(&start)));
+    let until = request.query.text("until").map(parse_end).transpose()?.map(|end| end.time);
+    if until.is_some_and(|until| until < start.time) {
+        return Err(Error::usage("Until is before Since").with_remedy("enter an earlier Since"));
+    }
     let search = ChangesRequest {
-        clusters: list("cluster"),
+        clusters: request.query.list("cluster"),
         selector: request.selector()?,
-        since: request.parse_time("Since", since, TimeArgumentUsage::Since)?.time,
-        until: None,
-        items: ItemFilter { namespace: list("namespace"), source: None },
+        since: start.time,
+        until,
+        items: item_filter(request),
         all: false,
         lines: DiffOptions::default(),
     };
-    let mut feed = request.state.feeds.get_or_start(request, search);
-    let _ = tokio::time::timeout(FIRST_WAIT, feed.result.wait_for(|it| it.is_complete)).await;
-    let result = feed.result.borrow().clone();
-    let view = result.changes.transpose().inspect_err(|_| request.state.feeds.remove(&feed))?;
-    let (view, is_complete) = (view.as_deref(), result.is_complete);
+    let SearchSnapshot { view, is_complete, activity } =
+        request.state.feeds.snapshot(request, (search, name_filter(request))).await?;
+    let view = view.as_deref();
     let groups = view.iter().flat_map(|view| &view.groups);
     let changes: Vec<_> =
         groups.flat_map(|group| group.changes.iter().map(move |it| (group, it))).collect();
@@ -85,7 +103,18 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
             || it.origin == Some("unproven")
     });
     caveats.sort_by_key(|it| it.error.is_none());
-    let activity = feed.activity.snapshot();
-    let page = ChangesPage { request, since, view, is_complete, activity, groups, caveats, pager };
+    let first_page = view.filter(|_| pager.previous.is_none());
+    let deletions = first_page.map_or(&[][..], |view| &view.deleted_namespaces[..]);
+    let page = ChangesPage {
+        request,
+        since,
+        view,
+        is_complete,
+        activity,
+        deletions,
+        groups,
+        caveats,
+        pager,
+    };
     Reply::page("Changes", &page, (!is_complete).then_some(IN_PROGRESS))
 }

@@ -12,5 +12,6 @@ pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod restore_job;
 pub(crate) mod runbook;
+pub(crate) mod search;
 pub(crate) mod tasks;
 pub(crate) mod undo;

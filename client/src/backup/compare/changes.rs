@@ -3,35 +3,23 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, PoisonError};
 
 use bundle::{BundleOrigin, ItemKind};
-use futures::{StreamExt, stream};
 use point::diff::RenderedChange;
 use point::history::{HistoryItemFilter, UnreadBackups};
-use point::keys::pin_store::KnownHeads;
 use point::point_store::PointInfo;
 use point::progress::NoProgress;
-use proto::v1;
-use proto_types::{Code, LogTime, Sequence, count};
-use sources::history::{BackupComparison, ComparedBackup, DiffDetail, Timeline};
+use proto_types::{LogTime, Sequence, count};
+use sources::history::{BackupComparison, ComparedBackup, DiffDetail, NameSearch, Timeline};
 
 use crate::backup::store::reader::ClusterBackups;
-use crate::backup::{DiffOptions, ItemFilter, PointKey, Repository};
-use crate::selector::{Selector, unknown_cluster};
-use crate::{Client, Error, Result};
+use crate::backup::{DiffOptions, ItemFilter, NameFilter, PointKey, Repository};
+use crate::selector::Selector;
+use crate::{Client, Result};
 
 pub use super::changes_report::{
-    BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView,
+    BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView, NamespaceDeletionView,
 };
-
-/// Number of clusters read concurrently. With this many, each issues up to eight requests, and a
-/// coordinator accepts 128 from one user.
-const CLUSTERS_AT_ONCE: usize = 12;
-/// Maximum number of clusters named in an error.
-const NAMED_MAX: usize = 10;
 
 /// The clusters, time range and items to report.
 #[derive(Debug, Clone)]
@@ -52,8 +40,7 @@ pub struct ChangesRequest {
 struct ChangesQuery<'a> {
     repository: &'a Repository,
     keys: &'a [PointKey],
-    /// The pins. Saving them for each cluster would take quadratic time.
-    heads: Mutex<KnownHeads>,
+    search: NameSearch,
     since: LogTime,
     until: Option<LogTime>,
     items: &'a ItemFilter,
@@ -101,7 +88,20 @@ impl Client {
         keys: &[PointKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
-        self.repository().changes_progressively(options, keys, on_cluster).await
+        self.repository().changes_progressively(options, None, keys, on_cluster).await
+    }
+
+    /// Like [`Self::changes_progressively`], but only for the items that `names` selects. The
+    /// changes that make up the deletion of a namespace are reported as one, in
+    /// [`ChangesView::deleted_namespaces`].
+    pub async fn change_feed(
+        &self,
+        options: &ChangesRequest,
+        names: &NameFilter,
+        keys: &[PointKey],
+        on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
+    ) -> Result<ChangesView> {
+        self.repository().changes_progressively(options, Some(names), keys, on_cluster).await
     }
 }
 
@@ -112,56 +112,40 @@ impl Repository {
         options: &ChangesRequest,
         keys: &[PointKey],
     ) -> Result<ChangesView> {
-        self.changes_progressively(options, keys, |_| ControlFlow::Continue(())).await
+        self.changes_progressively(options, None, keys, |_| ControlFlow::Continue(())).await
     }
 
     async fn changes_progressively(
         &self,
         options: &ChangesRequest,
+        feed: Option<&NameFilter>,
         keys: &[PointKey],
-        mut on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
+        on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
-        let (session, since, until) = (self.session(), options.since, options.until);
-        let clusters = select_clusters(options, self.clusters().await?)?;
-        let (wanted, is_full) = (options.items.all(), options.lines.full);
-        let items = &options.items;
-        let heads = Mutex::new(self.heads()?);
-        let question = ChangesQuery {
+        let (session, items) = (self.session(), &options.items);
+        let search = feed.map(NameFilter::search).transpose()?.unwrap_or_default();
+        let clusters = self.clusters_to_scan(&options.clusters, &options.selector).await?;
+        let query = ChangesQuery {
             repository: self,
             keys,
-            heads,
-            since,
-            until,
+            search,
+            since: options.since,
+            until: options.until,
             items,
-            wanted,
-            is_full,
+            wanted: items.all(),
+            is_full: options.lines.full,
             cluster_count: clusters.len(),
         };
-        let (bar, mut advance) = session.cluster_progress(clusters.len());
-        let save_pins =
-            || self.save_heads(&mut question.heads.lock().unwrap_or_else(PoisonError::into_inner));
-        let is_canceled = AtomicBool::new(false);
-        // Clusters in progress are read to the end, so that their leases are released.
-        let mut reads = stream::iter(clusters.iter().take_while(|_| !is_canceled.load(Relaxed)))
-            .map(|cluster| async {
-                (cluster.name.as_str(), question.run_for_cluster(cluster).await)
-            })
-            .buffer_unordered(CLUSTERS_AT_ONCE);
-        let mut answers: Vec<(&str, Result<Option<ClusterChanges>>)> = Vec::new();
-        while let Some(answer) = reads.next().await {
-            answers.insert(answers.partition_point(|(name, _)| *name < answer.0), answer);
-            advance();
-            let so_far = || {
-                // Record every backup before it is shown (invariant K3). The final save reports errors.
-                let _ = save_pins();
-                ChangesView::of(&answers, (since, until), options, session.time_zone())
-            };
-            is_canceled.fetch_or(on_cluster(&so_far).is_break(), Relaxed);
-        }
-        bar.finish();
-        save_pins()?;
-        if is_canceled.load(Relaxed) {
-            return Err(Error::cancelled("the search for changes was canceled"));
+        let read =
+            async |cluster: &str, backups: &ClusterBackups| query.read(cluster, backups).await;
+        let (scope, zone) = ((&clusters[..], Some(options.since)), session.time_zone());
+        let answers = self
+            .scan(scope, keys, read, |all| ChangesView::of(all, options, feed, zone), on_cluster)
+            .await?;
+        let view = ChangesView::of(&answers, options, feed, zone);
+        // A search hides the deleted items that may match the other filters.
+        if !query.search.is_empty() {
+            return Ok(view);
         }
         let lacks_it = |answer: &Option<ClusterChanges>| {
             answer.as_ref().is_none_or(|of| !of.has_any && of.unread.is_empty())
@@ -172,57 +156,31 @@ impl Repository {
             return Err(error);
         }
         // A cluster that could not be read may have the namespace.
-        if require_fully_read(&answers).is_ok() {
+        if view.incomplete.is_none() {
             let read = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()?.as_ref());
             items.warn_unmatched(
                 &read.flat_map(|answer| answer.namespaces.clone()).collect(),
                 session,
             );
         }
-        Ok(ChangesView::of(&answers, (since, until), options, session.time_zone()))
+        Ok(view)
     }
-}
-
-/// Returns the selected clusters. Fails if there are none.
-fn select_clusters(
-    options: &ChangesRequest,
-    mut all: Vec<v1::Cluster>,
-) -> Result<Vec<v1::Cluster>> {
-    let names = &options.clusters;
-    if let Some(name) = names.iter().find(|name| all.iter().all(|of| of.name != **name)) {
-        return Err(unknown_cluster(name));
-    }
-    if all.is_empty() {
-        return Err(Error::new(Code::NothingMatches, "no clusters are enrolled")
-            .with_remedy("enroll one with `strongroom cluster enroll NAME`"));
-    }
-    all.retain(|cluster| names.is_empty() || names.contains(&cluster.name));
-    options.selector.select(all)
 }
 
 impl ChangesQuery<'_> {
-    /// Returns `None` if the cluster has no backup yet.
-    async fn run_for_cluster(&self, cluster: &v1::Cluster) -> Result<Option<ClusterChanges>> {
-        if cluster.head_sequence == 0 {
-            return Ok(None);
-        }
-        let backups = self
-            .repository
-            .open_history(&cluster.name, Some(self.since), self.keys, &self.heads)
-            .await?;
-        let mut answer = self.read(&backups).await?;
-        answer.removed = self.repository.take_removed(&cluster.name, &mut answer.unread).await?;
-        Ok(Some(answer))
-    }
-
-    async fn read(&self, backups: &ClusterBackups) -> Result<ClusterChanges> {
+    async fn read(&self, cluster: &str, backups: &ClusterBackups) -> Result<ClusterChanges> {
         let is_later =
             |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
         // Include the first backup after the range, which closes a gap if there is one.
         let points =
             &backups.points[backups.points.iter().take_while(is_later).count().saturating_sub(1)..];
         let reader = backups.reader(self.keys, self.cluster_count);
-        let what = (&self.wanted, Some(self.since));
+        let mut wanted = self.wanted.clone();
+        if !self.search.is_empty() {
+            let kinds = backups.kinds(&reader, &self.search).await?;
+            wanted = self.items.searching(&self.search, kinds);
+        }
+        let what = (&wanted, Some(self.since));
         let (mut timeline, mut unread) =
             sources::history::timeline(&reader, points, what, &NoProgress).await?;
         let has_any = !timeline.steps.is_empty()
@@ -256,7 +214,8 @@ impl ChangesQuery<'_> {
         let servers = roots.map(|root| root.key.source.clone()).collect();
         let is_origin_proven =
             backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
-        let (newest, removed) = (backups.points[0].committed_ms, Vec::new());
+        let removed = self.repository.take_removed(cluster, &mut unread).await?;
+        let newest = backups.points[0].committed_ms;
         Ok(ClusterChanges {
             timeline,
             rendered,
@@ -269,34 +228,4 @@ impl ChangesQuery<'_> {
             servers,
         })
     }
-}
-
-/// Fails unless every cluster was read fully. If all clusters failed with the same code, the error
-/// uses it.
-pub(crate) fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Result<()> {
-    let is_whole =
-        |answer: &Option<ClusterChanges>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
-    let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_whole));
-    let names: Vec<&str> = lacking.map(|(name, _)| *name).collect();
-    if names.is_empty() {
-        return Ok(());
-    }
-    let code_of = |answer: &Result<_>| answer.as_ref().err().map(Error::code);
-    let code = code_of(&answers[0].1)
-        .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
-    let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
-    let message = format!(
-        "changes may be missing: {} of {} could not be read fully: {}{more}",
-        names.len(),
-        count(answers.len() as u64, "cluster"),
-        names[..names.len().min(NAMED_MAX)].join(", ")
-    );
-    let remedy = match answers.iter().any(|of| code_of(&of.1) == Some(Code::WrongKey)) {
-        true => {
-            "ask an admin for access with `strongroom access grant`, or pass --kek once for each \
-             cluster, or the recovery key, which decrypts all of them"
-        }
-        false => "the output shows the cause for each cluster",
-    };
-    Err(Error::new(code.unwrap_or(Code::Partial), message).with_remedy(remedy))
 }

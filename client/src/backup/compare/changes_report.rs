@@ -1,6 +1,8 @@
 //! Builds the report of items that changed between backups in a time range: groups of related
 //! changes, and notes about missing information per cluster. Performs no I/O.
 
+use std::collections::HashSet;
+
 use bundle::ProofState;
 use jiff::tz::TimeZone;
 use point::diff::field_managers::ChangeAttribution;
@@ -10,10 +12,14 @@ use point::inspect::item_kind_name;
 use point::text::stored_text;
 use proto_types::LogTime;
 use serde::Serialize;
+use sources::history::Timeline;
 
-use super::changes::{ChangesRequest, ClusterChanges, require_fully_read};
+use super::changes::{ChangesRequest, ClusterChanges};
+use super::lifetime::{NamespaceDeletion, namespace_deletions};
+use super::scan::{ClusterAnswer, require_fully_read};
 use crate::backup::items::filter::path_of;
-use crate::backup::{ErrorView, UnreadView, gaps_note};
+use crate::backup::items::targets;
+use crate::backup::{ErrorView, ItemId, NameFilter, UnreadView, gaps_note};
 use crate::{Error, Result, datetime};
 
 /// The changes in a time range.
@@ -31,6 +37,50 @@ pub struct ChangesView {
     /// The error that names the clusters that could not be read fully.
     #[serde(skip)]
     pub incomplete: Option<Error>,
+    /// Newest first. Only [`Client::change_feed`](crate::Client::change_feed) reports them, and
+    /// omits their changes from `groups`.
+    #[serde(skip)]
+    pub deleted_namespaces: Vec<NamespaceDeletionView>,
+}
+
+/// The deletion of a namespace with its contents.
+pub struct NamespaceDeletionView {
+    pub cluster: String,
+    pub name: String,
+    /// The Namespace object.
+    pub id: ItemId,
+    /// Commit time of the first backup that shows the deletion.
+    pub at: LogTime,
+    /// That time, or the range in which the deletion lies, for display.
+    pub at_local: String,
+    /// Number of objects that were removed with the namespace.
+    pub objects: usize,
+    /// The last backup from before the deletion, unless that began before the time range.
+    pub last_point: Option<String>,
+    /// The `restore` arguments that select the namespace and its target.
+    pub restore_args: Vec<String>,
+}
+
+impl NamespaceDeletionView {
+    fn of(
+        cluster: &str,
+        timeline: &Timeline,
+        deletion: &NamespaceDeletion<'_>,
+        zone: &TimeZone,
+    ) -> Self {
+        let (item, (after, at)) = (deletion.namespace, timeline.time_of(deletion.first));
+        let info = |place: usize| &timeline.points[place].info;
+        Self {
+            cluster: cluster.to_owned(),
+            name: deletion.name.clone(),
+            id: ItemId::new(&item.key.source, &item.key.path),
+            at,
+            at_local: format_time_range(after, at, zone),
+            objects: deletion.objects,
+            last_point: deletion.before.map(|place| format!("{cluster}@{}", info(place).sequence)),
+            restore_args: targets::namespace_args(&deletion.name, item, info(deletion.first + 1)),
+        }
+    }
 }
 
 /// Related changes, which may have happened in several clusters.
@@ -107,14 +157,28 @@ pub struct ClusterChangesView {
 
 impl ChangesView {
     pub(super) fn of(
-        answers: &[(&str, Result<Option<ClusterChanges>>)],
-        (since, until): (LogTime, Option<LogTime>),
+        answers: &[ClusterAnswer<'_, ClusterChanges>],
         options: &ChangesRequest,
+        feed: Option<&NameFilter>,
         zone: &TimeZone,
     ) -> Self {
-        let mut all = Vec::new();
+        let (since, until) = (options.since, options.until);
+        let (mut all, mut deleted_namespaces) = (Vec::new(), Vec::new());
         for (cluster, answer) in answers {
-            all.extend(answer.iter().flatten().flat_map(|answer| events(cluster, answer)));
+            let Ok(Some(answer)) = answer else { continue };
+            let (timeline, mut merged) = (&answer.timeline, HashSet::new());
+            for deletion in feed.map(|_| namespace_deletions(timeline)).unwrap_or_default() {
+                deleted_namespaces
+                    .push(NamespaceDeletionView::of(cluster, timeline, &deletion, zone));
+                merged.extend(deletion.pairs.into_iter().map(std::ptr::from_ref));
+            }
+            let is_separate =
+                |event: &ChangeEvent<'_>| !merged.contains(&std::ptr::from_ref(event.pair));
+            all.extend(events(cluster, answer).filter(is_separate));
+        }
+        deleted_namespaces.sort_by_key(|deletion| std::cmp::Reverse(deletion.at));
+        if feed.is_some_and(|names| names.only_deleted) {
+            all.retain(|event| event.change == ItemChangeKind::Deleted);
         }
         let found = all.len();
         all.retain(|event| options.all || event.rendered.is_significant());
@@ -129,7 +193,8 @@ impl ChangesView {
             groups: history::groups(all).into_iter().map(group).collect(),
             left_out,
             clusters: answers.iter().map(cluster).collect(),
-            incomplete: require_fully_read(answers).err(),
+            incomplete: require_fully_read(answers, "changes", |it| it.unread.is_empty()).err(),
+            deleted_namespaces,
         }
     }
 }

@@ -12,16 +12,14 @@ use point::diff::field_managers::ChangeAttribution;
 use point::diff::{ContentComparison, RenderedChange};
 use point::history::{self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind};
 use point::text::escape::{self, plain};
-use point::text::stored_text;
 use proto_types::{Code, count};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
-use source_vault::{RestorableVersion, version_to_restore};
 use sources::history::{
-    BackupComparison, ComparedBackup, DiffDetail, ItemVersionRun, RestoreCandidate,
-    RestoreCandidateIndex, Timeline,
+    BackupComparison, ComparedBackup, DiffDetail, ItemVersionRun, RestoreCandidateIndex, Timeline,
 };
 
+use super::lifetime::{has_children, restorable_place};
 use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use crate::backup::items::targets;
 use crate::backup::{DiffOptions, ItemFilter, ItemId, PointKey, Repository, open_export_file};
@@ -92,6 +90,9 @@ pub struct ItemVersionView {
     /// The arguments of that command, without the key.
     #[serde(skip)]
     pub restore_args: Option<Vec<String>>,
+    /// For a Namespace, the arguments that restore it with its contents from `last_point`.
+    #[serde(skip)]
+    pub contents_args: Option<Vec<String>>,
     /// A warning about the command, or the reason that there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caveat: Option<String>,
@@ -403,8 +404,13 @@ impl VersionViewBuilder<'_> {
         } else {
             (None, None)
         };
+        let item = version_run.item;
+        let namespace = targets::defined_namespace(item)
+            .filter(|_| restore_args.is_some() && !targets::is_deleted(item));
+        let info = &timeline.points[version_run.last].info;
         ItemVersionView {
             change,
+            contents_args: namespace.map(|name| targets::namespace_args(&name, item, info)),
             first_point: point(version_run.first),
             last_point: point(version_run.last),
             since: datetime::rfc3339(at),
@@ -432,39 +438,8 @@ impl VersionViewBuilder<'_> {
         version_run: &ItemVersionRun<'_>,
         is_other: bool,
     ) -> (Option<Vec<String>>, Option<String>) {
-        let (place, caveat) = match self.ways.of(version_run) {
-            RestoreCandidate::Proved(place) => (place, None),
-            RestoreCandidate::Unproved(place, reason) => {
-                let reason = stored_text::reason(reason);
-                (place, Some(format!("the source is incomplete in this backup: {reason}")))
-            }
-            RestoreCandidate::Failed(reason) => {
-                let reason = stored_text::reason(reason);
-                return (
-                    None,
-                    Some(format!(
-                        "the source failed in every backup that has this version: {reason}"
-                    )),
-                );
-            }
-        };
-        if version_to_restore(version_run.item) == RestorableVersion::Nothing {
-            return (None, Some("all of its versions are destroyed".to_owned()));
-        }
-        (Some(self.command(version_run.item, place, is_other)), caveat)
-    }
-
-    /// Returns whether the backup at index `place` has items below the item's path.
-    fn has_children(&self, item: &Item, place: usize) -> bool {
-        let folder =
-            ItemKey { source: item.key.source.clone(), path: [&item.key.path[..], b"/"].concat() };
-        let beneath = self.found.range::<&ItemKey, _>(&folder..);
-        let beneath = beneath.take_while(|(key, _)| {
-            key.source == folder.source && key.path.starts_with(&folder.path)
-        });
-        let mut stretches = beneath.flat_map(|(_, stretches)| stretches);
-        stretches
-            .any(|of| of.change != ItemChangeKind::Deleted && (of.last..=of.first).contains(&place))
+        let (place, caveat) = restorable_place(&self.ways, version_run);
+        (place.map(|place| self.command(version_run.item, place, is_other)), caveat)
     }
 
     /// Returns the `restore` arguments for an item of a backup. `is_other` means that the latest
@@ -481,7 +456,12 @@ impl VersionViewBuilder<'_> {
         if let Some(url) = &self.searched.bucket {
             add("--from", url.clone());
         }
-        args.extend(targets::item_args(item, info, self.has_children(item, place), is_other));
+        args.extend(targets::item_args(
+            item,
+            info,
+            has_children(self.found, item, place),
+            is_other,
+        ));
         args
     }
 }

@@ -1,7 +1,11 @@
-//! Compares backups: two in full, the changes since a point in time, or the versions of one item.
+//! Compares backups: two in full, the changes since a point in time, the versions of one item,
+//! or the lifetimes of the items that match a search.
 
 pub(crate) mod changes;
 mod changes_report;
 pub(crate) mod deleted_namespaces;
 pub(crate) mod diff;
+pub(crate) mod find;
 pub(crate) mod history;
+mod lifetime;
+mod scan;

@@ -9,7 +9,7 @@ use point::history::{HistoryItemFilter, HistoryReader};
 use point::point_store::PointInfo;
 use proto_types::Code;
 use source_kubernetes::KindCatalog;
-use sources::history::ItemNameMatcher;
+use sources::history::{ItemNameMatcher, NameSearch};
 
 use crate::backup::store::reader::backup_id;
 use crate::selector::Selector;
@@ -25,6 +25,25 @@ pub struct ItemFilter {
     pub namespace: Vec<String>,
     /// Only items from this source.
     pub source: Option<String>,
+}
+
+/// Selects items by a search of their names. The default selects all.
+#[derive(Debug, Clone, Default)]
+pub struct NameFilter {
+    /// Words that must all match, ignoring case: substrings, globs, kinds or `KIND/NAME`.
+    pub pattern: String,
+    /// Only Kubernetes objects of these kinds.
+    pub kinds: Vec<String>,
+    /// Only deleted items.
+    pub only_deleted: bool,
+}
+
+impl NameFilter {
+    /// Compiles the pattern and the kinds. Fails if a glob is invalid.
+    pub(crate) fn search(&self) -> Result<NameSearch> {
+        NameSearch::parse(&self.pattern, &self.kinds)
+            .map_err(|error| Error::usage(error.to_string()))
+    }
 }
 
 /// Sets the level of detail for each change.
@@ -75,6 +94,12 @@ impl ItemFilter {
         }
         let source = self.source.clone();
         Arc::new(move |item: &Item| source.as_ref().is_none_or(|name| *name == item.key.source))
+    }
+
+    /// Returns a filter for the items that the flags select and the search matches.
+    pub(crate) fn searching(&self, search: &NameSearch, kinds: KindCatalog) -> HistoryItemFilter {
+        let (search, selected) = (search.clone(), self.all());
+        Arc::new(move |item: &Item| search.matches(item, &kinds) && selected(item))
     }
 
     /// Returns a filter for the items of these backups that the flags and the label selector match.

@@ -54,6 +54,11 @@ pub(crate) fn item_args(
     args
 }
 
+/// Returns the `restore` arguments that select the Namespace `item` with its contents.
+pub(crate) fn namespace_args(name: &str, item: &Item, info: &PointInfo) -> Vec<String> {
+    [vec!["--namespace".to_owned(), name.to_owned()], target_args(item, info, false)].concat()
+}
+
 /// Returns the `restore` arguments that select the usual target of an item.
 pub(crate) fn target_args(item: &Item, info: &PointInfo, is_other: bool) -> Vec<String> {
     let args = match origin_flags(item, is_other) {

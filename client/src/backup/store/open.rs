@@ -135,6 +135,18 @@ pub(crate) async fn find_backup(
 }
 
 impl Client {
+    /// Like [`find_backup`], with this connection.
+    pub(crate) async fn locate(
+        &self,
+        cluster: &str,
+        selector: PointSelector,
+        purpose: ReadPurpose,
+    ) -> Result<LocatedPoint> {
+        self.repository().locate(cluster, selector, purpose).await
+    }
+}
+
+impl Repository {
     /// Returns the index of the key to restore a backup with, given the keys of several clusters.
     pub(crate) async fn choose_key(
         &self,
@@ -152,18 +164,6 @@ impl Client {
         keys.first().map(|_| 0).ok_or_else(PointKey::missing)
     }
 
-    /// Like [`find_backup`], with this connection.
-    pub(crate) async fn locate(
-        &self,
-        cluster: &str,
-        selector: PointSelector,
-        purpose: ReadPurpose,
-    ) -> Result<LocatedPoint> {
-        self.repository().locate(cluster, selector, purpose).await
-    }
-}
-
-impl Repository {
     /// Locates a backup, and takes a read lease on it.
     pub(crate) async fn locate(
         &self,

@@ -12,6 +12,8 @@ use point::point_store::{PointInfo, PointSelector};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{Code, LogTime, PointName, Sequence, check_cluster_name, count};
+use source_kubernetes::KindCatalog;
+use sources::history::NameSearch;
 
 use crate::backup::{BackupLocation, PointKey, Repository};
 use crate::{Client, Error, Result};
@@ -177,6 +179,20 @@ pub(crate) struct ClusterBackups {
 }
 
 impl ClusterBackups {
+    /// Returns the Kubernetes kinds that a search needs, including those whose CRD was deleted.
+    pub(crate) async fn kinds(
+        &self,
+        reader: &HistoryReader<'_>,
+        search: &NameSearch,
+    ) -> Result<KindCatalog> {
+        let mut kinds = KindCatalog::default();
+        kinds.add_backup(&self.opened).await?;
+        if !kinds.is_empty() && search.names_kinds() {
+            kinds.add_history(reader, &self.points).await?;
+        }
+        Ok(kinds)
+    }
+
     /// Returns a reader for a search that reads up to `clusters` clusters at a time.
     pub(crate) fn reader<'a>(&'a self, keys: &'a [PointKey], clusters: usize) -> HistoryReader<'a> {
         HistoryReader::with(&self.opened, keys.iter().map(PointKey::opener).collect(), &self.heads)

@@ -204,7 +204,7 @@ impl KindCatalog {
     /// Returns whether the text names this kind, ignoring case: `Secret`, `secrets`, `deploy`,
     /// `apps/Deployment`, `apps/v1/Deployment`, `deployments.apps`, `deployments.v1.apps`,
     /// `ingress.networking`, or a category.
-    pub(crate) fn matches_kind(&self, kind: &KindName, text: &str) -> bool {
+    pub fn matches_kind(&self, kind: &KindName, text: &str) -> bool {
         let text = text.to_ascii_lowercase();
         let (group, name) = match text.rsplit_once('/') {
             Some((group, name)) => (Some(without_version(group, '/')), name),

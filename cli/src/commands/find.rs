@@ -1,0 +1,157 @@
+//! `strongroom find`: searches the names of objects and files in all clusters and kept backups.
+
+use clap::Args;
+use client::backup::{FindRequest, FindView, FoundItem, NameFilter};
+use client::{Error, Result};
+use point::text::escape::plain;
+use proto_types::Code;
+
+use super::changes::{ORIGIN_UNVERIFIED, cluster_names, cluster_notes};
+use super::flags::bucket_args::BucketArgs;
+use super::flags::item_args::ItemArgs;
+use super::flags::key_args::SeveralKeyArgs;
+use super::flags::selector::SelectorArgs;
+use crate::context::Context;
+use crate::output::{TextTable, count, is_wide};
+
+/// Maximum number of clusters named in one sentence.
+const NAMED_MAX: usize = 20;
+
+/// Arguments of `find`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Find a deleted namespace and its objects, in any cluster
+  strongroom find payments --deleted
+  # Find the Secrets with db in their name in production
+  strongroom find db --kind secret -l env=prod --shares
+  # Find files, and show the command that restores each
+  strongroom find '*.hcl' --cluster harbour --kek kek.key -o wide")]
+pub struct FindArgs {
+    /// Part of a name, a glob or KIND/NAME, in any letter case. If you pass several, all must match
+    #[arg(value_name = "PATTERN", required = true)]
+    pattern: Vec<String>,
+    /// Search only this cluster; separate several with commas, or repeat the flag
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "selector")]
+    cluster: Vec<String>,
+    #[command(flatten)]
+    selector: SelectorArgs,
+    #[command(flatten)]
+    items: ItemArgs,
+    /// Show only objects of this kind, such as secret or deploy; separate several with commas
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    kind: Vec<String>,
+    /// Show only items that were deleted and have not been created again
+    #[arg(long)]
+    deleted: bool,
+    /// Show at most this many items, best matches first; 0 shows all
+    #[arg(long, value_name = "N", default_value_t = 500)]
+    limit: usize,
+    #[command(flatten)]
+    bucket: BucketArgs,
+    #[command(flatten)]
+    keys: SeveralKeyArgs,
+}
+
+pub(crate) async fn run(arguments: &FindArgs, context: &Context) -> Result<()> {
+    let pattern = arguments.pattern.join(" ");
+    if pattern.trim().is_empty() {
+        return Err(
+            Error::usage("the pattern is empty").with_remedy("to match all names, pass '*'")
+        );
+    }
+    let request = FindRequest {
+        names: NameFilter {
+            pattern,
+            kinds: arguments.kind.clone(),
+            only_deleted: arguments.deleted,
+        },
+        items: arguments.items.filter(),
+        clusters: arguments.cluster.clone(),
+        selector: arguments.selector.parse()?,
+        limit: Some(arguments.limit).filter(|limit| *limit > 0),
+        key_args: arguments.keys.to_args(),
+    };
+    let context = &context.reading(arguments.bucket.url()).await?;
+    let keys = arguments.keys.read(context)?;
+    let view = context.session.repository()?.find(&request, &keys).await?;
+    context.screen.show(&view, describe)?;
+    view.incomplete.map_or(Ok(()), Err)?;
+    let clusters: Vec<&str> = request.clusters.iter().map(String::as_str).collect();
+    context.require_complete_catalog(&clusters)?;
+    if view.total == 0 {
+        let noun = if arguments.deleted { "deleted item" } else { "item" };
+        let message = format!("no {noun} in the kept backups matches {}", request.names.pattern);
+        return Err(Error::new(Code::NothingMatches, message)
+            .with_remedy("search for a shorter part of the name, or with fewer filters"));
+    }
+    Ok(())
+}
+
+fn table(items: &[FoundItem]) -> String {
+    let mut rows =
+        TextTable::new(&["ITEM", "FIRST SEEN", "DELETED", "LAST BACKUP", "RESTORE COMMAND"])
+            .wide_only(&["RESTORE COMMAND"]);
+    // Items that differ only in their source are adjacent if they have the same state.
+    let is_ambiguous = |index: usize| {
+        let (item, near) = (&items[index], &items[index.saturating_sub(1)..]);
+        let is_twin = |other: &FoundItem| {
+            other.path == item.path && other.cluster == item.cluster && other.source != item.source
+        };
+        near.iter().take(3).any(is_twin)
+    };
+    for (index, item) in items.iter().enumerate() {
+        let name = match is_ambiguous(index) {
+            true => format!("{} ({})", item.id.name(), item.source),
+            false => item.id.name(),
+        };
+        for (age, period) in item.periods.iter().enumerate() {
+            let no_deletion = if item.state == "unknown" { "unknown" } else { "-" };
+            rows.push([
+                name.as_str(),
+                period.first_seen_local.as_str(),
+                period.deleted_local.as_deref().unwrap_or(no_deletion),
+                if age == 0 { item.last_point.as_str() } else { period.last_point.as_str() },
+                item.command.as_deref().filter(|_| age == 0).unwrap_or_default(),
+            ]);
+        }
+        if let Some(caveat) = &item.caveat {
+            rows.push_details(&format!("    ({})\n", plain(caveat)));
+        }
+    }
+    rows.render()
+}
+
+fn describe(view: &FindView) -> String {
+    let mut text = if view.items.is_empty() { String::new() } else { table(&view.items) + "\n" };
+    let read = view.clusters.iter().filter(|cluster| cluster.error.is_none()).count();
+    let of = if read < view.clusters.len() { format!("{read} of ") } else { String::new() };
+    let backups: usize = view.clusters.iter().map(|cluster| cluster.points).sum();
+    text.push_str(&format!(
+        "{} in {}; {of}{} read\n",
+        count(view.total as u64, "item"),
+        count(backups as u64, "backup"),
+        count(view.clusters.len() as u64, "cluster"),
+    ));
+    if view.items.len() < view.total {
+        text.push_str(&format!(
+            "showing the first {}; use --limit 0 to show all\n",
+            view.items.len()
+        ));
+    }
+    let unverified = view.clusters.iter().filter(|of| of.origin == Some("unproven"));
+    let unverified: Vec<&str> = unverified.map(|of| of.cluster.as_str()).collect();
+    text.push_str(&cluster_names(ORIGIN_UNVERIFIED, &unverified, NAMED_MAX));
+    for of in &view.clusters {
+        text.push_str(&cluster_notes(&of.cluster, &of.notes, &of.unread, of.error.as_ref()));
+    }
+    let first = view.items.iter().find_map(|item| Some((item, item.command.as_ref()?)));
+    if let Some((item, command)) = first.filter(|_| !is_wide()) {
+        let contents = if item.is_namespace { " with its contents" } else { "" };
+        let (name, command) = (plain(&item.id.name()), plain(command));
+        text.push_str(&format!("To restore {name}{contents}:\n  {command}\n"));
+        if view.items.len() > 1 {
+            text.push_str("Add -o wide to show the command that restores each item\n");
+        }
+    }
+    text
+}

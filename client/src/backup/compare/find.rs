@@ -1,0 +1,391 @@
+//! Searches item names in all kept backups of one or more clusters, including deleted items.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex};
+
+use bundle::{BundleOrigin, Item, ItemKey, ProofState};
+use point::history::{HistoryItemFilter, ItemChangeKind};
+use point::inspect::item_kind_name;
+use point::point_store::PointSelector;
+use point::progress::NoProgress;
+use point::text::stored_text;
+use proto_types::{Sequence, lock};
+use serde::Serialize;
+use sources::history::{ItemVersionRun, NameSearch, Timeline};
+
+use super::lifetime::{
+    Lifetime, has_children, is_live, last_live_run, lifetimes, restorable_place,
+};
+use super::scan::{ClusterAnswer, require_fully_read};
+use crate::backup::items::filter::path_of;
+use crate::backup::items::targets::{self, defined_namespace, object_name};
+use crate::backup::store::reader::ClusterBackups;
+use crate::backup::{ErrorView, ItemFilter, ItemId, NameFilter, PointKey, Repository, UnreadView};
+use crate::selector::Selector;
+use crate::shell::restore_command;
+use crate::{Client, Error, Result, datetime};
+
+/// The items to find, and the clusters to search.
+#[derive(Debug, Clone, Default)]
+pub struct FindRequest {
+    pub names: NameFilter,
+    pub items: ItemFilter,
+    /// The clusters to search. Empty selects all.
+    pub clusters: Vec<String>,
+    /// Only clusters with these labels.
+    pub selector: Selector,
+    /// The maximum number of items to return.
+    pub limit: Option<usize>,
+    /// For each key, the arguments that pass it in the suggested restore commands.
+    pub key_args: Vec<Vec<String>>,
+}
+
+/// The result of a search.
+#[derive(Serialize)]
+pub struct FindView {
+    /// The best matches first.
+    pub items: Vec<FoundItem>,
+    /// Number of matches, including those beyond the limit.
+    pub total: usize,
+    /// All selected clusters.
+    pub clusters: Vec<ClusterSearchView>,
+    /// The error that names the clusters that could not be read fully.
+    #[serde(skip)]
+    pub incomplete: Option<Error>,
+}
+
+/// An item that matches a search.
+#[derive(Clone, Serialize)]
+pub struct FoundItem {
+    pub cluster: String,
+    pub source: String,
+    pub path: String,
+    pub kind: &'static str,
+    /// `present`, `deleted`, or `unknown` if the item is absent from backups that did not read its
+    /// source.
+    pub state: &'static str,
+    /// Newest first, and never empty.
+    pub periods: Vec<PeriodView>,
+    /// The last backup that has the item, preferably one from which it can be restored.
+    pub last_point: String,
+    /// The command that restores the item. For a Namespace, it includes the contents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// The arguments of that command, without the key.
+    #[serde(skip)]
+    pub restore_args: Option<Vec<String>>,
+    /// A warning about the item or the command, or the reason that there is no command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caveat: Option<String>,
+    #[serde(skip)]
+    pub id: ItemId,
+    #[serde(skip)]
+    pub is_namespace: bool,
+    #[serde(skip)]
+    rank: u8,
+}
+
+impl FoundItem {
+    fn order(&self) -> (u8, bool, bool, &str, &str, &str) {
+        let is_present = self.state == "present";
+        (self.rank, is_present, !self.is_namespace, &self.path, &self.cluster, &self.source)
+    }
+}
+
+/// A period in which an item existed without interruption.
+#[derive(Clone, Serialize)]
+pub struct PeriodView {
+    pub first_point: String,
+    pub last_point: String,
+    /// Commit time of the first backup with the item, which can be older.
+    pub first_seen: String,
+    /// Commit time of the last backup with the item.
+    pub last_seen: String,
+    /// Commit time of the first backup that shows the deletion, which happened after `last_seen`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<String>,
+    /// The local times for display. `by` precedes a time if the backups before it are missing.
+    #[serde(skip)]
+    pub first_seen_local: String,
+    #[serde(skip)]
+    pub deleted_local: Option<String>,
+}
+
+/// The completeness of the search in one cluster.
+#[derive(Clone, Default, Serialize)]
+pub struct ClusterSearchView {
+    pub cluster: String,
+    /// Number of backups searched.
+    pub points: usize,
+    /// Number of matching items.
+    pub matches: usize,
+    /// `proven` or `unproven`, if a backup was decrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<&'static str>,
+    /// Notes about missing information.
+    pub notes: Vec<String>,
+    /// Backups that exist but could not be read.
+    pub unread: Vec<UnreadView>,
+    /// The error that prevented reading the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorView>,
+}
+
+impl Client {
+    /// Searches item names in all kept backups. After each cluster, it calls `on_cluster` with a
+    /// function that builds the result so far. If that breaks, the search fails.
+    pub async fn find_progressively(
+        &self,
+        request: &FindRequest,
+        keys: &[PointKey],
+        on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
+    ) -> Result<FindView> {
+        self.repository().find_progressively(request, keys, on_cluster).await
+    }
+}
+
+impl Repository {
+    /// Searches item names in all kept backups. The result names clusters that could not be read.
+    pub async fn find(&self, request: &FindRequest, keys: &[PointKey]) -> Result<FindView> {
+        self.find_progressively(request, keys, |_| ControlFlow::Continue(())).await
+    }
+
+    async fn find_progressively(
+        &self,
+        request: &FindRequest,
+        keys: &[PointKey],
+        on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
+    ) -> Result<FindView> {
+        let search = request.names.search()?;
+        let clusters = self.clusters_to_scan(&request.clusters, &request.selector).await?;
+        let query = FindQuery {
+            repository: self,
+            request,
+            search,
+            keys,
+            cluster_count: clusters.len(),
+            best: Mutex::default(),
+        };
+        let read =
+            async |cluster: &str, backups: &ClusterBackups| query.read(cluster, backups).await;
+        let answers =
+            self.scan((&clusters[..], None), keys, read, |all| query.view(all), on_cluster).await?;
+        Ok(query.view(&answers))
+    }
+}
+
+/// The search that is run for each cluster.
+struct FindQuery<'a> {
+    repository: &'a Repository,
+    request: &'a FindRequest,
+    search: NameSearch,
+    keys: &'a [PointKey],
+    cluster_count: usize,
+    /// The best matches of all clusters so far, up to the limit.
+    best: Mutex<Vec<FoundItem>>,
+}
+
+impl FindQuery<'_> {
+    fn view(&self, answers: &[ClusterAnswer<'_, ClusterSearchView>]) -> FindView {
+        let cluster = |(name, answer): &ClusterAnswer<'_, ClusterSearchView>| {
+            let bare = ClusterSearchView { cluster: (*name).to_owned(), ..Default::default() };
+            match answer {
+                Ok(Some(view)) => view.clone(),
+                Ok(None) => ClusterSearchView { notes: vec!["no backups yet".to_owned()], ..bare },
+                Err(error) => {
+                    let (code, message) = (error.code().as_str(), error.cli_message().to_owned());
+                    ClusterSearchView { error: Some(ErrorView { code, message }), ..bare }
+                }
+            }
+        };
+        let clusters: Vec<ClusterSearchView> = answers.iter().map(cluster).collect();
+        FindView {
+            items: lock(&self.best).clone(),
+            total: clusters.iter().map(|cluster| cluster.matches).sum(),
+            clusters,
+            incomplete: require_fully_read(answers, "results", |it| it.unread.is_empty()).err(),
+        }
+    }
+
+    async fn read(&self, cluster: &str, backups: &ClusterBackups) -> Result<ClusterSearchView> {
+        let reader = backups.reader(self.keys, self.cluster_count);
+        let kinds = backups.kinds(&reader, &self.search).await?;
+        let wanted = self.request.items.searching(&self.search, kinds);
+        let matches = wanted.clone();
+        // An object's Namespace decides from which backups it can be restored.
+        let tracked: HistoryItemFilter =
+            Arc::new(move |item: &Item| matches(item) || defined_namespace(item).is_some());
+        let (timeline, mut unread) =
+            sources::history::timeline(&reader, &backups.points, (&tracked, None), &NoProgress)
+                .await?;
+        let removed = self.repository.take_removed(cluster, &mut unread).await?;
+
+        let runs = timeline.version_runs();
+        let mut found = self.items(cluster, &timeline, &runs, &wanted);
+        let matches = found.len();
+        let limit = self.request.limit.unwrap_or(usize::MAX);
+        found.sort_by(|(one, _), (other, _)| one.order().cmp(&other.order()));
+        found.truncate(limit);
+        self.add_commands(cluster, &timeline, &mut found).await?;
+        let mut best = lock(&self.best);
+        best.extend(found.into_iter().map(|(item, _)| item));
+        best.sort_by(|one, other| one.order().cmp(&other.order()));
+        best.truncate(limit);
+
+        let pruned =
+            removed.iter().map(|it| format!("{cluster}@{it} was pruned during the search"));
+        let unread = unread.into_iter().map(|(sequence, reason)| UnreadView {
+            point: format!("{cluster}@{sequence}"),
+            reason,
+        });
+        let is_verified =
+            backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
+        Ok(ClusterSearchView {
+            cluster: cluster.to_owned(),
+            points: timeline.points.len(),
+            matches,
+            origin: Some(if is_verified { "proven" } else { "unproven" }),
+            notes: pruned.chain(self.source_notes(cluster, &timeline)).collect(),
+            unread: unread.collect(),
+            error: None,
+        })
+    }
+
+    /// Returns a note for each source that is not complete in the newest backup.
+    fn source_notes(&self, cluster: &str, timeline: &Timeline) -> Vec<String> {
+        let Some(newest) = timeline.points.first() else { return Vec::new() };
+        let only = self.request.items.source.as_ref();
+        let proofs = newest.proofs.iter().filter(|it| only.is_none_or(|name| *name == it.source));
+        let notes = proofs.filter_map(|proof| {
+            let (ProofState::Failed(reason) | ProofState::Unproved(reason)) = &proof.state else {
+                return None;
+            };
+            Some(format!(
+                "results for source {} may be out of date because it is not complete in {cluster}@{}: {}",
+                proof.source,
+                newest.info.sequence,
+                stored_text::reason(reason)
+            ))
+        });
+        notes.collect()
+    }
+
+    /// Returns the matching items without their commands, each with the index of its last backup.
+    fn items(
+        &self,
+        cluster: &str,
+        timeline: &Timeline,
+        all_runs: &BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>>,
+        wanted: &HistoryItemFilter,
+    ) -> Vec<(FoundItem, usize)> {
+        let (candidates, session) = (timeline.restore_candidates(), self.repository.session());
+        let mut namespaces = HashMap::new();
+        for (key, runs) in all_runs {
+            let name = defined_namespace(runs[0].item);
+            namespaces.extend(name.map(|name| ((key.source.as_str(), name), runs.as_slice())));
+        }
+        let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
+        let time = |place: usize| timeline.points[place].info.committed_ms;
+        let local = |place: usize, is_late: bool| {
+            let prefix = if is_late || timeline.follows_gap(place) { "by " } else { "" };
+            format!("{prefix}{}", datetime::local(time(place), session.time_zone()))
+        };
+        let period = |it: &Lifetime| PeriodView {
+            first_point: point(it.first),
+            last_point: point(it.last),
+            first_seen: datetime::rfc3339(time(it.first)),
+            last_seen: datetime::rfc3339(time(it.last)),
+            deleted: it.deleted.map(|place| datetime::rfc3339(time(place))),
+            first_seen_local: local(it.first, false),
+            deleted_local: it.deleted.map(|place| local(place, place + 1 != it.last)),
+        };
+
+        let mut found = Vec::new();
+        for (key, runs) in all_runs.iter().filter(|(_, runs)| wanted(runs[0].item)) {
+            let periods = lifetimes(timeline, runs);
+            let state = match periods.last() {
+                Some(Lifetime { deleted: Some(_), .. }) => "deleted",
+                _ if is_live(&runs[0]) => "present",
+                _ => "unknown",
+            };
+            if self.request.names.only_deleted && state != "deleted" {
+                continue;
+            }
+            let namespace = object_name(runs[0].item).and_then(|name| name.namespace);
+            let namespace = namespace.and_then(|name| namespaces.get(&(key.source.as_str(), name)));
+            let live = last_live_run(runs, namespace.copied().unwrap_or_default());
+            let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
+            let Some(run) = live.as_ref().or_else(listed) else { continue };
+            let (restorable, caveat) = restorable_place(&candidates, run);
+            let place = restorable.unwrap_or(run.last);
+            let contents = defined_namespace(run.item).filter(|_| live.is_some());
+            let restore_args = restorable.map(|_| {
+                let info = &timeline.points[place].info;
+                let mut args = vec!["--point".to_owned(), point(place)];
+                if let Some(bucket) = session.bucket() {
+                    args.extend(["--from".to_owned(), bucket.url().to_owned()]);
+                }
+                args.extend(match &contents {
+                    Some(name) => targets::namespace_args(name, run.item, info),
+                    None => {
+                        let has_children = has_children(all_runs, run.item, place);
+                        targets::item_args(run.item, info, has_children, false)
+                    }
+                });
+                args
+            });
+            let warning = match state {
+                "unknown" => Some("later backups did not read its source"),
+                _ if live.is_none() => Some("its deletion began before the oldest kept backup"),
+                _ => None,
+            };
+            let item = FoundItem {
+                cluster: cluster.to_owned(),
+                source: key.source.clone(),
+                path: path_of(run.item),
+                kind: item_kind_name(run.item.kind),
+                state,
+                periods: periods.iter().rev().map(period).collect(),
+                last_point: point(place),
+                command: None,
+                restore_args,
+                caveat: caveat.or_else(|| warning.map(str::to_owned)),
+                id: ItemId::new(&key.source, &key.path),
+                is_namespace: contents.is_some(),
+                rank: self.search.rank(run.item),
+            };
+            found.push((item, place));
+        }
+        found
+    }
+
+    /// Adds the restore commands, each with the one key that decrypts its backup.
+    async fn add_commands(
+        &self,
+        cluster: &str,
+        timeline: &Timeline,
+        found: &mut [(FoundItem, usize)],
+    ) -> Result<()> {
+        let key_args = &self.request.key_args;
+        // The index of the key, by the newest backup of each key lineage.
+        let mut chosen = BTreeMap::<Sequence, usize>::new();
+        for (item, place) in found {
+            let mut key = 0;
+            if key_args.len() > 1 {
+                let own = &timeline.points[*place].info;
+                let mut infos = timeline.points.iter().map(|point| &point.info);
+                let newest = infos.find(|info| info.lineage == own.lineage).unwrap_or(own).sequence;
+                let selector = PointSelector::Sequence(newest);
+                key = match chosen.get(&newest) {
+                    Some(key) => *key,
+                    None => self.repository.choose_key(cluster, selector, self.keys).await?,
+                };
+                chosen.insert(newest, key);
+            }
+            let key_args = key_args.get(key).map_or(&[][..], Vec::as_slice);
+            item.command = item.restore_args.as_ref().map(|args| restore_command(args, key_args));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! Tests `find`, which searches names in all clusters and kept backups.
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::{Agent, Cli, Fleet};
+
+use super::changes::{entry, run_human_output, run_json_output};
+
+fn column(list: &Value, key: &str) -> Value {
+    list.as_array().expect("a list").iter().map(|one| one[key].clone()).collect()
+}
+
+#[tests::simulated]
+async fn find_reports_lifetimes_and_working_restore_commands() {
+    let fleet = Fleet::start_single().await;
+    let dock = Agent::enroll_labeled(&fleet, "dock", &fleet.scratch("dock"), &["env=prod"]).await;
+    let quay = Agent::enroll_labeled(&fleet, "quay", &fleet.scratch("quay"), &["env=lab"]).await;
+    for name in ["menu.old", "prices"] {
+        std::fs::write(dock.source.join(name), "kept").expect("written");
+    }
+    dock.backup().await;
+    std::fs::write(quay.source.join("prices"), "kept").expect("written");
+    let menu = quay.source.join("Menu");
+    for dish in [Some("soup"), None, Some("stew"), Some("salad"), None] {
+        match dish {
+            Some(dish) => std::fs::write(&menu, dish).expect("written"),
+            None => std::fs::remove_file(&menu).expect("removed"),
+        }
+        if quay.backup().await == 2 {
+            quay.cli.json(&["cluster", "rotate-kek", "quay"]).await;
+        }
+    }
+
+    let both = [&dock, &quay];
+    let found = run_json_output(&both, &["find", "mENU"]).await;
+    assert_eq!(column(&found["items"], "state"), json!(["deleted", "present"]));
+    assert_eq!(column(&found["items"], "last_point"), json!(["quay@4", "dock@1"]));
+    let periods = &found["items"][0]["periods"];
+    assert_eq!(column(periods, "first_point"), json!(["quay@3", "quay@1"]));
+    assert!(periods[0]["deleted"].is_string() && periods[1]["deleted"].is_string(), "{periods}");
+
+    // The command has only the key of its own cluster.
+    let (command, out) = (tests::agent::text(&found["items"][0], "command"), fleet.scratch("out"));
+    let out = out.join("restored");
+    let words = command.split(' ').skip(1);
+    let words = words.map(|word| if word == "restored" { tests::text(&out) } else { word });
+    let _ = Cli::finish(quay.cli.command(&words.collect::<Vec<_>>())).await.success();
+    assert_eq!(std::fs::read(out.join("Menu")).expect("restored"), b"salad");
+
+    for (flags, total, paths) in [
+        ("menu --deleted", 1, json!(["Menu"])),
+        ("menu -l env=prod", 1, json!(["menu.old"])),
+        ("*.OLD", 1, json!(["menu.old"])),
+        ("menu --limit 1", 2, json!(["Menu"])),
+    ] {
+        let arguments: Vec<&str> = ["find"].into_iter().chain(flags.split(' ')).collect();
+        let found = run_json_output(&both, &arguments).await;
+        assert_eq!((&found["total"], column(&found["items"], "path")), (&json!(total), paths));
+    }
+    let table = run_human_output(&both, &["find", "menu"]).await.success().stdout;
+    let mut rows = table.lines().take_while(|line| !line.is_empty());
+    assert!(rows.all(|row| row.len() <= 100) && table.contains(&command), "{table}");
+    let none = run_human_output(&both, &["find", "menu", "--kind", "secret"]).await;
+    assert_eq!(none.exit, i32::from(Code::NothingMatches.exit_code()));
+
+    // A cluster that cannot be read may have the item, so this is not "nothing matches".
+    let part = run_human_output(&[&dock], &["find", "menu", "--deleted"]).await;
+    assert_eq!(part.exit, i32::from(Code::Partial.exit_code()));
+    assert!(part.stdout.contains("quay: NOT READ: WRONG_KEY"), "{}", part.stdout);
+}
+
+#[tests::simulated]
+async fn find_does_not_report_unreachable_sources_as_deleted() {
+    let fleet = Fleet::start_single().await;
+    let (volume, steady) = (fleet.scratch("mount").join("volume"), fleet.scratch("steady"));
+    std::fs::create_dir(&volume).expect("made");
+    std::fs::write(volume.join("ledger"), "rows").expect("written");
+    std::fs::write(steady.join("other"), "rows").expect("written");
+    let tables = format!(
+        "[[sources]]\nkind = 'directory'\nname = 'volume'\npath = {volume:?}\n\
+         [[sources]]\nkind = 'directory'\nname = 'steady'\npath = {steady:?}\n"
+    );
+    let agent = Agent::enroll_with(&fleet, "dock", &steady, &tables).await;
+    agent.backup().await;
+    std::fs::remove_dir_all(&volume).expect("removed");
+    agent.backup().await;
+
+    let found = run_json_output(&[&agent], &["find", "ledger"]).await;
+    let item = entry(&found["items"], "/path", "ledger");
+    assert_eq!((&item["state"], &item["last_point"]), (&json!("present"), &json!("dock@1")));
+    let notes = found["clusters"][0]["notes"].to_string();
+    assert!(notes.contains("source volume may be out of date"), "{notes}");
+}

@@ -1,0 +1,65 @@
+//! The search of item names in all clusters and kept backups.
+
+use askama::Template;
+use client::Result;
+use client::backup::{ClusterSearchView, FindRequest, FindView, FoundItem};
+
+use super::changes::{CLUSTERS_NAMED_MAX, item_filter, name_filter};
+use super::history;
+use crate::activity::{Activity, ActivitySnapshot};
+use crate::fleet_search::SearchSnapshot;
+use crate::layout::{IN_PROGRESS, Reply};
+use crate::params::Pager;
+use crate::request::PageRequest;
+use crate::{restore_form, text};
+
+const ITEMS_PER_PAGE: usize = 50;
+const ITEMS_MAX: usize = 1000;
+/// Maximum number of periods shown for one item. Its history has the others.
+const PERIODS_MAX: usize = 3;
+
+#[derive(Template)]
+#[template(path = "search.html")]
+struct SearchPage<'a> {
+    request: &'a PageRequest,
+    view: Option<&'a FindView>,
+    is_complete: bool,
+    activity: ActivitySnapshot,
+    items: &'a [FoundItem],
+    /// Number of backups searched so far.
+    backups: usize,
+    /// The clusters with an error or a note, errors first.
+    caveats: Vec<&'a ClusterSearchView>,
+    pager: Pager,
+}
+
+pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
+    request.keys()?;
+    let search = FindRequest {
+        names: name_filter(request),
+        items: item_filter(request),
+        clusters: request.query.list("cluster"),
+        selector: request.selector()?,
+        limit: Some(ITEMS_MAX),
+        key_args: Vec::new(),
+    };
+    let has_query = ["q", "kind", "namespace", "deleted"].iter().any(|it| request.query.has(it));
+    let SearchSnapshot { view, is_complete, activity } = if has_query {
+        request.state.searches.snapshot(request, search).await?
+    } else {
+        SearchSnapshot { view: None, is_complete: true, activity: Activity::default().snapshot() }
+    };
+    let view = view.as_deref();
+    let (items, pager) = request.paginate(view.map_or(&[][..], |it| &it.items[..]), ITEMS_PER_PAGE);
+    let mut caveats: Vec<_> = view.iter().flat_map(|view| &view.clusters).collect();
+    let backups = caveats.iter().map(|it| it.points).sum();
+    caveats.retain(|it| {
+        it.error.is_some()
+            || !it.notes.is_empty()
+            || !it.unread.is_empty()
+            || it.origin == Some("unproven")
+    });
+    caveats.sort_by_key(|it| (it.error.is_none(), it.unread.is_empty(), it.notes.is_empty()));
+    let page = SearchPage { request, view, is_complete, activity, items, backups, caveats, pager };
+    Reply::page("Search", &page, (!is_complete).then_some(IN_PROGRESS))
+}
