@@ -4,7 +4,7 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::{Agent, Cli, Fleet};
 
-use super::changes::{entry, run_human_output, run_json_output};
+use super::changes::{entry, point, run_human_output, run_json_output};
 
 fn column(list: &Value, key: &str) -> Value {
     list.as_array().expect("a list").iter().map(|one| one[key].clone()).collect()
@@ -20,13 +20,14 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     }
     dock.backup().await;
     std::fs::write(quay.source.join("prices"), "kept").expect("written");
-    let menu = quay.source.join("Menu");
+    let (menu, mut points) = (quay.source.join("Menu"), Vec::new());
     for dish in [Some("soup"), None, Some("stew"), Some("salad"), None] {
         match dish {
             Some(dish) => std::fs::write(&menu, dish).expect("written"),
             None => std::fs::remove_file(&menu).expect("removed"),
         }
-        if quay.backup().await == 2 {
+        points.push(point(&quay, quay.backup().await));
+        if points.len() == 2 {
             quay.cli.json(&["cluster", "rotate-kek", "quay"]).await;
         }
     }
@@ -34,9 +35,9 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     let both = [&dock, &quay];
     let found = run_json_output(&both, &["find", "mENU"]).await;
     assert_eq!(column(&found["items"], "state"), json!(["deleted", "present"]));
-    assert_eq!(column(&found["items"], "last_point"), json!(["quay@4", "dock@1"]));
+    assert_eq!(column(&found["items"], "last_point"), json!([points[3], "dock@1"]));
     let periods = &found["items"][0]["periods"];
-    assert_eq!(column(periods, "first_point"), json!(["quay@3", "quay@1"]));
+    assert_eq!(column(periods, "first_point"), json!([points[2], points[0]]));
     assert!(periods[0]["deleted"].is_string() && periods[1]["deleted"].is_string(), "{periods}");
 
     // The command has only the key of its own cluster.
