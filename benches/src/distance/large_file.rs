@@ -142,6 +142,8 @@ impl LargeFileRun<'_> {
             for &route in routes {
                 for operation in [Operation::Restore, Operation::Verify, Operation::Export] {
                     let seconds = self.read(&fleet, distance, operation, route)?;
+                    let (name, path) = (operation.name(), route.name());
+                    print_progress(&format!("distance: {name}, {path}, {cluster}: {seconds:.1} s"));
                     timings.ours.entry((operation, route)).or_default().push(distance, seconds);
                 }
             }

@@ -16,7 +16,7 @@ use tests::host::released;
 use tests::{Cli, until};
 
 /// Results that were changed on purpose: the release, the start of the call, this build's exit code, and
-/// the reason. Each is also listed in `docs/operations/upgrade.md`.
+/// the reason. Each is also listed in `CHANGELOG.md`.
 const CORRECTED: &[(&str, &str, i32, &str)] = &[
     ("47aa29c", "operator revoke nobody", 5, "a mistyped name revoked nobody and succeeded"),
     ("47aa29c", "backup verify --from keys/", 2, "a file of another kind is not damaged"),
