@@ -76,11 +76,14 @@ await scenario(async () => {
   assert.ok(x + width <= 390, `the button ends at ${x + width} pixels`);
   await page.setViewportSize({ width: 1280, height: 900 });
 
+  // Only the leases for browsing and searching are hidden. The agent's own lease is listed.
+  const reads = page.getByRole("row", { name: /open-read-lease \S+ read / });
   await tab.press("Audit log");
-  await tab.lacks(/open-read-lease/);
+  await tab.see("commit-point", "tbody");
+  assert.equal(await reads.count(), 0);
   await tab.field("Include reads").check();
   await tab.press("Filter");
-  await tab.see("open-read-lease", "tbody");
+  await reads.first().waitFor();
 
   await tab.go("/runbooks/README");
   await tab.press("Full disks");
