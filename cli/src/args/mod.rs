@@ -242,9 +242,15 @@ fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {
     let text = text.strip_prefix("error: ").unwrap_or(&text);
     let (sentence, rest) = text.split_once("\n\n").unwrap_or((text, ""));
     let sentence = sentence.split_whitespace().collect::<Vec<_>>().join(" ");
+    let is_extra_word = error.kind() == ErrorKind::UnknownArgument && !sentence.contains(" '-");
+    let tip = if is_extra_word && rest.contains("[-- <COMMAND>") {
+        "  tip: put `--` before the command to run, and quote values that contain spaces\n\n"
+    } else {
+        ""
+    };
     let mut refusal = Error::usage(sentence);
     if !rest.is_empty() {
-        refusal = refusal.with_remedy(format!("\n{rest}"));
+        refusal = refusal.with_remedy(format!("\n{tip}{rest}"));
     }
     ParseOutcome::Refused(refusal, requested_format(arguments))
 }

@@ -161,3 +161,19 @@ fn the_leading_tilde_expands_to_the_home_directory() {
         assert_eq!(expand_tilde(written.into(), ""), written, "without a home");
     }
 }
+
+#[test]
+fn a_command_without_the_separator_gets_a_tip() {
+    for (line, has_tip) in [
+        ("strongroom open harbour kubectl get deploy -A", true),
+        ("strongroom open harbour --at yesterday 14:05", true),
+        ("strongroom open harbour --absent", false),
+        ("strongroom version kubectl", false),
+    ] {
+        let ParseOutcome::Refused(error, _) = parse(line.split(' ').map(OsString::from)) else {
+            panic!("{line} was accepted");
+        };
+        let remedy = error.cli_remedy().unwrap_or_default();
+        assert_eq!(remedy.contains("put `--` before"), has_tip, "{line}: {remedy}");
+    }
+}

@@ -192,7 +192,12 @@ async fn run_command(
     }
     print_introduction(arguments, &server, context);
     let failed = |error: std::io::Error| Error::io("run", Path::new(program), &error);
-    let mut running = command.spawn().map_err(failed)?;
+    let mut running = command.spawn().map_err(|error| {
+        failed(error).with_remedy(
+            "check that the program is installed and in PATH. Pass its arguments as separate \
+             words; for a pipeline, use `-- sh -c 'COMMAND'`",
+        )
+    })?;
     let serving = async {
         server.serve().await;
         std::future::pending().await
@@ -224,8 +229,9 @@ fn print_introduction(arguments: &OpenArgs, server: &BackupApiServer, context: &
     }
     if arguments.command.is_empty() {
         screen.note(&format!(
-            "starting a shell; exit it to close the backup. Unless your shell's startup files set \
-             KUBECONFIG, `kubectl config current-context` prints {backup}"
+            "starting a shell; exit it to close the backup. If your shell's startup files set \
+             KUBECONFIG, kubectl uses a live cluster instead: check that `kubectl config \
+             current-context` prints {backup}"
         ));
     }
 }

@@ -99,6 +99,14 @@ impl BackupApiServer {
         let secrets =
             if options.include_secrets { SecretDisplay::Revealed } else { SecretDisplay::Masked };
         let api = Arc::new(BackupApi::load(&opened, source, &newest_keys, secrets).await?);
+        let backup = backup_id(opened.info());
+        if let Some(namespace) = options.namespace.as_deref().filter(|it| !api.has_namespace(it)) {
+            session.observer().warn(&format!(
+                "{backup} has no namespace {}. If it was deleted, open the cluster with \
+                 --at before-deletion",
+                plain(namespace)
+            ));
+        }
         let (listener, requests) = LoopbackServer::start(session.env()).await.map_err(|error| {
             Error::new(Code::LocalIo, format!("cannot listen on loopback: {error}"))
         })?;
@@ -110,7 +118,6 @@ impl BackupApiServer {
         if let Some(lease) = opened.store().lease() {
             lease.keep_while_idle();
         }
-        let backup = backup_id(opened.info());
         Ok(Self {
             kubeconfig: kubeconfig(&listener, &backup, options.namespace.as_deref()),
             backup,

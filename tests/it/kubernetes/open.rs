@@ -159,8 +159,10 @@ async fn kubernetes_open_answers_like_the_api_server() {
         kubectl get secret/db -o yaml
         kubectl describe secret/db
         kubectl auth can-i list secrets
+        # kubectl prints a refused patch, so this file must not have the backup's value.
+        sed s/hunter2/changed/ secret.yaml >changed.yaml
         for refused in 'helm list' 'kubectl auth can-i delete secrets' 'kubectl --token wrong get ns' \
-            'kubectl apply -f secret.yaml' 'kubectl delete deploy/frontend'; do
+            'kubectl apply -f changed.yaml' 'kubectl delete deploy/frontend' 'kubectl logs deploy/frontend'; do
             if $refused 2>&1; then exit 1; fi
         done
         if grep -rl frontend "$TMPDIR"; then exit 1; fi
@@ -173,13 +175,16 @@ async fn kubernetes_open_answers_like_the_api_server() {
     assert_eq!(hidden.exit, 42, "{}{}", hidden.stdout, hidden.stderr);
     let parts = ["mode 600", "password: KGhpZGRlbik=", "--include-secrets", "logged in", "nginx:1"];
     assert_mentions(&hidden.stdout, &parts);
+    assert_mentions(&hidden.stdout, &["no running Pods"]);
     assert_eq!(
         hidden.stdout.matches("is a backup, and is read-only").count(),
         2,
         "{}",
         hidden.stdout
     );
-    assert!(!hidden.stdout.contains("hunter2") && !hidden.stdout.contains("aHVudGVyMg"));
+    let printed = format!("{}{}", hidden.stdout, hidden.stderr);
+    assert!(!printed.contains("hunter2") && !printed.contains("aHVudGVyMg"), "{printed}");
+    assert!(!printed.contains("has no namespace"), "{printed}");
     assert!(!agent.directory().join(".kube").exists());
     test.assert_clean();
 
@@ -206,6 +211,9 @@ async fn kubernetes_open_answers_like_the_api_server() {
         assert_eq!(output.status.signal(), Some(signal), "{script}: {output:?}");
         test.assert_clean();
     }
+
+    let absent = test.open(&format!("{backup} -n absent"), "true").await.success();
+    assert_mentions(&absent.stderr, &["has no namespace absent"]);
 
     let kek = agent.kek();
     let wrong = agent.cli.run(&["open", &backup, "--source", "absent", "--kek", text(&kek)]).await;

@@ -52,6 +52,9 @@ fn answer(path: &str, cluster: &ClusterObjects) -> Option<Value> {
     if matches!(path, "/api" | "/apis") {
         return Some(discovery(path));
     }
+    if path == "/version" {
+        return Some(json!({"major": "1", "minor": "34", "gitVersion": "v1.34.0"}));
+    }
     RESOURCES.into_iter().find_map(|(version, kind, ..)| {
         let rest = path.strip_prefix(&format!("{}/{version}/", root(version)))?;
         let parts: Vec<&str> = rest.split('/').collect();

@@ -86,6 +86,14 @@ impl BackupApi {
         }
     }
 
+    /// Returns whether the backup has a namespace, or any object in it.
+    pub fn has_namespace(&self, namespace: &str) -> bool {
+        self.objects.values().flatten().any(|ObjectEntry { name, .. }| {
+            name.namespace.as_deref() == Some(namespace)
+                || name.kind.is("", "Namespace") && name.name == namespace
+        })
+    }
+
     /// Answers a request, or returns the objects that must be read first.
     pub fn route(&self, request: &HttpRequest) -> Route {
         let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
@@ -98,7 +106,7 @@ impl BackupApi {
         }
         if request.method != "GET" {
             let message = format!(
-                "{} is a backup, and is read-only. To restore objects into a cluster, use `strongroom restore`",
+                "{} is a backup, and is read-only. To restore objects into a cluster, run `strongroom restore` outside `strongroom open`",
                 self.backup
             );
             return Route::Done(status(405, "MethodNotAllowed", &message));

@@ -26,6 +26,8 @@ const HIDDEN_WARNING: &str =
     "secret values are hidden; to see them, pass --include-secrets to strongroom open";
 const HELM_REFUSAL: &str = "Helm stores its releases as secret values, which are hidden. \
     Run `strongroom open` again with --include-secrets";
+const POD_WAIT_REFUSAL: &str = "a backup has no running Pods, so logs, exec and port forwarding \
+    are unavailable";
 
 enum Verb {
     Get,
@@ -66,9 +68,24 @@ impl ObjectRequest {
             text => text.parse::<LabelSelector>().map_err(|error| error.to_string())?,
         };
         let fields = field_selector::parse(parameter("fieldSelector"))?;
+        let is_table = |media: &str| {
+            ["as=Table", "v=v1"]
+                .iter()
+                .all(|wanted| media.split(';').any(|it| it.trim() == *wanted))
+        };
+        let has_table = accept.split(',').any(is_table);
         let verb = if is_get {
             Verb::Get
         } else if is_set("watch") {
+            // `kubectl logs deploy/web` waits for a Pod in this way. Informers set a timeout, and
+            // `kubectl get --watch` asks for a table.
+            if kind.is("", "Pod")
+                && !has_table
+                && !labels.terms().is_empty()
+                && parameter("timeoutSeconds").is_empty()
+            {
+                return Err(POD_WAIT_REFUSAL.to_owned());
+            }
             let has_bookmark = is_set("sendInitialEvents");
             if !has_bookmark && !matches!(parameter("resourceVersion"), "" | "0") {
                 // The client has the objects already.
@@ -80,12 +97,7 @@ impl ObjectRequest {
         } else {
             Verb::List
         };
-        let is_table = |media: &str| {
-            ["as=Table", "v=v1"]
-                .iter()
-                .all(|wanted| media.split(';').any(|it| it.trim() == *wanted))
-        };
-        let table = accept.split(',').any(is_table).then(|| parameter("includeObject").to_owned());
+        let table = has_table.then(|| parameter("includeObject").to_owned());
         let (kind, version, crd) =
             (kind.clone(), version.to_owned(), crd.filter(|_| table.is_some()));
         Ok(Self { kind, version, verb, entries, crd, labels, fields, table })

@@ -146,6 +146,15 @@ fn watches_send_the_objects_once() {
 }
 
 #[test]
+fn waiting_for_a_pod_fails_at_once() {
+    let backup = TestBackup::new(SecretDisplay::Masked);
+    let wait = "/api/v1/namespaces/a/pods?labelSelector=app%3Dapi&resourceVersion=1&watch=true";
+    assert!(backup.get(wait)["message"].as_str().unwrap().contains("no running Pods"));
+    assert_eq!(backup.send(wait, TABLE).status, 200);
+    assert_eq!(backup.send(&format!("{wait}&timeoutSeconds=300"), "").status, 200);
+}
+
+#[test]
 fn secret_values_are_hidden_in_every_form() {
     let [masked, revealed] = [SecretDisplay::Masked, SecretDisplay::Revealed].map(TestBackup::new);
     for target in [
