@@ -71,7 +71,8 @@ impl<'a> DemoReporter<'a> {
             return Ok(());
         }
         self.printed += 1;
-        self.context.screen.text(&labeled(&format!("{}.", self.printed), text))
+        let number = format!("{}.", self.printed);
+        self.context.screen.text(&labeled(&format!("{number:3}"), text))
     }
 
     /// Reports an event that the tour omits. `--once` and JSON output include it. Fails if standard

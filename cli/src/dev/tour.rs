@@ -218,6 +218,10 @@ impl Demo<'_> {
         for command in self.commands(has_kubectl) {
             text.push_str(&format!("  {program} {command}\n"));
         }
+        text.push_str(
+            "The simulated clusters are read-only, so replace --to-kubernetes in a suggested \
+             command with\n--to DIR --format yaml.\n",
+        );
         if !has_kubectl {
             text.push_str("Install kubectl to query any backup with `strongroom open`.\n");
         }

@@ -81,15 +81,16 @@ async fn restore_payments_in_ui(ui: &UiSession) {
     .await;
     let query = after(&fleet, "href=\"/restores?");
     let form = ui.page(&format!("/restores?{query}")).await;
-    assert!(form.contains("the kubeconfig has no contexts"), "{form}");
+    assert!(form.contains("value=\"yaml\" checked"), "{form}");
     let directory = after(&form, "value=\"restored/");
     let fields = format!("{}&to=restored/{directory}", query.replace("to-kubernetes", "yaml"));
     let (job, preview) = ui.preview(&fields).await;
+    assert!(preview.contains("deployment.apps/gateway.yaml"), "{preview}");
     let (status, page) =
         ui.post(&job, &format!("confirm={}", after(&preview, "name: <code>"))).await;
     assert_eq!(status, 200, "{page}");
     let result = ui.finished(&job).await;
-    assert!(result.contains("Restore complete") && result.contains("gateway"), "{result}");
+    assert!(result.contains("Restore complete") && result.contains("compared 6 items"), "{result}");
 }
 
 #[tokio::test]
@@ -112,6 +113,13 @@ async fn dev_prints_commands_that_work_verbatim() {
     for expected in ["source-mass-deletion", "by kubectl-edit", "by external-secrets"] {
         assert!(output.contains(expected), "{expected}: {output}");
     }
+    let mistyped = "strongroom find --kind cm,deploymnet -n berths,tarifs 2>&1";
+    let warnings = run_in_shell(&[typed[0], typed[1], mistyped]).await;
+    let warnings: Vec<_> = warnings.lines().filter(|it| it.starts_with("warning: ")).collect();
+    assert_eq!(
+        warnings,
+        ["warning: -n tarifs matches nothing", "warning: --kind deploymnet matches nothing"]
+    );
     let restored = directory.path().join("state/dev/restored");
     assert!(restored.join("before/apps/berths/secret.yaml").is_file());
     assert!(output.contains("6 items compared, all equal"), "{output}");
