@@ -1,7 +1,7 @@
 //! `strongroom find`: searches the names of objects and files in all clusters and kept backups.
 
 use clap::Args;
-use client::backup::{FindRequest, FindView, FoundItem, NameFilter};
+use client::backup::{ClusterSearchView, FindRequest, FindView, FoundItem, NameFilter};
 use client::{Error, Result};
 use point::text::escape::plain;
 use proto_types::Code;
@@ -22,13 +22,15 @@ const NAMED_MAX: usize = 20;
 #[command(after_help = "Examples:
   # Find a deleted namespace and its objects, in any cluster
   strongroom find payments --deleted
+  # List everything that was deleted in one cluster
+  strongroom find --deleted --cluster harbour
   # Find the Secrets with db in their name in production
   strongroom find db --kind secret -l env=prod --shares
   # Find files, and show the command that restores each
   strongroom find '*.hcl' --cluster harbour --kek kek.key -o wide")]
 pub struct FindArgs {
     /// Part of a name, a glob or KIND/NAME, in any letter case. If you pass several, all must match
-    #[arg(value_name = "PATTERN", required = true)]
+    #[arg(value_name = "PATTERN")]
     pattern: Vec<String>,
     /// Search only this cluster; separate several with commas, or repeat the flag
     #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "selector")]
@@ -54,10 +56,11 @@ pub struct FindArgs {
 
 pub(crate) async fn run(arguments: &FindArgs, context: &Context) -> Result<()> {
     let pattern = arguments.pattern.join(" ");
-    if pattern.trim().is_empty() {
-        return Err(
-            Error::usage("the pattern is empty").with_remedy("to match all names, pass '*'")
-        );
+    let has_filter =
+        arguments.deleted || !arguments.kind.is_empty() || !arguments.items.namespace.is_empty();
+    if pattern.trim().is_empty() && !has_filter {
+        return Err(Error::usage("the pattern is missing")
+            .with_remedy("pass part of a name, '*' for all names, or --deleted, -n or --kind"));
     }
     let request = FindRequest {
         names: NameFilter {
@@ -79,12 +82,42 @@ pub(crate) async fn run(arguments: &FindArgs, context: &Context) -> Result<()> {
     let clusters: Vec<&str> = request.clusters.iter().map(String::as_str).collect();
     context.require_complete_catalog(&clusters)?;
     if view.total == 0 {
-        let noun = if arguments.deleted { "deleted item" } else { "item" };
-        let message = format!("no {noun} in the kept backups matches {}", request.names.pattern);
-        return Err(Error::new(Code::NothingMatches, message)
-            .with_remedy("search for a shorter part of the name, or with fewer filters"));
+        return Err(no_match_error(&request, &view.clusters));
+    }
+    for flag in &view.unmatched {
+        context.screen.warn(&format!("{flag} matches nothing"));
     }
     Ok(())
+}
+
+/// Returns the error for a search without results, with a remedy for the likeliest mistake.
+fn no_match_error(request: &FindRequest, clusters: &[ClusterSearchView]) -> Error {
+    let (names, items) = (&request.names, &request.items);
+    let words = || names.pattern.split_whitespace();
+    let mut terms: Vec<String> = words().map(str::to_owned).collect();
+    for (flag, values) in [
+        ("-n", items.namespace.as_slice()),
+        ("--kind", names.kinds.as_slice()),
+        ("--source", items.source.as_slice()),
+    ] {
+        if !values.is_empty() {
+            terms.push(format!("{flag} {}", values.join(",")));
+        }
+    }
+    if names.only_deleted {
+        terms.push("--deleted".to_owned());
+    }
+    let cluster = words().find(|word| clusters.iter().any(|it| it.cluster == *word));
+    let remedy = match cluster {
+        Some(name) => format!("to search the cluster of that name, pass --cluster {name}"),
+        None if names.pattern.contains(['^', '$', '|']) || names.pattern.contains(".*") => {
+            "a pattern is part of a name or a glob such as 'db-*', not a regular expression"
+                .to_owned()
+        }
+        None => "search for a shorter part of the name, or with fewer filters".to_owned(),
+    };
+    let message = format!("no item in the kept backups matches {}", terms.join(" "));
+    Error::new(Code::NothingMatches, message).with_remedy(remedy)
 }
 
 fn table(items: &[FoundItem]) -> String {

@@ -37,7 +37,8 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     assert_eq!(column(&found["items"], "state"), json!(["deleted", "present"]));
     assert_eq!(column(&found["items"], "last_point"), json!([points[3], "dock@1"]));
     let periods = &found["items"][0]["periods"];
-    assert_eq!(column(periods, "first_point"), json!([points[2], points[0]]));
+    // The third `backup now` commits its change, and then a second backup with the new key.
+    assert_eq!(column(periods, "first_point"), json!(["quay@3", "quay@1"]));
     assert!(periods[0]["deleted"].is_string() && periods[1]["deleted"].is_string(), "{periods}");
 
     // The command has only the key of its own cluster.
@@ -49,7 +50,7 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     assert_eq!(std::fs::read(out.join("Menu")).expect("restored"), b"salad");
 
     for (flags, total, paths) in [
-        ("menu --deleted", 1, json!(["Menu"])),
+        ("--deleted", 1, json!(["Menu"])),
         ("menu -l env=prod", 1, json!(["menu.old"])),
         ("*.OLD", 1, json!(["menu.old"])),
         ("menu --limit 1", 2, json!(["Menu"])),
@@ -61,8 +62,11 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     let table = run_human_output(&both, &["find", "menu"]).await.success().stdout;
     let mut rows = table.lines().take_while(|line| !line.is_empty());
     assert!(rows.all(|row| row.len() <= 100) && table.contains(&command), "{table}");
-    let none = run_human_output(&both, &["find", "menu", "--kind", "secret"]).await;
+    let none = run_human_output(&both, &["find", "quay", "menu", "--kind", "secret"]).await;
     assert_eq!(none.exit, i32::from(Code::NothingMatches.exit_code()));
+    for expected in ["matches quay menu --kind secret", "pass --cluster quay"] {
+        assert!(none.stderr.contains(expected), "{}", none.stderr);
+    }
 
     // A cluster that cannot be read may have the item, so this is not "nothing matches".
     let part = run_human_output(&[&dock], &["find", "menu", "--deleted"]).await;

@@ -1,6 +1,6 @@
 //! Searches item names in all kept backups of one or more clusters, including deleted items.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
@@ -12,6 +12,7 @@ use point::progress::NoProgress;
 use point::text::stored_text;
 use proto_types::{Sequence, lock};
 use serde::Serialize;
+use source_kubernetes::KindCatalog;
 use sources::history::{ItemVersionRun, NameSearch, Timeline};
 
 use super::lifetime::{
@@ -53,6 +54,9 @@ pub struct FindView {
     /// The error that names the clusters that could not be read fully.
     #[serde(skip)]
     pub incomplete: Option<Error>,
+    /// The `-n` and `--kind` values, each with its flag, that select no matching item.
+    #[serde(skip)]
+    pub unmatched: Vec<String>,
 }
 
 /// An item that matches a search.
@@ -159,6 +163,8 @@ impl Repository {
     ) -> Result<FindView> {
         let search = request.names.search()?;
         let clusters = self.clusters_to_scan(&request.clusters, &request.selector).await?;
+        let namespaces = request.items.namespace.iter().map(|name| namespace_flag(name));
+        let kinds = request.names.kinds.iter().map(|kind| kind_flag(kind));
         let query = FindQuery {
             repository: self,
             request,
@@ -166,6 +172,7 @@ impl Repository {
             keys,
             cluster_count: clusters.len(),
             best: Mutex::default(),
+            unmatched: Mutex::new(namespaces.chain(kinds).collect()),
         };
         let read =
             async |cluster: &str, backups: &ClusterBackups| query.read(cluster, backups).await;
@@ -184,6 +191,16 @@ struct FindQuery<'a> {
     cluster_count: usize,
     /// The best matches of all clusters so far, up to the limit.
     best: Mutex<Vec<FoundItem>>,
+    /// The value of [`FindView::unmatched`] so far.
+    unmatched: Mutex<Vec<String>>,
+}
+
+fn namespace_flag(name: &str) -> String {
+    format!("-n {name}")
+}
+
+fn kind_flag(kind: &str) -> String {
+    format!("--kind {kind}")
 }
 
 impl FindQuery<'_> {
@@ -205,13 +222,14 @@ impl FindQuery<'_> {
             total: clusters.iter().map(|cluster| cluster.matches).sum(),
             clusters,
             incomplete: require_fully_read(answers, "results", |it| it.unread.is_empty()).err(),
+            unmatched: lock(&self.unmatched).clone(),
         }
     }
 
     async fn read(&self, cluster: &str, backups: &ClusterBackups) -> Result<ClusterSearchView> {
         let reader = backups.reader(self.keys, self.cluster_count);
         let kinds = backups.kinds(&reader, &self.search).await?;
-        let wanted = self.request.items.searching(&self.search, kinds);
+        let wanted = self.request.items.searching(&self.search, kinds.clone());
         let matches = wanted.clone();
         // An object's Namespace decides from which backups it can be restored.
         let tracked: HistoryItemFilter =
@@ -222,6 +240,9 @@ impl FindQuery<'_> {
         let removed = self.repository.take_removed(cluster, &mut unread).await?;
 
         let runs = timeline.version_runs();
+        let matching: Vec<&Item> =
+            runs.values().map(|runs| runs[0].item).filter(|item| wanted(item)).collect();
+        self.record_matched_flags(&matching, &kinds);
         let mut found = self.items(cluster, &timeline, &runs, &wanted);
         let matches = found.len();
         let limit = self.request.limit.unwrap_or(usize::MAX);
@@ -250,6 +271,20 @@ impl FindQuery<'_> {
             unread: unread.collect(),
             error: None,
         })
+    }
+
+    /// Removes the values that select one of these items from `unmatched`.
+    fn record_matched_flags(&self, items: &[&Item], catalog: &KindCatalog) {
+        let namespaces = self.request.items.matched_namespaces(items.iter().copied());
+        let mut matched: BTreeSet<String> =
+            namespaces.iter().map(|name| namespace_flag(name)).collect();
+        for kind in &self.request.names.kinds {
+            let mut objects = items.iter().filter_map(|item| object_name(item));
+            if objects.any(|object| catalog.matches_kind(&object.kind, kind)) {
+                matched.insert(kind_flag(kind));
+            }
+        }
+        lock(&self.unmatched).retain(|flag| !matched.contains(flag));
     }
 
     /// Returns a note for each source that is not complete in the newest backup.
