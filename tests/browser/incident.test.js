@@ -77,7 +77,7 @@ await scenario(async () => {
   await page.setViewportSize({ width: 1280, height: 900 });
 
   // Only the leases for browsing and searching are hidden. The agent's own lease is listed.
-  const reads = page.getByRole("row", { name: /open-read-lease \S+ read / });
+  const reads = page.getByRole("row", { name: /open-read-lease \S+ read |read-bundle/ });
   await tab.press("Audit log");
   await tab.see("commit-point", "tbody");
   assert.equal(await reads.count(), 0);
@@ -135,12 +135,21 @@ await scenario(async () => {
     assert.equal(await page.locator("#feed .list > li").count(), rows, query);
   }
 
+  // The newest backup lacks the namespace, so its preview offers the right one as a button.
+  await tab.go("/restores?cluster=harbour&namespace=payments");
+  await tab.press("Preview restore");
+  await tab.see("The preview failed", "h1");
+  await tab.lacks(/run: strongroom/);
+  await previews(`Preview ${last}`, "ledger-11");
+  await tab.see("strongroom cluster pin harbour", ".notice");
+
   // The restore takes at most four clicks from the first page, including the one into the field.
   await tab.go("/");
   await page.evaluate("clicks = 0; addEventListener('click', (event) => { clicks += event.isTrusted; }, true)");
   await tab.control("Restore namespace payments").click();
   await tab.see("Review the restore", "h1");
   await tab.see(last, ".route");
+  await tab.see(`${last} was chosen because`, ".notice");
   await tab.field("To confirm").click();
   await page.keyboard.type("test");
   await tab.control("Start restore").click();

@@ -112,6 +112,10 @@ await scenario(async () => {
   // Without a cluster, objects become YAML files in a new directory.
   writeFileSync("empty.kubeconfig", JSON.stringify({ apiVersion: "v1", kind: "Config", contexts: [] }));
   tab = await openUi(fixture.admin, "--kubeconfig", "empty.kubeconfig");
+  await tab.go(`/backups/${backups[2]}?item=kubernetes/core/Secret/shop/db`);
+  await tab.page.getByRole("link", { name: /^Restore this/ }).click();
+  await tab.see("Secrets are left out", ".decision");
+  await tab.lacks(/failed|--include-secrets/);
   await tab.go(`/backups/${backups[2]}?folder=kubernetes/shop`);
   await preview("Restore this folder");
   await preview("Include Secrets");
@@ -121,6 +125,7 @@ await scenario(async () => {
   assert.ok(!existsSync("restored"));
   await confirm("Start restore", backups[2]);
   await tab.see("Restore complete", "h1");
+  await tab.see(/Created.*web\.yaml/s, "#plan li");
   const files = readdirSync(`restored/${backups[2]}`, { recursive: true }).join();
   assert.deepEqual([/web/, /db/, /jobs/].map((name) => name.test(files)), [true, true, false], files);
 });

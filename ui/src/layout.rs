@@ -72,10 +72,8 @@ struct Layout<'a> {
 impl Layout<'_> {
     fn is_current(&self, section: &str) -> bool {
         let path = self.request.map_or("", |request| &request.path);
-        SECTIONS
-            .iter()
-            .rfind(|(prefix, ..)| path.starts_with(prefix))
-            .is_some_and(|it| it.0 == section)
+        let current = SECTIONS.iter().rfind(|(prefix, ..)| path.starts_with(prefix));
+        path != "/search" && current.is_some_and(|it| it.0 == section)
     }
 
     fn response(&self, status: StatusCode) -> Response {

@@ -18,6 +18,7 @@ mod prose;
 mod request;
 mod restore_form;
 mod restore_jobs;
+mod restore_notices;
 mod restore_rows;
 mod routes;
 mod runbooks;

@@ -17,15 +17,25 @@ pub(crate) fn spans(message: &str, cluster: Option<&str>) -> Vec<ProseSpan> {
     for (index, part) in message.split('`').enumerate() {
         if index % 2 == 0 {
             part.split_inclusive(' ').for_each(|word| push_word(&mut spans, word, cluster));
-        } else if let Some((label, url)) = equivalent(part, cluster) {
-            if let Some(last) = spans.last_mut()
-                && let Some(start) = last.text.strip_suffix("run ")
-            {
-                last.text = format!("{start}use ");
+        } else if let Some((mut label, url)) = equivalent(part, cluster) {
+            if let Some(last) = spans.last_mut() {
+                if let Some(start) = last.text.strip_suffix("run ") {
+                    let is_clear = label == "Clear";
+                    label = if is_clear { "clear the finding" } else { label };
+                    last.text = format!("{start}{}", if is_clear { "" } else { "use " });
+                } else if let Some(start) = last.text.strip_suffix("Run ") {
+                    last.text = format!("{start}Use ");
+                }
             }
             spans.push(ProseSpan { text: label.to_owned(), url: Some(url), is_code: false });
         } else {
-            spans.push(ProseSpan { text: part.to_owned(), url: None, is_code: true });
+            let text = match cluster {
+                Some(name) if part == "strongroom cluster revoke NAME" => {
+                    part.replace("NAME", name)
+                }
+                _ => part.to_owned(),
+            };
+            spans.push(ProseSpan { text, url: None, is_code: true });
         }
     }
     spans
@@ -56,6 +66,7 @@ fn equivalent(command: &str, cluster: Option<&str>) -> Option<(&'static str, Str
         ["finding", "clear", ..] => ("Clear", "/findings".to_owned()),
         ["finding", "list"] => ("Findings", "/findings".to_owned()),
         ["pending", "list"] => ("Pending changes", "/pending".to_owned()),
+        ["cluster", "list"] if cluster.is_none() => ("Fleet", "/".to_owned()),
         ["cluster", "show", _] | ["cluster", "list"] => ("the cluster page", cluster_page()?),
         ["backup", "now", "--cluster", _] => ("Back up now", cluster_page()?),
         ["drill", "--cluster", _] => ("Run drill", cluster_page()?),

@@ -120,6 +120,10 @@ impl RestoreJob {
         }
     }
 
+    pub(crate) fn cluster(&self) -> &str {
+        self.choices.form.get("cluster").trim()
+    }
+
     pub(crate) fn url(&self) -> String {
         format!("/restores/{}", self.id)
     }

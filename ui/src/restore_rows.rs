@@ -137,8 +137,32 @@ pub(crate) fn plan_rows<'a>(
     rows
 }
 
+/// Returns the rows of a restore. Some targets report only problems, so a successful restore that
+/// made all the writes of its preview lists those.
+pub(crate) fn result_rows<'a>(
+    result: &'a RestoreSummary,
+    preview: Option<&'a RestoreSummary>,
+) -> Vec<ItemRow<'a>> {
+    let mut rows = summary_rows(result, true);
+    if result.error.is_some() || !rows.is_empty() {
+        return rows;
+    }
+    let planned = preview.into_iter().flat_map(|preview| &preview.targets);
+    let made = planned.zip(&result.targets).filter(|(planned, done)| planned.totals == done.totals);
+    for item in made.flat_map(|(planned, _)| &planned.differences) {
+        let status = match item.action {
+            RestoreAction::Create => "created",
+            RestoreAction::Overwrite => "overwritten",
+            RestoreAction::Adjust => "adjusted",
+            _ => continue,
+        };
+        rows.push(ItemRow::without_diff("good", status, &item.path, ""));
+    }
+    rows
+}
+
 /// Returns all rows of a stage, those that need attention first.
-pub(crate) fn summary_rows(summary: &RestoreSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
+fn summary_rows(summary: &RestoreSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
     let mut rows: Vec<_> =
         summary.targets.iter().flat_map(|target| target_rows(target, is_confirmed)).collect();
     // A report may list only problems, and a restore that stopped has none.

@@ -12,6 +12,9 @@ use point::restore::RestoreError;
 use point::text::escape::plain_lines;
 use proto_types::{ByteCount, Code, LogTime};
 
+use crate::prose::{ProseSpan, spans};
+use crate::restore_notices::split_recommendation;
+
 /// Escapes every value in a template. In addition to markup, it escapes control characters and
 /// changes of text direction, with which one name could imitate another.
 #[derive(Clone, Copy)]
@@ -108,11 +111,18 @@ pub(crate) fn diff_class(line: &str) -> &'static str {
 }
 
 /// Returns the next step for an error, unless that is the CLI's generic advice to read `--help`.
+/// The page of a restore shows a recommended backup as a button instead.
 pub(crate) fn remedy(error: &Error) -> Option<String> {
     let is_generic = |remedy: &&str| {
         error.code() == Code::InvalidArgument && *remedy == RestoreError::GENERIC_REMEDY
     };
-    error.cli_remedy().filter(|remedy| !is_generic(remedy)).map(capitalized)
+    let remedy = split_recommendation(error.cli_remedy().filter(|it| !is_generic(it))?).0;
+    (!remedy.is_empty()).then(|| capitalized(remedy))
+}
+
+/// Like [`remedy`], with links to pages and runbooks.
+pub(crate) fn linked_remedy(error: &Error) -> Option<Vec<ProseSpan>> {
+    remedy(error).map(|remedy| spans(&remedy, None))
 }
 
 #[cfg(test)]

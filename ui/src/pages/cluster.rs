@@ -145,7 +145,11 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
 pub(crate) async fn open_time(request: &PageRequest) -> Result<Reply> {
     let text = request.query.text("time").ok_or_else(|| Error::usage("enter a point in time"))?;
     let time = request.parse_time("Point in time", text, TimeArgumentUsage::AsOf)?.time;
-    let backup = request.client.get_backup(&request.id, PointSelector::At(time)).await?;
+    let backup = request.client.get_backup(&request.id, PointSelector::At(time)).await;
+    let backup = backup.map_err(|error| match error.code() {
+        Code::PointNotFound => error.with_remedy("enter a later time, or choose a listed backup"),
+        _ => error,
+    })?;
     let time = client::datetime::local(time, request.zone());
     let notice = format!("{} is the last kept backup as of {time}.", backup.point);
     Ok(Reply::Redirect { url: format!("/backups/{}", backup.point), notice })

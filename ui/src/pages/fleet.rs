@@ -144,7 +144,8 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     Reply::page("Fleet", &page, Some(if deletions.is_loading() { IN_PROGRESS } else { LIVE }))
 }
 
-/// Separates the worst problems and the newest data losses from the other problems.
+/// Separates the worst problems and the newest data losses from the other problems. Among the
+/// first, only critical problems precede a loss.
 fn split_problems(all: &[HealthProblem]) -> (Vec<&HealthProblem>, Vec<&HealthProblem>) {
     let losses = all.iter().enumerate().filter_map(|(index, problem)| match &problem.cause {
         ProblemCause::Finding(it) if it.is_data_loss() => Some((it.since_ms, index)),
@@ -158,6 +159,10 @@ fn split_problems(all: &[HealthProblem]) -> (Vec<&HealthProblem>, Vec<&HealthPro
         let list = if is_first { &mut first } else { &mut rest };
         list.push(problem);
     }
+    first.sort_by_key(|problem| {
+        let is_loss = matches!(&problem.cause, ProblemCause::Finding(it) if it.is_data_loss());
+        (problem.severity != "critical", !is_loss)
+    });
     (first, rest)
 }
 

@@ -8,10 +8,11 @@ use askama::Template;
 use client::backup::BackupRef;
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
 use client::restore::{KubeContext, before_deletion, list_contexts};
-use client::{Error, Result};
+use client::{Error, Observer, Result};
 use point::point_store::PointSelector;
 
 use crate::layout::{IN_PROGRESS, Reply};
+use crate::params::Params;
 use crate::request::PageRequest;
 use crate::restore_form::{self, TARGETS};
 use crate::restore_jobs::{RestoreChoices, RestoreJob, form_arguments};
@@ -143,27 +144,35 @@ fn new_directory(working_dir: &Path, backup: &str) -> String {
 }
 
 pub(crate) async fn preview(request: &PageRequest) -> Result<Reply> {
-    let (form, state, keys) = (&request.form, &request.state, request.keys()?);
+    start_preview(request, &request.form, BTreeMap::new()).await
+}
+
+/// Starts the preview for a form, and opens its page.
+pub(super) async fn start_preview(
+    request: &PageRequest,
+    form: &Params,
+    left_out: BTreeMap<String, String>,
+) -> Result<Reply> {
+    let (state, keys) = (&request.state, request.keys()?);
     let args = form_arguments(form, &state.options)?;
     let cluster = form.text("cluster").ok_or_else(|| Error::usage("choose a cluster"))?;
-    let (selector, notice) = match form.text("at") {
+    let selector = match form.text("at") {
         Some(BEFORE_DELETION) => find_before_deletion(request, cluster, &args).await?,
-        _ => (selector(request, cluster)?, String::new()),
+        at => selector(request, cluster, at)?,
     };
     // Fix the backup now, so that the restore uses the one that was previewed.
     let (backup, key_index) = request.client.resolve_backup(cluster, selector, keys).await?;
-    let choices =
-        RestoreChoices { form: form.clone(), left_out: BTreeMap::new(), backup, key_index };
+    let choices = RestoreChoices { form: form.clone(), left_out, backup, key_index };
     let url = state.restores.add(state.clone(), choices, request.activity.clone())?;
-    Ok(Reply::Redirect { url, notice })
+    Ok(Reply::Redirect { url, notice: String::new() })
 }
 
-/// Finds the backup from before the deletion of the items that `args` select, and says why it was chosen.
+/// Finds the backup from before the deletion of the items that `args` select, and notes why it was chosen.
 async fn find_before_deletion(
     request: &PageRequest,
     cluster: &str,
     args: &[String],
-) -> Result<(PointSelector, String)> {
+) -> Result<PointSelector> {
     let newest = request.client.resolve_backup(cluster, PointSelector::Newest, request.keys()?);
     let (newest, key_index) = newest.await?;
     let (state, cluster) = (request.state.clone(), cluster.to_owned());
@@ -173,13 +182,16 @@ async fn find_before_deletion(
         before_deletion(&options.session, &cluster, key, &(options.parse_restore)(&args)?).await
     });
     let found = search.await??;
-    let notice = [vec![found.reason], found.warnings].concat().join("; ");
-    Ok((PointSelector::Sequence(found.sequence), notice))
+    let reason = found.reason.split_once(": ").map_or(found.reason.as_str(), |parts| parts.1);
+    let backup = format!("{}@{}", found.cluster, found.sequence.get());
+    request.activity.note(&format!("{backup} was chosen because {reason}"));
+    found.warnings.iter().for_each(|warning| request.activity.warn(warning));
+    Ok(PointSelector::Sequence(found.sequence))
 }
 
 /// Parses the field that holds a backup ID or a point in time.
-fn selector(request: &PageRequest, cluster: &str) -> Result<PointSelector> {
-    let Some(at) = request.form.text("at") else { return Ok(PointSelector::Newest) };
+fn selector(request: &PageRequest, cluster: &str, at: Option<&str>) -> Result<PointSelector> {
+    let Some(at) = at else { return Ok(PointSelector::Newest) };
     match BackupRef::parse(at) {
         Ok(BackupRef { cluster: named, sequence: Some(number) }) if named == cluster => {
             Ok(PointSelector::Sequence(number))

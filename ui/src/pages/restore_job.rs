@@ -7,12 +7,14 @@ use point::progress::ReadinessState;
 use point::restore::SafetyCopy;
 use proto_types::Code;
 
+use super::restore;
 use crate::activity::{Activity, ActivitySnapshot};
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Pager;
 use crate::request::PageRequest;
 use crate::restore_jobs::{RestoreChoices, RestoreJob};
-use crate::restore_rows::{ItemRow, plan_rows, readiness_row, summary_rows};
+use crate::restore_notices::{RestoreNotices, selects_only_secrets};
+use crate::restore_rows::{ItemRow, plan_rows, readiness_row, result_rows};
 use crate::text;
 
 const ITEMS_PER_PAGE: usize = 50;
@@ -32,16 +34,15 @@ struct RestoreJobPage<'a> {
     predicted_failures: u64,
     /// A sentence about the changes that a failed preview or restore made.
     changes_before_failure: String,
-    /// The error, unless it is only that restored items are not ready.
+    /// The error, unless it is only that items are not ready or that Secrets are left out.
     failure: Option<&'a Error>,
     activity: &'a ActivitySnapshot,
-    /// Each with its tone.
-    messages: Vec<(&'static str, &'a str)>,
+    notices: RestoreNotices,
     /// The first of the items that the restore waits for, or waited for.
     readiness: Vec<ItemRow<'a>>,
     ready: usize,
-    /// Whether the preview omits Secrets from YAML files.
-    omits_secrets: bool,
+    is_yaml: bool,
+    has_diffs: bool,
     /// Whether the rows have checkboxes.
     has_choices: bool,
     rows: &'a [ItemRow<'a>],
@@ -65,25 +66,13 @@ fn changes_before_failure(error: &Error, is_confirmed: bool) -> String {
     }
 }
 
-/// Returns the warnings and notes of a stage, without those that another one repeats or continues.
-fn messages<'a>(
-    summary: &'a RestoreSummary,
-    activity: &'a ActivitySnapshot,
-) -> Vec<(&'static str, &'a str)> {
-    let notes = activity.notes.iter().map(|note| ("neutral", note.as_str()));
-    let warnings = summary.warnings.iter().chain(&activity.warnings);
-    let covers = |long: &str, short: &str| {
-        long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with(", "))
-    };
-    let mut kept: Vec<(&'static str, &'a str)> = Vec::new();
-    for (tone, message) in notes.chain(warnings.map(|warning| ("warn", warning.as_str()))) {
-        if !kept.iter().any(|(_, other)| covers(other, message)) {
-            kept.retain(|(_, other)| !covers(message, other));
-            kept.push((tone, message));
-        }
-    }
-    kept.sort_by_key(|(tone, _)| *tone != "warn");
-    kept
+/// Explains the error for a backup of files, if the target takes other items.
+fn wrong_target(error: &Error, target: &str) -> Option<Error> {
+    let has_only_files = error.cli_message().ends_with("; the backup contains .");
+    (has_only_files && target != "to").then(|| {
+        Error::new(error.code(), "this backup has files, but no matching items for this target")
+            .with_remedy("choose Change options, and then the target Directory")
+    })
 }
 
 pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
@@ -95,10 +84,14 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let targets = job.preview.summary.get().into_iter().flat_map(|preview| &preview.targets);
     let predicted_failures: u64 = targets.map(TargetSummary::predicted_failures).sum();
     let error = summary.and_then(|summary| summary.error.as_ref());
-    let failure = error.filter(|error| error.code() != Code::NotReady);
+    let target = job.choices.form.get("target");
+    let explained = error.and_then(|error| wrong_target(error, target));
+    let failure = explained.as_ref().or(error).filter(|error| {
+        error.code() != Code::NotReady && (run.is_some() || !selects_only_secrets(error))
+    });
     let title = match (run, summary) {
         (None, None) => "Preparing the preview",
-        (None, Some(_)) if error.is_some() => "The preview failed",
+        (None, Some(_)) if failure.is_some() => "The preview failed",
         (None, Some(_)) => "Review the restore",
         (Some(_), None) if activity.readiness.is_empty() => "Restoring",
         (Some(_), None) => "Waiting for readiness",
@@ -109,15 +102,10 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let all_rows = match (run, summary) {
         (_, None) => Vec::new(),
         (None, Some(preview)) => plan_rows(preview, &job.choices.left_out),
-        (Some(_), Some(result)) => summary_rows(result, true),
+        (Some(_), Some(result)) => result_rows(result, job.preview.summary.get()),
     };
     let (rows, pager) = request.paginate(&all_rows, ITEMS_PER_PAGE);
-    let mut messages = summary.map(|summary| messages(summary, activity)).unwrap_or_default();
-    // The page has a button for this flag.
-    let names_flag = |text: &str| run.is_none() && text.contains("--include-secrets");
-    let omits_secrets = messages.iter().any(|(_, message)| names_flag(message))
-        || error.is_some_and(|error| names_flag(error.cli_message()));
-    messages.retain(|(_, message)| !names_flag(message));
+    let notices = summary.map(|summary| RestoreNotices::new(summary, activity, job.cluster()));
     let awaited = activity.readiness.iter().take(ITEMS_PER_PAGE);
     let page = RestoreJobPage {
         request,
@@ -132,10 +120,11 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
             .unwrap_or_default(),
         failure,
         activity,
-        messages,
+        notices: notices.unwrap_or_default(),
         readiness: awaited.map(|item| readiness_row(item, summary.is_none())).collect(),
         ready: activity.readiness.iter().filter(|it| it.state == ReadinessState::Ready).count(),
-        omits_secrets,
+        is_yaml: target == "yaml",
+        has_diffs: rows.iter().any(|row| !row.diff.lines.is_empty()),
         has_choices: all_rows.iter().filter(|row| row.choice.is_some()).count() > 1
             || run.is_none() && !job.choices.left_out.is_empty(),
         rows,
@@ -171,13 +160,22 @@ pub(crate) async fn confirm(request: &PageRequest) -> Result<Reply> {
     Ok(Reply::Redirect { url: job.url(), notice: String::new() })
 }
 
-/// Previews the same backup and items with an option that a button of the preview sets.
+/// Previews the same items with the option or the backup that a button of the preview sets.
 pub(crate) async fn change_options(request: &PageRequest) -> Result<Reply> {
     let mut choices = request.state.restores.get(&request.id)?.choices.clone();
     for name in ["on-conflict", "include-secrets"] {
         if let Some(value) = request.form.text(name) {
             choices.form = choices.form.with(name, value);
         }
+    }
+    if let Some(backup) = request.form.text("at") {
+        // The suggested directory is named after its backup.
+        let parent = choices.form.get("to").strip_suffix(choices.backup.point.as_str());
+        if let Some(directory) = parent.map(|parent| format!("{parent}{backup}")) {
+            choices.form = choices.form.with("to", directory);
+        }
+        let form = choices.form.with("at", backup);
+        return restore::start_preview(request, &form, choices.left_out).await;
     }
     preview_again(request, choices)
 }
@@ -192,21 +190,4 @@ pub(crate) async fn stop_waiting(request: &PageRequest) -> Result<Reply> {
     let run = job.run.get().ok_or_else(|| Error::usage("the restore has not started"))?;
     run.activity.stop_waiting();
     Ok(Reply::Redirect { url: job.url(), notice: String::new() })
-}
-
-#[cfg(test)]
-mod tests {
-    use client::Observer;
-
-    use super::*;
-
-    #[test]
-    fn origin_warning_is_shown_once() {
-        let (activity, both) = (Activity::default(), "origin: unverified, freshness: unverified");
-        activity.note(both);
-        let warnings = vec!["origin: unverified".to_owned(), "a source failed".to_owned()];
-        let summary = RestoreSummary { warnings, ..RestoreSummary::default() };
-        let expected = [("warn", "a source failed"), ("neutral", both)];
-        assert_eq!(messages(&summary, &activity.snapshot()), expected);
-    }
 }

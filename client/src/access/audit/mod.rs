@@ -200,15 +200,16 @@ impl Client {
         self.audit_pages(list_request(filter, stale), limit).await
     }
 
-    /// Like [`Self::audit_events`], but skips the accepted read leases for browsing and searching.
-    /// Also returns whether it stopped early because there were too many of those.
+    /// Like [`Self::audit_events`], but skips accepted bundle reads, and the leases for browsing and
+    /// searching. Also returns whether it stopped early because there were too many of those.
     pub async fn audit_events_without_reads(
         &self,
         filter: &AuditFilter,
         limit: usize,
     ) -> Result<(Vec<EntryView>, bool)> {
         let is_read = |it: &EntryView| {
-            it.act == "open-read-lease" && it.subject.text == "read" && it.outcome == "accepted"
+            let is_lease = it.act == "open-read-lease" && it.subject.text == "read";
+            (is_lease || it.act == "read-bundle") && it.outcome == "accepted"
         };
         let mut request = v1::ListActsRequest { page_size: 1000, ..list_request(filter, false) };
         let (mut entries, mut skipped) = (Vec::new(), 0);
