@@ -173,6 +173,31 @@ pub(super) fn write_agent_config(
     write_config(&path, &config).map(|()| path)
 }
 
+/// Updates the absolute paths in an agent's config if the state directory was moved or copied.
+pub(super) fn relocate_agent_config(
+    state: &DemoStateDir,
+    path: &Path,
+    socket: &Path,
+) -> Result<()> {
+    // The agent reports an invalid config.
+    let Ok(mut config) = toml::from_str::<Value>(&read(path)?) else { return Ok(()) };
+    let key = format!("/operator/{RECOVERY_PUB}");
+    let old_root = config["recovery_key"].as_str().and_then(|path| path.strip_suffix(&key));
+    let Some(old_root) = old_root.map(PathBuf::from).filter(|old| old != state.root()) else {
+        return Ok(());
+    };
+    let relocate = |value: &mut Value| {
+        if let Ok(rest) = Path::new(value.as_str().unwrap_or_default()).strip_prefix(&old_root) {
+            *value = json!(state.root().join(rest).to_string_lossy());
+        }
+    };
+    relocate(&mut config["recovery_key"]);
+    let sources = config.get_mut("sources").and_then(Value::as_array_mut);
+    sources.into_iter().flatten().filter_map(|source| source.get_mut("path")).for_each(relocate);
+    config["socket"] = json!(socket.to_string_lossy());
+    write_config(path, &config)
+}
+
 fn write_config(path: &Path, config: &Value) -> Result<()> {
     let text = toml::to_string(config).map_err(|error| {
         Error::new(Code::Internal, format!("cannot encode a config as TOML: {error}"))

@@ -139,12 +139,20 @@ async fn dev_prints_commands_that_work_verbatim() {
     restore_payments_in_ui(&ui).await;
     stop_dev(dev, lines).await;
 
-    // After a restart, the agent finds the same objects at the API server's new address.
-    let (dev, mut lines) = start_dev(directory.path());
-    read_until(&mut lines, "Ctrl-C ").await;
-    let back_up = "strongroom backup now --config examples/prod-eu/agent/agent.toml";
-    let output = run_in_shell(&[typed[0], typed[1], back_up]).await;
-    assert!(output.contains("nothing changed, complete"), "{output}");
+    // After a restart in another place, the agents find the same files, and the same objects at
+    // the API server's new address.
+    let moved = tempfile::tempdir().expect("a directory can be made");
+    std::fs::rename(directory.path().join("state"), moved.path().join("state")).expect("moved");
+    let (dev, mut lines) = start_dev(moved.path());
+    let printed = read_until(&mut lines, "Ctrl-C ").await;
+    let cd = printed.iter().find(|line| line.starts_with("  cd ")).expect("a directory");
+    for (agent, expected) in
+        [("agent", ", complete"), ("examples/prod-eu/agent", "nothing changed, complete")]
+    {
+        let back_up = format!("strongroom backup now --config {agent}/agent.toml");
+        let output = run_in_shell(&[cd.as_str(), typed[1], back_up.as_str()]).await;
+        assert!(output.contains(expected), "{output}");
+    }
     stop_dev(dev, lines).await;
 }
 

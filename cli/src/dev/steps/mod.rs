@@ -179,6 +179,7 @@ impl Demo<'_> {
 
     /// Starts a cluster's agent as the process `name`.
     pub(super) fn spawn_agent(&self, cluster: &DemoCluster, name: &str) -> Result<ServerProcess> {
+        setup::relocate_agent_config(&self.state, &cluster.agent_config, &cluster.socket)?;
         let arguments = ["--log", "json", "agent", "run", "--stop-with-stdin", "--config"];
         let mut arguments: Vec<OsString> = arguments.map(Into::into).to_vec();
         arguments.push(cluster.agent_config.clone().into_os_string());
