@@ -12,6 +12,7 @@ const browser = await launchBrowser();
 const tab = await Tab.open(await browser.newContext({ viewport: { width: 1280, height: 860 } }), server.links()[0]);
 
 async function capture(name, colorScheme = "light") {
+  await tab.page.locator("#toast:empty").waitFor({ state: "attached" });
   await tab.page.emulateMedia({ colorScheme });
   await tab.page.evaluate("document.activeElement.blur(); scrollTo(0, 0)");
   await tab.page.screenshot({ path: `${directory}/ui-${name}.png`, caret: "initial" });

@@ -227,6 +227,8 @@ const planItems = () => /** @type {HTMLInputElement[]} */ ([...document.querySel
  */
 async function follow(url) {
   const [mayPreview, started] = [!location.pathname.startsWith("/restores"), navigation + 1];
+  // A notice belongs to the page that it appeared on.
+  if (!isDisconnected) toast("");
   await visit(url);
   const form = document.querySelector("#restore[data-complete]");
   if (mayPreview && started === navigation && form instanceof HTMLFormElement) form.requestSubmit();
