@@ -84,8 +84,8 @@ fn another_signer_is_named() {
 #[test]
 fn newer_versions_and_unknown_suites_are_reported() {
     let mut bytes = header().encode();
-    bytes[0] = 5;
-    assert_eq!(ClearHeader::decode(&bytes), Err(HeaderError::UnsupportedVersion { found: 5 }));
+    bytes[0] = 6;
+    assert_eq!(ClearHeader::decode(&bytes), Err(HeaderError::UnsupportedVersion { found: 6 }));
     let mut bytes = header().encode();
     bytes[2] = 9;
     assert_eq!(ClearHeader::decode(&bytes), Err(HeaderError::UnsupportedSuite { found: 9 }));
