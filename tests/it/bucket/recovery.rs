@@ -137,6 +137,31 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
 }
 
 #[tokio::test]
+async fn move_finishes_only_after_the_catalog_is_written() {
+    let bucket = tempfile::tempdir().expect("a directory");
+    let fleet = fleet_with_bucket(bucket.path()).await;
+    let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
+    agent.backup().await;
+    // A file in place of the cluster's directory makes every write of a record fail.
+    let catalog = bucket.path().join("catalog");
+    let records = catalog.join(agent.id.to_string());
+    std::fs::create_dir_all(&catalog).expect("created");
+    std::fs::write(&records, "").expect("written");
+    cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
+    let is_blocked = |id| !fleet.node(id).log().named("move_blocked").is_empty();
+    let status = wait_for_bundle_status(&fleet, "the move is blocked or finished", |status| {
+        status["settled"] == true || NODES.into_iter().any(is_blocked)
+    })
+    .await;
+    assert_eq!(status["settled"], false, "{status}");
+
+    std::fs::remove_file(&records).expect("removed");
+    wait_for_bundle_status(&fleet, "the move finishes", |status| is_settled(status, "bucket"))
+        .await;
+    assert!(files(&records).iter().any(|path| text(path).ends_with(".full")));
+}
+
+#[tokio::test]
 async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
     let bucket = tempfile::tempdir().expect("a directory");
     let fleet = fleet_with_bucket(bucket.path()).await;

@@ -319,6 +319,26 @@ impl BundleManager {
         tracing::warn!(%cluster, error, "the backup is not in the bucket's catalog yet");
     }
 
+    /// Writes a full record of every cluster. A move to the bucket needs them before it finishes,
+    /// because a recovery finds neither the earlier backups nor their new objects without them.
+    pub(crate) async fn write_full_records(&self, view: &AppliedStateView) -> Result<(), ApiError> {
+        if view.state.level() < CATALOG_LEVEL {
+            return Ok(());
+        }
+        self.confirm_not_superseded().await?;
+        let clusters: Vec<ClusterId> = view.state.clusters().map(|cluster| cluster.id).collect();
+        let writes = clusters.into_iter().map(|id| {
+            let (state, index) = (view.state.clone(), view.applied);
+            self.blocking("write-full-record", move |inner| {
+                inner.check_bucket_marker()?;
+                write(inner, &state, index, &id, RecordExtent::Full).map(drop)
+            })
+        });
+        let results = futures::stream::iter(writes).buffer_unordered(CONCURRENT_CLUSTERS);
+        let results: Vec<Result<(), ApiError>> = results.collect().await;
+        results.into_iter().collect()
+    }
+
     /// Returns the names of the catalog records of one cluster or of all, sorted.
     pub(crate) async fn list_catalog(
         &self,

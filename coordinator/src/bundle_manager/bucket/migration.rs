@@ -183,6 +183,18 @@ impl BundleManager {
             {
                 return Ok(true);
             }
+            // Backups that are committed after `view` have head records.
+            if location.to == BundleLocation::Bucket
+                && !is_trial
+                && let Err(error) = self.write_full_records(&view).await
+            {
+                tracing::warn!(
+                    event = "move_blocked",
+                    %error,
+                    "cannot write the bucket's catalog, so the move cannot finish; will retry"
+                );
+                return Err(error);
+            }
             let command = SetBundleLocation::Settle { began: location.began };
             let request = core_request(None, Command::SetBundleLocation(command));
             match raft.propose_here(request).await?.0 {
