@@ -5,7 +5,11 @@ const SIMILARITY_MIN: u32 = 60;
 
 /// Returns the most similar known word, if it is similar enough.
 pub fn closest_match<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let best = known.into_iter().max_by_key(|known| similarity(word, known));
+    // The Jaro similarity breaks ties. It prefers swapped characters to a different character.
+    let best = known.into_iter().max_by(|a, b| {
+        let order = similarity(word, a).cmp(&similarity(word, b));
+        order.then_with(|| strsim::jaro(word, a).total_cmp(&strsim::jaro(word, b)))
+    });
     best.filter(|known| similarity(word, known) >= SIMILARITY_MIN)
 }
 
@@ -29,5 +33,12 @@ mod tests {
             assert_eq!(closest_match(word, ["ann", "bob"]), found, "{word}");
         }
         assert_eq!(closest_match("bob", []), None);
+    }
+
+    #[test]
+    fn swapped_characters_are_closer_than_a_different_one() {
+        for known in [["prod-eu", "prod-us"], ["prod-us", "prod-eu"]] {
+            assert_eq!(closest_match("prod-ue", known), Some("prod-eu"));
+        }
     }
 }
