@@ -107,11 +107,12 @@ fn restore_details(text: &str) -> String {
     let (result, details) = split_restore(text);
     let (targets, counts) = details.split_once("; ").unwrap_or((details, ""));
     let counts: Vec<&str> = counts.split(", ").filter(|count| !count.starts_with("0 ")).collect();
-    let mut counts = counts.join(", ");
+    // The log has one count for both: an undo and `--prune` delete items.
+    let mut counts = counts.join(", ").replace("overwritten", "overwritten or deleted");
     if result == "started" || result.starts_with("dry run") {
         for (done, planned) in [
             ("created", "to create"),
-            ("overwritten", "to overwrite"),
+            ("overwritten or deleted", "to overwrite or delete"),
             ("skipped", "to skip"),
             ("failed", "not restorable"),
         ] {
@@ -136,6 +137,8 @@ mod tests {
             ("apply-policy", "waits as act 7; all", "pending as change 7; all"),
             ("register-cluster", "made", "made"),
             ("restore", "started: to vault; 10 created, 0 failed", "to vault: 10 to create"),
+            ("restore", "started: to vault; 2 overwritten", "to vault: 2 to overwrite or delete"),
+            ("restore", "succeeded: to vault; 2 overwritten", "to vault: 2 overwritten or deleted"),
             ("restore", "failed (WRONG_KEY): to vault", "to vault"),
             ("open-agent-session", "epoch 3", ""),
         ] {
