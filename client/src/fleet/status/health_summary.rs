@@ -148,9 +148,11 @@ fn stopped_agent_problem(cluster: &ClusterView) -> HealthProblem {
             cluster.name,
             cluster.last_seen()
         ),
-        help: "start the agent, or check its log and its connection to the coordinators; if the cluster \
-               is gone, run `strongroom cluster revoke NAME`"
-            .to_owned(),
+        help: format!(
+            "start the agent, or check its log and its connection to the coordinators; if the \
+             cluster is gone, run `strongroom cluster revoke {}`",
+            cluster.name
+        ),
         cause: ProblemCause::AgentStopped { cluster: cluster.name.clone() },
         place: (1, u64::MAX),
     }
