@@ -88,6 +88,8 @@ pub(crate) fn measure(
         )?;
         agent.stop(&mut memory)?;
     }
+    report.add(figure("kubernetes_backup", "s", 0.8, "a bare paged list"), &backup)?;
+    measure_open(&fleet, "kube-0", report)?;
     let agent = fleet.enroll_with("kube-restored", &source(false))?;
     fleet.backup(&agent)?;
     for run in 0..RUNS {
@@ -126,7 +128,6 @@ pub(crate) fn measure(
     fleet.stop(&mut memory)?;
 
     let limit = |ours: Vec<f64>, limit: f64| RunSamples { ours, peer: vec![limit] };
-    report.add(figure("kubernetes_backup", "s", 0.8, "a bare paged list"), &backup)?;
     report.add(figure("kubernetes_restore", "s", 0.9, "bare concurrent applies"), &restore)?;
     let name = "kubernetes_restore_beside_kubectl";
     report.add(figure(name, "s", 5.0, "kubectl apply --server-side"), &kubectl)?;
@@ -178,7 +179,6 @@ pub(crate) fn measure_ui(
             ),
         ];
         crate::ui::measure(&server.runtime, &fleet, &directory, &size, &pages, report)?;
-        measure_open(&fleet, &size, report)?;
     }
     agent.stop(&mut MemoryPeaks::default())?;
     fleet.stop(&mut MemoryPeaks::default())?;
@@ -187,7 +187,7 @@ pub(crate) fn measure_ui(
 }
 
 /// Measures `open` from its start until kubectl has printed one object, and until it has listed all.
-fn measure_open(fleet: &BenchFleet, size: &str, report: &mut BenchmarkReport) -> Result<()> {
+fn measure_open(fleet: &BenchFleet, cluster: &str, report: &mut BenchmarkReport) -> Result<()> {
     let kubectl = server::find_binary("kubectl")?;
     let key = fleet.shares().map(|share| format!("--share={}", share.display()));
     for (name, arguments, target) in [
@@ -197,11 +197,11 @@ fn measure_open(fleet: &BenchFleet, size: &str, report: &mut BenchmarkReport) ->
         let mut samples = RunSamples::default();
         for _ in 0..RUNS {
             let mut open = fleet.operator();
-            open.args(["open", "big"]).args(&key).arg("--").arg(&kubectl);
+            open.args(["open", cluster]).args(&key).arg("--").arg(&kubectl);
             samples.ours.push(process::run(open.args(arguments.split(' ')))?.wall.as_secs_f64());
             samples.peer.push(1.0);
         }
-        let name = format!("open_{size}_{name}").leak();
+        let name = format!("open_{OBJECTS}_objects_{name}").leak();
         let note = "from the start of strongroom open until kubectl has exited";
         report.add(Figure { target, note, ..figure(name, "s", 1.0, "limit") }, &samples)?;
     }
