@@ -208,7 +208,7 @@ async fn run_command(
     };
     drop(server);
     if let ChildEnding::Signaled(signal) = ending {
-        // Whoever sent the signal may kill this process before the command has exited.
+        // The sender of the signal may kill this process before the command has exited.
         let _ = std::fs::remove_dir_all(directory.path());
         // An interactive shell ignores SIGTERM.
         let is_hangup = signal == Signal::HUP || arguments.command.is_empty();

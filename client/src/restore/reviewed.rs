@@ -44,7 +44,7 @@ pub struct TargetSummary {
     pub validation: PlanValidation,
     /// The items that exist at the target, but are not in the backup.
     pub extras: Vec<ExtraItem>,
-    /// For each item that can be left out by itself, the exclude pattern that does so. Only a
+    /// For each item that can be left out separately, the exclude pattern that does so. Only a
     /// preview has them.
     pub exclude_patterns: BTreeMap<String, String>,
     review: TargetReview,

@@ -153,7 +153,7 @@ impl RequestHandler {
             body,
         };
         let (reply, response) = oneshot::channel();
-        // If nobody receives the request, `reply` is dropped, which ends the wait.
+        // If no task receives the request, `reply` is dropped, which ends the wait.
         drop(self.sender.send((request, reply)).await);
         response.await.unwrap_or_else(|_| failure(503, "the server is shutting down\n"))
     }
