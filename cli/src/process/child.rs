@@ -45,7 +45,7 @@ impl ChildEnding {
     }
 }
 
-/// Waits until the program exits or this process is told to stop. The terminal sends Ctrl-C and
+/// Waits until the program exits or this process must stop. The terminal sends Ctrl-C and
 /// Ctrl-\ to the program too, which decides what they mean.
 pub(crate) async fn wait(child: &mut Child, signals: &mut FatalSignals) -> io::Result<ChildEnding> {
     loop {

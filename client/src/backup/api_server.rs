@@ -32,7 +32,7 @@ const READS_MAX: usize = 4;
 /// Maximum content that is kept for later requests. k9s repeats its requests every two seconds.
 const CACHE_BYTES_MAX: usize = 128 << 20;
 
-/// Selects what a [`BackupApiServer`] serves.
+/// Selects the contents of a [`BackupApiServer`].
 #[derive(Debug, Clone, Default)]
 pub struct ApiServerOptions {
     /// The source to serve. Required if several sources have Kubernetes objects.

@@ -45,7 +45,7 @@ pub struct HttpRequest {
     pub body: Vec<u8>,
 }
 
-/// A response. Clients are told not to cache it.
+/// A response. Its headers forbid caching.
 #[derive(Debug)]
 pub struct HttpResponse {
     pub status: u16,
