@@ -112,9 +112,9 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
         // Only the user's own process serves web pages.
         ("axum", &["ui"]),
         // Only `storage-bucket` accesses object stores, and it selects reqwest's TLS backend.
-        // `source-http` uses reqwest for Vault and Consul.
+        // `source-http` uses reqwest for Vault and Consul, and `proto` for SSO and notifications.
         ("object_store", &["storage-bucket"]),
-        ("reqwest", &["storage-bucket", "source-http"]),
+        ("reqwest", &["storage-bucket", "source-http", "proto"]),
         ("croner", &["proto"]),
         // Only `source-kubernetes` calls the Kubernetes API. The others read Secrets through it.
         ("kube", &["source-kubernetes"]),
@@ -124,8 +124,8 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
         ("aes-gcm", &["bundle", "vault-format", "neuvector-format"]),
         ("hkdf", &["bundle"]),
         // `ring` provides SHA-256 for stored data. `sha2`, which zeroizes its state, is used for
-        // secrets.
-        ("ring", &["proto-types"]),
+        // secrets. The coordinator checks ID tokens and signs notifications with `ring`.
+        ("ring", &["proto-types", "coordinator"]),
         (
             "sha2",
             &[
