@@ -185,7 +185,7 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     let form =
         format!("cluster={}&at={terminating}&target=to-kubernetes&namespace=shop", agent.cluster);
     let (_, page) = ui.preview(&form).await;
-    assert!(page.contains(&format!("strongroom restore {good} --to-kubernetes")), "{page}");
+    assert!(page.contains(&format!("name=\"at\" value=\"{good}\">Preview {good}<")), "{page}");
     assert!(page.contains("role=\"alert\"") && !page.contains("name=\"confirm\""), "{page}");
     let (_, page) = ui.preview(&form.replace(&terminating, "before-deletion")).await;
     assert!(page.contains(&good) && page.contains("name=\"confirm\""), "{page}");
