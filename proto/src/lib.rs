@@ -21,6 +21,7 @@ pub mod renewal;
 pub mod schedule;
 pub mod serving;
 pub mod tls;
+pub mod web_client;
 
 pub use error::{ApiError, detail, os_error_number};
 

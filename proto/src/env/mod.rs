@@ -51,7 +51,7 @@ impl Env {
         }
     }
 
-    /// Returns this environment with a network that uses no proxy.
+    /// Returns this environment with a network that reaches coordinators without a proxy.
     #[must_use]
     pub fn without_proxy(&self) -> Self {
         Self { net: Arc::new(DirectNet(self.net.clone())), ..self.clone() }
@@ -143,9 +143,13 @@ pub trait Net: Send + Sync + 'static {
     fn proxy_for(&self, _address: &str) -> Option<SelectedProxy> {
         None
     }
+    /// Returns the proxy for a service outside the fleet, if there is one.
+    fn web_proxy_for(&self, _url: &hyper::Uri) -> Option<SelectedProxy> {
+        None
+    }
 }
 
-/// Another network, without its proxy.
+/// Another network, without its proxy for coordinators.
 struct DirectNet(Arc<dyn Net>);
 
 impl Net for DirectNet {
@@ -160,6 +164,9 @@ impl Net for DirectNet {
     }
     fn listen_local(&self, path: &Path) -> io::Result<Box<dyn Listener>> {
         self.0.listen_local(path)
+    }
+    fn web_proxy_for(&self, url: &hyper::Uri) -> Option<SelectedProxy> {
+        self.0.web_proxy_for(url)
     }
 }
 
@@ -287,6 +294,9 @@ impl Net for TcpNet {
     }
     fn proxy_for(&self, address: &str) -> Option<SelectedProxy> {
         proxy::for_coordinator(address, |name| std::env::var(name).ok())
+    }
+    fn web_proxy_for(&self, url: &hyper::Uri) -> Option<SelectedProxy> {
+        proxy::select(url, None, |name| std::env::var(name).ok()).transpose()
     }
 }
 

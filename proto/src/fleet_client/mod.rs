@@ -7,7 +7,7 @@ mod address_cache;
 pub mod channel;
 pub mod generation;
 pub mod pagination;
-mod proxy_tunnel;
+pub(crate) mod proxy_tunnel;
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -97,19 +97,29 @@ fn timed_out() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the connection timed out")
 }
 
-/// Asks the proxy for a connection to `address`. The proxy resolves the name.
-async fn open_tunnel(net: &dyn Net, proxy: &Intercept, address: &str) -> io::Result<Connection> {
-    let (uri, scheme) = (proxy.uri().clone(), proxy.uri().scheme_str());
-    let destination: Uri = format!("https://{address}").parse().map_err(io::Error::other)?;
-    let mut connection = net.connect(&host_and_port(&uri)).await?;
-    if scheme == Some("https") {
+/// Connects to the proxy itself.
+pub(crate) async fn connect_to_proxy(net: &dyn Net, proxy: &Intercept) -> io::Result<Connection> {
+    let uri = proxy.uri();
+    let mut connection = net.connect(&host_and_port(uri)).await?;
+    if uri.scheme_str() == Some("https") {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         let config = rustls::ClientConfig::with_platform_verifier().map_err(flatten)?;
         let stream = TlsConnector::from(Arc::new(config)).connect(name, connection).await;
         connection = Connection::new(stream.map_err(flatten)?, None, None);
     }
-    let mut connection = Some(TokioIo::new(connection));
+    Ok(connection)
+}
+
+/// Asks the proxy for a connection to `address`. The proxy resolves the name.
+pub(crate) async fn open_tunnel(
+    net: &dyn Net,
+    proxy: &Intercept,
+    address: &str,
+) -> io::Result<Connection> {
+    let (uri, scheme) = (proxy.uri().clone(), proxy.uri().scheme_str());
+    let destination: Uri = format!("https://{address}").parse().map_err(io::Error::other)?;
+    let mut connection = Some(TokioIo::new(connect_to_proxy(net, proxy).await?));
     let connector = service_fn(move |_: Uri| {
         std::future::ready(connection.take().ok_or(io::Error::from(io::ErrorKind::NotConnected)))
     });
