@@ -155,7 +155,7 @@ const fn grpc_code(code: Code) -> tonic::Code {
         Code::InvalidArgument | Code::InvalidConfig => tonic::Code::InvalidArgument,
         Code::Unavailable | Code::Busy | Code::AddressInUse => tonic::Code::Unavailable,
         Code::DeadlineExceeded => tonic::Code::DeadlineExceeded,
-        Code::Unauthenticated => tonic::Code::Unauthenticated,
+        Code::Unauthenticated | Code::SsoLoginRefused => tonic::Code::Unauthenticated,
         Code::PermissionDenied | Code::WrongFleet => tonic::Code::PermissionDenied,
         Code::StaleEpoch
         | Code::StaleHead
@@ -170,6 +170,8 @@ const fn grpc_code(code: Code) -> tonic::Code {
         | Code::LevelTooLow
         | Code::TimeFrozen
         | Code::UploadFirst
+        | Code::SsoNotConfigured
+        | Code::SsoProviderUnavailable
         | Code::NotReady
         | Code::Rollback => tonic::Code::FailedPrecondition,
         Code::DigestMismatch | Code::BadSignature | Code::WrongCluster => {

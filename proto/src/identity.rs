@@ -7,11 +7,14 @@
 //! <node>.coordinator.<fleet>.strongroom.internal     and  coordinator.<fleet>.strongroom.internal
 //! <cluster id>.agent.<fleet>.strongroom.internal
 //! <name>.<role>.operator.<fleet>.strongroom.internal
+//! <name>.<role>.sso.<fleet>.strongroom.internal
 //! ```
+//!
+//! SSO users have their own form, so that releases that would renew their certificates reject them.
 
 use std::fmt;
 
-use proto_types::{ClusterId, Code, FleetId, NodeId};
+use proto_types::{ClusterId, Code, FleetId, NodeId, is_sso_user_name};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::error::ApiError;
@@ -57,6 +60,19 @@ pub enum Principal {
     },
 }
 
+impl Principal {
+    /// Returns whether this is a user who logged in through the OIDC provider. Such a user's
+    /// certificate is short-lived and cannot be renewed.
+    pub fn is_sso(&self) -> bool {
+        matches!(self, Self::Operator { name, .. } if is_sso_user_name(name))
+    }
+
+    /// Returns the DNS label that follows a user's role.
+    fn user_label(&self) -> &'static str {
+        if self.is_sso() { "sso" } else { "operator" }
+    }
+}
+
 /// A principal and the fleet that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
@@ -90,7 +106,11 @@ impl Identity {
             }
             Principal::Agent(cluster) => vec![format!("{cluster}.agent.{fleet}.{SUFFIX}")],
             Principal::Operator { name, role } => {
-                vec![format!("{name}.{}.operator.{fleet}.{SUFFIX}", role.as_str())]
+                vec![format!(
+                    "{name}.{}.{}.{fleet}.{SUFFIX}",
+                    role.as_str(),
+                    self.party.user_label()
+                )]
             }
         }
     }
@@ -124,11 +144,12 @@ impl Identity {
         let (party, fleet) = match labels.as_slice() {
             [node, "coordinator", fleet] => (Principal::Coordinator(node.parse().ok()?), fleet),
             [cluster, "agent", fleet] => (Principal::Agent(cluster.parse().ok()?), fleet),
-            [name, role, "operator", fleet] => {
+            [name, role, label, fleet] => {
                 let role = [Role::Viewer, Role::Operator, Role::Admin]
                     .into_iter()
                     .find(|known| known.as_str() == *role)?;
-                (Principal::Operator { name: (*name).to_owned(), role }, fleet)
+                let user = Principal::Operator { name: (*name).to_owned(), role };
+                ((user.user_label() == *label).then_some(user)?, fleet)
             }
             _ => return None,
         };
@@ -147,6 +168,7 @@ mod tests {
             Principal::Coordinator(NodeId::new(3)),
             Principal::Agent(ClusterId::from_bytes([9; 16])),
             Principal::Operator { name: "ann".into(), role: Role::Admin },
+            Principal::Operator { name: "sso-ann-0123456789ab".into(), role: Role::Viewer },
         ] {
             let identity = Identity { fleet, party };
             let names = identity.dns_names();
@@ -154,6 +176,8 @@ mod tests {
         }
         for bad in [
             "example.com",
+            "ann.admin.sso.07070707070707070707070707070707.strongroom.internal",
+            "sso-ann-0123456789ab.admin.operator.07070707070707070707070707070707.strongroom.internal",
             "1.coordinator.0707.strongroom.internal",
             "x.root.operator.07070707070707070707070707070707.strongroom.internal",
             "coordinator.07070707070707070707070707070707.strongroom.internal",

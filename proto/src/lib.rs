@@ -14,6 +14,7 @@ pub mod error;
 pub mod fleet_client;
 pub mod identity;
 pub mod input_file;
+pub mod label_selector;
 pub mod log_throttle;
 pub mod messages;
 pub mod metric;

@@ -7,6 +7,7 @@ mod certificates;
 pub mod environment;
 mod locations;
 mod settings;
+mod sso;
 mod targets;
 mod tuning;
 mod validation;
@@ -23,6 +24,7 @@ use serde::Deserialize;
 pub use certificates::CertificatesConfig;
 pub use locations::BackupLocations;
 pub use settings::{SettingsFile, SharedFleetSettings};
+pub use sso::{SsoConfig, SsoGroup, is_secure_url};
 pub use targets::{BucketConfig, SnapshotsConfig};
 pub use tuning::{
     FindingsConfig, Limits, MembershipConfig, RaftConfig, RetentionConfig, ScrubConfig,
@@ -83,6 +85,8 @@ pub struct Config {
     pub never_snapshots: bool,
     /// Lifetimes of issued certificates.
     pub certificates: CertificatesConfig,
+    /// The OIDC provider through which users may log in.
+    pub sso: Option<SsoConfig>,
     /// Thresholds for the findings that the leader raises.
     pub findings: FindingsConfig,
     /// Settings for pruning, which the leader performs.

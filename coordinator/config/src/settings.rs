@@ -8,7 +8,7 @@ use proto::input_file::InputLimit;
 use proto_types::Code;
 
 /// Sections that apply to the whole fleet.
-const SECTIONS: [&str; 10] = [
+const SECTIONS: [&str; 11] = [
     "membership",
     "raft",
     "limits",
@@ -16,6 +16,7 @@ const SECTIONS: [&str; 10] = [
     "bucket",
     "snapshots",
     "certificates",
+    "sso",
     "findings",
     "retention",
     "trial",

@@ -81,6 +81,34 @@ fn config_errors_include_location_and_remedy() {
 }
 
 #[test]
+fn sso_section_has_defaults_and_is_validated() {
+    let good = format!(
+        "{GOOD}[sso]\nissuer = 'https://id.example.com'\nclient_id = 'app'\n\
+         [[sso.groups]]\ngroup = 'shop'\nrole = 'operator'\nclusters = 'team=shop'\n"
+    );
+    let config = Config::parse(&good, Path::new("/")).unwrap();
+    assert_eq!(config.settings().sections(), ["sso"]);
+    let sso = config.sso.unwrap();
+    assert_eq!(sso.scopes, ["openid", "profile", "email"]);
+    assert_eq!((sso.lifetime_ms, sso.device_flow), (12 * 3_600_000, true));
+    assert_eq!(sso.groups[0].limit.as_ref().unwrap().to_string(), "team=shop");
+    assert!(is_secure_url("http://127.0.0.1:9/a") && is_secure_url("http://[::1]:9"));
+    for (from, to, expected) in [
+        ("https://id", "http://id", "sso.issuer:"),
+        ("https://id", "http://127.0.0.1.id", "sso.issuer:"),
+        ("'app'", "''", "sso.client_id:"),
+        ("'app'", "'app'\nlifetime = '25h'", "sso.lifetime:"),
+        ("'app'", "'app'\nlifetime = '-1h'", "sso.lifetime:"),
+        ("'operator'", "'root'", "role must be"),
+        ("'team=shop'", "''", "clusters:"),
+        ("clusters =", "cluster =", "unknown field `cluster`"),
+    ] {
+        let problems = Config::parse(&good.replacen(from, to, 1), Path::new("/")).unwrap_err();
+        assert!(problems.concat().contains(expected), "{to}: {problems:?}");
+    }
+}
+
+#[test]
 fn config_from_environment_replaces_or_overrides_file() {
     let set = |pairs: &[(&str, &str)]| -> Vec<(String, String)> {
         let named = pairs.iter();

@@ -6,6 +6,7 @@ use proto::tls::TlsFiles;
 use proto_types::{FleetId, Level, NodeId};
 use serde::Deserialize;
 
+use super::sso::SsoFile;
 use super::targets::SnapshotsFile;
 
 use super::{
@@ -51,6 +52,7 @@ pub(super) struct RawCoordinatorConfig {
     snapshots: Option<SnapshotsFile>,
     #[serde(default)]
     certificates: CertificatesConfig,
+    sso: Option<SsoFile>,
     #[serde(default)]
     findings: FindingsConfig,
     #[serde(default)]
@@ -114,6 +116,7 @@ impl Config {
         check_limits(&file, &mut problems);
         check_upgrade(file.upgrade, &mut problems);
         file.certificates.check(&mut problems);
+        let sso = file.sso.map(|sso| sso.check(directory, &mut problems));
         if file.limits.request_bytes_max < (2 << 20) {
             problems.push(
                 "limits.request_bytes_max: must be at least 2 MiB to fit a 1 MiB bundle chunk"
@@ -176,6 +179,7 @@ impl Config {
             never_snapshots,
             is_trial,
             certificates: file.certificates,
+            sso,
             findings: file.findings,
             retention: file.retention,
             upgrade: file.upgrade,

@@ -214,6 +214,16 @@ pub const SHARED_PACKAGES_MAX: usize = 16;
 pub const PACKAGES_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of personal keys, and of cluster limits.
 pub const USER_ROWS_MAX: usize = 16_384;
+/// Maximum number of SSO users. It leaves half of [`USER_ROWS_MAX`] to other users.
+pub const SSO_USERS_MAX: usize = 8192;
+/// Maximum number of one SSO user's ID tokens that are remembered to prevent their replay.
+pub const SSO_RECENT_LOGINS_MAX: usize = 16;
+/// Maximum length of an SSO user's identity at the provider.
+pub const SSO_IDENTITY_BYTES_MAX: usize = 100;
+/// How long after its issue time an ID token is accepted: ten minutes, and one for clock skew.
+pub const SSO_TOKEN_AGE_MS_MAX: u64 = 11 * 60 * 1000;
+/// Maximum lifetime of an SSO user's certificate.
+pub const SSO_LIFETIME_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 /// Maximum number of terms in a cluster limit.
 pub const CLUSTER_LIMIT_TERMS_MAX: usize = 32;
 /// Maximum length of a cluster limit's text.

@@ -87,11 +87,14 @@ pub(crate) const fn is_refusal(code: Code) -> bool {
         | Code::NothingMatches
         | Code::NoSpace
         | Code::UpdatesGone
+        | Code::SsoNotConfigured
+        | Code::SsoProviderUnavailable
         | Code::UploadFirst => false,
         Code::InvalidArgument
         | Code::InvalidConfig
         | Code::Unauthenticated
         | Code::PermissionDenied
+        | Code::SsoLoginRefused
         | Code::WrongFleet
         | Code::StaleEpoch
         | Code::StaleHead

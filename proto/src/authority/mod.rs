@@ -383,6 +383,14 @@ pub fn requested_key(request: &[u8]) -> Result<[u8; 32], ApiError> {
     Ok(Sha256::digest(read_request(request)?.public_key.subject_public_key_info()))
 }
 
+/// Returns the OIDC nonce that binds an ID token to the key in a certificate signing request.
+///
+/// # Errors
+/// Fails like [`requested_key`].
+pub fn sso_nonce(request: &[u8]) -> Result<String, ApiError> {
+    Ok(requested_key(request)?.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
 fn read_request(request: &[u8]) -> Result<CertificateSigningRequestParams, ApiError> {
     let der = CertificateSigningRequestDer::from(request);
     CertificateSigningRequestParams::from_der(&der).map_err(|error| {

@@ -90,6 +90,19 @@ codes! {
     PermissionDenied = "PERMISSION_DENIED", retry false, exit 4,
         "ask a user who has the required role (`strongroom operator list`); if a token was \
          rejected, ask an admin for a new one";
+    /// The coordinator's configuration has no `[sso]` section.
+    SsoNotConfigured = "SSO_NOT_CONFIGURED", retry false, exit 2,
+        "ask an admin to add the same `[sso]` section to every coordinator (see docs/sso.md), or \
+         for a token from `strongroom user add NAME`";
+    /// The coordinator rejected the ID token, the user is in no configured group, or the user was
+    /// revoked.
+    SsoLoginRefused = "SSO_LOGIN_REFUSED", retry false, exit 4,
+        "run `strongroom login --sso` again; if the error persists, ask an admin to compare it \
+         with the coordinators' `[sso]` section";
+    /// The OIDC provider is unreachable, or its response is invalid.
+    SsoProviderUnavailable = "SSO_PROVIDER_UNAVAILABLE", retry false, exit 3,
+        "check that the issuer is reachable from the coordinators and from this host, then log in \
+         again; existing certificates keep working";
     /// The peer belongs to another fleet.
     WrongFleet = "WRONG_FLEET", retry false, exit 4,
         "check the `coordinators` addresses in operator.toml or agent.toml";

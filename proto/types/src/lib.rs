@@ -15,6 +15,7 @@ mod mutex;
 mod point;
 mod sha256;
 pub mod shared_finding_kinds;
+mod sso_name;
 mod statements;
 mod token_hash;
 mod units;
@@ -40,6 +41,7 @@ pub use ids::{
 pub use mutex::lock;
 pub use point::{PointName, PointNameError, check_cluster_name};
 pub use sha256::Sha256;
+pub use sso_name::{is_sso_user_name, sso_user_name};
 pub use statements::admin_admission::AdminAdmission;
 pub use statements::drill::{DrillDepth, DrillResult};
 pub use statements::key_rotation::{LineageStatement, RecoverySuccession};

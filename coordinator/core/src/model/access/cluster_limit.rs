@@ -22,7 +22,7 @@ impl ClusterLimit {
     }
 
     /// Returns whether the selector has terms, is printable and is within the size limits.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let text = self.to_string();
         (1..=CLUSTER_LIMIT_TERMS_MAX).contains(&self.0.len())
             && self.0.iter().all(|(key, _)| !key.is_empty())
