@@ -1,7 +1,7 @@
 //! A segmented write-ahead log for the Raft log and vote, with a single writer, group commit and
 //! one fdatasync per batch.
 //!
-//! It stores opaque records, and `raft::log_store` adapts it to openraft. Decision 0002 explains
+//! It stores opaque records, and `raft::log_store` adapts it to openraft. Decision 0001 explains
 //! why it is a custom implementation, and `docs/formats-storage.md` specifies the format.
 //!
 //! After any crash, either all acknowledged data is present or opening the log fails. A torn tail
