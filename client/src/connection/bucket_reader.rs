@@ -4,7 +4,7 @@
 //! time when it was opened.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use coordinator_core::{BucketInventory, CatalogListing, CatalogRecord, RecordName, limits};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -14,7 +14,7 @@ use proto::env::Env;
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime};
 use serde::Deserialize;
 use storage_bucket::{Bucket, BucketError, bundle_objects};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::connection::bucket_env;
 use crate::name_list::first_names;
@@ -42,6 +42,7 @@ pub struct BucketReader {
     listed_at: LogTime,
     warnings: Mutex<BTreeSet<String>>,
     bundle_reads: Semaphore,
+    large_window: Arc<Semaphore>,
 }
 
 impl BucketReader {
@@ -63,8 +64,14 @@ impl BucketReader {
         for cause in listing.damaged().iter().filter_map(|name| unreadable.get(name)) {
             observer.warn(&format!("some backups may not be listed: {cause}"));
         }
-        let bundle_reads = Semaphore::new(BUNDLE_READS_MAX);
-        Ok(Self { objects, listing, listed_at, warnings: Mutex::default(), bundle_reads })
+        Ok(Self {
+            objects,
+            listing,
+            listed_at,
+            warnings: Mutex::default(),
+            bundle_reads: Semaphore::new(BUNDLE_READS_MAX),
+            large_window: Arc::new(Semaphore::new(1)),
+        })
     }
 
     /// Returns the URL that the bucket was opened with.
@@ -120,6 +127,11 @@ impl BucketReader {
     /// Reads a small object, or returns `None` if it does not exist. `name` is relative to the prefix.
     pub async fn read_object(&self, name: &str) -> Result<Option<Vec<u8>>> {
         self.objects.read(name).await
+    }
+
+    /// Reserves the memory for a large read-ahead window. One download at a time gets it.
+    pub(crate) fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
+        self.large_window.clone().try_acquire_owned().ok()
     }
 
     /// Reads a range of a bundle. Returns fewer bytes only at its end.

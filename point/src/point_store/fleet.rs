@@ -14,7 +14,7 @@ use proto::v1::acts_client::ActsClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
-use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit, oneshot};
 use tonic::Streaming;
 
 use super::lease::{LeaseHandle, ReadLease};
@@ -214,6 +214,10 @@ impl PointStore for FleetPointStore {
         if let Some(cache) = &self.cache {
             cache.prefetch(&self.client, ranges);
         }
+    }
+
+    fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
+        self.client.reserve_large_window()
     }
 
     fn report_damaged(&self, bundle: BundleId) -> BoxFuture<'_, ()> {

@@ -26,6 +26,7 @@ use proto_types::{
     Sequence, SigningPublicKey, check_cluster_name,
 };
 use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedSemaphorePermit;
 
 pub use decrypt::EncryptedRange;
 pub use fleet::{FleetPointStore, hold};
@@ -310,6 +311,12 @@ pub trait PointStore: Send + Sync + 'static {
 
     /// Announces the next reads, so that the store can request the small ones together.
     fn prefetch(&self, _ranges: &[ByteRange]) {}
+
+    /// Reserves the memory for a large read-ahead window, if the store is remote and its reader can
+    /// afford one.
+    fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
+        None
+    }
 
     /// Reports that a bundle was damaged, so that the next read uses another copy and the damaged
     /// one is repaired if possible.

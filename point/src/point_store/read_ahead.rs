@@ -11,7 +11,7 @@ use bytes::Bytes;
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::{BundleId, Code};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::read::{ByteRange, RANGE_BYTES_MAX, read_range};
@@ -27,6 +27,9 @@ const WINDOW_BYTES_MIN: u64 = 1 << 20;
 const WINDOW_BYTES_MAX: u64 = 20 << 20;
 /// Maximum window for blobs. A restore also holds their plaintext, and may run in an agent's pod.
 const BLOB_WINDOW_BYTES_MAX: u64 = 14 << 20;
+/// Maximum window if the store grants a large one. A coordinator has only this much memory for
+/// bucket responses, and serves further ranges with many small requests, which is slower.
+const LARGE_WINDOW_BYTES_MAX: u64 = 48 << 20;
 /// Factor by which the window grows in one round trip.
 const WINDOW_GROWTH: u64 = 4;
 /// Duration of a read above which the window is halved.
@@ -46,6 +49,8 @@ pub(crate) struct ReadAhead {
     pending: VecDeque<PendingRead>,
     window_bytes: u64,
     window_bytes_max: u64,
+    /// Replaces `window_bytes_max` with [`LARGE_WINDOW_BYTES_MAX`].
+    large_window: Option<OwnedSemaphorePermit>,
 }
 
 impl ReadAhead {
@@ -62,6 +67,7 @@ impl ReadAhead {
             pending: VecDeque::new(),
             window_bytes: WINDOW_BYTES_MIN,
             window_bytes_max: BLOB_WINDOW_BYTES_MAX,
+            large_window: None,
         }
     }
 
@@ -88,7 +94,14 @@ impl ReadAhead {
         } else {
             self.window_bytes + length * (WINDOW_GROWTH - 1)
         };
-        self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, self.window_bytes_max);
+        if window_bytes > self.window_bytes_max && self.large_window.is_none() {
+            self.large_window = self.store.reserve_large_window();
+        }
+        let max = match self.large_window {
+            Some(_) => LARGE_WINDOW_BYTES_MAX,
+            None => self.window_bytes_max,
+        };
+        self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, max);
         bytes.map(Some)
     }
 

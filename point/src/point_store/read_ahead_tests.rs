@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use proto::env::BoxFuture;
+use tokio::sync::Semaphore;
 
 use super::*;
 use crate::point_store::{PointInfo, PointStore, RecencyClaim};
@@ -18,6 +19,7 @@ struct DistantStore {
     info: PointInfo,
     bundle_bytes: u64,
     delay: Duration,
+    large_window: Arc<Semaphore>,
 }
 
 impl PointStore for DistantStore {
@@ -44,6 +46,10 @@ impl PointStore for DistantStore {
         .boxed()
     }
 
+    fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
+        self.large_window.clone().try_acquire_owned().ok()
+    }
+
     fn report_damaged(&self, _bundle: BundleId) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -51,7 +57,8 @@ impl PointStore for DistantStore {
 
 fn reader(count: u8, listed_bytes: u64, bundle_bytes: u64, delay: Duration) -> ReadAhead {
     let info = crate::testing::info(1, 1, 1, None);
-    let store: SharedStore = Arc::new(DistantStore { info, bundle_bytes, delay });
+    let large_window = Arc::new(Semaphore::new(0));
+    let store: SharedStore = Arc::new(DistantStore { info, bundle_bytes, delay, large_window });
     let entry = |number| BundleEntry {
         id: BundleId::from_bytes([number; 32]),
         kind: "config".to_owned(),
@@ -81,6 +88,32 @@ async fn round_trips(count: u8, bytes: u64, delay: Duration) -> u128 {
 async fn reads_overlap_within_and_across_bundles() {
     assert!(round_trips(1, 61 * MIB, ROUND_TRIP).await <= 5);
     assert!(round_trips(100, 2000, ROUND_TRIP).await <= 3);
+}
+
+/// Reads four ranges, after which the window is fully grown, and returns its size in MiB.
+async fn grown_window(reads: &mut ReadAhead) -> u64 {
+    for _ in 0..4 {
+        reads.next().await.unwrap().unwrap();
+    }
+    reads.fill_window();
+    reads.pending.iter().map(|read| read.length).sum::<u64>() / MIB
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_reader_at_a_time_gets_the_large_window() {
+    let store: SharedStore = Arc::new(DistantStore {
+        info: crate::testing::info(1, 1, 1, None),
+        bundle_bytes: 1024 * MIB,
+        delay: ROUND_TRIP,
+        large_window: Arc::new(Semaphore::new(1)),
+    });
+    let ranges = || Box::new(bundle_ranges(BundleId::ZERO, 1024 * MIB));
+    let mut first = ReadAhead::new(&store, &Env::system(), ranges());
+    let mut second = ReadAhead::new(&store, &Env::system(), ranges());
+    assert_eq!(grown_window(&mut first).await, 48);
+    assert_eq!(grown_window(&mut second).await, 12);
+    drop(first);
+    assert_eq!(grown_window(&mut second).await, 48);
 }
 
 #[tokio::test(start_paused = true)]

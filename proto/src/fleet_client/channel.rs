@@ -20,6 +20,12 @@ use crate::fleet_client::proxy_tunnel;
 use crate::tls::ClientTls;
 use proto_types::{Code, FleetId};
 
+/// A client's connection window. It covers 48 MiB of read-ahead while h2 withholds the update for up
+/// to a third of the window. It reserves no memory: the read-ahead limits the requested data.
+const CLIENT_WINDOW_BYTES: u32 = 80 << 20;
+/// The connection window between coordinators, which bounds the unread data of concurrent repairs.
+const PEER_WINDOW_BYTES: u32 = 40 << 20;
+
 /// Connection and keepalive timeouts for a channel.
 #[derive(Debug, Clone, Copy)]
 pub struct ChannelTimeouts {
@@ -48,15 +54,25 @@ pub fn lazy_channel(
     tls: ClientTls,
     deadlines: ChannelTimeouts,
 ) -> Channel {
-    channel_to_any(net, vec![address.to_owned()], tls, deadlines)
+    channel_with_window(net, vec![address.to_owned()], tls, deadlines, CLIENT_WINDOW_BYTES)
 }
 
-/// Like [`lazy_channel`], but connects to the first address that responds.
+/// Like [`lazy_channel`], but for a coordinator's peer. Connects to the first address that responds.
 pub fn channel_to_any(
     net: Arc<dyn Net>,
     addresses: Vec<String>,
     tls: ClientTls,
     deadlines: ChannelTimeouts,
+) -> Channel {
+    channel_with_window(net, addresses, tls, deadlines, PEER_WINDOW_BYTES)
+}
+
+fn channel_with_window(
+    net: Arc<dyn Net>,
+    addresses: Vec<String>,
+    tls: ClientTls,
+    deadlines: ChannelTimeouts,
+    window_bytes: u32,
 ) -> Channel {
     let addresses: Arc<[String]> = addresses.into();
     let connector = service_fn(move |_: Uri| {
@@ -89,9 +105,9 @@ pub fn channel_to_any(
         .keep_alive_timeout(deadlines.keep_alive_timeout)
         .keep_alive_while_idle(true)
         // A range of 4 MiB and its framing must fit in a stream's window, or its end costs another
-        // round trip. The connection's window covers 20 MiB of read-ahead and delayed updates.
+        // round trip.
         .initial_stream_window_size(5 << 20)
-        .initial_connection_window_size(40 << 20)
+        .initial_connection_window_size(window_bytes)
         .connect_with_connector_lazy(connector)
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use proto_types::{Code, FleetId, SessionId, lock};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -27,6 +27,7 @@ use crate::env::Env;
 use crate::error::{ApiError, tls_error};
 use crate::fleet_client::channel::{ChannelTimeouts, lazy_channel};
 use crate::fleet_client::generation::Generation;
+use crate::identity::Principal;
 use crate::tls::{ClientTls, TlsMaterial};
 use crate::v1;
 
@@ -77,6 +78,8 @@ pub struct FleetClient {
     errors: Mutex<BTreeMap<String, ApiError>>,
     preferred: AtomicUsize,
     bundle_reads: Semaphore,
+    /// Has one permit in a user's client, and none in an agent's.
+    large_window: Arc<Semaphore>,
     policy: RetryPolicy,
     session: Mutex<WriteSession>,
 }
@@ -120,8 +123,16 @@ impl FleetClient {
         policy: RetryPolicy,
     ) -> Result<Arc<Self>, ApiError> {
         let client = Self::of_fleet(env, addresses, &tls.client(), tls.identity().fleet, policy)?;
-        client.shown.store(tls.certificate_metadata().authority, Ordering::Relaxed);
+        client.adopt_certificate(tls);
         Ok(client)
+    }
+
+    /// Applies the settings that depend on a new client's certificate.
+    fn adopt_certificate(&self, tls: &TlsMaterial) {
+        self.shown.store(tls.certificate_metadata().authority, Ordering::Relaxed);
+        if matches!(tls.identity().party, Principal::Operator { .. }) {
+            self.large_window.add_permits(1);
+        }
     }
 
     /// Like [`Self::new`], but caches discovered coordinator addresses in the file `memory`, which
@@ -134,7 +145,7 @@ impl FleetClient {
         memory: PathBuf,
     ) -> Result<Arc<Self>, ApiError> {
         let mut client = Self::build(env, addresses, &tls.client(), tls.identity().fleet, policy)?;
-        client.shown = AtomicU32::new(tls.certificate_metadata().authority);
+        client.adopt_certificate(tls);
         let met = address_cache::read(&memory);
         let generation_file = memory.with_file_name(GENERATION_FILE);
         client.newest = Mutex::new(Generation::read(&generation_file));
@@ -185,6 +196,7 @@ impl FleetClient {
             errors: Mutex::default(),
             preferred: AtomicUsize::new(0),
             bundle_reads: Semaphore::new(BUNDLE_READS_MAX),
+            large_window: Arc::new(Semaphore::new(0)),
             policy,
             session,
         })
@@ -206,6 +218,7 @@ impl FleetClient {
             errors: Mutex::default(),
             preferred: AtomicUsize::new(0),
             bundle_reads: Semaphore::new(BUNDLE_READS_MAX),
+            large_window: Arc::new(Semaphore::new(0)),
             policy: RetryPolicy { total_timeout: Duration::ZERO, ..self.policy },
             session: Mutex::new(WriteSession::new(&self.env)),
         };
@@ -315,6 +328,12 @@ impl FleetClient {
     /// the read ends.
     pub async fn bundle_read_permit(&self) -> SemaphorePermit<'_> {
         self.bundle_reads.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Reserves the memory for a large read-ahead window. One download at a time gets it, and never
+    /// an agent's, because an agent has a memory limit.
+    pub fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
+        self.large_window.clone().try_acquire_owned().ok()
     }
 
     /// Reconnects if the client certificate now comes from a different CA. Existing connections are

@@ -255,9 +255,13 @@ impl AgentFixture {
         Config::parse(&self.path("agent.toml"), &text).unwrap()
     }
 
-    fn client(&self, principal: &TestPrincipal, address: String) -> Arc<FleetClient> {
+    pub(crate) fn client(
+        &self,
+        principal: &TestPrincipal,
+        addresses: Vec<String>,
+    ) -> Arc<FleetClient> {
         let tls = principal.files().load().unwrap();
-        FleetClient::new(self.env.clone(), vec![address], &tls, RetryPolicy::default()).unwrap()
+        FleetClient::new(self.env.clone(), addresses, &tls, RetryPolicy::default()).unwrap()
     }
 
     /// Starts the agent, or restarts it as after a crash.
@@ -269,7 +273,7 @@ impl AgentFixture {
         self.engine = None;
         let state_dir = StateDir::open(&self.path("state"), &*self.env.random).unwrap();
         let recovery = point::files::load_recovery_public(&self.path("recovery.pub")).unwrap();
-        let client = self.client(&self.agent, self.proxy.address());
+        let client = self.client(&self.agent, config.coordinators.clone());
         let engine = Engine::new(config, self.env.clone(), state_dir, client, recovery);
         self.engine = Some(engine.unwrap());
     }
@@ -288,7 +292,7 @@ impl AgentFixture {
     }
 
     pub(crate) async fn store(&self, selector: PointSelector) -> SharedStore {
-        let client = self.client(&self.admin, self.user_address.clone());
+        let client = self.client(&self.admin, vec![self.user_address.clone()]);
         let store = FleetPointStore::open(client, CLUSTER_NAME, selector, ReadPurpose::Restore);
         Arc::new(store.await.unwrap())
     }

@@ -10,6 +10,7 @@ use point::point_store::{PointInfo, PointStore, RecencyClaim, StoreError};
 use proto::env::BoxFuture;
 use proto_types::BundleId;
 use storage_bucket::PART_BYTES;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::connection::bucket_reader::BucketReader;
 
@@ -57,6 +58,10 @@ impl PointStore for BucketPointStore {
             Ok(Some((Bytes::from(read), next)))
         })
         .boxed()
+    }
+
+    fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
+        self.bucket.reserve_large_window()
     }
 
     fn report_damaged(&self, _bundle: BundleId) -> BoxFuture<'_, ()> {

@@ -83,3 +83,13 @@ async fn retried_open_returns_the_leased_backup() {
         assert_eq!(opened.bundles.len(), 3, "the wrapped keys, the key bundle and the manifest");
     }
 }
+
+#[tests::simulated]
+async fn only_users_get_the_large_read_ahead_window() {
+    let mut fixture = AgentFixture::begin().await;
+    tree::write(&fixture.source(), "menu", b"soup");
+    fixture.backup().await;
+    assert!(fixture.open(1).await.store().reserve_large_window().is_some());
+    let agent = fixture.client(&fixture.agent, vec![fixture.proxy.address()]);
+    assert!(agent.reserve_large_window().is_none());
+}
