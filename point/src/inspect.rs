@@ -1,11 +1,14 @@
 //! Inspects backups without restoring them: verifies the integrity and signatures of their bundles,
 //! and lists their items.
 
+use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::sync::Arc;
 
 use bundle::{BlobLocation, BundleExpectation, BundleOrigin, Freshness, Item, ItemKind, Piece};
+use bytes::Bytes;
 use futures::future::join;
+use futures::stream;
 use proto::env::Env;
 use proto_types::{BundleId, BundleKind, KeyFingerprint, SigningPublicKey};
 use serde::Serialize;
@@ -13,11 +16,17 @@ use tokio::sync::mpsc;
 
 use crate::keys::pin_store::KnownHeads;
 use crate::opened::{OpenedPoint, PointError, opening};
-use crate::point_store::{ChannelReader, ReadAhead, SharedStore, coalesce};
+use crate::point_store::{
+    ChannelReader, RangeExtractor, RangeRead, ReadAhead, SharedStore, StoreError, bundle_ranges,
+    coalesce,
+};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
 /// Number of chunks buffered between the store and the verifier: about 4 MiB.
 const CHUNKS_MAX: usize = 1;
+
+/// A range of blobs, each tagged with its plaintext size.
+type BlobRange = RangeRead<u64>;
 
 /// A bundle that passed verification.
 #[derive(Debug, Clone, Serialize)]
@@ -55,6 +64,51 @@ pub async fn verify_without_key(
     env: &Env,
     progress: Arc<dyn Progress>,
 ) -> Result<VerifyReport, PointError> {
+    let (unused, _) = mpsc::channel(1);
+    verify_bundles(store, heads, env, progress, Vec::new(), unused).await
+}
+
+/// Runs the checks of [`verify_without_key`], and decrypts every blob and secret from the same
+/// download. An invalid bundle is reported before a blob that cannot be decrypted.
+pub async fn verify_with_key(
+    point: &OpenedPoint,
+    heads: &KnownHeads,
+    progress: Arc<dyn Progress>,
+) -> Result<VerifyReport, PointError> {
+    let (ranges, blobs_opened) = blob_ranges(point)?;
+    let (sender, mut receiver) = mpsc::channel::<(BlobRange, Vec<u8>)>(1);
+    let downloads = stream::poll_fn(move |context| {
+        receiver.poll_recv(context).map(|download| download.map(Ok::<_, PointError>))
+    });
+    let (verified, decrypted) = Box::pin(join(
+        verify_bundles(point.store(), heads, point.env(), progress, ranges, sender),
+        point.decrypt_downloads(downloads, |_bytes: u64, _plain| Ok::<_, PointError>(())),
+    ))
+    .await;
+    let report = verified?;
+    decrypted?;
+    Ok(VerifyReport {
+        origin_proven: point.origin() == BundleOrigin::Proven,
+        freshness_proven: point.freshness().map(|freshness| freshness == Freshness::Proven),
+        blobs_opened,
+        ..report
+    })
+}
+
+/// Verifies every bundle, and sends each of `ranges` with its bytes to `extracted`. The ranges must
+/// be in bundles that the backup lists.
+async fn verify_bundles(
+    store: &SharedStore,
+    heads: &KnownHeads,
+    env: &Env,
+    progress: Arc<dyn Progress>,
+    ranges: Vec<BlobRange>,
+    extracted: mpsc::Sender<(BlobRange, Vec<u8>)>,
+) -> Result<VerifyReport, PointError> {
+    let mut ranges_by_bundle = BTreeMap::<BundleId, Vec<BlobRange>>::new();
+    for range in ranges {
+        ranges_by_bundle.entry(range.bundle).or_default().push(range);
+    }
     let info = store.point();
     heads.check_name(info.fleet, &info.cluster_name, info.cluster)?;
     let known = heads.cluster(info.cluster);
@@ -77,7 +131,25 @@ pub async fn verify_without_key(
             let reader = BufReader::with_capacity(1 << 20, chunks);
             bundle::verify_file(reader, &expect)
         });
-        let pumping = reads.pump(std::slice::from_ref(entry), sender);
+        let mut extractor =
+            RangeExtractor::new(ranges_by_bundle.remove(&entry.id).unwrap_or_default());
+        let pumping = async {
+            for _ in bundle_ranges(entry.id, entry.bytes) {
+                let Some(chunk) = reads.next().await? else { break };
+                extractor.push(&chunk);
+                event.bytes_done += chunk.len() as u64;
+                // A receiver stops early only after an error, which it reports itself.
+                if sender.send(Bytes::from(chunk)).await.is_err() {
+                    break;
+                }
+                while let Some(range) = extractor.pop() {
+                    let _ = extracted.send(range).await;
+                }
+                progress.on(event);
+            }
+            drop(sender);
+            Ok::<_, StoreError>(())
+        };
         let (pumped, verified) = join(pumping, verifying).await;
         pumped?;
         let verified = verified?.map_err(opening(bundle_kind_label(&entry.kind)))?;
@@ -88,6 +160,9 @@ pub async fn verify_without_key(
             let checked = verified.header.verify(&pinned).map_err(bundle::OpenError::from);
             checked.map_err(opening(bundle_kind_label(&entry.kind)))?;
         }
+        if let Some(expected) = extractor.missing_end() {
+            return Err(StoreError::Length { id: entry.id, expected, found: verified.bytes }.into());
+        }
         // All must be signed by one key.
         signer = Some(header.signer);
         bundles.push(VerifiedBundle {
@@ -96,7 +171,6 @@ pub async fn verify_without_key(
             bytes: verified.bytes,
         });
         event.items += 1;
-        event.bytes_done += verified.bytes;
         progress.on(event);
     }
     check_parts(store, &bundles)?;
@@ -110,24 +184,9 @@ pub async fn verify_without_key(
     })
 }
 
-/// Decrypts every blob and secret of a backup whose bundles were verified, and adds the results to
-/// the report. Fails at the first blob that cannot be decrypted.
-pub async fn verify_opened(
-    point: &OpenedPoint,
-    report: &mut VerifyReport,
-    progress: Arc<dyn Progress>,
-) -> Result<(), PointError> {
-    report.blobs_opened = decrypt_all(point, progress).await?;
-    report.origin_proven = point.origin() == BundleOrigin::Proven;
-    report.freshness_proven = point.freshness().map(|freshness| freshness == Freshness::Proven);
-    Ok(())
-}
-
-/// Downloads and decrypts every blob and secret of a backup, and returns their number.
-pub async fn decrypt_all(
-    point: &OpenedPoint,
-    progress: Arc<dyn Progress>,
-) -> Result<u64, PointError> {
+/// Checks that the key bundle has every secret of a backup. Returns the ranges with its blobs, and
+/// the number of blobs and secrets.
+fn blob_ranges(point: &OpenedPoint) -> Result<(Vec<BlobRange>, u64), PointError> {
     let mut wanted = Vec::new();
     let mut secrets = 0;
     let mut seen = std::collections::HashSet::new();
@@ -143,11 +202,20 @@ pub async fn decrypt_all(
             wanted.push((bundle, blob, u64::from(blob.plain_len)));
         }
     }
-    let total = wanted.iter().map(|(_, _, bytes)| bytes).sum();
-    let blobs = wanted.len() as u64;
+    let count = wanted.len() as u64 + secrets;
+    Ok((coalesce(wanted), count))
+}
+
+/// Downloads and decrypts every blob and secret of a backup, and returns their number.
+pub async fn decrypt_all(
+    point: &OpenedPoint,
+    progress: Arc<dyn Progress>,
+) -> Result<u64, PointError> {
+    let (ranges, count) = blob_ranges(point)?;
+    let total: u64 = ranges.iter().flat_map(|range| &range.blobs).map(|(_, bytes)| bytes).sum();
     let done = std::sync::atomic::AtomicU64::new(0);
     point
-        .for_each_blob(coalesce(wanted), move |bytes: u64, _plain| {
+        .for_each_blob(ranges, move |bytes: u64, _plain| {
             let done = done.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed) + bytes;
             progress.on(ProgressEvent {
                 bytes_done: done,
@@ -157,7 +225,7 @@ pub async fn decrypt_all(
             Ok::<_, PointError>(())
         })
         .await?;
-    Ok(blobs + secrets)
+    Ok(count)
 }
 
 /// Checks that the backup's manifests and key files are among its bundles and have the right kinds.

@@ -13,7 +13,7 @@ use bundle::{
     KeyBundle, KeyBundleSecrets, Keyring, Manifest, ManifestError, OpenError, OpenedManifest,
     OpenedWraps, Piece, RecoverySecret,
 };
-use futures::{TryStreamExt, stream};
+use futures::{Stream, TryStreamExt, stream};
 use proto::env::{BlockingPanicked, Env};
 use proto_types::{
     BundleId, BundleKind, Code, KeyFingerprint, LogTime, Sequence, SignedHeader, SigningPublicKey,
@@ -497,7 +497,6 @@ impl OpenedPoint {
         T: Send + Sync + 'static,
         E: From<PointError> + Send + 'static,
     {
-        let work = Arc::new(work);
         let byte_ranges: Vec<_> = ranges.iter().map(RangeRead::byte_range).collect();
         self.store.prefetch(&byte_ranges);
         let reads = ReadAhead::new(&self.store, &self.env, Box::new(byte_ranges.into_iter()));
@@ -506,6 +505,20 @@ impl OpenedPoint {
                 let bytes = reads.next().await.map_err(PointError::from)?;
                 Ok::<_, E>(ranges.next().zip(bytes).map(|download| (download, (ranges, reads))))
             });
+        self.decrypt_downloads(downloads, work).await
+    }
+
+    /// Like [`Self::for_each_blob`], for ranges that come with their bytes.
+    pub(crate) async fn decrypt_downloads<T, E>(
+        &self,
+        downloads: impl Stream<Item = Result<(RangeRead<T>, Vec<u8>), E>> + Send,
+        work: impl Fn(T, Zeroizing<Vec<u8>>) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Result<(), E>
+    where
+        T: Send + Sync + 'static,
+        E: From<PointError> + Send + 'static,
+    {
+        let work = Arc::new(work);
         downloads
             .try_for_each_concurrent(RANGES_AT_ONCE, |(range, bytes)| {
                 let work = work.clone();

@@ -142,14 +142,26 @@ async fn verify_located(
     progress: Arc<dyn Progress>,
     session: &Session,
 ) -> Result<VerifyView> {
-    let store = found.store.clone();
-    let mut report =
-        inspect::verify_without_key(&store, &found.heads, session.env(), progress.clone()).await?;
-    if !keys.is_empty() {
-        let opened = found.open_with_any(keys, session).await?;
-        inspect::verify_opened(&opened, &mut report, progress).await?;
-        verify_vault_snapshots(&opened, session).await?;
-    }
+    // Decrypting the manifest updates the pins, so keep the earlier ones for the signature checks.
+    let (store, heads) = (found.store.clone(), found.heads.clone());
+    let opened = match keys {
+        [] => Ok(None),
+        keys => found.open_with_any(keys, session).await.map(Some),
+    };
+    let report = match opened {
+        Ok(Some(opened)) => {
+            let report = inspect::verify_with_key(&opened, &heads, progress).await?;
+            verify_vault_snapshots(&opened, session).await?;
+            report
+        }
+        unopened => {
+            // Damage is reported even if the key is wrong.
+            let report =
+                inspect::verify_without_key(&store, &heads, session.env(), progress).await?;
+            unopened?;
+            report
+        }
+    };
     let PointView { point, proved, .. } = PointView::from(store.point());
     Ok(VerifyView { point, decrypted: !keys.is_empty(), proved, report })
 }

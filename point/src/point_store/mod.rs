@@ -9,6 +9,7 @@ pub(crate) mod error;
 mod fleet;
 mod lease;
 mod prefetch;
+mod range_extractor;
 mod read;
 mod read_ahead;
 
@@ -31,9 +32,10 @@ use tokio::sync::OwnedSemaphorePermit;
 pub use decrypt::EncryptedRange;
 pub use fleet::{FleetPointStore, hold};
 pub use lease::LeaseHandle;
+pub(crate) use range_extractor::RangeExtractor;
 pub use read::{ByteRange, coalesce};
 pub(crate) use read::{ChannelReader, RangeRead, read_all};
-pub(crate) use read_ahead::ReadAhead;
+pub(crate) use read_ahead::{ReadAhead, bundle_ranges};
 
 pub use crate::point_store::error::StoreError;
 

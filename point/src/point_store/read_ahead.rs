@@ -155,7 +155,10 @@ impl ReadAhead {
 }
 
 /// Splits a bundle into ranges. They are generated lazily, because its listed size is untrusted.
-fn bundle_ranges(bundle: BundleId, bytes: u64) -> impl Iterator<Item = ByteRange> + Send + Sync {
+pub(crate) fn bundle_ranges(
+    bundle: BundleId,
+    bytes: u64,
+) -> impl Iterator<Item = ByteRange> + Send + Sync {
     let count = bytes.div_ceil(RANGE_BYTES_MAX).max(1);
     (0..count).map(move |index| {
         let offset = index * RANGE_BYTES_MAX;

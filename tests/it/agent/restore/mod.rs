@@ -493,13 +493,17 @@ async fn inspect_verifies_shows_and_compares() {
     let store = story.store(PointSelector::Newest).await;
     let mut heads = KnownHeads::in_memory();
     let nobody = || Arc::new(NoProgress);
-    let mut report =
+    let report =
         point::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await.unwrap();
     assert!(!report.origin_proven);
     assert_eq!(report.bundles.len(), store.point().bundles.len());
     let new = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
-    point::inspect::verify_opened(&new, &mut report, nobody()).await.unwrap();
+    story.proxy.take_traffic();
+    let report = point::inspect::verify_with_key(&new, &heads, nobody()).await.unwrap();
     assert!(report.blobs_opened > 8 && report.origin_proven);
+    let stored: u64 = report.bundles.iter().map(|bundle| bundle.bytes).sum();
+    let downloaded = story.proxy.take_traffic()["ReadBundle"].response_bytes as u64;
+    assert!((stored..stored * 5 / 4).contains(&downloaded), "{downloaded} of {stored} bytes");
 
     let old = story.open(1).await;
     let diff =
@@ -520,6 +524,8 @@ async fn inspect_verifies_shows_and_compares() {
     let error = point::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await;
     let error = error.unwrap_err();
     assert!(matches!(error.code(), Code::Damaged | Code::BadSignature), "{error} {id:?}");
+    let with_key = point::inspect::verify_with_key(&new, &heads, nobody()).await.unwrap_err();
+    assert_eq!(with_key.to_string(), error.to_string());
 }
 
 #[tests::simulated]
