@@ -137,6 +137,28 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
 }
 
 #[tokio::test]
+async fn snapshot_restore_finds_objects_that_the_catalog_misnames() {
+    let bucket = tempfile::tempdir().expect("a directory");
+    let mut fleet = fleet_with_bucket(bucket.path()).await;
+    let mut agent = agent_of(&fleet).await;
+    move_to_bucket(&fleet).await;
+    let first = change_and_back_up(&agent, 1).await;
+    let snapshot = save_snapshot(&fleet, "before").await;
+    agent.kill();
+    lose_coordinators(&mut fleet).await;
+    // A later move to the bucket gives the objects a higher generation.
+    let objects = files(bucket.path()).into_iter();
+    for object in objects.filter(|path| !path.ends_with("strongroom.json")) {
+        std::fs::rename(&object, format!("{}0", text(&object))).expect("renamed");
+    }
+
+    let restored = restore_snapshot(&fleet, &snapshot, &[]).await.success().json();
+    assert_eq!(restored["bundles_sent"], 0, "{restored}");
+    assert_eq!(restored["bundles_absent"], 0, "{restored}");
+    assert_restores(&fleet, &agent, 1, &first).await;
+}
+
+#[tokio::test]
 async fn move_finishes_only_after_the_catalog_is_written() {
     let bucket = tempfile::tempdir().expect("a directory");
     let fleet = fleet_with_bucket(bucket.path()).await;

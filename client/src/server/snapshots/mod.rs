@@ -1,6 +1,7 @@
 //! Saves the coordinators' full state to one file, and inspects and restores such files. The
 //! leader is confirmed before and after saving (invariant S1).
 
+mod bundle_status;
 pub mod catalog;
 pub mod damage;
 mod extra_bundles;

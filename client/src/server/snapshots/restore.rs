@@ -17,6 +17,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::bundle_status::{RestoredBundleStatus, wait_for_bundles};
 use super::catalog::CatalogView;
 use super::damage::DamageView;
 use super::extra_bundles::find_extra_bundles;
@@ -37,15 +38,6 @@ const SEND_RATE_MIN: u64 = 256 << 10;
 
 /// Retry delay after `BUSY`. A coordinator needs a minute to notice that a sender's host is gone.
 const BUSY_PAUSE: Duration = Duration::from_secs(10);
-
-/// Time to wait without progress for the coordinators to report their bundles, which they do
-/// shortly after the state takes effect.
-const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
-
-/// Time for which the number of missing bundles must stay the same before it counts as final.
-const ABSENT_STABLE: Duration = Duration::from_secs(3);
-
-const SETTLE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Options of [`Client::restore_snapshot`].
 #[derive(Debug, Clone, Default)]
@@ -153,26 +145,6 @@ fn begin_request(
     }
 }
 
-/// The availability of bundles after the state has been restored.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct RestoredBundleStatus {
-    generation: u32,
-    absent: u64,
-    in_bucket: u64,
-}
-
-impl RestoredBundleStatus {
-    fn of(status: &v1::GetStatusResponse) -> Self {
-        // A bundle that no coordinator has counts as missing on every node.
-        let missing = status.nodes.iter().map(|node| node.missing_bundles).min().unwrap_or(0);
-        Self {
-            generation: status.generation,
-            absent: status.absent_bundles,
-            in_bucket: missing.saturating_sub(status.absent_bundles),
-        }
-    }
-}
-
 struct SnapshotRestorer<'a> {
     client: &'a Client,
     /// `None` if there is only the state in `renumbered`.
@@ -212,7 +184,9 @@ impl SnapshotRestorer<'_> {
         let finished =
             rpc!(self.client, "finishing the restore", RestoreClient::finish, request).await?;
         let sent = self.done().bundles.len() as u64;
-        let settled = self.wait_for_bundles(self.found.counts.bundles - sent).await?;
+        let settled =
+            wait_for_bundles(self.client, self.found.counts.bundles - sent, self.keep_in_bucket)
+                .await?;
         Ok(self.view(RestoredBundleStatus { generation: finished.generation, ..settled }, retries))
     }
 
@@ -258,7 +232,9 @@ impl SnapshotRestorer<'_> {
         let retries = if lacks > 0 { self.send_with_retries().await? } else { 0 };
         self.bar.finish();
         let taken = self.done().taken;
-        let view = self.view(self.wait_for_bundles(lacks.saturating_sub(taken)).await?, retries);
+        let expected = lacks.saturating_sub(taken);
+        let settled = wait_for_bundles(self.client, expected, self.keep_in_bucket).await?;
+        let view = self.view(settled, retries);
         Ok(SnapshotRestoreView { restored_before: true, bundles_sent: taken, ..view })
     }
 
@@ -284,28 +260,6 @@ impl SnapshotRestorer<'_> {
             restored_before: false,
             catalog: self.catalog.clone(),
             damage,
-        }
-    }
-
-    /// Waits until the coordinators have reported their bundles and fetched those in the bucket, as
-    /// long as they make progress.
-    async fn wait_for_bundles(&self, expected: u64) -> Result<RestoredBundleStatus> {
-        let clock = &self.client.env().clock;
-        let (mut last, mut since) = (None, clock.elapsed_millis());
-        loop {
-            let status = self.client.brief_status(false).await?;
-            let now = RestoredBundleStatus::of(&status);
-            if last.replace(now) != Some(now) {
-                since = clock.elapsed_millis();
-            }
-            let waited = clock.elapsed_millis().saturating_sub(since);
-            let is_late = u128::from(waited) > SETTLE_DEADLINE.as_millis();
-            let is_final = now.absent == 0 || u128::from(waited) >= ABSENT_STABLE.as_millis();
-            let is_fetched = self.keep_in_bucket || now.in_bucket == 0;
-            if (now.absent <= expected && is_fetched && is_final) || is_late {
-                return Ok(now);
-            }
-            tokio::time::sleep(SETTLE_PAUSE).await;
         }
     }
 

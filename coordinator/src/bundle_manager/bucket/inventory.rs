@@ -183,6 +183,13 @@ pub(crate) async fn run_listings(bundle_manager: &BundleManager) {
 }
 
 impl BundleManager {
+    /// Returns the start of a listing in milliseconds, 0 if it failed, and `None` if this node does
+    /// not list a bucket.
+    pub(crate) fn listing_start_ms(&self, listing: &BucketListingResult) -> Option<u64> {
+        let is_listed = self.bucket_url().is_some() && is_used(&self.inner.raft.local().state);
+        is_listed.then(|| listing.at.map_or(0, LogTime::as_millis))
+    }
+
     /// Returns a listing that began after this call, or the previous one if listings are slow. A
     /// state that is read afterward reflects the losses that the listing found.
     pub(crate) async fn fresh_bucket_listing(&self) -> BucketListingResult {

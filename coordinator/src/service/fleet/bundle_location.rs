@@ -123,6 +123,7 @@ impl ServiceContext {
             } else {
                 look.confirmed_at(state.bundles().map(|(id, _)| id)).map_or(0, LogTime::as_millis)
             },
+            bucket_listed_ms: self.bundle_manager.listing_start_ms(look),
             ..migration_status(state.location())
         }
     }
