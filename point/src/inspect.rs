@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bundle::{BlobLocation, BundleExpectation, BundleOrigin, Freshness, Item, ItemKind, Piece};
 use bytes::Bytes;
@@ -75,14 +76,19 @@ pub async fn verify_with_key(
     heads: &KnownHeads,
     progress: Arc<dyn Progress>,
 ) -> Result<VerifyReport, PointError> {
-    let (ranges, blobs_opened) = blob_ranges(point)?;
+    let (ranges, secrets) = blob_ranges(point)?;
+    let blobs = Arc::new(AtomicU64::new(0));
+    let counter = blobs.clone();
     let (sender, mut receiver) = mpsc::channel::<(BlobRange, Vec<u8>)>(1);
     let downloads = stream::poll_fn(move |context| {
         receiver.poll_recv(context).map(|download| download.map(Ok::<_, PointError>))
     });
     let (verified, decrypted) = Box::pin(join(
         verify_bundles(point.store(), heads, point.env(), progress, ranges, sender),
-        point.decrypt_downloads(downloads, |_bytes: u64, _plain| Ok::<_, PointError>(())),
+        point.decrypt_downloads(downloads, move |_bytes: u64, _plain| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Ok::<_, PointError>(())
+        }),
     ))
     .await;
     let report = verified?;
@@ -90,7 +96,7 @@ pub async fn verify_with_key(
     Ok(VerifyReport {
         origin_proven: point.origin() == BundleOrigin::Proven,
         freshness_proven: point.freshness().map(|freshness| freshness == Freshness::Proven),
-        blobs_opened,
+        blobs_opened: blobs.load(Ordering::Relaxed) + secrets,
         ..report
     })
 }
@@ -185,7 +191,7 @@ async fn verify_bundles(
 }
 
 /// Checks that the key bundle has every secret of a backup. Returns the ranges with its blobs, and
-/// the number of blobs and secrets.
+/// the number of secrets.
 fn blob_ranges(point: &OpenedPoint) -> Result<(Vec<BlobRange>, u64), PointError> {
     let mut wanted = Vec::new();
     let mut secrets = 0;
@@ -202,8 +208,7 @@ fn blob_ranges(point: &OpenedPoint) -> Result<(Vec<BlobRange>, u64), PointError>
             wanted.push((bundle, blob, u64::from(blob.plain_len)));
         }
     }
-    let count = wanted.len() as u64 + secrets;
-    Ok((coalesce(wanted), count))
+    Ok((coalesce(wanted), secrets))
 }
 
 /// Downloads and decrypts every blob and secret of a backup, and returns their number.
@@ -211,12 +216,13 @@ pub async fn decrypt_all(
     point: &OpenedPoint,
     progress: Arc<dyn Progress>,
 ) -> Result<u64, PointError> {
-    let (ranges, count) = blob_ranges(point)?;
+    let (ranges, secrets) = blob_ranges(point)?;
+    let blobs: usize = ranges.iter().map(|range| range.blobs.len()).sum();
     let total: u64 = ranges.iter().flat_map(|range| &range.blobs).map(|(_, bytes)| bytes).sum();
-    let done = std::sync::atomic::AtomicU64::new(0);
+    let done = AtomicU64::new(0);
     point
         .for_each_blob(ranges, move |bytes: u64, _plain| {
-            let done = done.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed) + bytes;
+            let done = done.fetch_add(bytes, Ordering::Relaxed) + bytes;
             progress.on(ProgressEvent {
                 bytes_done: done,
                 bytes_total: total,
@@ -225,7 +231,7 @@ pub async fn decrypt_all(
             Ok::<_, PointError>(())
         })
         .await?;
-    Ok(count)
+    Ok(blobs as u64 + secrets)
 }
 
 /// Checks that the backup's manifests and key files are among its bundles and have the right kinds.

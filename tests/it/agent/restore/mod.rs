@@ -504,6 +504,7 @@ async fn inspect_verifies_shows_and_compares() {
     let stored: u64 = report.bundles.iter().map(|bundle| bundle.bytes).sum();
     let downloaded = story.proxy.take_traffic()["ReadBundle"].response_bytes as u64;
     assert!((stored..stored * 5 / 4).contains(&downloaded), "{downloaded} of {stored} bytes");
+    assert_eq!(report.blobs_opened, point::inspect::decrypt_all(&new, nobody()).await.unwrap());
 
     let old = story.open(1).await;
     let diff =
