@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use agent::backup::BackupRequest;
 use point::progress::{NoProgress, Phase, ProgressEvent};
+use proto::identity::Principal;
 use proto::v1;
-use proto_types::{BundleId, Code};
+use proto_types::{BundleId, Code, NodeId};
 use tests::faults::malicious_coordinator::CallFault;
 use tests::wait::{WAIT_TIMEOUT, until_true};
 use tests::{Fleet, TestFleetSettings, text};
@@ -124,6 +125,60 @@ async fn split_backup_survives_leader_loss_and_is_pruned() {
     assert_eq!(config_bundles(&fourth), 5);
     until_disks_hold_only(&story, &[&third, &fourth]).await;
     assert_restores(&story, 4).await;
+}
+
+#[tests::simulated]
+async fn split_backup_continues_at_another_coordinator() {
+    let fleet = Fleet::start().await;
+    fleet.make_leader(2).await;
+    let mut story = splitting_agent(fleet).await;
+    let mut config = story.config();
+    config.upload.split_bytes_min = 1;
+    for node in [2, 3] {
+        let principal = Principal::Coordinator(NodeId::new(node));
+        let certificate = story.fleet.pki.issue(&format!("proxy-{node}"), principal);
+        let address = story.fleet.address(node);
+        config.coordinators.push(story.proxy.listen(&certificate, &address, &story.agent).await);
+    }
+    story.start_agent_with(config);
+    let stored = Arc::new(Notify::new());
+    let notify = stored.clone();
+    story
+        .proxy
+        .rewrite("UploadBundle", move |_: &mut v1::UploadBundleResponse| notify.notify_one());
+    let (engine, fleet) = (story.engine.as_mut().unwrap(), &mut story.fleet);
+    let (point, ()) =
+        tokio::join!(Box::pin(engine.run(BackupRequest::default(), Arc::new(NoProgress))), async {
+            stored.notified().await;
+            // The agent uses the first configured coordinator until it fails.
+            fleet.node_mut(1).kill();
+        });
+    engine.wait_for_caching().await;
+    assert_eq!(config_bundles(&point.unwrap()), 5);
+    let calls = story.take_calls();
+    assert!(calls.contains_key("GetUploadOffset"), "an upload was resumed: {calls:?}");
+    assert_eq!(calls["OpenUpload"], 1, "the backup was not restarted");
+    story.fleet.start_node(1).await;
+    assert_restores(&story, 1).await;
+}
+
+#[tests::simulated]
+async fn split_backup_renews_its_lease_and_restarts_without_it() {
+    let mut story = splitting_agent(Fleet::start_single().await).await;
+    // The config bundles take over a second at this rate, and a renewal is due every 100 ms.
+    let request = BackupRequest { limit_bytes_per_second: 100_000, ..BackupRequest::default() };
+    story.proxy.rewrite("OpenUpload", |lease: &mut v1::OpenUploadResponse| lease.ttl_ms = 300);
+    // The first three renewals never reach this limit. The fourth finds the lease gone.
+    story.proxy.inject("RenewUpload", CallFault::BreakRequest(usize::MAX), 3);
+    story.proxy.inject("RenewUpload", CallFault::Refuse(Code::LeaseGone), 1);
+    let engine = story.engine.as_mut().unwrap();
+    let point = engine.run(request, Arc::new(NoProgress)).await.unwrap();
+    engine.wait_for_caching().await;
+    assert_eq!((point.sequence, config_bundles(&point)), (1, 5));
+    let calls = story.take_calls();
+    assert_eq!((calls["OpenUpload"], calls["EndUpload"]), (2, 1), "{calls:?}");
+    assert!(calls["RenewUpload"] >= 4 + 3, "the second lease is renewed too: {calls:?}");
+    assert_restores(&story, 1).await;
 }
 
 #[tests::simulated]
