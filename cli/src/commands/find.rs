@@ -6,6 +6,7 @@ use client::{Error, Result};
 use point::text::escape::plain;
 use proto_types::Code;
 
+use super::backup_sources::vault::SealArgs;
 use super::changes::{ORIGIN_UNVERIFIED, cluster_names, cluster_notes};
 use super::flags::bucket_args::BucketArgs;
 use super::flags::item_args::ItemArgs;
@@ -52,6 +53,8 @@ pub struct FindArgs {
     bucket: BucketArgs,
     #[command(flatten)]
     keys: SeveralKeyArgs,
+    #[command(flatten, next_help_heading = "Vault auto-unseal (added to the restore commands)")]
+    seal: SealArgs,
 }
 
 pub(crate) async fn run(arguments: &FindArgs, context: &Context) -> Result<()> {
@@ -76,7 +79,9 @@ pub(crate) async fn run(arguments: &FindArgs, context: &Context) -> Result<()> {
     };
     let context = &context.reading(arguments.bucket.url()).await?;
     let keys = arguments.keys.read(context)?;
-    let view = context.session.repository()?.find(&request, &keys).await?;
+    let mut view = context.session.repository()?.find(&request, &keys).await?;
+    let commands = view.items.iter_mut().filter_map(|item| item.command.as_mut());
+    let unused_seal_flag = arguments.seal.append_to(commands);
     context.screen.show(&view, describe)?;
     view.incomplete.map_or(Ok(()), Err)?;
     let clusters: Vec<&str> = request.clusters.iter().map(String::as_str).collect();
@@ -86,6 +91,9 @@ pub(crate) async fn run(arguments: &FindArgs, context: &Context) -> Result<()> {
     }
     for flag in &view.unmatched {
         context.screen.warn(&format!("{flag} matches nothing"));
+    }
+    if let Some(flag) = unused_seal_flag {
+        context.screen.warn(&format!("{flag} was not used: no listed item is restored into Vault"));
     }
     Ok(())
 }

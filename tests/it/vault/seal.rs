@@ -109,6 +109,10 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     );
     restore(&agent, point, &secret).await.success();
     assert_eq!(vault.get("secret/first").await["is"], "there");
+    let find = ["find", "secret/first", secret[3], secret[4]];
+    let found = run_with_kek(&agent, &find).await.success().json();
+    let command = found["items"][0]["command"].as_str().expect("a restore command");
+    assert!(command.ends_with(&format!(" --seal-config {}", text(&config))), "{command}");
 
     // The next snapshot's checksums use version 2 of the seal key, and its root key version 1.
     service.call("POST", "transit/keys/unseal/rotate", json!({})).await;

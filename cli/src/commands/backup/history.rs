@@ -74,13 +74,8 @@ pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()
         key_args: arguments.key.to_args(),
     };
     let mut view = backup::history(&context.session, &request, key).await?;
-    if let Some((flag, value)) = arguments.seal.flag() {
-        let states = view.items.iter_mut().flat_map(|item| &mut item.states);
-        let commands = states.filter_map(|state| state.command.as_mut());
-        for command in commands.filter(|command| command.split(' ').any(|it| it == "--to-vault")) {
-            command.push_str(&format!(" {flag} {}", client::shell::quoted(&value)));
-        }
-    }
+    let states = view.items.iter_mut().flat_map(|item| &mut item.states);
+    arguments.seal.append_to(states.filter_map(|state| state.command.as_mut()));
     context.screen.show(&view, describe)?;
     context.require_complete_catalog(&[view.cluster.as_str()])
 }

@@ -49,6 +49,21 @@ impl SealArgs {
             .or(self.seal_command.clone().map(|line| ("--seal-command", line)))
     }
 
+    /// Appends the flag that was passed to the suggested `commands` that restore into Vault. Returns
+    /// the flag if none of them does.
+    pub(crate) fn append_to<'a>(
+        &self,
+        commands: impl Iterator<Item = &'a mut String>,
+    ) -> Option<&'static str> {
+        let (flag, value) = self.flag()?;
+        let mut unused = Some(flag);
+        for command in commands.filter(|command| command.split(' ').any(|it| it == "--to-vault")) {
+            command.push_str(&format!(" {flag} {}", client::shell::quoted(&value)));
+            unused = None;
+        }
+        unused
+    }
+
     /// Returns the seal key, if a flag was passed. `uses_client_variables` is whether `VAULT_ADDR`
     /// and `VAULT_TOKEN` may describe the transit Vault.
     pub(crate) fn load(&self, uses_client_variables: bool) -> Result<Option<Arc<dyn SealKey>>> {
