@@ -23,6 +23,8 @@ pub struct Context {
     pub now: Zoned,
     /// The user's operator directory and credentials.
     pub session: Session,
+    /// The user's home directory.
+    pub home: Option<PathBuf>,
     /// Whether later commands find the operator directory without `--operator-dir`.
     pub has_default_operator_dir: bool,
     /// Builds the definition of all commands and flags, for the commands that inspect it.
@@ -54,7 +56,7 @@ impl Context {
         let operator_dir = global
             .operator_dir
             .clone()
-            .or_else(|| home.map(|home| home.join(".config").join("strongroom")));
+            .or_else(|| home.as_ref().map(|home| home.join(".config").join("strongroom")));
         let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
         let injected = i64::try_from(env.clock.now().as_millis()).ok();
         let injected = injected.and_then(|millis| Timestamp::from_millisecond(millis).ok());
@@ -62,6 +64,7 @@ impl Context {
         Self {
             session: Session::new(operator_dir, env.clone(), Arc::new(screen.clone()))
                 .with_time_zone(now.time_zone().clone()),
+            home,
             has_default_operator_dir,
             screen,
             env,

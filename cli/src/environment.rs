@@ -8,6 +8,8 @@ use client::{Error, Result};
 use coordinator::config::environment::{PREFIX, is_service_link};
 use proto_types::Code;
 
+use crate::terminal::identity::IDENTITY_VARIABLE;
+
 const ENV_PREFIX: &str = "STRONGROOM_";
 
 /// Returns the variables that set coordinator config keys. `root` defines the variables that set
@@ -48,7 +50,7 @@ fn select_settings(
 
 /// Returns the names of all variables that set a command-line option.
 fn cli_variables(root: Command) -> BTreeSet<String> {
-    let mut known = BTreeSet::new();
+    let mut known = BTreeSet::from([IDENTITY_VARIABLE.to_owned()]);
     let mut commands = vec![root];
     while let Some(command) = commands.pop() {
         let names = command.get_arguments().filter_map(|argument| argument.get_env());

@@ -18,10 +18,12 @@ pub mod process;
 mod terminal;
 pub mod views;
 
+use args::arg_kinds::ClassifiedArg;
 use args::{Cli, Command};
 use client::Result;
 use context::Context;
 use futures::future::LocalBoxFuture;
+use terminal::identity::{self, IDENTITY_FLAG};
 
 /// Runs one command to completion.
 pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
@@ -30,7 +32,11 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(output::WIDE_OUTPUT.scope(is_wide, async move {
         client::restore::remove_expired_journals(&context.session);
         let given_args = std::mem::take(&mut cli.given_args);
-        let done = match dispatch(cli, context).await {
+        let dispatched = match with_identities(context, &given_args) {
+            Ok(context) => dispatch(cli, &context).await,
+            Err(error) => Err(error),
+        };
+        let done = match dispatched {
             Err(error) => Err(args::error_hints::refine_error(error, &given_args, context).await),
             done => done,
         };
@@ -44,6 +50,14 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
         futures::future::join(release, renew).await;
         done
     }))
+}
+
+/// Gives the session the identities that decrypt the command's shares and personal key.
+fn with_identities(context: &Context, given: &[ClassifiedArg]) -> Result<Context> {
+    let flags = given.iter().filter(|arg| arg.option.as_deref() == Some(IDENTITY_FLAG));
+    let files = flags.flat_map(|arg| &arg.values).map(std::path::PathBuf::from).collect();
+    let identities = identity::select(files, context.home.as_deref(), &context.screen)?;
+    Ok(Context { session: context.session.clone().with_identities(identities), ..context.clone() })
 }
 
 async fn dispatch(cli: Cli, context: &Context) -> Result<()> {

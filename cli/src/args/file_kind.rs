@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use client::files::age_file::is_age_file;
 use proto_types::{LEAD_MAGIC, file_text};
 use zeroize::Zeroizing;
 
@@ -22,6 +23,8 @@ pub(crate) enum FileKind {
     RecoveryKey,
     RecoveryPublic,
     Share,
+    Identity,
+    Age,
     Token,
     Export,
     Bundle,
@@ -52,6 +55,11 @@ impl FileKind {
             Self::RecoveryKey => ("a private recovery key", "the fleet's recovery.key"),
             Self::RecoveryPublic => ("a public recovery key", "the fleet's recovery.pub"),
             Self::Share => ("a recovery key share", "a share created by `strongroom key init`"),
+            Self::Identity => (
+                "an age or SSH identity",
+                "a private key from age-keygen, ssh-keygen or an age plugin",
+            ),
+            Self::Age => ("an encrypted age file", "a file written by `age`"),
             Self::Token => ("a token", "a file that contains the token from your admin"),
             Self::Export => ("an exported backup", "a file written by `strongroom backup export`"),
             Self::Bundle => ("a bundle", "a bundle file from a coordinator's data directory"),
@@ -105,6 +113,8 @@ pub(crate) fn detect(path: &Path) -> Vec<FileKind> {
         Some(FileKind::Export)
     } else if head.starts_with(&LEAD_MAGIC[..]) {
         Some(FileKind::Bundle)
+    } else if is_age_file(&head) {
+        Some(FileKind::Age)
     } else if holds(open().and_then(|file| zstd::Decoder::new(file).ok()).map(read_head)) {
         Some(FileKind::Snapshot)
     } else if holds(open().map(flate2::read::GzDecoder::new).map(read_head)) {
@@ -126,7 +136,7 @@ fn read_head(from: impl Read) -> Zeroizing<Vec<u8>> {
 }
 
 /// Line prefixes that identify each kind of text file. All prefixes of an entry must be present.
-const SIGNATURES: [(FileKind, &[&str]); 17] = [
+const SIGNATURES: [(FileKind, &[&str]); 21] = [
     (FileKind::Kek, &["strongroom-store-secret-v"]),
     (FileKind::SigningKey, &["strongroom-signing-key-v"]),
     (FileKind::RecoveryKey, &["strongroom-recovery-key-v"]),
@@ -143,7 +153,11 @@ const SIGNATURES: [(FileKind, &[&str]); 17] = [
     (FileKind::OperatorConfig, &["coordinators =", "[tls]"]),
     (FileKind::Policy, &["version:", "policies:"]),
     (FileKind::Kubeconfig, &["clusters:", "contexts:"]),
+    (FileKind::Identity, &["AGE-SECRET-KEY-"]),
+    (FileKind::Identity, &["AGE-PLUGIN-"]),
+    (FileKind::Identity, &["-----BEGIN OPENSSH PRIVATE KEY"]),
     (FileKind::Pem, &["-----BEGIN "]),
+    (FileKind::Identity, &["-----BEGIN RSA PRIVATE KEY"]),
 ];
 
 fn detect_text(text: &str) -> Vec<FileKind> {

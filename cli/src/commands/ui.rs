@@ -62,7 +62,7 @@ pub(crate) async fn run(arguments: UiArgs, context: &Context) -> Result<()> {
     if arguments.kubeconfig.is_some() {
         client::restore::list_contexts(arguments.kubeconfig.clone())?;
     }
-    let mut keys = arguments.keys.read_optional()?;
+    let mut keys = arguments.keys.read_optional(context)?;
     if keys.is_empty() && context.session.personal_key_file()?.is_some() {
         keys.push(personal_key(context)?);
     }

@@ -1,6 +1,7 @@
 //! Asks for confirmations and passphrases on the terminal.
 
-use std::io::{BufRead, IsTerminal, Read, Write};
+use std::fs::File;
+use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 
 use client::{Error, Result};
 use proto_types::Code;
@@ -22,8 +23,12 @@ fn unreadable(error: std::io::Error) -> Error {
 }
 
 fn read_line() -> Result<Zeroizing<String>> {
+    read_line_from(std::io::stdin().lock())
+}
+
+fn read_line_from(input: impl BufRead) -> Result<Zeroizing<String>> {
     let mut line = Zeroizing::new(String::with_capacity(LINE_BYTES_MAX as usize));
-    std::io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line).map_err(unreadable)?;
+    input.take(LINE_BYTES_MAX).read_line(&mut line).map_err(unreadable)?;
     if line.is_empty() || line.len() as u64 == LINE_BYTES_MAX {
         return Err(Error::usage("expected one line on standard input"));
     }
@@ -44,7 +49,15 @@ pub(crate) fn confirm(question: &str) -> Result<()> {
     }
 }
 
-fn hidden(prompt: &str) -> Result<Zeroizing<String>> {
+/// Asks on the terminal, even if standard input is a pipe.
+pub(super) fn visible(prompt: &str) -> Result<Zeroizing<String>> {
+    let mut terminal =
+        File::options().read(true).write(true).open("/dev/tty").map_err(unreadable)?;
+    write!(terminal, "{prompt}").map_err(unreadable)?;
+    read_line_from(BufReader::new(terminal))
+}
+
+pub(super) fn hidden(prompt: &str) -> Result<Zeroizing<String>> {
     let _no_echo = NoEchoGuard::begin().map_err(unreadable)?;
     rpassword::prompt_password(prompt).map(Zeroizing::new).map_err(unreadable)
 }

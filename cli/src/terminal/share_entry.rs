@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 
 use bundle::{MAX_SHARES, RecoveryShare, check_next};
 use clap::Args;
+use client::files::age_file::is_age_file;
 use client::files::keys::damaged_share;
 use client::keyring::recovery::{LoadedRecoveryKey, ProvidedShare, combine_error};
-use client::{Error, Result};
+use client::{Error, Result, Session};
 use point::text::escape::plain;
 use proto::input_file;
 use proto::input_file::InputLimit;
@@ -18,22 +19,26 @@ use proto_types::{Code, file_text};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
+use crate::terminal::identity::IdentityArgs;
+
 /// Number of consecutive invalid entries after which the prompt gives up.
 pub(crate) const MAX_INVALID_ENTRIES: u32 = 5;
 /// Exceeds the size of the largest share set, including comments.
 const INPUT_LIMIT: InputLimit = InputLimit::new(64 << 10, "a list of shares");
 
-/// Prompts for shares until the threshold is reached, or reads them from a pipe. Fails on invalid
-/// or conflicting shares.
-pub(crate) fn read_shares() -> Result<Vec<ProvidedShare>> {
-    if std::io::stdin().is_terminal() { prompt_for_shares(None) } else { read_lines() }
+/// Adds to the `given` shares: prompts until the threshold is reached, or reads from a pipe. Fails
+/// on invalid or conflicting shares.
+fn read_shares(given: Vec<ProvidedShare>, wanted: Option<usize>) -> Result<Vec<ProvidedShare>> {
+    if std::io::stdin().is_terminal() {
+        prompt_for_shares(given, wanted)
+    } else {
+        read_lines(given)
+    }
 }
 
 /// Reads exactly one share.
 pub(crate) fn read_one_share() -> Result<ProvidedShare> {
-    let given =
-        if std::io::stdin().is_terminal() { prompt_for_shares(Some(1))? } else { read_lines()? };
-    let mut given = given.into_iter();
+    let mut given = read_shares(Vec::new(), Some(1))?.into_iter();
     match (given.next(), given.next()) {
         (Some(share), None) => Ok(share),
         (None, _) => Err(Error::new(Code::KeyMissing, "no share was given")
@@ -71,9 +76,11 @@ impl Drop for NoEchoGuard {
 }
 
 /// Prompts for shares on the terminal. An empty line ends the input.
-fn prompt_for_shares(wanted: Option<usize>) -> Result<Vec<ProvidedShare>> {
+fn prompt_for_shares(
+    mut given: Vec<ProvidedShare>,
+    wanted: Option<usize>,
+) -> Result<Vec<ProvidedShare>> {
     let _unseen = NoEchoGuard::begin().map_err(|error| unreadable("the terminal", &error))?;
-    let mut given: Vec<ProvidedShare> = Vec::new();
     let mut slips = 0;
     let mut slip = String::new();
     loop {
@@ -125,18 +132,21 @@ fn parse_next_share(text: &str, place: String, given: &[ProvidedShare]) -> Resul
 
 /// Reads one share per line. Blank lines and comments are ignored, so that share files can be piped
 /// in.
-fn read_lines() -> Result<Vec<ProvidedShare>> {
+fn read_lines(mut given: Vec<ProvidedShare>) -> Result<Vec<ProvidedShare>> {
     let text = read_input()?;
+    if is_age_file(&text) {
+        return Err(Error::usage("standard input contains an encrypted age file")
+            .with_remedy("pass each encrypted share as a file, or pipe the output of `age -d`"));
+    }
     let text = file_text(&text).map(Zeroizing::new).ok_or_else(|| {
         Error::new(Code::Damaged, "standard input is not text; pass one share per line")
     })?;
-    let mut given: Vec<ProvidedShare> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
         let place = format!("line {} of standard input", number + 1);
-        if given.len() == usize::from(MAX_SHARES) {
+        if given.len() >= usize::from(MAX_SHARES) {
             return Err(Error::usage(format!("{place}: too many shares")));
         }
         given.push(parse_next_share(line, place, &given)?);
@@ -163,13 +173,16 @@ fn unreadable(what: &str, error: &std::io::Error) -> Error {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(crate) struct ShareArgs {
-    /// File with one share of the recovery key. Repeat the flag for each share
-    #[arg(long, value_name = "FILE", conflicts_with = "shares")]
+    /// File with one share of the recovery key, encrypted with age or not. Repeat the flag for
+    /// each share
+    #[arg(long, value_name = "FILE")]
     pub share: Vec<PathBuf>,
     /// Prompt for the shares with hidden input, or read one per line if standard input is not a
-    /// terminal
+    /// terminal. With --share, asks only for the missing shares
     #[arg(long)]
     pub shares: bool,
+    #[command(flatten)]
+    pub identity: IdentityArgs,
 }
 
 impl ShareArgs {
@@ -180,17 +193,23 @@ impl ShareArgs {
 
     /// Reads the recovery key from the seed `file`, or else reconstructs it from these shares.
     /// Returns `None` if neither was given.
-    pub(crate) fn load_key(&self, file: Option<&Path>) -> Result<Option<LoadedRecoveryKey>> {
+    pub(crate) fn load_key(
+        &self,
+        file: Option<&Path>,
+        session: &Session,
+    ) -> Result<Option<LoadedRecoveryKey>> {
         if let Some(path) = file {
             return LoadedRecoveryKey::from_file(path).map(Some);
         }
-        let shares = match (self.shares, &self.share[..]) {
-            (true, _) => read_shares()?,
-            (false, []) => return Ok(None),
-            (false, paths) => {
-                paths.iter().map(|path| ProvidedShare::read(path)).collect::<Result<_>>()?
-            }
-        };
+        if !self.are_given() {
+            return Ok(None);
+        }
+        let files =
+            self.share.iter().map(|path| ProvidedShare::decrypt(path, session.identities()));
+        let mut shares = files.collect::<Result<Vec<_>>>()?;
+        if self.shares {
+            shares = read_shares(shares, None)?;
+        }
         LoadedRecoveryKey::from_shares(&shares).map(Some)
     }
 }

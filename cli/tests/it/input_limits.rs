@@ -61,6 +61,8 @@ fleet renew --recovery-key recovery.key --config @
 fleet renew --config c/coordinator.toml {--recovery-key,--share} @
 fleet authority rotate {--recovery-key,--share} @
 key attest --offline share.txt --recovery-pub @
+key attest --offline share.txt --recovery-pub k/recovery.pub --identity @
+key init --out new --recipient @
 key attest --offline --recovery-pub k/recovery.pub @
 key recover --out new --recovery-key recovery.key --from @streamed
 key recover --out new --from point.srx {--kek,--recovery-key,--share} @
@@ -358,6 +360,8 @@ fn input_limits_table_lists_every_file_flag() {
     let mut missing = BTreeSet::new();
     path_arguments(&command, "", &mut missing);
     missing.retain(|arg| !READ_LATER.iter().chain(&NOT_INPUT_FILES_OF).any(|known| known == arg));
+    // Every command reads this flag in the same place, before it starts.
+    missing.retain(|arg| !arg.ends_with(": identity"));
     for line in command_lines() {
         let line = format!("strongroom {}", line.replace("ADDRESS", "127.0.0.1:1"));
         let parsed = command.clone().try_get_matches_from(line.split(' ')).expect(&line);

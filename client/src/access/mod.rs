@@ -158,8 +158,9 @@ impl Client {
                 ))
         })?;
         let grants = log.state.grants.iter().map(|(name, grant)| (name, &grant.key));
-        let mut is_confirmed =
-            self.session.personal_key_file()?.is_some_and(|own| own.public() == key);
+        // With the recovery key, a signer does not need an own key that can be read.
+        let own = self.session.personal_key_file().ok().flatten();
+        let mut is_confirmed = own.is_some_and(|own| own.public() == key);
         for (name, _) in grants.chain(&log.state.signers).filter(|(_, signed)| **signed == key) {
             // Revoking one name would leave the key's access under the other.
             if name != user {

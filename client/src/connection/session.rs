@@ -15,9 +15,11 @@ use proto::renewal;
 use proto::tls::{TlsFiles, TlsMaterial};
 use proto_types::lock;
 use vault_format::vault::SealKey;
+use zeroize::Zeroizing;
 
 use crate::connection::bucket_reader::BucketReader;
 use crate::connection::port_forward;
+use crate::files::identities::Identities;
 use crate::{Client, Config, Error, Observer, ReadLeases, Result};
 
 /// Total retry timeout: long enough for a leader election, and short if the fleet is down.
@@ -43,6 +45,9 @@ struct PrefetchedCa {
 /// The first connection of a session that reuses it.
 type SharedConnection = OnceLock<(Arc<FleetClient>, Arc<Config>)>;
 
+/// An age file and its plaintext.
+pub(crate) type DecryptedFile = (Vec<u8>, Zeroizing<String>);
+
 /// Maximum time to wait for certificate renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for querying the fleet's CA. It is short because the fleet has just responded.
@@ -65,6 +70,9 @@ pub struct Session {
     bucket: Option<Arc<BucketReader>>,
     undo_directory: Option<PathBuf>,
     external_keys: ExternalKeys,
+    identities: Arc<Identities>,
+    /// The encrypted personal key, so that the user is asked for a PIN only once.
+    pub(crate) decrypted_personal_key: Arc<Mutex<Option<DecryptedFile>>>,
 }
 
 impl Session {
@@ -82,6 +90,8 @@ impl Session {
             bucket: None,
             undo_directory: None,
             external_keys: ExternalKeys::default(),
+            identities: Arc::default(),
+            decrypted_personal_key: Arc::default(),
         }
     }
 
@@ -104,6 +114,17 @@ impl Session {
     pub fn with_vault_seal(mut self, seal: Arc<dyn SealKey>) -> Self {
         self.external_keys.insert(seal);
         self
+    }
+
+    /// Decrypts a personal key that is an age file with `identities`. By default, there are none.
+    #[must_use]
+    pub fn with_identities(self, identities: Identities) -> Self {
+        Self { identities: Arc::new(identities), ..self }
+    }
+
+    /// Returns the private keys that decrypt age files.
+    pub fn identities(&self) -> &Identities {
+        &self.identities
     }
 
     pub(crate) const fn external_keys(&self) -> &ExternalKeys {

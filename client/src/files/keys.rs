@@ -13,6 +13,8 @@ use proto::input_file::{self, InputLimit};
 use proto_types::{Code, SigningPublicKey, file_text};
 use zeroize::Zeroizing;
 
+use super::age_file::is_age_file;
+use super::identities::Identities;
 use crate::error::{Error, Result};
 
 const KEY_FILE_LIMIT: InputLimit = InputLimit::new(MAX_KEY_FILE_BYTES, "a key file");
@@ -49,8 +51,23 @@ pub fn recovery_secret(path: &Path) -> Result<RecoverySecret> {
 /// Reads one recovery key share. Returns the same errors as [`signing`], including the damaged
 /// character group if it is known.
 pub fn share(path: &Path) -> Result<RecoveryShare> {
-    let text = read(path)?;
-    RecoveryShare::from_text(&text).map_err(|error| damaged_share(&escape::path(path), &error))
+    decrypt_share(path, &Identities::default())
+}
+
+/// Like [`share`], and decrypts the file with `identities` if it is an age file.
+pub fn decrypt_share(path: &Path, identities: &Identities) -> Result<RecoveryShare> {
+    let (mut bytes, place) = (read_bytes(path)?, escape::path(path));
+    if is_age_file(&bytes) {
+        bytes = identities.decrypt(&bytes, &place).map_err(|error| match error.code() {
+            Code::KeyMissing | Code::WrongKey => error.and_remedy(
+                "a holder on another machine can run `age -d` there, and type or pipe the \
+                 share into --shares",
+            ),
+            _ => error,
+        })?;
+    }
+    RecoveryShare::from_text(&key_text(&bytes, path)?)
+        .map_err(|error| damaged_share(&place, &error))
 }
 
 /// Converts a share parse error. `place` identifies where the share came from.
@@ -101,7 +118,11 @@ pub fn token(path: &Path) -> Result<Zeroizing<String>> {
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>> {
-    let bytes = KEY_FILE_LIMIT.read(path).map_err(|error| match error.kind() {
+    key_text(&read_bytes(path)?, path)
+}
+
+fn read_bytes(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
+    KEY_FILE_LIMIT.read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
             Error::new(Code::KeyMissing, format!("key file {} not found", escape::path(path)))
         }
@@ -109,8 +130,12 @@ fn read(path: &Path) -> Result<Zeroizing<String>> {
             Error::new(Code::Damaged, format!("{}: {error}", escape::path(path)))
         }
         _ => Error::io("read", path, &error),
-    })?;
-    file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
+    })
+}
+
+/// Decodes the content of the key file at `path`.
+pub(crate) fn key_text(bytes: &[u8], path: &Path) -> Result<Zeroizing<String>> {
+    file_text(bytes).map(Zeroizing::new).ok_or_else(|| {
         Error::new(Code::Damaged, format!("{} is not a key file", escape::path(path)))
     })
 }

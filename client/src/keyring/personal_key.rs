@@ -1,14 +1,17 @@
 //! Stores the user's personal key in the operator directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bundle::{PersonalKey, PersonalKeyFile};
 use point::files::{HomeError, load_key};
 use point::text::escape;
-use proto_types::Code;
+use proto::input_file::InputLimit;
+use proto_types::{Code, lock};
 use zeroize::Zeroizing;
 
-use crate::files::private;
+use crate::files::age_file::is_age_file;
+use crate::files::recipients::Holder;
+use crate::files::{keys, private};
 use crate::{Error, Result, Session};
 
 const FILE: &str = "personal.key";
@@ -19,13 +22,28 @@ impl Session {
         Ok(self.operator_dir()?.join(FILE))
     }
 
-    /// Reads the personal key, if there is one.
+    /// Reads the personal key, if there is one. An age file is decrypted with the session's
+    /// identities.
     pub fn personal_key_file(&self) -> Result<Option<PersonalKeyFile>> {
         let Ok(path) = self.personal_key_path() else { return Ok(None) };
+        if let Some(bytes) = InputLimit::CREDENTIAL.read(&path).ok().filter(|it| is_age_file(it)) {
+            let file = PersonalKeyFile::from_text(&self.decrypt_personal_key(&bytes, &path)?);
+            return Ok(Some(file.map_err(|source| HomeError::Key { path, source })?));
+        }
         match load_key(&path, PersonalKeyFile::from_text) {
             Err(HomeError::KeyMissing { .. }) => Ok(None),
             file => Ok(Some(file?)),
         }
+    }
+
+    fn decrypt_personal_key(&self, bytes: &[u8], path: &Path) -> Result<Zeroizing<String>> {
+        let mut cache = lock(&self.decrypted_personal_key);
+        if let Some((_, text)) = cache.as_ref().filter(|(file, _)| file.as_slice() == bytes) {
+            return Ok(text.clone());
+        }
+        let text = keys::key_text(&self.identities().decrypt(bytes, &escape::path(path))?, path)?;
+        *cache = Some((bytes.to_vec(), text.clone()));
+        Ok(text)
     }
 
     /// Reads and decrypts the personal key, if there is one. Calls `passphrase` only if the key has
@@ -55,15 +73,50 @@ impl Session {
         if let Some(file) = self.personal_key_file()? {
             return Ok(file);
         }
-        let (path, random) = (self.personal_key_path()?, &*self.env().random);
+        let random = &*self.env().random;
         let key = PersonalKey::generate(random);
-        point::files::git_ignore::ignore(&path)?;
-        private::create(&path, key.to_text(None, random).as_bytes())?;
+        let path = self.create_personal_key_file(&key.to_text(None, random))?;
         self.observer().note(&format!(
             "created your personal key in {}; `strongroom access passphrase` encrypts it",
             escape::path(&path)
         ));
         Ok(PersonalKeyFile::Plain(key))
+    }
+
+    fn create_personal_key_file(&self, content: &str) -> Result<PathBuf> {
+        let path = self.personal_key_path()?;
+        point::files::git_ignore::ignore(&path)?;
+        private::create(&path, content.as_bytes())?;
+        Ok(path)
+    }
+
+    /// Stores the personal key as an age file for `holder`. If there is no key, creates one that is
+    /// never on disk in plain text. An existing key is replaced only if the session's identities
+    /// decrypt the new file. Calls `passphrase` only if that key has one.
+    pub fn encrypt_personal_key(
+        &self,
+        holder: &Holder,
+        passphrase: impl FnOnce() -> Result<Zeroizing<String>>,
+    ) -> Result<()> {
+        let (path, random) = (self.personal_key_path()?, &*self.env().random);
+        let existing = self.personal_key(passphrase)?;
+        let is_new = existing.is_none();
+        let text = existing.unwrap_or_else(|| PersonalKey::generate(random)).to_text(None, random);
+        let file = holder.encrypt(&text)?;
+        if is_new {
+            self.create_personal_key_file(&file)?;
+            self.observer().note(&format!(
+                "created your personal key in {}, encrypted to {}",
+                escape::path(&path),
+                holder.name()
+            ));
+        } else {
+            let checked = self.identities().decrypt(file.as_bytes(), "the new file");
+            checked.map_err(|error| error.during("your personal key was not changed"))?;
+            point::files::replace(&path, file.as_bytes())?;
+        }
+        *lock(&self.decrypted_personal_key) = Some((file.into_bytes(), text));
+        Ok(())
     }
 
     /// Replaces the personal key's file, with or without a passphrase.

@@ -10,6 +10,7 @@ use bundle::{CombineError, RecoverySecret, RecoveryShare, ShareSet};
 use point::text::escape;
 use proto_types::{Code, KeyFingerprint, count};
 
+use crate::files::identities::Identities;
 use crate::files::keys;
 use crate::{Error, Result};
 
@@ -109,8 +110,13 @@ pub struct ProvidedShare {
 impl ProvidedShare {
     /// Reads a share file.
     pub fn read(path: &Path) -> Result<Self> {
+        Self::decrypt(path, &Identities::default())
+    }
+
+    /// Reads a share file, and decrypts it with `identities` if it is an age file.
+    pub fn decrypt(path: &Path, identities: &Identities) -> Result<Self> {
         reject_inline_share(path)?;
-        Ok(Self { share: keys::share(path)?, place: escape::path(path) })
+        Ok(Self { share: keys::decrypt_share(path, identities)?, place: escape::path(path) })
     }
 }
 

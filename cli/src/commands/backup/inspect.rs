@@ -82,7 +82,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
     let location = arguments.which.location()?;
     let labels = arguments.labels.parse()?;
     let context = &context.reading(arguments.which.bucket()).await?;
-    let (mut key, items) = (arguments.key.read()?, arguments.items.filter());
+    let (mut key, items) = (arguments.key.read(context)?, arguments.items.filter());
     let is_key_optional = key.is_none() && items.is_empty() && labels.is_empty();
     if is_key_optional {
         // Without a usable personal key, the backup is shown without its items.

@@ -55,7 +55,7 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
     // A seal key is of no use without a key to the backup.
     let keys = match arguments.seal.flag() {
         Some(_) => arguments.keys.read(context)?,
-        None => arguments.keys.read_optional()?,
+        None => arguments.keys.read_optional(context)?,
     };
     let Some(location) = location else {
         verify_clusters(&selector, &keys, context).await?;

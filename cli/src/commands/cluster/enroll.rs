@@ -79,7 +79,7 @@ pub struct EnrollArgs {
 #[group(skip)]
 struct OldKeysArgs {
     /// The cluster key, instead of the shares
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "shares"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "shares", "identity"])]
     kek: Option<PathBuf>,
     #[command(flatten)]
     shares: ShareArgs,
@@ -96,7 +96,12 @@ struct OldKeysArgs {
 
 impl OldKeysArgs {
     /// Reads the key that the flags pass, or returns `recovery`.
-    fn read(&self, again: bool, recovery: Option<LoadedRecoveryKey>) -> Result<Option<PointKey>> {
+    fn read(
+        &self,
+        again: bool,
+        recovery: Option<LoadedRecoveryKey>,
+        context: &Context,
+    ) -> Result<Option<PointKey>> {
         if !again && (self.kek.is_some() || self.shares.are_given()) {
             return Err(Error::usage("a new cluster has no keys to restore")
                 .with_remedy("pass --again, or omit the key"));
@@ -104,7 +109,7 @@ impl OldKeysArgs {
         if let Some(path) = &self.kek {
             return PointKey::from_cluster_key_file(path).map(Some);
         }
-        let key = self.shares.load_key(None)?.or(recovery).map(PointKey::from);
+        let key = self.shares.load_key(None, &context.session)?.or(recovery).map(PointKey::from);
         let has_target = self.into_cluster.is_some() || self.kubeconfig.is_given();
         if key.is_none() && (has_target || self.fingerprint.is_some()) {
             return Err(Error::usage(
@@ -151,7 +156,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
     let private = recovery_key.filter(|path| arguments.again && path.is_file());
     let private = private.and_then(|path| LoadedRecoveryKey::from_file(path).ok());
     let pinned = recovery_key.zip(private.as_ref().map(|key| key.secret().public()));
-    let key = arguments.old_keys.read(arguments.again, private)?;
+    let key = arguments.old_keys.read(arguments.again, private, context)?;
     if let Some(file) = &arguments.file {
         let out = arguments.out.as_deref();
         return enroll_file::enroll(file, out, arguments.expires, recovery_key, context).await;

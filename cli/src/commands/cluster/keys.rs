@@ -21,6 +21,7 @@ use serde::Serialize;
 use source_kubernetes::KubeConnection;
 
 use crate::context::Context;
+use crate::terminal::identity::IdentityArgs;
 use crate::terminal::prompt;
 
 /// How long an approval waits for the agent to share its keys, and to start a backup.
@@ -101,6 +102,8 @@ pub struct ApproveArgs {
     pub name: String,
     #[command(flatten)]
     key: FingerprintArgs,
+    #[command(flatten)]
+    identity: IdentityArgs,
 }
 
 /// Arguments of `cluster pin`.

@@ -10,6 +10,7 @@ use client::{Error, Result};
 use proto_types::PointName;
 
 use crate::context::Context;
+use crate::terminal::identity::IDENTITY_FLAG;
 use crate::terminal::prompt;
 use crate::terminal::share_entry::ShareArgs;
 
@@ -26,7 +27,7 @@ pub struct KeyArgs {
 #[group(skip)]
 pub struct OptionalKeyArgs {
     /// Cluster key (state/kek.key in the agent's directory) [default: your personal key]
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares", "identity"])]
     pub kek: Option<PathBuf>,
     #[command(flatten)]
     recovery: RecoveryArgs,
@@ -37,7 +38,7 @@ pub struct OptionalKeyArgs {
 #[group(skip)]
 pub struct SeveralKeyArgs {
     /// Cluster key (state/kek.key in the agent's directory); repeat for each cluster, in any order
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares", "identity"])]
     kek: Vec<PathBuf>,
     #[command(flatten)]
     recovery: RecoveryArgs,
@@ -56,13 +57,13 @@ pub struct RecoveryArgs {
 
 impl RecoveryArgs {
     /// Reads the recovery key, if one was given.
-    pub(crate) fn read(&self) -> Result<Option<LoadedRecoveryKey>> {
-        self.shares.load_key(self.recovery_key.as_deref())
+    pub(crate) fn read(&self, context: &Context) -> Result<Option<LoadedRecoveryKey>> {
+        self.shares.load_key(self.recovery_key.as_deref(), &context.session)
     }
 
     /// Like [`RecoveryArgs::read`], but fails if no key was given.
-    pub(crate) fn require(&self) -> Result<LoadedRecoveryKey> {
-        self.read()?.ok_or_else(|| {
+    pub(crate) fn require(&self, context: &Context) -> Result<LoadedRecoveryKey> {
+        self.read(context)?.ok_or_else(|| {
             Error::usage("the recovery key is missing")
                 .with_remedy("pass its shares with --share or --shares")
         })
@@ -77,7 +78,7 @@ impl KeyArgs {
 
     /// Reads the given key, or the personal key if there is none.
     pub(crate) fn read(&self, context: &Context) -> Result<PointKey> {
-        self.key.read()?.map_or_else(|| personal_key(context), Ok)
+        self.key.read(context)?.map_or_else(|| personal_key(context), Ok)
     }
 }
 
@@ -85,6 +86,8 @@ fn key_flags(kek: Option<&PathBuf>, recovery: &RecoveryArgs) -> Vec<String> {
     let files = kek.into_iter().map(|file| ("--kek", file));
     let files = files.chain(recovery.recovery_key.iter().map(|file| ("--recovery-key", file)));
     let files = files.chain(recovery.shares.share.iter().map(|file| ("--share", file)));
+    let identities = &recovery.shares.identity.identity;
+    let files = files.chain(identities.iter().map(|file| (IDENTITY_FLAG, file)));
     let args = files.flat_map(|(option, file)| [option.to_owned(), file.display().to_string()]);
     args.chain(recovery.shares.shares.then(|| "--shares".to_owned())).collect()
 }
@@ -97,25 +100,25 @@ impl SeveralKeyArgs {
 
     /// Reads the given keys, or the personal key if there are none.
     pub(crate) fn read(&self, context: &Context) -> Result<Vec<PointKey>> {
-        let keys = self.read_optional()?;
+        let keys = self.read_optional(context)?;
         if keys.is_empty() { Ok(vec![personal_key(context)?]) } else { Ok(keys) }
     }
 
     /// Reads the keys. The result is empty if none was given.
-    pub(crate) fn read_optional(&self) -> Result<Vec<PointKey>> {
+    pub(crate) fn read_optional(&self, context: &Context) -> Result<Vec<PointKey>> {
         if self.kek.is_empty() {
-            return Ok(self.recovery.read()?.into_iter().map(PointKey::from).collect());
+            return Ok(self.recovery.read(context)?.into_iter().map(PointKey::from).collect());
         }
         self.kek.iter().map(PointKey::from_cluster_key_file).collect()
     }
 }
 
 impl OptionalKeyArgs {
-    pub(crate) fn read(&self) -> Result<Option<PointKey>> {
+    pub(crate) fn read(&self, context: &Context) -> Result<Option<PointKey>> {
         if let Some(path) = &self.kek {
             return PointKey::from_cluster_key_file(path).map(Some);
         }
-        Ok(self.recovery.read()?.map(PointKey::from))
+        Ok(self.recovery.read(context)?.map(PointKey::from))
     }
 }
 

@@ -10,6 +10,7 @@ use client::keyring::recovery::{ProvidedShare, reject_inline_share};
 use client::{Error, Result};
 
 use crate::context::Context;
+use crate::terminal::identity::IdentityArgs;
 use crate::terminal::share_entry;
 
 /// Arguments of `key attest`.
@@ -28,13 +29,15 @@ pub struct AttestArgs {
     /// exists
     #[arg(long)]
     pub offline: bool,
+    #[command(flatten)]
+    identity: IdentityArgs,
 }
 
 pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()> {
     let file = key_files::recovery_public_file(&arguments.recovery_pub)?;
     let given = match &arguments.share[..] {
         [] => share_entry::read_one_share()?,
-        [path] => ProvidedShare::read(path)?,
+        [path] => ProvidedShare::decrypt(path, context.session.identities())?,
         [first, ..] => {
             reject_inline_share(first)?;
             return Err(Error::usage(

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bundle::{RecoverySecret, RecoveryShare};
 use clap::Args;
-use client::access::keys::split::{NewShares, SplitOptions, split_key};
+use client::access::keys::split::{NewShares, ShareHolders, SplitOptions, split_key_for};
 use client::connection::operator_files::RECOVERY_PUB;
 use client::{Error, Result};
 use point::text::escape;
@@ -28,15 +28,24 @@ pub struct InitArgs {
     /// are printed once and recovery.pub is written to the current directory
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
+    /// Encrypt a share to its holder: an age recipient, an SSH public key, or a file with that
+    /// holder's recipients. Pass it once per share, in order
+    #[arg(long, value_name = "RECIPIENT", requires = "out")]
+    pub recipient: Vec<String>,
     /// Also write the full private key to this file, for tests and automation. The file alone
     /// decrypts every backup. By default, the full key is never written to disk
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "recipient")]
     pub seed_file: Option<PathBuf>,
 }
 
 /// Buffer capacity that exceeds the text for 64 shares, so that no reallocation leaves a copy in
 /// memory.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
+
+/// Only a holder can check an encrypted share.
+pub(super) const ATTEST_ADVICE: &str = "\n\
+    Each share is encrypted to its holder. Have every holder check that they can decrypt it:\n  \
+    strongroom key attest SHARE_FILE --recovery-pub recovery.pub\n";
 
 #[derive(Serialize)]
 struct InitView<'a> {
@@ -72,8 +81,14 @@ pub(super) fn distribute_shares(
         out: arguments.out.clone(),
         seed_file: arguments.seed_file.clone(),
     };
+    let holders = ShareHolders::parse(
+        &arguments.recipient,
+        options.shares,
+        options.threshold,
+        &context.session,
+    )?;
     let NewShares { shares, share_files, recovery_pub, files } =
-        split_key(secret, &options, &*context.env.random)?;
+        split_key_for(secret, &options, &holders, &*context.env.random)?;
     let set = shares[0].set();
     let texts: Vec<_> = shares.iter().map(RecoveryShare::to_text).collect();
     let is_shown = options.out.is_none();
@@ -90,7 +105,7 @@ pub(super) fn distribute_shares(
     if is_shown {
         // If the shares cannot be shown, discard the key. Backups encrypted to it could never be
         // recovered.
-        context.screen.show_secret(&view, InitView::describe).map_err(|error| {
+        context.screen.show_secret(&view, |view| view.describe(&holders)).map_err(|error| {
             Error::new(
                 Code::LocalIo,
                 format!("cannot print the shares, so no key was created: {}", error.cli_message()),
@@ -100,11 +115,22 @@ pub(super) fn distribute_shares(
         return Ok(());
     }
     files.keep();
-    context.screen.show(&view, |view| view.describe().to_string())
+    context.screen.show(&view, |view| view.describe(&holders).to_string())
+}
+
+/// Lists the share files, and the holders that they are encrypted to.
+pub(super) fn share_file_lines(paths: &[impl AsRef<Path>], holders: &ShareHolders) -> String {
+    let mut text = String::new();
+    for (position, path) in paths.iter().enumerate() {
+        let holder = holders.get(position).map(|holder| format!(" for {}", holder.name()));
+        let (path, holder) = (escape::path(path), holder.unwrap_or_default());
+        text.push_str(&format!("created      {path}{holder}\n"));
+    }
+    text
 }
 
 impl InitView<'_> {
-    fn describe(&self) -> Zeroizing<String> {
+    fn describe(&self, holders: &ShareHolders) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
         text.push_str(&format!(
             "created      {}\n\
@@ -116,9 +142,7 @@ impl InitView<'_> {
             self.set,
             self.threshold
         ));
-        for path in self.share_files.iter().flatten() {
-            text.push_str(&format!("created      {}\n", escape::path(path)));
-        }
+        text.push_str(&share_file_lines(self.share_files.as_deref().unwrap_or_default(), holders));
         for (share, number) in self.shares.iter().flatten().zip(1..) {
             text.push_str(&format!("\nshare {number}\n  "));
             text.push_str(share);
@@ -132,6 +156,7 @@ impl InitView<'_> {
                  verify it with\n  \
                  strongroom key attest --recovery-pub recovery.pub\n"
             }
+            None if holders.get(0).is_some() => ATTEST_ADVICE,
             None => {
                 "\n\
                  Give each share file to its holder and keep no copies: together, the shares \

@@ -32,6 +32,9 @@ pub enum KeyCommand {
   # Write five shares, any three of which reconstruct the key
   strongroom key init --out recovery
 
+  # Encrypt each of three shares to the age or SSH public key of its holder
+  strongroom key init --out recovery --shares 3 --threshold 2 --recipient alice.pub --recipient bob.pub --recipient carol.pub
+
   # Print three shares, any two of which reconstruct the key
   strongroom key init --shares 3 --threshold 2")]
     Init(InitArgs),
@@ -51,6 +54,9 @@ pub enum KeyCommand {
     #[command(after_help = "Examples:
   # Verify a share file
   strongroom key attest share-1-of-5.txt --recovery-pub recovery.pub
+
+  # Verify an encrypted share
+  strongroom key attest share-1-of-5.age --recovery-pub recovery.pub --identity key.txt
 
   # Type the share at a prompt, without contacting the coordinators
   strongroom key attest --recovery-pub recovery.pub --offline")]

@@ -26,7 +26,7 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
     /// Cluster key to use instead of the recovery key, to recover a lost signing key
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares", "identity"])]
     pub kek: Option<PathBuf>,
     #[command(flatten)]
     recovery: RecoveryArgs,
@@ -35,7 +35,7 @@ pub struct RecoverArgs {
 pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()> {
     let key = match &arguments.kek {
         Some(path) => PointKey::from_cluster_key_file(path)?,
-        None => arguments.recovery.require()?.into(),
+        None => arguments.recovery.require(context)?.into(),
     };
     let RecoverArgs { from, cluster, out, .. } = arguments;
     let view = recover_keys(from, cluster, out, &key, &context.session).await?;

@@ -9,6 +9,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use client::access::keys::split::ShareHolders;
 use client::access::keys::{KeyRotatedView, RewrapResultView, RotationOptions};
 use client::keyring::recovery::LoadedRecoveryKey;
 use client::{Client, Error, Result};
@@ -16,6 +17,7 @@ use point::text::escape;
 use proto_types::Code;
 
 use super::super::flags::key_args::RecoveryArgs;
+use super::init::{ATTEST_ADVICE, share_file_lines};
 use crate::context::Context;
 use crate::output::count;
 
@@ -31,6 +33,10 @@ pub struct RotateArgs {
     /// Number of shares needed to reconstruct the new key
     #[arg(long, value_name = "T", default_value_t = 3)]
     pub new_threshold: u8,
+    /// Encrypt a new share to its holder: an age recipient, an SSH public key, or a file with that
+    /// holder's recipients. Pass it once per share, in order
+    #[arg(long, value_name = "RECIPIENT", conflicts_with_all = ["new_seed_file", "finish_for"])]
+    pub recipient: Vec<String>,
     /// Also write the full new private key to this file, for tests and automation. The file alone
     /// decrypts every backup
     #[arg(long, value_name = "FILE")]
@@ -48,17 +54,21 @@ pub struct RotateArgs {
 }
 
 pub(super) async fn run(arguments: &RotateArgs, context: &Context) -> Result<()> {
-    let recovery = arguments.recovery.require()?;
+    // A wrong recipient is reported before the holders enter their shares.
+    let (shares, threshold) = (arguments.new_shares, arguments.new_threshold);
+    let holders = ShareHolders::parse(&arguments.recipient, shares, threshold, &context.session)?;
+    let recovery = arguments.recovery.require(context)?;
     let client = context.connect()?;
     match &arguments.out {
         Some(out) => {
             let options = RotationOptions {
                 out: out.clone(),
-                shares: arguments.new_shares,
-                threshold: arguments.new_threshold,
+                shares,
+                threshold,
                 seed_file: arguments.new_seed_file.clone(),
             };
-            context.screen.show(&client.rotate_recovery_key(&recovery, &options).await?, describe)
+            let view = client.rotate_recovery_key_for(&recovery, &options, &holders).await?;
+            context.screen.show(&view, |view| describe(view, &holders))
         }
         None => finish(&arguments.finish_for, &recovery, &client, context).await,
     }
@@ -99,15 +109,16 @@ async fn finish(
     Ok(())
 }
 
-fn describe(view: &KeyRotatedView) -> String {
+fn describe(view: &KeyRotatedView, holders: &ShareHolders) -> String {
     let mut text = format!(
         "new key      {}\nprevious key {}\ncreated      {}\n",
         view.fingerprint,
         view.former,
         escape::path(&view.recovery_pub)
     );
-    for path in &view.share_files {
-        text.push_str(&format!("created      {}\n", escape::path(path)));
+    text.push_str(&share_file_lines(&view.share_files, holders));
+    if holders.get(0).is_some() {
+        text.push_str(ATTEST_ADVICE);
     }
     text.push_str(&format!(
         "\n\

@@ -27,6 +27,10 @@ pub struct SplitArgs {
     /// are printed once and recovery.pub is written to the current directory
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
+    /// Encrypt a share to its holder: an age recipient, an SSH public key, or a file with that
+    /// holder's recipients. Pass it once per share, in order
+    #[arg(long, value_name = "RECIPIENT", requires = "out")]
+    pub recipient: Vec<String>,
 }
 
 pub(super) fn run(arguments: &SplitArgs, context: &Context) -> Result<()> {
@@ -35,6 +39,7 @@ pub(super) fn run(arguments: &SplitArgs, context: &Context) -> Result<()> {
         shares: arguments.shares,
         threshold: arguments.threshold,
         out: arguments.out.clone(),
+        recipient: arguments.recipient.clone(),
         seed_file: None,
     };
     distribute_shares(&secret, &init, context)?;

@@ -27,7 +27,7 @@ pub struct VerifyArgs {
 }
 
 pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
-    let recovery = arguments.recovery.require()?;
+    let recovery = arguments.recovery.require(context)?;
     let view =
         verify_key(&arguments.file, arguments.wraps.as_deref(), recovery, &context.session).await?;
     context.screen.show(&view, describe)

@@ -13,7 +13,9 @@ use point::text::escape::{self, plain};
 use serde::Serialize;
 
 use crate::commands::flags::key_args::RecoveryArgs;
+use crate::commands::flags::recipient_args::PersonalRecipientArgs;
 use crate::context::Context;
+use crate::terminal::prompt;
 
 /// Arguments of `login`.
 #[derive(Args)]
@@ -49,6 +51,8 @@ pub struct LoginArgs {
     /// Kubeconfig context of that cluster [default: the current context]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
+    #[command(flatten)]
+    personal_key: PersonalRecipientArgs,
     #[command(flatten, next_help_heading = "Become a signer (requires the admin role)")]
     recovery: RecoveryArgs,
 }
@@ -72,7 +76,8 @@ impl std::fmt::Debug for LoginArgs {
 
 pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
     // A mistyped share is reported before the token is used.
-    let recovery = arguments.recovery.read()?;
+    let recovery = arguments.recovery.read(context)?;
+    let holder = arguments.personal_key.parse(context)?;
     let method = match (arguments.token, arguments.token_file, arguments.namespace) {
         (Some(text), ..) => LoginMethod::Token(EnrollToken::from_text(&text)?),
         (_, Some(path), _) => LoginMethod::Token(EnrollToken::from_text(&keys::token(&path)?)?),
@@ -91,6 +96,10 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
     };
     let login = login::login(&context.session, &options).await?;
     let mut output = LoginOutput { login, signers: None };
+    if let Some(holder) = &holder {
+        let encrypted = context.session.encrypt_personal_key(holder, prompt::passphrase);
+        encrypted.map_err(|error| error.during("logged in, but cannot encrypt your key"))?;
+    }
     if let Some(recovery) = &recovery {
         let certified = context.connect()?.init_access_at_login(recovery).await;
         let certified =

@@ -20,12 +20,10 @@ use proto::v1::{self, ReadPurpose};
 use proto_types::env::Random;
 use proto_types::{Code, FleetId, Sequence};
 use serde::Serialize;
-use zeroize::Zeroizing;
 
+use self::split::{NewShares, ShareHolders, SplitOptions, split_key_for};
 use crate::backup::lease_point;
-use crate::connection::operator_files::RECOVERY_PUB;
 use crate::datetime::format_millis;
-use crate::files::private;
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::keyring::recovery_chain::{former_of, recovery_of};
 use crate::{Client, Error, Result};
@@ -214,11 +212,6 @@ pub fn attest(share: &RecoveryShare, file: &RecoveryPublicFile) -> Result<Attest
     })
 }
 
-/// Returns the name of the file for a share.
-fn share_file_name(share: &RecoveryShare) -> String {
-    format!("share-{}-of-{}.txt", share.index(), share.set().total())
-}
-
 /// Self-tests new shares: parses them back from text, and reconstructs the key from both the first
 /// and the last threshold of them.
 fn self_test_shares(
@@ -336,6 +329,16 @@ impl Client {
         recovery: &LoadedRecoveryKey,
         options: &RotationOptions,
     ) -> Result<KeyRotatedView> {
+        self.rotate_recovery_key_for(recovery, options, &ShareHolders::default()).await
+    }
+
+    /// Like [`Self::rotate_recovery_key`], but encrypts each new share to its holder.
+    pub async fn rotate_recovery_key_for(
+        &self,
+        recovery: &LoadedRecoveryKey,
+        options: &RotationOptions,
+        holders: &ShareHolders,
+    ) -> Result<KeyRotatedView> {
         let out = &options.out;
         let known = self.key_status(false).await?;
         let former = recovery_of(&known)?;
@@ -343,24 +346,16 @@ impl Client {
         let access_log = self.access_log_if_any().await;
         let random = &*self.env().random;
         let secret = RecoverySecret::generate(random);
-        let shares = secret
-            .split(options.threshold, options.shares, random)
-            .map_err(|error| Error::usage(error.to_string()))?;
         let public = secret.public();
-        let file = self_test_shares(&shares, public)?;
         let sealed_root_key = reencrypt_root(&known, self.fleet(), recovery, &public, random)?;
-
-        let share_files: Vec<PathBuf> =
-            shares.iter().map(|share| out.join(share_file_name(share))).collect();
-        let mut files: Vec<(PathBuf, Zeroizing<String>)> = share_files
-            .iter()
-            .cloned()
-            .zip(shares.iter().map(RecoveryShare::to_file_text))
-            .collect();
-        files.extend(options.seed_file.iter().map(|path| (path.clone(), secret.to_text())));
-        let recovery_pub = out.join(RECOVERY_PUB);
-        let public_file = (recovery_pub.clone(), file.to_text().into());
-        let made = private::create_keys(Some(out), files, public_file)?;
+        let split = SplitOptions {
+            shares: options.shares,
+            threshold: options.threshold,
+            out: Some(out.clone()),
+            seed_file: options.seed_file.clone(),
+        };
+        let NewShares { shares, share_files, recovery_pub, files: made } =
+            split_key_for(&secret, &split, holders, random)?;
 
         let signature = recovery.secret().sign_successor(self.fleet(), &public);
         let request = v1::RotateRecoveryRequest {

@@ -1,15 +1,18 @@
 //! Splits a recovery key into shares and writes their files.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bundle::{RecoverySecret, RecoveryShare};
+use proto_types::count;
 use proto_types::env::Random;
 use zeroize::Zeroizing;
 
-use super::{self_test_shares, share_file_name};
+use super::self_test_shares;
 use crate::connection::operator_files::RECOVERY_PUB;
 use crate::files::private::{self, CreatedFilesGuard};
-use crate::{Error, Result};
+use crate::files::recipients::Holder;
+use crate::{Error, Result, Session};
 
 /// Options of [`split_key`].
 #[derive(Debug, Clone)]
@@ -34,12 +37,87 @@ pub struct NewShares {
     pub files: CreatedFilesGuard,
 }
 
+/// The holder of each share, in order. By default there are none, and shares are plain text.
+#[derive(Default)]
+pub struct ShareHolders(Vec<Holder>);
+
+impl ShareHolders {
+    /// Parses one [recipient](Holder::parse) for each of `shares`, or none. Warns if one private
+    /// key decrypts `threshold` shares.
+    pub fn parse(values: &[String], shares: u8, threshold: u8, session: &Session) -> Result<Self> {
+        let holders = values.iter().map(|value| Holder::parse(value, session.identities()));
+        let holders = Self(holders.collect::<Result<_>>()?);
+        holders.check_count(shares)?;
+        if let Some((holder, held)) = holders.largest_holding()
+            && held > 1
+            && held >= usize::from(threshold)
+        {
+            session.observer().warn(&format!(
+                "the private key for {} alone can reconstruct the recovery key: it decrypts \
+                 {held} shares, and the threshold is {threshold}",
+                holder.name()
+            ));
+        }
+        Ok(holders)
+    }
+
+    /// Returns the holder of the share at this position, counting from zero.
+    pub fn get(&self, position: usize) -> Option<&Holder> {
+        self.0.get(position)
+    }
+
+    fn check_count(&self, shares: u8) -> Result<()> {
+        if self.0.is_empty() || self.0.len() == usize::from(shares) {
+            return Ok(());
+        }
+        let (given, shares) = (count(self.0.len() as u64, "recipient"), count(shares, "share"));
+        Err(Error::usage(format!("got {given} for {shares}")).with_remedy(
+            "pass --recipient once per share, or change the number of shares; a file counts as \
+             one recipient",
+        ))
+    }
+
+    /// Returns a holder of the recipient that has the most shares, and their number.
+    fn largest_holding(&self) -> Option<(&Holder, usize)> {
+        let mut holdings = BTreeMap::new();
+        for holder in &self.0 {
+            for recipient in holder.recipients() {
+                holdings.entry(recipient).or_insert((holder, 0)).1 += 1;
+            }
+        }
+        holdings.into_values().max_by_key(|(_, held)| *held)
+    }
+
+    /// Returns the name and the content of the file for the share at this position.
+    fn file(&self, position: usize, share: &RecoveryShare) -> Result<(String, Zeroizing<String>)> {
+        let name = format!("share-{}-of-{}", share.index(), share.set().total());
+        Ok(match self.get(position) {
+            Some(holder) => (name + ".age", holder.encrypt(&share.to_file_text())?.into()),
+            None => (name + ".txt", share.to_file_text()),
+        })
+    }
+}
+
 /// Splits a recovery key into shares, tests them, and writes their files.
 pub fn split_key(
     secret: &RecoverySecret,
     options: &SplitOptions,
     random: &dyn Random,
 ) -> Result<NewShares> {
+    split_key_for(secret, options, &ShareHolders::default(), random)
+}
+
+/// Like [`split_key`], but encrypts each share to its holder before any file is written.
+pub fn split_key_for(
+    secret: &RecoverySecret,
+    options: &SplitOptions,
+    holders: &ShareHolders,
+    random: &dyn Random,
+) -> Result<NewShares> {
+    holders.check_count(options.shares)?;
+    if !holders.0.is_empty() && (options.out.is_none() || options.seed_file.is_some()) {
+        return Err(Error::usage("encrypted shares need an output directory, and no seed file"));
+    }
     let shares = secret
         .split(options.threshold, options.shares, random)
         .map_err(|error| Error::usage(error.to_string()))?;
@@ -49,11 +127,10 @@ pub fn split_key(
     let directory = options.out.as_deref();
     let mut files: Vec<(PathBuf, Zeroizing<String>)> = Vec::new();
     if let Some(directory) = directory {
-        files.extend(
-            shares
-                .iter()
-                .map(|share| (directory.join(share_file_name(share)), share.to_file_text())),
-        );
+        for (position, share) in shares.iter().enumerate() {
+            let (name, content) = holders.file(position, share)?;
+            files.push((directory.join(name), content));
+        }
     }
     let share_files = files.iter().map(|(path, _)| path.clone()).collect();
     files.extend(options.seed_file.iter().map(|path| (path.clone(), secret.to_text())));

@@ -91,7 +91,7 @@ async fn status(context: &Context) -> Result<()> {
 }
 
 async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
-    let recovery = arguments.recovery.require()?;
+    let recovery = arguments.recovery.require(context)?;
     let client = context.connect()?;
     let view = client.rotate_authority(&recovery, arguments.keep_root).await?;
     context.screen.show(&view, |view| {

@@ -176,7 +176,7 @@ async fn initialize(arguments: InitArgs, context: &Context) -> Result<FleetInitV
         operator: arguments.operator,
     };
     let load_key = || {
-        shares.load_key(key.as_deref())?.ok_or_else(|| {
+        shares.load_key(key.as_deref(), &context.session)?.ok_or_else(|| {
             Error::usage("missing recovery key: pass --share, --shares or --recovery-key")
         })
     };

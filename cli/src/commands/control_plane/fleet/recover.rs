@@ -202,7 +202,7 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
     }
 
     fn recovery_key(&self) -> Result<LoadedRecoveryKey> {
-        self.recovery.require()
+        self.recovery.require(self.context)
     }
 
     fn confirm(&self, plan: &RecoveryPlan) -> Result<()> {

@@ -41,7 +41,8 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
         )
         .with_remedy("this fleet uses an external CA: renew its certificates there")
     })?;
-    let recovery = arguments.shares.load_key(arguments.recovery_key.as_deref())?;
+    let recovery =
+        arguments.shares.load_key(arguments.recovery_key.as_deref(), &context.session)?;
     let operator = arguments.operator.as_deref();
     let view = offline_renewal::renew(
         &config,

@@ -100,7 +100,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
     let Some(file) = &arguments.file else {
         return Err(Error::usage("missing snapshot file"));
     };
-    let recovery = arguments.recovery.require()?;
+    let recovery = arguments.recovery.require(context)?;
     let options = SnapshotRestoreOptions {
         bundles_from: arguments.bundles_from.clone(),
         partial: arguments.partial,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use client::access::{AccessKeys, AccessPlan, AgentState, ClusterChoice, PlannedGrant, UserKey};
+use client::files::recipients::Holder;
 use client::name_list::first_names;
 use client::{Client, Error, Result, datetime};
 use point::text::escape::{self, plain};
@@ -14,9 +15,11 @@ use proto_types::Code;
 use serde_json::json;
 
 use crate::commands::flags::key_args::RecoveryArgs;
+use crate::commands::flags::recipient_args::PersonalRecipientArgs;
 use crate::commands::flags::selector::{ClusterArgs, SelectorArgs};
 use crate::context::Context;
 use crate::output::count;
+use crate::terminal::identity::IdentityArgs;
 use crate::terminal::prompt;
 
 /// Commands for personal keys.
@@ -30,15 +33,21 @@ pub enum AccessCommand {
     /// Print the fingerprint of your personal key, which is created if necessary
     #[command(after_help = "Examples:
   # Send the output to the admin who grants you access
-  strongroom access fingerprint")]
-    Fingerprint,
-    /// Set, change or remove the passphrase of your personal key
+  strongroom access fingerprint
+
+  # Create the key encrypted to your SSH key
+  strongroom access fingerprint --recipient ~/.ssh/id_ed25519.pub")]
+    Fingerprint(FingerprintArgs),
+    /// Encrypt your personal key with a passphrase or to an age recipient, or decrypt it
     ///
     /// Without a terminal, reads the new passphrase from standard input. All commands read the
     /// current one from STRONGROOM_PASSPHRASE, or ask for it.
     #[command(after_help = "Examples:
   # Encrypt your key with a passphrase
-  strongroom access passphrase")]
+  strongroom access passphrase
+
+  # Encrypt it to your SSH key instead
+  strongroom access passphrase --recipient ~/.ssh/id_ed25519.pub")]
     Passphrase(PassphraseArgs),
     /// Let a user decrypt the past and future backups of some clusters
     #[command(after_help = "Examples:
@@ -96,15 +105,30 @@ pub struct InitArgs {
     #[arg(long)]
     reset: bool,
     #[command(flatten)]
+    personal_key: PersonalRecipientArgs,
+    #[command(flatten)]
     recovery: RecoveryArgs,
+}
+
+/// Arguments of `access fingerprint`.
+#[derive(Debug, Args)]
+pub struct FingerprintArgs {
+    #[command(flatten)]
+    personal_key: PersonalRecipientArgs,
+    #[command(flatten)]
+    identity: IdentityArgs,
 }
 
 /// Arguments of `access passphrase`.
 #[derive(Debug, Args)]
 pub struct PassphraseArgs {
-    /// Store the key without a passphrase
-    #[arg(long)]
+    /// Store the key unencrypted
+    #[arg(long, conflicts_with = "recipient")]
     remove: bool,
+    #[command(flatten)]
+    personal_key: PersonalRecipientArgs,
+    #[command(flatten)]
+    identity: IdentityArgs,
 }
 
 /// Arguments of `access grant`.
@@ -262,7 +286,7 @@ impl ChangeArgs {
 }
 
 fn read_keys(recovery: &RecoveryArgs, context: &Context) -> Result<AccessKeys> {
-    let recovery = recovery.read()?;
+    let recovery = recovery.read(context)?;
     let personal = match recovery {
         Some(_) => None,
         None => context.session.personal_key(prompt::passphrase)?,
@@ -327,18 +351,22 @@ fn confirm_plan(plan: &AccessPlan, confirmed: Confirmed, context: &Context) -> R
 pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()> {
     let client = context.connect()?;
     match command {
-        AccessCommand::Init(InitArgs { reset, recovery }) => {
-            let signers = client.init_access(&recovery.require()?, reset).await?;
+        AccessCommand::Init(InitArgs { reset, personal_key, recovery }) => {
+            let holder = personal_key.parse(context)?;
+            let recovery = recovery.require(context)?;
+            encrypt_key(holder.as_ref(), context)?;
+            let signers = client.init_access(&recovery, reset).await?;
             context.screen.show(&signers, |view| {
                 render::signers(view)
                     + "Grant access with `strongroom access grant USER -l SELECTOR`.\n"
             })
         }
-        AccessCommand::Fingerprint => {
+        AccessCommand::Fingerprint(arguments) => {
+            encrypt_key(arguments.personal_key.parse(context)?.as_ref(), context)?;
             let key = client.register_personal_key().await?;
             context.screen.show(&key, |key| format!("{}\n", key.fingerprint))
         }
-        AccessCommand::Passphrase(PassphraseArgs { remove }) => set_passphrase(remove, context),
+        AccessCommand::Passphrase(arguments) => set_passphrase(&arguments, context),
         AccessCommand::Grant(arguments) => grant(&arguments, &client, context).await,
         AccessCommand::Revoke(RevokeArgs { user, choice, change }) => {
             let (choice, keys) = (choice.parse()?, read_keys(&change.recovery, context)?);
@@ -408,17 +436,26 @@ async fn list(arguments: &ListArgs, client: &Client, context: &Context) -> Resul
     Ok(())
 }
 
-fn set_passphrase(remove: bool, context: &Context) -> Result<()> {
+/// Encrypts the personal key if the user passed a recipient.
+fn encrypt_key(holder: Option<&Holder>, context: &Context) -> Result<()> {
+    holder.map_or(Ok(()), |holder| context.session.encrypt_personal_key(holder, prompt::passphrase))
+}
+
+fn set_passphrase(arguments: &PassphraseArgs, context: &Context) -> Result<()> {
+    let (remove, path) = (arguments.remove, context.session.personal_key_path()?);
+    let show = |state: &str| {
+        let view = json!({"file": path, "encrypted": !remove});
+        context.screen.show(&view, |_| format!("{} {state}\n", escape::path(&path)))
+    };
+    if let Some(holder) = arguments.personal_key.parse(context)? {
+        encrypt_key(Some(&holder), context)?;
+        return show(&format!("is encrypted to {}", holder.name()));
+    }
     let key = context.session.personal_key(prompt::passphrase)?.ok_or_else(|| {
         Error::new(Code::KeyMissing, "you have no personal key")
             .with_remedy("create one with `strongroom access fingerprint`")
     })?;
     let passphrase = (!remove).then(prompt::new_passphrase).transpose()?;
     context.session.save_personal_key(&key, passphrase.as_deref().map(String::as_str))?;
-    let path = context.session.personal_key_path()?;
-    context.screen.show(&json!({"file": path, "encrypted": !remove}), |_| {
-        let state =
-            if remove { "has no passphrase" } else { "is encrypted with the new passphrase" };
-        format!("{} {state}\n", escape::path(&path))
-    })
+    show(if remove { "is not encrypted" } else { "is encrypted with the new passphrase" })
 }

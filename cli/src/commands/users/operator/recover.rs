@@ -31,7 +31,7 @@ pub struct RecoverArgs {
 }
 
 pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<EnrolledOperator> {
-    let recovery = arguments.recovery.require()?;
+    let recovery = arguments.recovery.require(context)?;
     let settings = environment::settings((context.root_command)())?;
     let config = Config::load_with(Some(&arguments.config), settings)?;
     let directory = arguments.dir.map_or_else(|| context.session.operator_dir(), Ok)?;
