@@ -26,6 +26,8 @@ use crate::{dev, exit_codes, output};
 #[derive(Debug, Parser)]
 #[command(
     name = "strongroom",
+    // The help has the same name as its examples, also when kubectl runs `kubectl-strongroom`.
+    bin_name = "strongroom",
     version = about::version_text(),
     // For the manual page; `help::lay_out` replaces the top-level help.
     after_help = exit_codes::help(),

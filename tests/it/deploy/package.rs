@@ -26,6 +26,21 @@ fn assert_installed(root: &Path, program: &str, files: &[&str]) {
     assert!(version.starts_with("strongroom "), "{version}");
 }
 
+/// Asserts that kubectl runs the binary in `directory` as a plugin.
+fn assert_kubectl_plugin_runs(directory: &Path) {
+    let link = std::fs::read_link(directory.join("kubectl-strongroom")).expect("a link");
+    assert_eq!(link, Path::new("strongroom"));
+    let kubectl = match tests::servers::peers::program("kubectl") {
+        Ok(kubectl) => kubectl,
+        Err(reason) => return skip("package_*: kubectl plugin", &reason),
+    };
+    let (help, _) = run(Command::new(kubectl)
+        .args(["strongroom", "key", "--help"])
+        .env_clear()
+        .env("PATH", directory));
+    assert!(help.contains("Usage: strongroom key "), "{help}");
+}
+
 fn assert_man_pages_render(directory: &Path) {
     for (page, expected) in [
         ("strongroom", ["strongroom-restore(1)", "  7  wrong or missing key"]),
@@ -77,6 +92,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
         "share/zsh/site-functions/_strongroom",
     ];
     assert_installed(&from_tarball, "strongroom", &files);
+    assert_kubectl_plugin_runs(&from_tarball);
     match shells() {
         Ok(()) => assert_man_pages_render(&from_tarball.join("share/man/man1")),
         Err(reason) => skip("package_*: man pages", &reason),
@@ -105,6 +121,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
         "usr/share/doc/strongroom/docs/operations/upgrade.md",
     ];
     assert_installed(&from_package, "usr/bin/strongroom", &files);
+    assert_kubectl_plugin_runs(&from_package.join("usr/bin"));
     for script in ["postinst", "prerm", "postrm"] {
         run(Command::new("sh").arg("-n").arg(from_package.join("DEBIAN").join(script)));
     }
