@@ -33,3 +33,18 @@ jobs:
       # The script installs packages, and the tests create namespaces and run pods.
       - name: Run .ci/run as root
         run: sudo env "PATH=$RUNNER_TEMP/bin:$PATH" "HOME=$HOME" .ci/run
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install the minimum supported Rust version
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal
+          rustup default "$version"
+      - run: cargo build --locked -p strongroom
+      - run: tests/smoke target/debug/strongroom

@@ -76,10 +76,7 @@ impl AgentHeartbeatSender {
         place: SessionId,
         assignment: Assignment,
     ) -> Self {
-        // A sandbox may hide /proc/sys.
-        let mut host_files = ["/proc/sys/kernel/hostname", "/etc/hostname"].into_iter();
-        let host = host_files.find_map(|path| std::fs::read_to_string(path).ok());
-        let host = host.unwrap_or_else(|| "an unknown host".to_owned());
+        let host = crate::platform::host_name().unwrap_or_else(|| "an unknown host".to_owned());
         let process = AgentProcess {
             directory_id: Bytes::copy_from_slice(directory.as_bytes()),
             place_id: Bytes::copy_from_slice(place.as_bytes()),

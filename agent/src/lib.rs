@@ -14,6 +14,7 @@ pub mod health;
 mod heartbeat;
 pub mod keys;
 mod local_api;
+mod platform;
 mod recent_bundles;
 mod run;
 pub mod state_dir;

@@ -38,8 +38,6 @@ const NOTICES_FILE: &str = "notices";
 const RECOVERY_FILE: &str = "recovery-successor";
 const INSTANCE_FILE: &str = "instance";
 const LOCK_FILE: &str = "lock";
-/// Changes at every boot.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const VERSION_CACHE_DIRECTORY: &str = "cache/hints";
 const BUNDLES_DIRECTORY: &str = "cache/bundles";
 const SPOOL_DIRECTORY: &str = "spool";
@@ -285,7 +283,8 @@ impl StateDir {
         let path = self.directory.join(LOCK_FILE);
         let lock = self.lock.0.metadata().map_err(io("stat", &path))?;
         // Without a boot ID, each process gets its own location ID.
-        let boot = boot_id().unwrap_or_else(|| std::process::id().to_be_bytes().to_vec());
+        let boot =
+            crate::platform::boot_id().unwrap_or_else(|| std::process::id().to_be_bytes().to_vec());
         let (device, file) = (lock.dev().to_be_bytes(), lock.ino().to_be_bytes());
         let hash = Sha256::digest_parts(&[self.instance.as_bytes(), &device, &file, &boot]);
         let mut place = [0; SessionId::LEN];
@@ -352,19 +351,6 @@ pub fn signing_public(directory: &Path) -> Result<SigningPublicKey, HomeError> {
         result => result,
     }
     .map(|key| key.public())
-}
-
-/// Identifies the current boot of this machine.
-fn boot_id() -> Option<Vec<u8>> {
-    /// 2020-01-01. Machines without a hardware clock all boot at the same earlier time.
-    const PLAUSIBLE_SECONDS_MIN: i64 = 1_577_836_800;
-    // Sandboxes such as systemd's `ProcSubset=pid` hide /proc/sys. The root of sysfs is created at boot.
-    std::fs::read(BOOT_ID).ok().or_else(|| {
-        let is_sysfs = Path::new("/sys/kernel").is_dir();
-        let root = std::fs::metadata("/sys").ok();
-        let root = root.filter(|root| is_sysfs && root.ctime() >= PLAUSIBLE_SECONDS_MIN)?;
-        Some([root.ctime().to_be_bytes(), root.ctime_nsec().to_be_bytes()].concat())
-    })
 }
 
 fn take_lock(directory: &Path) -> Result<StateDirLock, HomeError> {

@@ -1,4 +1,4 @@
-//! Tunes mimalloc by re-executing the process with its options set.
+//! Selects mimalloc on Linux, and tunes it by re-executing the process with its options set.
 //!
 //! By default, mimalloc keeps freed pages for a second and requests transparent huge pages. That
 //! doubles the peak memory of an agent in a large cluster (docs/benchmarks.md), and clearing the
@@ -8,6 +8,10 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+#[cfg(target_os = "linux")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Disables huge pages and purges freed pages after 100 ms, which is long enough for bulk transfers
 /// to reuse their buffers.
 const OPTIONS: [(&str, &str); 2] = [("MIMALLOC_PURGE_DELAY", "100"), ("MIMALLOC_ALLOW_THP", "0")];
@@ -15,7 +19,9 @@ const OPTIONS: [(&str, &str); 2] = [("MIMALLOC_PURGE_DELAY", "100"), ("MIMALLOC_
 /// Re-executes the process (keeping its PID) with the options set, unless one is already set. If
 /// that fails, the process continues and uses more memory.
 pub(crate) fn reexec_with_options() {
-    if OPTIONS.iter().any(|(name, _)| std::env::var_os(name).is_some()) {
+    if !cfg!(target_os = "linux")
+        || OPTIONS.iter().any(|(name, _)| std::env::var_os(name).is_some())
+    {
         return;
     }
     let mut arguments = std::env::args_os();

@@ -20,7 +20,9 @@ pub mod views;
 
 use args::arg_kinds::ClassifiedArg;
 use args::{Cli, Command};
-use client::Result;
+use client::{Error, Result};
+use commands::agent::AgentCommand;
+use commands::control_plane::fleet::FleetCommand;
 use context::Context;
 use futures::future::LocalBoxFuture;
 use terminal::identity::{self, IDENTITY_FLAG};
@@ -99,6 +101,25 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Manual(arguments) => commands::about::manual(&arguments, context),
         Command::Version => commands::about::version(context),
     }
+}
+
+/// Refuses the commands that run a server or set up its host, unless this system `runs_servers`.
+///
+/// # Errors
+/// Returns `INVALID_ARGUMENT` for such a command.
+pub fn check_platform(cli: &Cli, runs_servers: bool) -> Result<()> {
+    let needs_server_host = match &cli.command {
+        Command::Coordinator(_) | Command::Dev(_) => true,
+        Command::Agent(verb) => !matches!(verb, AgentCommand::Rbac(_) | AgentCommand::Keys(_)),
+        Command::Fleet(FleetCommand::Init(_) | FleetCommand::Renew(_)) => true,
+        Command::Fleet(FleetCommand::Recover(arguments)) => arguments.dir.is_some(),
+        _ => false,
+    };
+    if runs_servers || !needs_server_host {
+        return Ok(());
+    }
+    Err(Error::usage("this command needs Linux, because coordinators and agents run only there")
+        .with_remedy("run it on a Linux host, or deploy the servers with the Helm charts"))
 }
 
 /// Returns whether the command is a long-running server, which logs its activity.

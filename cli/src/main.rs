@@ -14,13 +14,10 @@ use cli::error::ErrorExt;
 use cli::global_args::Format;
 use cli::output::Screen;
 use cli::process::log_file::LogWriter;
-use cli::process::telemetry;
+use cli::process::{open_file_limit, platform, telemetry};
 use client::{Error, Result};
 use proto::env::Env;
 use proto_types::Code;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     if let Some(answer) = cli::completion::complete_if_requested() {
@@ -48,9 +45,13 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: Cli, screen: Screen) -> Result<()> {
+    cli::check_platform(&cli, platform::RUNS_SERVERS)?;
     cli::process::signals::emulate_default_actions_as_init()?;
     let usual = if cli::is_server(&cli) { "info" } else { "error" };
     telemetry::start(cli.global.log, cli.global.log_level.as_deref(), usual)?;
+    if platform::HAS_LOW_OPEN_FILE_LIMIT {
+        open_file_limit::raise();
+    }
     proto::tls::install_crypto_provider();
     let mut runtime = if cli::restores_objects(&cli) {
         // A single thread avoids a cross-thread wakeup for each of the many small requests.

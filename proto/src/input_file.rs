@@ -3,7 +3,7 @@
 //! devices, which have no length.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Seek};
 use std::path::Path;
 
 use proto_types::Code;
@@ -45,7 +45,7 @@ impl InputLimit {
     /// Fails if the file cannot be read or exceeds the limit. Use [`is_too_large`] to distinguish
     /// the two.
     pub fn read(self, path: impl AsRef<Path>) -> io::Result<Zeroizing<Vec<u8>>> {
-        self.read_file(File::open(path)?)
+        self.read_file(open_at_start(path.as_ref())?)
     }
 
     /// Like [`Self::read`], but also fails if the file is not valid UTF-8.
@@ -58,8 +58,10 @@ impl InputLimit {
 
     /// Like [`Self::read`], for an open file such as standard input.
     pub fn read_file(self, file: File) -> io::Result<Zeroizing<Vec<u8>>> {
-        let expected = match usize::try_from(file.metadata()?.len()) {
-            // Pipes, devices and files in /proc report no length.
+        let metadata = file.metadata()?;
+        // On macOS, the length of a pipe is the number of bytes written so far.
+        let expected = match usize::try_from(if metadata.is_file() { metadata.len() } else { 0 }) {
+            // Pipes, devices and files in /proc have no length.
             Ok(0) => self.bytes,
             Ok(length) if length <= self.bytes => length,
             _ => return Err(self.exceeded()),
@@ -110,7 +112,17 @@ pub fn open_regular(path: &Path) -> io::Result<File> {
         let message = "it is a pipe or a device; save its content to a regular file first";
         return Err(io::Error::new(ErrorKind::InvalidInput, message));
     }
-    File::open(path)
+    open_at_start(path)
+}
+
+/// Opens a file for reading from its start. On macOS, opening `/dev/stdin` or `/dev/fd/N` shares the
+/// position of that descriptor, which an earlier read has moved.
+fn open_at_start(path: &Path) -> io::Result<File> {
+    let mut file = File::open(path)?;
+    if file.metadata()?.is_file() && file.stream_position().is_ok_and(|position| position > 0) {
+        file.rewind()?;
+    }
+    Ok(file)
 }
 
 #[cfg(test)]

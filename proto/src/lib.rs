@@ -18,6 +18,7 @@ pub mod label_selector;
 pub mod log_throttle;
 pub mod messages;
 pub mod metric;
+mod platform;
 pub mod renewal;
 pub mod schedule;
 pub mod serving;

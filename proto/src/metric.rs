@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use proto_types::LogTime;
 
+use crate::platform::process_entry;
+
 /// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
@@ -96,12 +98,14 @@ pub fn seconds(time: LogTime) -> f64 {
 /// is passed in because strongroom's systemd units hide the rest of `/proc`, including the boot
 /// time.
 pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
-    let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+    let read = |name| {
+        process_entry(name).and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
+    };
     // Do not count the descriptor used to list the directory.
-    let open = std::fs::read_dir("/proc/self/fd").map(|all| all.count().saturating_sub(1) as u64);
+    let open = process_entry("fd").and_then(|path| path.read_dir().ok());
+    let open = open.map(|all| all.count().saturating_sub(1) as u64);
     let samples = parse_proc_files(&read("stat"), &read("status"), &read("limits")).into_iter();
-    let samples =
-        samples.chain([(OPEN_FILES, open.ok()), (STARTED, Some(began.as_millis() / 1000))]);
+    let samples = samples.chain([(OPEN_FILES, open), (STARTED, Some(began.as_millis() / 1000))]);
     let metric = |name| COMMON.iter().copied().find(|metric| metric.name == name);
     samples.filter_map(|(name, value)| metric(name).zip(value)).collect()
 }

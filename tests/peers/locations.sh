@@ -4,6 +4,8 @@
 tools=${STRONGROOM_TOOLS:-$HOME/.cache/strongroom-tools}
 # Includes the directories of Debian's administration tools and CNI plugins.
 system_path=$PATH:/usr/sbin:/sbin:/usr/lib/cni
+# shellcheck disable=SC2034 # used by both scripts
+zig_environment=$tools/zig-0.15.2
 # Each entry is PROGRAM:DEBIAN_PACKAGE.
 # shellcheck disable=SC2034 # used by both scripts
 pods_programs=(containerd:containerd runc:runc host-local:containernetworking-plugins busybox:busybox-static

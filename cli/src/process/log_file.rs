@@ -7,8 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{OnceLock, PoisonError, RwLock};
 
-/// Procfs path of standard error.
-const STDERR_PATH: &str = "/proc/self/fd/2";
+use super::platform::STDERR_PATH;
 
 /// The file that standard error referred to at startup.
 #[derive(Debug)]

@@ -1,10 +1,8 @@
-//! Raises a server's open file limit (`RLIMIT_NOFILE`) above the legacy default of 1024.
+//! Raises the open file limit (`RLIMIT_NOFILE`), whose default is 1024 on Linux and 256 on macOS.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Upper bound for the limit. Kubeconfig exec plugins inherit it, and some close every possible
-/// file descriptor.
-const MAX_OPEN_FILES: u64 = 1 << 20;
+use super::platform::MAX_OPEN_FILES;
 
 /// Raises the soft limit to the hard limit, within the upper bound, and returns the resulting
 /// limit.

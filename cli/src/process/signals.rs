@@ -20,6 +20,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::platform::{SYSTEM_SIGNAL, ignored_signals};
+
 /// Signals within this window count as one. Some programs send a signal twice: `timeout` signals
 /// both its child and the process group.
 const DEBOUNCE_WINDOW: Duration = Duration::from_secs(1);
@@ -38,7 +40,7 @@ const SIGNAL_ACTIONS: [(Signal, &str, SignalAction); 13] = [
     (Signal::TERM, "SIGTERM", SignalAction::End),
     (Signal::INT, "SIGINT", SignalAction::End),
     (Signal::QUIT, "SIGQUIT", SignalAction::End),
-    (Signal::POWER, "SIGPWR", SignalAction::End),
+    (SYSTEM_SIGNAL.0, SYSTEM_SIGNAL.1, SignalAction::End),
     (Signal::HUP, "SIGHUP", SignalAction::Reread),
     (Signal::USR1, "SIGUSR1", SignalAction::Reread),
     (Signal::USR2, "SIGUSR2", SignalAction::Nothing),
@@ -225,7 +227,7 @@ pub(crate) struct FatalSignals(Option<mpsc::Receiver<(&'static str, SignalAction
 impl FatalSignals {
     /// Installs handlers, except for the signals that the parent set to be ignored.
     pub(crate) fn listen() -> Result<Self> {
-        let ignored = ignored();
+        let ignored = ignored_signals();
         let active = SIGNAL_ACTIONS.into_iter().filter(|(signal, ..)| !is_in(ignored, *signal));
         let active: Vec<_> = active.collect();
         Ok(Self(if active.is_empty() { None } else { Some(subscribe(&active)?) }))
@@ -254,19 +256,11 @@ const fn is_in(mask: u64, signal: Signal) -> bool {
 
 /// Returns the interrupts that the parent did not set to be ignored.
 fn active_interrupts() -> Vec<(Signal, &'static str, SignalAction)> {
-    let ignored = ignored();
+    let ignored = ignored_signals();
     let is_active = |(signal, name, _): &(Signal, &str, SignalAction)| {
         INTERRUPTS.contains(name) && !is_in(ignored, *signal)
     };
     SIGNAL_ACTIONS.into_iter().filter(is_active).collect()
-}
-
-/// Returns the mask of signals that the parent set to be ignored, as `nohup` does. Bit 0 is
-/// signal 1.
-fn ignored() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// Installs handlers for `signals`, which must include every active interrupt.

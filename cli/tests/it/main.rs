@@ -9,6 +9,7 @@ mod input_limits;
 mod key_init;
 mod keys;
 mod offline_commands;
+mod platforms;
 mod reference;
 mod shares;
 mod terminal;

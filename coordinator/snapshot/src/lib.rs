@@ -12,23 +12,22 @@ mod fleet_record;
 mod header;
 mod new_fleet;
 mod partial_recovery;
+mod platform;
 mod reader;
 mod verifying_writer;
 mod writer;
 
-use std::collections::BTreeSet;
-use std::fs::File;
-use std::path::Path;
-
 use coordinator_core::{RETENTION_LEVEL, State, limits};
 use proto_types::{ByteCount, Code, FleetId, Level, Sha256};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 pub use audit::{SnapshotAuditSummary, audit_entries, entry_name as audit_entry_name};
 pub use catalog::SnapshotCatalog;
 pub use coordinator_core::RecoveredCluster;
 pub use header::{HEADER_FILE_BYTES, SnapshotHeader, peek_state};
 pub use partial_recovery::{RestorableSnapshot, SnapshotDamage, intact_entries, salvage};
+pub use platform::reopen_from_disk;
 pub use reader::{
     Sha256Reader, SnapshotFileEntry, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
     entries, inspect,
@@ -259,17 +258,6 @@ pub fn require_restorable(state_bytes: u64) -> Result<(), SnapshotFileError> {
         bytes if bytes > limits::RESTORE_BYTES_MAX => Err(SnapshotFileError::TooLarge { bytes }),
         _ => Ok(()),
     }
-}
-
-/// Reopens a synced file after evicting it from the page cache, so that reads come from the disk.
-/// This is best effort: the kernel may still serve them from memory.
-pub fn reopen_from_disk(synced: File, path: &Path) -> std::io::Result<File> {
-    let _ = rustix::fs::fadvise(&synced, 0, None, rustix::fs::Advice::DontNeed);
-    drop(synced);
-    let file = File::open(path)?;
-    // Increase readahead, so that I/O overlaps with processing.
-    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Sequential);
-    Ok(file)
 }
 
 /// The lines of `SHA256SUMS`, in entry order.

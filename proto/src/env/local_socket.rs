@@ -1,7 +1,7 @@
 //! Unix domain sockets with paths of any length.
 //!
-//! The kernel limits a socket path to 107 bytes. A longer path is accessed through a file
-//! descriptor for its directory.
+//! Linux limits a socket path to 107 bytes. A longer path is accessed through a file descriptor for
+//! its directory. macOS cannot do that, but runs no server that has a socket.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind};
@@ -14,9 +14,7 @@ use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::env::{BoxFuture, Connection, Listener};
-
-/// Capacity of `sun_path`, excluding the terminating NUL.
-const PATH_BYTES_MAX: usize = 107;
+use crate::platform::{SOCKET_PATH_BYTES_MAX, process_entry};
 
 /// Listens on a path of any length. Fails if the path already exists.
 pub fn listen(path: &Path) -> std::io::Result<UnixListener> {
@@ -58,14 +56,18 @@ pub async fn connect(path: &Path) -> std::io::Result<UnixStream> {
 /// Returns an equivalent path within the length limit. It is valid while the returned directory
 /// stays open.
 fn shorten(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
-    if path.as_os_str().as_bytes().len() <= PATH_BYTES_MAX {
+    if path.as_os_str().as_bytes().len() <= SOCKET_PATH_BYTES_MAX {
         return Ok((path.to_owned(), None));
     }
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(Error::from(ErrorKind::InvalidInput));
     };
+    let Some(descriptors) = process_entry("fd") else {
+        let message = format!("the socket path is longer than {SOCKET_PATH_BYTES_MAX} bytes");
+        return Err(Error::new(ErrorKind::InvalidInput, message));
+    };
     let directory = File::open(parent)?;
-    let short = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
+    let short = descriptors.join(directory.as_raw_fd().to_string()).join(name);
     Ok((short, Some(directory)))
 }
 

@@ -30,7 +30,8 @@ impl FileReader {
     pub(super) fn new(file: File, raw: &rustix::fs::Stat, listed: LogTime) -> Self {
         let before = stat(raw);
         // A file whose allocated blocks are smaller than its size has holes.
-        let sparse = u64::try_from(raw.st_blocks).unwrap_or(0).saturating_mul(512) < before.size;
+        let allocated = u64::try_from(raw.st_blocks).unwrap_or(0).saturating_mul(512);
+        let sparse = allocated < before.size && crate::platform::reports_holes();
         Self { file, before, listed, offset: 0, next_data: None, sparse, grown: false }
     }
 

@@ -10,6 +10,7 @@ pub mod finding_kinds;
 mod issues;
 mod links;
 mod ordered_walk;
+mod platform;
 mod rename_tracker;
 pub mod restore;
 mod safe_open;
@@ -547,15 +548,16 @@ fn is_directory(raw: &rustix::fs::Stat) -> bool {
 
 /// Returns the device and inode, which identify a file regardless of its path.
 const fn identity(raw: &rustix::fs::Stat) -> (u64, u64) {
-    (raw.st_dev, raw.st_ino)
+    (platform::mode_device_links(raw).1, raw.st_ino)
 }
 
 /// Converts a raw `stat` result.
 pub(crate) fn stat(raw: &rustix::fs::Stat) -> FileStat {
     let nanoseconds = |value| u32::try_from(value).unwrap_or(0);
+    let (mode, device, links) = platform::mode_device_links(raw);
     FileStat {
         size: u64::try_from(raw.st_size).unwrap_or(0),
-        mode: raw.st_mode & 0o7777,
+        mode,
         uid: raw.st_uid,
         gid: raw.st_gid,
         modified: StatTimestamp {
@@ -566,9 +568,9 @@ pub(crate) fn stat(raw: &rustix::fs::Stat) -> FileStat {
             seconds: raw.st_ctime,
             nanoseconds: nanoseconds(raw.st_ctime_nsec),
         },
-        device: raw.st_dev,
+        device,
         inode: raw.st_ino,
-        links: raw.st_nlink,
+        links,
     }
 }
 
@@ -589,7 +591,7 @@ pub(crate) fn attributes_of(fd: impl AsFd) -> Result<Vec<Xattr>, ReadError> {
         match rustix::fs::fgetxattr(&fd, name, value.as_mut_slice()) {
             Ok(len) => attributes.push(Xattr { name: name.to_vec(), value: value[..len].to_vec() }),
             // The attribute was removed in the meantime, or requires more privileges.
-            Err(rustix::io::Errno::NODATA | rustix::io::Errno::NOTSUP) => {}
+            Err(platform::NO_ATTRIBUTE | rustix::io::Errno::NOTSUP) => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -6,14 +6,13 @@ use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat, openat2};
+use rustix::fs::{Mode, OFlags, openat};
 use rustix::io::Errno;
+
+use crate::platform::{self, traversal_flags};
 
 const OPEN_DIRECTORY: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-// Enough to reach the directory's entries, without requiring permission to list it.
-const OPEN_TRAVERSAL: OFlags =
-    OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 // Non-blocking, because the file may have been replaced by a FIFO, whose open would wait for a
 // writer.
 const OPEN_FILE: OFlags =
@@ -45,12 +44,13 @@ impl ConfinedRoot {
         beneath(&self.fd, path, OPEN_DIRECTORY)
     }
 
-    /// Opens a directory for access to its entries by name, even without permission to list it.
+    /// Opens a directory for access to its entries by name. On Linux, this needs no permission to
+    /// list it.
     pub(crate) fn open_for_traversal(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         if path.is_empty() {
             return self.directory(path);
         }
-        beneath(&self.fd, path, OPEN_TRAVERSAL)
+        beneath(&self.fd, path, traversal_flags())
     }
 
     /// Opens a file beneath the root for reading.
@@ -65,12 +65,8 @@ pub(crate) fn file_in(directory: impl AsFd, name: &[u8]) -> rustix::io::Result<F
 }
 
 fn beneath(root: &OwnedFd, path: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
-    match openat2(root, path, flags, Mode::empty(), resolve) {
-        // The kernel is too old for `openat2`, or a seccomp filter blocks it.
-        Err(Errno::NOSYS | Errno::PERM) => open_by_components(root, path, flags),
-        other => other,
-    }
+    platform::open_beneath(root, path, flags)
+        .unwrap_or_else(|| open_by_components(root, path, flags))
 }
 
 fn open_by_components(root: &OwnedFd, path: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
@@ -79,7 +75,7 @@ fn open_by_components(root: &OwnedFd, path: &[u8], flags: OFlags) -> rustix::io:
     for part in parents.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
         check_part(part)?;
         let from = directory.as_ref().unwrap_or(root);
-        directory = Some(openat(from, part, OPEN_TRAVERSAL, Mode::empty())?);
+        directory = Some(openat(from, part, traversal_flags(), Mode::empty())?);
     }
     check_part(name)?;
     openat(directory.as_ref().unwrap_or(root), name, flags, Mode::empty())
@@ -129,7 +125,7 @@ mod tests {
         assert!(root.open_for_traversal(b"a/b").is_ok());
         for path in [&b"link"[..], b"a/near", b"a/b/file"] {
             assert!(root.open_for_traversal(path).is_err(), "{path:?}");
-            assert!(open_by_components(fd, path, OPEN_TRAVERSAL).is_err(), "{path:?}");
+            assert!(open_by_components(fd, path, traversal_flags()).is_err(), "{path:?}");
         }
         assert!(root.directory(b"link").is_err());
         assert!(file_in(fd, b"link").is_err());

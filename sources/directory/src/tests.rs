@@ -251,3 +251,15 @@ fn every_pattern_without_a_match_is_reported() {
     ];
     assert_eq!(found(&config), expected.map(|(issue, text)| (issue, text.to_owned())));
 }
+
+/// Runs the tests of the restore again, with the system calls that macOS uses.
+#[test]
+fn portable_code_passes_the_same_tests() {
+    let mut tests = std::process::Command::new(std::env::current_exe().unwrap());
+    tests
+        .args(["restore::", "safe_open::", "platform::"])
+        .env("STRONGROOM_TEST_PLATFORM", "portable");
+    let done = tests.output().unwrap();
+    let stdout = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.success() && stdout.contains("invariant_p1_"), "{stdout}");
+}

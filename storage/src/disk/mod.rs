@@ -9,6 +9,7 @@
 //! This layer is deliberately unaware of file formats and leaves error handling and retries to the
 //! caller.
 
+mod platform;
 mod read_only;
 mod real;
 mod reserved;

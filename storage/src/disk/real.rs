@@ -1,5 +1,5 @@
 //! The [`Disk`] implementation for the operating system. It uses `std` for path operations and
-//! rustix for fdatasync, syncfs, flock and free space.
+//! syncs, and rustix for flock and free space.
 //!
 //! Sync durations are measured here, because only this implementation takes real time.
 
@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use rustix::fs::FlockOperation;
 
-use super::{Disk, DiskEntry, DiskFile, DiskLock, EntryKind};
+use super::{Disk, DiskEntry, DiskFile, DiskLock, EntryKind, platform};
 
 /// Name of the histogram of sync durations in seconds, by `kind` (`data`, `file`, `directory`,
 /// `filesystem`).
@@ -81,7 +81,7 @@ impl Disk for RealDisk {
 
     fn sync_all(&self, dir: &Path) -> io::Result<()> {
         let dir = File::open(dir)?;
-        measured("filesystem", || Ok(rustix::fs::syncfs(&dir)?))
+        measured("filesystem", || platform::sync_file_system(&dir))
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
@@ -129,9 +129,7 @@ impl DiskFile for RealFile {
     }
 
     fn evict_from_cache(&self) {
-        // On `DONTNEED`, Linux starts writing dirty pages and drops only the clean ones
-        // (mm/fadvise.c). `None` extends the range to the end of the file.
-        let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
+        platform::evict_from_cache(&self.0);
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -152,11 +150,11 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        measured("data", || Ok(rustix::fs::fdatasync(&self.0)?))
+        measured("data", || self.0.sync_data())
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        measured("file", || Ok(rustix::fs::fsync(&self.0)?))
+        measured("file", || self.0.sync_all())
     }
 }
 

@@ -219,10 +219,10 @@ impl Ledger for SledLedger {
         self.db.flush().map_err(self.sled("flush"))?;
         // On Linux, sled's flush uses `sync_file_range`, which neither flushes the drive's cache
         // nor writes metadata.
-        rustix::fs::fdatasync(&self.file).map_err(|error| LedgerError::Io {
+        self.file.sync_data().map_err(|source| LedgerError::Io {
             action: "sync",
             path: self.path.clone(),
-            source: error.into(),
+            source,
         })
     }
 }

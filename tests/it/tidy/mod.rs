@@ -4,6 +4,7 @@
 mod cycles;
 mod error_flags;
 mod pages;
+mod platforms;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet};

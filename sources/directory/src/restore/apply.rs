@@ -6,7 +6,7 @@
 //! - hard links and symbolic links
 //! - directory attributes, deepest first, because creating an entry changes its directory's
 //!   timestamps
-//! - one sync of the whole file system, which is much cheaper than one per file
+//! - on Linux, one sync of the whole file system, which is much cheaper than one per file
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

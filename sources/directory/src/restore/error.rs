@@ -25,6 +25,19 @@ pub enum DirectoryError {
         /// The item's index in the manifest.
         index: usize,
     },
+    #[error(
+        "cannot restore both {} and {}: this file system treats them as the same name. Exclude one \
+         of them, or restore to a file system that distinguishes them",
+        escape::path(first),
+        escape::path(second)
+    )]
+    NameCollision { first: PathBuf, second: PathBuf },
+    #[error(
+        "cannot restore {}: its name is not valid UTF-8, which macOS requires. Exclude it, or \
+         restore on Linux",
+        escape::path(path)
+    )]
+    NameNotUtf8 { path: PathBuf },
     #[error("cannot read {}: {source}", escape::path(path))]
     Observe { path: PathBuf, source: std::io::Error },
     #[error(
@@ -76,6 +89,9 @@ impl From<DirectoryError> for RestoreError {
         let code = match &error {
             DirectoryError::UnsafeItem { .. } => Code::Damaged,
             DirectoryError::UnknownKind { .. } => Code::UnsupportedVersion,
+            DirectoryError::NameCollision { .. } | DirectoryError::NameNotUtf8 { .. } => {
+                Code::InvalidArgument
+            }
             DirectoryError::TargetChanged { .. }
             | DirectoryError::ChangedDuringUndo { .. }
             | DirectoryError::Displaced { .. } => Code::Conflict,

@@ -7,6 +7,7 @@ mod apply;
 mod compare;
 mod diff;
 mod error;
+mod file_names;
 mod journal;
 mod links;
 mod plan;
@@ -41,6 +42,7 @@ use point::text::escape;
 pub use undo::plan_undo;
 
 use compare::{ObservedState, TargetObserver};
+use file_names::NameRules;
 use plan::{ActionReason, TreePlan, TreePlanItem};
 use privileges::ProcessPrivileges;
 use tree::{TargetTree, full_path};
@@ -99,6 +101,7 @@ impl DirectoryTarget {
             if let Some(source) = only_source(&choice, &manifest) {
                 plan::strip_source_prefix(&mut chosen, source);
             }
+            NameRules::detect(&to).check(&to, chosen.iter().map(|it| &it.path[..]))?;
             let failed = |path: &[u8], source| DirectoryError::Observe {
                 path: full_path(&to, path),
                 source,

@@ -8,7 +8,7 @@ use point::restore::{
     RestoreStep, SafetyCopy, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoOutcome,
 };
 use point::source::StorageClass;
-use rustix::fs::{AtFlags, Gid, Mode, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::fs::{AtFlags, Gid, Timespec, Timestamps, UTIME_OMIT, Uid};
 use rustix::io::Errno;
 
 use super::journal::{EntryKind, EntryState, FileDigests, TreeChanges, TreeReader};
@@ -235,7 +235,7 @@ fn finish_directories(
         let is_opened = reader.state(path)?.is_some_and(|now| now.mode == mode | 0o700);
         if is_opened && action(path) != Some(UndoAction::Revert) {
             root.directory(path)
-                .and_then(|fd| rustix::fs::fchmod(fd, Mode::from_raw_mode(mode)))
+                .and_then(|fd| rustix::fs::fchmod(fd, crate::platform::mode(mode)))
                 .map_err(|error| write_error("set the attributes of", changes, path, error))?;
         }
     }
@@ -246,7 +246,7 @@ fn finish_directories(
             // Only root can have changed the owner.
             let (uid, gid) = (Uid::from_raw(previous.owner.0), Gid::from_raw(previous.owner.1));
             let _ = rustix::fs::fchown(&fd, Some(uid), Some(gid));
-            rustix::fs::fchmod(&fd, Mode::from_raw_mode(previous.mode))
+            rustix::fs::fchmod(&fd, crate::platform::mode(previous.mode))
                 .map_err(|error| write_error("set the attributes of", changes, path, error))?;
         }
         let times = Timestamps {

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use super::error::ObserveError;
 use super::privileges::ProcessPrivileges;
 use super::write_records::UnappliedAttributes;
-use crate::attributes_of;
+use crate::{attributes_of, platform};
 
 /// POSIX ACL attributes.
 const ACL_ATTRIBUTES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
@@ -24,7 +24,10 @@ fn is_acl(name: &[u8]) -> bool {
 
 /// Returns whether the attribute is portable and this process may set it.
 fn is_managed(name: &[u8], privileges: ProcessPrivileges) -> bool {
-    name.starts_with(b"user.") || is_acl(name) || (privileges.owners && name == CAPABILITIES)
+    platform::supports_attribute(name)
+        && (name.starts_with(b"user.")
+            || is_acl(name)
+            || (privileges.owners && name == CAPABILITIES))
 }
 
 /// Returns whether the extended attributes match, ignoring those that could not be set.

@@ -3,6 +3,7 @@
 mod distance;
 mod export;
 mod history;
+mod portable;
 mod pruned;
 
 use std::collections::BTreeMap;

@@ -80,7 +80,7 @@ pub struct RecoverArgs {
     context: Option<String>,
     /// Directory for the first coordinator's files. It must be empty or not exist
     #[arg(long, value_name = "DIR", help_heading = MACHINES)]
-    dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// Address to listen on. Agents reconnect automatically if it is one of the old addresses
     #[arg(long, value_name = "HOST:PORT", help_heading = MACHINES)]
     listen: Option<String>,

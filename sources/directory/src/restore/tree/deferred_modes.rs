@@ -1,15 +1,16 @@
 //! Handles directories whose mode denies their owner read or search access. Unless the restore runs
 //! as root, their final mode is set after the comparison.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::PoisonError;
 
 use bundle::Item;
-use rustix::fs::Mode;
 use rustix::io::Errno;
 
 use super::TargetTree;
+use crate::platform;
 use crate::restore::DirectoryError;
+use crate::safe_open::split;
 
 /// The owner's read and search permission bits.
 const OWNER_READ_SEARCH: u32 = 0o500;
@@ -18,19 +19,16 @@ impl TargetTree {
     /// Temporarily grants the owner full access to a directory. Its mode is set again at the end.
     pub(crate) fn make_accessible(&self, path: &[u8]) -> Result<(), DirectoryError> {
         let failed = self.failed("temporarily change the permissions of", path);
-        let fd = self.root.open_for_traversal(path).map_err(&failed)?;
-        let mode = rustix::fs::fstat(&fd).map_err(&failed)?.st_mode & 0o7777;
-        if mode & 0o700 == 0o700 {
-            return Ok(());
-        }
-        let mode = Mode::from_raw_mode(mode | 0o700);
+        let (parent, name) = split(path);
         match self.root.directory(path) {
-            Ok(fd) => rustix::fs::fchmod(fd, mode),
-            // `fchmod` needs a descriptor that was opened with read access. The `/proc` path refers
-            // to the same directory even if it has been renamed.
-            Err(Errno::ACCESS) => {
-                rustix::fs::chmod(format!("/proc/self/fd/{}", fd.as_raw_fd()), mode)
-            }
+            Ok(fd) => match crate::stat(&rustix::fs::fstat(&fd).map_err(&failed)?).mode {
+                mode if mode & 0o700 == 0o700 => Ok(()),
+                mode => rustix::fs::fchmod(fd, platform::mode(mode | 0o700)),
+            },
+            Err(Errno::ACCESS) => self
+                .root
+                .open_for_traversal(parent)
+                .and_then(|parent| platform::unlock_directory(&parent, name)),
             Err(error) => Err(error),
         }
         .map_err(failed)
@@ -61,7 +59,7 @@ impl TargetTree {
         for (path, mode) in &open {
             let failed = self.failed("set the attributes of", path);
             let fd = self.root.directory(path).map_err(&failed)?;
-            rustix::fs::fchmod(fd, Mode::from_raw_mode(*mode)).map_err(failed)?;
+            rustix::fs::fchmod(fd, platform::mode(*mode)).map_err(failed)?;
         }
         if open.is_empty() { Ok(()) } else { self.sync() }
     }

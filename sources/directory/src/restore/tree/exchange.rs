@@ -44,7 +44,7 @@ impl TargetTree {
             // The entry has been removed, so nothing can be lost.
             Err(Errno::NOENT) => return self.rename_to_free_name(parent, name, temporary, path),
             // The file system does not support `RENAME_EXCHANGE`, so use two steps.
-            Err(Errno::INVAL | Errno::NOSYS | Errno::XDEV) => {
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP | Errno::XDEV) => {
                 self.remove_existing(parent, name, path)?;
                 return self.rename_to_free_name(parent, name, temporary, path);
             }
@@ -86,7 +86,7 @@ impl TargetTree {
                     .map_err(|_| self.changed(path));
             }
             // A plain rename is safe, because the name is unique to this run.
-            Err(Errno::INVAL | Errno::NOSYS) => {
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
                 rustix::fs::renameat(parent, name, parent, &aside[..])
                     .map_err(self.failed("rename", path))?;
                 RenameFlags::empty()
@@ -147,7 +147,7 @@ impl TargetTree {
             }
             Err(Errno::EXIST) => Err(self.changed(path)),
             // The file system does not support `RENAME_NOREPLACE`, so check first.
-            Err(Errno::INVAL | Errno::NOSYS) => {
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
                 if rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
                     return Err(self.changed(path));
                 }

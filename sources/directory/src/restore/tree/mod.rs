@@ -30,7 +30,7 @@ use super::privileges::ProcessPrivileges;
 use super::write_records::{FileFingerprint, UnappliedAttributes, UnappliedByPath, VerifiedFiles};
 use super::{DirectoryError, xattrs};
 use crate::safe_open::{ConfinedRoot, split};
-use crate::{FileStat, StatTimestamp};
+use crate::{FileStat, StatTimestamp, platform};
 
 /// The start of every temporary name.
 pub(crate) const TEMPORARY_PREFIX: &str = ".strongroom-";
@@ -209,7 +209,7 @@ impl TargetTree {
         item: &Item,
     ) -> Result<(), DirectoryError> {
         self.set_owner_and_attributes(fd, path, item)?;
-        rustix::fs::fchmod(fd, Mode::from_raw_mode(item.mode | 0o700))
+        rustix::fs::fchmod(fd, platform::mode(item.mode | 0o700))
             .map_err(self.failed("set the attributes of", path))
     }
 
@@ -283,7 +283,7 @@ impl TargetTree {
     ) -> Result<bool, DirectoryError> {
         self.set_owner_and_attributes(file, path, item)?;
         let mut equal = false;
-        if item.mode & Mode::RUSR.bits() == 0 {
+        if !platform::mode(item.mode).contains(Mode::RUSR) {
             let failed =
                 |source| DirectoryError::Observe { path: full_path(&self.to, path), source };
             let unapplied = self.unapplied_for(path).unwrap_or_default();
@@ -399,7 +399,7 @@ impl TargetTree {
                 }
                 if raw.st_nlink > 1 {
                     let mut adjusted = self.adjusted.lock().unwrap_or_else(PoisonError::into_inner);
-                    adjusted.insert((raw.st_dev, raw.st_ino));
+                    adjusted.insert(crate::identity(&raw));
                 }
                 let equal = self.set_file_attributes(&file, path, item, keyring)?;
                 if equal { self.record_verified(&file, path, item) } else { Ok(()) }
@@ -437,7 +437,7 @@ impl TargetTree {
 
     /// Waits until all writes are on stable storage.
     pub(crate) fn sync(&self) -> Result<(), DirectoryError> {
-        rustix::fs::syncfs(self.root.fd()).map_err(self.failed("sync", b""))
+        platform::sync_tree(self.root.fd()).map_err(self.failed("sync", b""))
     }
 
     fn set_attributes(
@@ -458,8 +458,9 @@ impl TargetTree {
         item: &Item,
     ) -> Result<(), DirectoryError> {
         let failed = self.failed("set the attributes of", path);
-        rustix::fs::fchmod(&fd, Mode::from_raw_mode(item.mode)).map_err(&failed)?;
+        rustix::fs::fchmod(&fd, platform::mode(item.mode)).map_err(&failed)?;
         rustix::fs::futimens(&fd, &times(item)).map_err(&failed)?;
+        platform::flush(&fd).map_err(self.failed("sync", path))?;
         let raw = rustix::fs::fstat(&fd).map_err(failed)?;
         self.record_rounded_time(path, item, crate::stat(&raw).modified);
         Ok(())
@@ -485,7 +486,11 @@ impl TargetTree {
         }
         for attribute in &item.xattrs {
             let (name, value) = (&attribute.name[..], &attribute.value[..]);
-            match rustix::fs::fsetxattr(&fd, name, value, XattrFlags::empty()) {
+            let set = match platform::supports_attribute(name) {
+                true => rustix::fs::fsetxattr(&fd, name, value, XattrFlags::empty()),
+                false => Err(Errno::NOTSUP),
+            };
+            match set {
                 Ok(()) => {}
                 Err(
                     Errno::NOTSUP
@@ -493,6 +498,7 @@ impl TargetTree {
                     | Errno::ACCESS
                     | Errno::NOSPC
                     | Errno::TOOBIG
+                    | Errno::NAMETOOLONG
                     | Errno::RANGE,
                 ) => self.record_unapplied(path, |unapplied| {
                     unapplied.attributes.insert(attribute.name.to_vec());
