@@ -9,7 +9,7 @@ zig_environment=$tools/zig-0.15.2
 # Each entry is PROGRAM:DEBIAN_PACKAGE.
 # shellcheck disable=SC2034 # used by both scripts
 pods_programs=(containerd:containerd runc:runc host-local:containernetworking-plugins busybox:busybox-static
-    nft:nftables ip:iproute2 openssl:openssl jq:jq)
+    nft:nftables ip:iproute2 openssl:openssl jq:jq age-keygen:age)
 
 digest() { cat "$@" | sha256sum | cut -c1-16; }
 

@@ -54,7 +54,7 @@ fn destroyed_cluster_is_recovered_from_the_bucket() {
         typed.push(command.replace("\\\n", "").trim().to_owned());
         let output = scenario.run(&minio.with_credentials(&format!(
             "CLUSTER={CLUSTER} BUCKET_URL={BUCKET_URL} NEW=pods
-             for n in 1 2 3; do declare SHARE_$n=keys/share-$n-of-5.txt; done
+             for n in 1 2 3; do declare SHARE_$n=keys/share-$n-of-5.age; done
              {command}"
         )));
         println!("{output}");

@@ -51,8 +51,15 @@ pub(crate) fn assert_shop_runs(scenario: &Scenario) {
     assert_eq!(scenario.run(password), "original");
 }
 
-/// Returns the guide's command blocks, with the image and the bucket of the test.
+/// Returns the guide's command blocks, with the image and the bucket of the test. Creates the keys
+/// of the share holders, as default identities.
 pub(crate) fn guide_blocks(scenario: &Scenario, minio: &Minio) -> Vec<String> {
+    scenario.run(
+        "mkdir -p .config/age
+         for holder in alice bob carol dave erin; do
+             age-keygen | tee -a .config/age/keys.txt | age-keygen -y > $holder.pub
+         done",
+    );
     let page = std::fs::read_to_string(workspace().join("docs/start.md")).expect("a page");
     let image = scenario.cluster().image.values();
     let page = page

@@ -1,6 +1,7 @@
 //! Tests of key handling: validation, rotation, erasure and personal keys.
 
 mod access_review;
+mod age_files;
 mod erasure;
 mod hostile;
 pub(crate) mod personal;
