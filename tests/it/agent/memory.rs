@@ -71,7 +71,8 @@ struct MemoryPeaks {
     restore: u64,
 }
 
-/// Backs up and restores 20,000 small files and one that exceeds the limit, once for both tests.
+/// Backs up and restores 20,000 small files and one that exceeds the agent's limit.
+/// Both tests share the result.
 async fn peaks() -> &'static MemoryPeaks {
     static PEAKS: OnceCell<MemoryPeaks> = OnceCell::const_new();
     PEAKS.get_or_init(measure).await
@@ -115,8 +116,9 @@ async fn memory_of_a_backup_stays_under_128_mebibytes() {
     assert!(peak < 128, "{peak} MiB resident");
 }
 
+/// The limit is an agent's 128 MiB, plus the 36 MiB by which a user's read-ahead is larger.
 #[tokio::test]
-async fn memory_of_a_restore_stays_under_128_mebibytes() {
+async fn memory_of_a_restore_stays_under_164_mebibytes() {
     let peak = peaks().await.restore;
-    assert!(peak < 128, "{peak} MiB resident");
+    assert!(peak < 164, "{peak} MiB resident");
 }
