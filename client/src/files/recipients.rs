@@ -138,8 +138,7 @@ fn parse_recipient(
             .map_err(|_| format!("needs age-plugin-{name}, which is not in PATH"))?;
         return Ok((recipient.to_string(), Box::new(plugin)));
     }
-    // The space ends a key that has no comment.
-    match format!("{text} ").parse::<ssh::Recipient>() {
+    match text.parse::<ssh::Recipient>() {
         Ok(recipient) => Ok((recipient.to_string(), Box::new(recipient))),
         Err(ssh::ParseRecipientKeyError::Invalid(_)) => Err(NOT_A_RECIPIENT.to_owned()),
         Err(_) => Err("is an SSH key of a type or size that age does not support".to_owned()),

@@ -60,7 +60,7 @@ impl Workstation {
         let (home, mut command) = (self.home.path(), Command::new("bash"));
         command.args(["-euo", "pipefail", "-c", script]).current_dir(home);
         clear_inherited_env(&mut command);
-        // Wrappers such as those of pyenv may need the real home directory.
+        // Prefer /usr/bin, because wrappers such as pyenv's may need the real home directory.
         let path = format!("{}/bin:/usr/bin:{}", text(home), std::env::var("PATH").unwrap());
         command.env("PATH", path).env("HOME", home).env("TMPDIR", home).env("SHELL", "/bin/bash");
         command.envs(self.env.iter().cloned());
