@@ -18,6 +18,7 @@ built_path() {
     case $1 in
         checker) echo "$tools/checker/$(digest tests/checker/{go.*,*.go})/checker" ;;
         azurite) echo "$tools/azurite/$(digest tests/peers/azurite/package*.json)/node_modules/.bin/azurite-blob" ;;
+        oidc-provider) echo "$tools/$1/$(digest tests/peers/oidc-provider/package*.json)/node_modules/$1" ;;
         python-client) echo "$tools/clients/python-$(digest deploy/examples/python/requirements.txt)/bin/python" ;;
         go-client) echo "$tools/clients/go-$(digest deploy/examples/go/{go.*,main.go,generate} proto/strongroom/v1/*.proto)/client" ;;
         *) echo "${STRONGROOM_PEERS:-$HOME/.cache/strongroom-peers}/$(digest tests/peers/go.{mod,sum})/$1" ;;

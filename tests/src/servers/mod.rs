@@ -5,6 +5,7 @@ pub mod grafana;
 pub mod http_helpers;
 pub mod kube;
 pub mod neuvector;
+pub mod oidc_provider;
 pub mod peers;
 pub mod prometheus;
 pub mod s3;

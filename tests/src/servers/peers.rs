@@ -72,6 +72,11 @@ pub fn azurite() -> Result<PathBuf, String> {
     find("azurite", "azurite").map(PathBuf::from)
 }
 
+/// Returns the directory of npm's `oidc-provider` package.
+pub fn oidc_provider() -> Result<PathBuf, String> {
+    find("oidc-provider", "oidc-provider").map(PathBuf::from)
+}
+
 /// Checks that both example clients are installed.
 pub fn clients_available() -> Result<(), String> {
     client("python").and_then(|_| client("go")).map(drop)
