@@ -152,6 +152,15 @@ pub fn parse_url(text: &str) -> Result<Uri, WebError> {
     WebServer::of(&url).map(|_| url)
 }
 
+/// Returns whether a URL uses HTTPS, or HTTP on loopback.
+pub fn is_secure_url(text: &str) -> bool {
+    let Ok(url) = parse_url(text) else { return false };
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let is_loopback =
+        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+    url.scheme_str() == Some("https") || is_loopback
+}
+
 /// The server of a URL.
 struct WebServer {
     is_tls: bool,

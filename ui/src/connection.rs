@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use client::backup::{BackupBrowser, BackupRef, PointKey};
 use client::connection::config::UserIdentity;
-use client::{Client, Config, Error, Result, Session, datetime};
-use proto_types::Code;
+use client::{Client, Config, Error, Result, Session};
 use tokio::time::{Instant, sleep};
 
 use crate::state::lock;
@@ -35,15 +34,7 @@ impl FleetConnection {
     pub(crate) fn get(&self) -> Result<(UserIdentity, Client)> {
         let config = Config::load(&self.session.operator_dir()?)?;
         let user = config.user()?;
-        if user.expires < self.session.env().clock.now() {
-            let (name, time) =
-                (&user.name, datetime::local(user.expires, self.session.time_zone()));
-            return Err(Error::new(Code::Unauthenticated, format!("your certificate expired on {time}"))
-                .with_remedy(format!(
-                    "ask an admin to run `strongroom user add {name} --role {} --again`, then run `strongroom login TOKEN`",
-                    user.role.as_str()
-                )));
-        }
+        user.require_unexpired(self.session.env().clock.now(), self.session.time_zone())?;
         let mut cached = lock(&self.client);
         match &*cached {
             Some(it) if it.0 == user && it.1.config().coordinators == config.coordinators => {

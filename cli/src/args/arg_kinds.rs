@@ -44,7 +44,7 @@ pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
         (_, _, "identity") => file(&[K::Identity, K::Age]),
         (_, "cluster enroll", "recovery_key") => file(&[K::RecoveryPublic, K::RecoveryKey]),
         (_, _, "recovery_pub") | ("cluster", _, "recovery_key") => file(&[K::RecoveryPublic]),
-        (_, "operator add", "recovery_key") => file(&[K::RecoveryPublic]),
+        (_, "operator add" | "operator profile", "recovery_key") => file(&[K::RecoveryPublic]),
         (_, "fleet init", "recovery_key") => file(&[K::RecoveryPublic, K::RecoveryKey]),
         (_, _, "recovery_key") => file(&[K::RecoveryKey]),
         (_, "fleet recover", "from") => None,

@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use client::Error;
 use client::fleet::lookup;
+use client::{Config, Error};
 use point::text::escape;
 use proto_types::Code;
 
@@ -29,6 +29,12 @@ pub(crate) async fn refine_error(
         return error.found_in_bucket(url);
     }
     let client = context.session.last_connection();
+    if error.code() == Code::Unauthenticated
+        && client.is_some()
+        && let Ok(user) = context.session.operator_dir().and_then(|it| Config::load(&it)?.user())
+    {
+        return user.with_sso_remedy(error);
+    }
     if error.code() == Code::ClusterNotFound
         && let Some(client) = &client
         && let Ok(Ok(clusters)) =

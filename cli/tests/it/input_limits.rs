@@ -80,6 +80,7 @@ neuvector {split,join} --to new {@,export.conf --keys @}
 open --from point.srx {--kek,--recovery-key,--share} @
 open --recovery-key recovery.key --from @streamed
 operator add a --role viewer --recovery-key @
+operator profile --recovery-key @
 operator enroll --dir new --token-file @
 operator recover --dir new --recovery-key recovery.key --config @
 operator recover --dir new --config c/coordinator.toml {--recovery-key,--share} @

@@ -16,10 +16,11 @@ use proto::identity::{Identity, Principal};
 use proto::input_file::InputLimit;
 use proto::tls::{ClientTls, TlsFiles};
 use proto::v1;
-use proto_types::Code;
+use proto_types::{Code, FleetId, KeyFingerprint};
 use serde::Serialize;
 
 use crate::access::tokens::enroll::EnrollToken;
+use crate::access::tokens::profile::SsoProfile;
 use crate::connection::config;
 use crate::connection::operator_files::{OperatorFiles, PENDING_TOKEN};
 use crate::files::staging::StagingDir;
@@ -172,11 +173,41 @@ pub(crate) struct VerifiedEnrollment {
     pub(crate) principal: Principal,
 }
 
+/// The values that a token or an SSO profile pins.
+pub(crate) struct FleetPins {
+    /// The name of their source in errors.
+    source: &'static str,
+    fleet: FleetId,
+    root: [u8; 32],
+    recovery: KeyFingerprint,
+}
+
+impl FleetPins {
+    pub(crate) fn of_profile(profile: &SsoProfile) -> Self {
+        Self {
+            source: "profile",
+            fleet: profile.fleet,
+            root: profile.root,
+            recovery: profile.recovery,
+        }
+    }
+}
+
 /// Validates the response against the token before any of it is trusted.
 pub(crate) fn verify_response(
     token: &EnrollToken,
     answer: &v1::EnrolResponse,
 ) -> Result<VerifiedEnrollment> {
+    let (fleet, root, recovery) = (token.fleet, token.root, token.recovery);
+    verify_pins(&FleetPins { source: "token", fleet, root, recovery }, answer)
+}
+
+pub(crate) fn verify_pins(
+    pins: &FleetPins,
+    answer: &v1::EnrolResponse,
+) -> Result<VerifiedEnrollment> {
+    let mismatch =
+        |what: &str| untrusted_response(&format!("{what} that does not match the {}", pins.source));
     let chain = certificates_of(answer.certificate_pem.as_bytes())?;
     let identity = Identity::from_certificate(&chain[0])?;
     let named = match &identity.party {
@@ -184,22 +215,27 @@ pub(crate) fn verify_response(
         Principal::Operator { name, role } => *name == answer.name && role.as_str() == answer.role,
         Principal::Coordinator(_) => false,
     };
-    if identity.fleet != token.fleet || !named {
+    if identity.fleet != pins.fleet || !named {
         return Err(untrusted_response("a certificate for a different identity"));
     }
-    let root = chain.iter().find(|der| certificate_digest(der) == token.root);
-    let root = root.ok_or_else(|| untrusted_response("a root CA that does not match the token"))?;
+    let root = chain.iter().find(|der| certificate_digest(der) == pins.root);
+    let root = root.ok_or_else(|| mismatch("a root CA"))?;
+    let recovery = reported_recovery_key(answer)?;
+    // The recovery key decrypts every backup, so a coordinator must not be able to substitute its
+    // own.
+    if recovery.fingerprint() != pins.recovery {
+        return Err(mismatch("a recovery key"));
+    }
+    Ok(VerifiedEnrollment { root: certificate_pem(root), recovery, principal: identity.party })
+}
+
+/// Returns the recovery key in a response, which is not verified.
+pub(crate) fn reported_recovery_key(answer: &v1::EnrolResponse) -> Result<RecoveryPublic> {
     let half = |bytes: &[u8]| {
         <[u8; 32]>::try_from(bytes).map_err(|_| untrusted_response("an invalid recovery key"))
     };
-    let recovery = RecoveryPublic {
+    Ok(RecoveryPublic {
         hpke: half(&answer.recovery_hpke)?,
         signing: half(&answer.recovery_signing)?,
-    };
-    // The recovery key decrypts every backup, so a coordinator must not be able to substitute its
-    // own.
-    if recovery.fingerprint() != token.recovery {
-        return Err(untrusted_response("a recovery key that does not match the token"));
-    }
-    Ok(VerifiedEnrollment { root: certificate_pem(root), recovery, principal: identity.party })
+    })
 }

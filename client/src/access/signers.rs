@@ -36,6 +36,15 @@ pub struct SignerPlan {
     author: SigningKey,
 }
 
+/// Refuses an SSO user, who would remain a signer after being removed at the provider.
+fn require_eligible_signer(user: &str) -> Result<()> {
+    if !proto_types::is_sso_user_name(user) {
+        return Ok(());
+    }
+    Err(Error::usage(format!("{} is an SSO user, and cannot be a signer", plain(user)))
+        .with_remedy("choose an admin who enrolled with a token"))
+}
+
 impl Client {
     /// Certifies the calling user as a signer. Existing signers and grants stay, unless `reset`
     /// starts a new log.
@@ -44,6 +53,7 @@ impl Client {
         recovery: &LoadedRecoveryKey,
         reset: bool,
     ) -> Result<SignersView> {
+        require_eligible_signer(&self.user_name()?)?;
         let tolerance = if reset { Tolerance::Everything } else { Tolerance::FormerRecoveryKey };
         let mut log = self.access_log("", tolerance).await?;
         recovery.check(log.recovery.fingerprint(), "the fleet")?;
@@ -74,6 +84,7 @@ impl Client {
 
     /// Looks up the key of a new signer.
     pub async fn plan_signer(&self, user: &str, keys: &AccessKeys) -> Result<SignerPlan> {
+        require_eligible_signer(user)?;
         let log = self.log_for_granting().await?;
         Ok(SignerPlan { author: keys.author(&log)?, key: self.user_key(&log, user).await?, log })
     }

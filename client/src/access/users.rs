@@ -1,4 +1,4 @@
-//! Lists, limits and revokes users.
+//! Lists, limits, revokes and unblocks users.
 
 use point::text::escape::plain;
 use proto::v1;
@@ -27,6 +27,13 @@ pub struct UserLimitView {
     pub cluster_limit: Option<String>,
 }
 
+/// An SSO user who may log in again and register a new personal key.
+#[derive(Debug, Serialize)]
+pub struct SsoUserResetView {
+    pub operator: String,
+    pub reset: bool,
+}
+
 /// An enrolled or invited user.
 #[derive(Debug, Serialize)]
 pub struct OperatorView {
@@ -38,6 +45,9 @@ pub struct OperatorView {
     /// The label selector of a limited user.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster_limit: String,
+    /// An SSO user's email address or name at the provider.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub sso_identity: String,
 }
 
 impl OperatorView {
@@ -50,6 +60,7 @@ impl OperatorView {
             since: some(party.since_ms),
             ends: some(party.ends_ms),
             cluster_limit: party.cluster_limit.clone(),
+            sso_identity: party.sso_identity.clone(),
         }
     }
 
@@ -61,6 +72,7 @@ impl OperatorView {
             since: None,
             ends: Some(format_millis(token.expires_ms)),
             cluster_limit: token.cluster_limit.clone(),
+            sso_identity: String::new(),
         }
     }
 }
@@ -82,7 +94,10 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
     if known.contains(&name) {
         return Ok(());
     }
-    let suggestion = point::closest_match(name, known)
+    let by_identity = listed.parties.iter().find(|it| !name.is_empty() && it.sso_identity == name);
+    let suggestion = by_identity
+        .map(|party| party.name.as_str())
+        .or_else(|| point::closest_match(name, known))
         .map(|suggestion| format!("did you mean {}? ", plain(suggestion)));
     let message = format!("user {name:?} not found; nothing was revoked");
     Err(Error::new(Code::NothingMatches, message).with_remedy(format!(
@@ -134,6 +149,33 @@ impl Client {
             ));
         }
         Ok(UserRevokedView { operator: name.to_owned(), revoked: true, was_known })
+    }
+
+    /// Lets a revoked SSO user log in again, and deletes the user's registered personal key, so that
+    /// a new one can be registered. Grants are not changed.
+    pub async fn reset_sso_user(&self, name: &str) -> Result<SsoUserResetView> {
+        if !proto_types::is_sso_user_name(name) {
+            return Err(Error::usage(format!("{} is not an SSO user", plain(name))));
+        }
+        // The request has the form of one for a token, whose secret nobody knows.
+        let mut token_hash = vec![0; 32];
+        self.env().random.fill(&mut token_hash);
+        let request = v1::CreateEnrolTokenRequest {
+            write_id: Some(self.next_write_id()),
+            token_hash: token_hash.into(),
+            operator: name.to_owned(),
+            role: "viewer".to_owned(),
+            again: true,
+            count: 1,
+            ttl_ms: 60_000,
+            ..Default::default()
+        };
+        let answer = rpc!(self, "resetting the user", EnrolmentClient::create_enrol_token, request);
+        if !answer.await?.sso_user_reset {
+            return Err(outdated_coordinator_error("reset an SSO user"));
+        }
+        self.warn_if_unrecorded().await;
+        Ok(SsoUserResetView { operator: name.to_owned(), reset: true })
     }
 
     /// Limits a user to the clusters that `limit` matches, or removes the limit if it is `None`. An

@@ -13,15 +13,17 @@
 
 use std::path::{Path, PathBuf};
 
+use jiff::tz::TimeZone;
 use point::text::escape;
 use proto::authority::certificates_of;
 use proto::identity::{Principal, Role};
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
-use proto_types::{Code, LogTime, check_address};
+use proto_types::{Code, LogTime, check_address, is_sso_user_name};
 use serde::Deserialize;
 
 use crate::connection::port_forward::PortForwardConfig;
+use crate::datetime;
 use crate::error::{Error, Result};
 use crate::files::config;
 
@@ -66,6 +68,52 @@ pub struct UserIdentity {
     pub role: Role,
     /// The certificate's expiry time.
     pub expires: LogTime,
+}
+
+impl UserIdentity {
+    /// Returns whether the user logged in through SSO.
+    pub fn is_sso(&self) -> bool {
+        is_sso_user_name(&self.name)
+    }
+
+    /// Returns `UNAUTHENTICATED`, with the steps to log in again, if the certificate has expired.
+    pub fn require_unexpired(&self, now: LogTime, zone: &TimeZone) -> Result<()> {
+        if now <= self.expires {
+            return Ok(());
+        }
+        let what = if self.is_sso() { "SSO session" } else { "certificate" };
+        let message = format!("your {what} expired on {}", datetime::local(self.expires, zone));
+        Err(Error::new(Code::Unauthenticated, message)
+            .with_remedy(login_remedy(&self.name, self.role)))
+    }
+
+    /// Adds the command that starts a new session to an error about a rejected SSO certificate.
+    pub fn with_sso_remedy(&self, error: Error) -> Error {
+        if self.is_sso() && error.code() == Code::Unauthenticated && error.cli_remedy().is_none() {
+            return error.with_remedy(login_remedy(&self.name, self.role));
+        }
+        error
+    }
+}
+
+/// Returns the steps with which a user replaces a certificate that is no longer accepted.
+pub(crate) fn login_remedy(name: &str, role: Role) -> String {
+    if is_sso_user_name(name) {
+        return "log in again with `strongroom login --sso`".to_owned();
+    }
+    format!(
+        "ask an admin for a token from `strongroom user add {name} --role {} --again`, then run \
+         `strongroom login TOKEN`",
+        role.as_str()
+    )
+}
+
+/// Replaces the list of coordinators in the `operator.toml` of `directory`.
+pub(crate) fn save_coordinators(directory: &Path, coordinators: Vec<String>) -> Result<()> {
+    let path = directory.join(FILE);
+    let mut table: toml::Table = config::read(&path)?;
+    table.insert("coordinators".to_owned(), coordinators.into());
+    Ok(proto::atomic_file::write_atomically(&path, table.to_string().as_bytes())?)
 }
 
 impl Config {

@@ -225,6 +225,10 @@ impl Session {
     /// With port forwarding, this blocks while the kubeconfig's credential plugin runs.
     pub fn connect_with(&self, config: Config, call_timeout: Option<Duration>) -> Result<Client> {
         let tls = config.tls.load()?;
+        // SSO sessions expire every day, and a failed handshake would not explain that.
+        if tls.identity().party.is_sso() {
+            config.user()?.require_unexpired(self.env.clock.now(), &self.time_zone)?;
+        }
         self.key_mode_check.call_once(|| self.warn_if_world_readable(&config.tls.key));
         let default = RetryPolicy::default();
         let call_timeout = call_timeout.unwrap_or(default.call_timeout);
@@ -301,7 +305,8 @@ impl Session {
     }
 
     /// Renews the certificate in use if two thirds of its lifetime have passed or the fleet's CA
-    /// has been rotated. A failure is only a warning, because the certificate is still valid.
+    /// has been rotated. A failure is only a warning, because the certificate is still valid. An SSO
+    /// certificate is never renewed, but its trusted roots are updated.
     ///
     /// Call it after the last request. `has_answered` is whether the fleet responded to that.
     pub async fn renew_if_due(&self, has_answered: bool) {
@@ -324,7 +329,8 @@ impl Session {
         };
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).take();
         let is_due = |used: &ActiveCredentials| {
-            is_behind || used.tls.certificate_metadata().renewal_time() <= self.env.clock.now()
+            let is_old = used.tls.certificate_metadata().renewal_time() <= self.env.clock.now();
+            (is_behind || is_old) && !used.tls.identity().party.is_sso()
         };
         let Some(ActiveCredentials { files, tls, client, .. }) = used.filter(is_due) else {
             return;

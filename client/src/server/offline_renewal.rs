@@ -176,6 +176,11 @@ fn renew_operator(
             format!("{} is not a user certificate of this fleet", escape::path(&files.certificate)),
         ));
     }
+    if identity.party.is_sso() {
+        let path = escape::path(&files.certificate);
+        return Err(Error::usage(format!("cannot renew {path}: it is an SSO certificate"))
+            .with_remedy("log in again with `strongroom login --sso`"));
+    }
     let life_ms = config.certificates.life_ms(&identity.party);
     let term = CertificateTerms { generation: CertificateMetadata::of(&leaf)?.generation, life_ms };
     certify(authority, &files, &identity, &term, env)?;

@@ -1,11 +1,11 @@
 //! The `[sso]` section: the OIDC provider, and the roles of its groups.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use coordinator_core::{ClusterLimit, OperatorRole, PolicySelectorTerm};
 use jiff::SignedDuration;
 use proto::label_selector::LabelSelector;
+pub use proto::web_client::is_secure_url;
 use serde::Deserialize;
 
 const LIFETIME_MIN_MS: u64 = 10_000;
@@ -70,14 +70,6 @@ struct SsoGroupFile {
     group: String,
     role: String,
     clusters: Option<String>,
-}
-
-/// Returns whether a provider's URL uses HTTPS, or HTTP on loopback.
-pub fn is_secure_url(text: &str) -> bool {
-    let Ok(url) = proto::web_client::parse_url(text) else { return false };
-    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    url.scheme_str() == Some("https") || is_loopback
 }
 
 impl SsoFile {

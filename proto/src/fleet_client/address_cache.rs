@@ -14,7 +14,7 @@ use std::path::Path;
 pub(super) const MAX: usize = 64;
 
 /// Returns the valid addresses in the file, or none if it cannot be read.
-pub(super) fn read(path: &Path) -> Vec<String> {
+pub fn read(path: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let is_address = |line: &&str| {
         let port = line

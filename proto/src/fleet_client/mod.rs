@@ -3,7 +3,7 @@
 //! Any coordinator can serve a call, so a failed call moves on to the next one. During a leader
 //! election, calls are retried until the deadline.
 
-mod address_cache;
+pub mod address_cache;
 pub mod channel;
 pub mod generation;
 pub mod pagination;

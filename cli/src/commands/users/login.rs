@@ -8,14 +8,19 @@ use client::access::UserKeyView;
 use client::access::login::{self, LoginMethod, LoginOptions, LoginView};
 use client::access::tokens::enroll::EnrollToken;
 use client::files::keys;
-use client::{Result, shell};
+use client::{Result, datetime, shell};
 use point::text::escape::{self, plain};
 use serde::Serialize;
 
+use super::sign_in;
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::commands::flags::recipient_args::PersonalRecipientArgs;
 use crate::context::Context;
 use crate::terminal::prompt;
+
+/// The other ways to log in, and the recovery key, because an SSO user cannot be a signer.
+const NOT_WITH_SSO: [&str; 7] =
+    ["token", "token_file", "namespace", "name", "recovery_key", "share", "shares"];
 
 /// Arguments of `login`.
 #[derive(Args)]
@@ -28,6 +33,10 @@ use crate::terminal::prompt;
 
   # Log in with a token from `strongroom user add`
   strongroom login --token-file alice.token
+
+  # Log in through your company's identity provider, for the first time and on later days
+  strongroom login --sso PROFILE
+  strongroom login --sso
 
   # Reach the same coordinators through another kubeconfig context
   strongroom login --context hub")]
@@ -44,6 +53,13 @@ pub struct LoginArgs {
     /// Name of the release's StatefulSet [default: strongroom]
     #[arg(long, value_name = "NAME", requires = "namespace")]
     name: Option<String>,
+    /// Log in through the identity provider. The first login needs the output of `strongroom user
+    /// profile`
+    #[arg(long, value_name = "PROFILE", conflicts_with_all = NOT_WITH_SSO)]
+    sso: Option<Option<String>>,
+    /// Sign in by confirming a code on any device [default: if no browser can be opened]
+    #[arg(long, requires = "sso", conflicts_with_all = NOT_WITH_SSO)]
+    device: bool,
     /// Kubeconfig of the cluster in which the coordinators run [default: $KUBECONFIG or
     /// ~/.kube/config]
     #[arg(long, value_name = "FILE")]
@@ -85,7 +101,14 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
             let name = arguments.name.unwrap_or_else(|| "strongroom".to_owned());
             LoginMethod::HelmRelease { namespace, name }
         }
-        (None, None, None) => LoginMethod::Existing,
+        (None, None, None) => match arguments.sso {
+            Some(profile) => LoginMethod::Sso(sign_in::options(
+                profile.as_deref(),
+                arguments.device,
+                context.screen.is_json(),
+            )?),
+            None => LoginMethod::Existing,
+        },
     };
     let options = LoginOptions {
         method,
@@ -106,10 +129,10 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
             certified.map_err(|error| error.during("logged in, but cannot make you a signer"))?;
         output.signers = Some(certified.signers);
     }
-    context.screen.show(&output, |output| describe(output, context.has_default_operator_dir))
+    context.screen.show(&output, |output| describe(output, context))
 }
 
-fn describe(output: &LoginOutput, has_default_dir: bool) -> String {
+fn describe(output: &LoginOutput, context: &Context) -> String {
     let view = &output.login;
     let directory = escape::path(&view.operator_dir);
     let mut text = format!(
@@ -124,7 +147,7 @@ fn describe(output: &LoginOutput, has_default_dir: bool) -> String {
         let _ =
             writeln!(text, "access        port forwarding in context {context} of {kubeconfig}");
     }
-    let flag = match has_default_dir {
+    let flag = match context.has_default_operator_dir {
         true => String::new(),
         false => format!(" --operator-dir {}", shell::quoted(&directory)),
     };
@@ -132,6 +155,16 @@ fn describe(output: &LoginOutput, has_default_dir: bool) -> String {
     if let Some(signers) = &output.signers {
         let names: Vec<String> = signers.iter().map(|signer| plain(&signer.user)).collect();
         let _ = writeln!(text, "signers       {}", names.join(", "));
+    }
+    if let Some(sso) = &view.sso {
+        let expires = datetime::rfc3339_to_local(&sso.expires, context.now.time_zone());
+        let clusters = if sso.cluster_limit.is_empty() { "all" } else { &sso.cluster_limit };
+        let _ = writeln!(text, "identity      {}", plain(&sso.identity));
+        let _ = writeln!(text, "clusters      {}", plain(clusters));
+        let _ = writeln!(text, "expires       {expires}");
+        let _ =
+            writeln!(text, "\nWhen the session expires, run:\n\n  strongroom{flag} login --sso");
+        return text;
     }
     let next = match output.signers {
         Some(_) => "The fleet's recovery key matches yours. Next, run:",

@@ -4,3 +4,4 @@ pub mod access;
 pub mod audit;
 pub mod login;
 pub mod operator;
+mod sign_in;

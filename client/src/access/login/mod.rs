@@ -1,9 +1,11 @@
-//! Logs a user in: enrolls with a token, and records how to reach in-cluster coordinators.
+//! Logs a user in: enrolls with a token or through SSO, and records how to reach in-cluster coordinators.
 //!
-//! Every step can be repeated after an interruption. Working credentials are never replaced.
+//! Every step can be repeated after an interruption. Working credentials are never replaced, except
+//! that an SSO login replaces the previous one.
 
 pub(crate) mod helm_chart;
 pub(crate) mod helm_release;
+pub mod sso;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -19,6 +21,7 @@ use serde::Serialize;
 use source_kubernetes::KubeConnection;
 
 use self::helm_release::{BootstrapState, HelmRelease};
+use self::sso::{SsoOptions, SsoSessionView};
 use crate::access::enrollment;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
 use crate::connection::config;
@@ -26,7 +29,7 @@ use crate::connection::operator_files::PENDING_TOKEN;
 use crate::connection::port_forward::{self, PortForwardConfig, is_pod_address};
 use crate::files::keys;
 use crate::files::staging::StagingDir;
-use crate::{Config, Error, Result, Session};
+use crate::{Client, Config, Error, Result, Session};
 
 /// How long to wait for the leader to write the first admin's token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,6 +45,8 @@ pub enum LoginMethod {
     HelmRelease { namespace: String, name: String },
     /// The credentials that are already in the operator directory.
     Existing,
+    /// The fleet's OIDC provider.
+    Sso(SsoOptions),
 }
 
 /// The inputs of [`login`].
@@ -69,6 +74,9 @@ pub struct LoginView {
     pub port_forward: Option<PortForwardConfig>,
     /// Whether the directory already had working credentials, so that no token was used.
     pub already_logged_in: bool,
+    /// The session that an SSO login has started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sso: Option<SsoSessionView>,
 }
 
 /// Logs in, and writes the credentials to the session's operator directory.
@@ -100,6 +108,20 @@ pub async fn login(session: &Session, options: &LoginOptions) -> Result<LoginVie
             login.port_forward = options.select_cluster(&addresses, config)?;
             login.with_token(token, existing.as_ref()).await?
         }
+        (LoginMethod::Sso(sso), existing) => {
+            let mut addresses = Vec::new();
+            if let Some(existing) = existing {
+                login.require_replaceable_by_sso(sso.profile.as_ref(), existing)?;
+                addresses.clone_from(&existing.config.coordinators);
+            }
+            addresses.extend(sso.profile.iter().flat_map(|profile| profile.coordinators.clone()));
+            // Without addresses, the missing profile is the error to report.
+            if !addresses.is_empty() {
+                let config = existing.as_ref().map(|existing| &existing.config);
+                login.port_forward = options.select_cluster(&addresses, config)?;
+            }
+            Box::pin(login.with_sso(sso, existing.as_ref())).await?
+        }
         (LoginMethod::Existing, Some(existing)) => {
             let config = &existing.config;
             login.port_forward = options.select_cluster(&config.coordinators, Some(config))?;
@@ -109,8 +131,8 @@ pub async fn login(session: &Session, options: &LoginOptions) -> Result<LoginVie
             let directory = escape::path(&login.directory);
             return Err(Error::usage(format!("not logged in: {directory} has no credentials"))
                 .with_remedy(
-                    "pass a token from `strongroom user add`, or --namespace NAMESPACE to become \
-                     the first admin of a Helm release",
+                    "pass a token from `strongroom user add`, --sso PROFILE, or --namespace \
+                     NAMESPACE to become the first admin of a Helm release",
                 ));
         }
     };
@@ -211,7 +233,7 @@ impl Login<'_> {
                 Err(_) => {}
             }
         }
-        self.enroll(token, &self.network_for(token).await?).await
+        self.enroll(token, &self.network_for(&token.coordinators).await?).await
     }
 
     async fn with_release(
@@ -244,7 +266,7 @@ impl Login<'_> {
                 if let Some(existing) = existing {
                     return self.with_token(&token, Some(existing)).await;
                 }
-                let env = self.network_for(&token).await?;
+                let env = self.network_for(&token.coordinators).await?;
                 self.save_pending_token(&token)?;
                 match self.enroll(&token, &env).await {
                     // The leader is about to renew the token, or to mark it as used.
@@ -302,14 +324,14 @@ impl Login<'_> {
         ))
     }
 
-    /// Returns the network for the token's addresses. Fails at once if Kubernetes denies access to
+    /// Returns the network for these addresses. Fails at once if Kubernetes denies access to
     /// all of them, instead of retrying until a timeout.
-    async fn network_for(&self, token: &EnrollToken) -> Result<Env> {
-        let is_pod: Vec<bool> = token.coordinators.iter().map(|it| is_pod_address(it)).collect();
+    async fn network_for(&self, addresses: &[String]) -> Result<Env> {
+        let is_pod: Vec<bool> = addresses.iter().map(|it| is_pod_address(it)).collect();
         let config = self.port_forward.as_ref().filter(|_| is_pod.contains(&true));
         let env = port_forward::apply(config, self.session.env(), true);
         let mut denial = None;
-        for address in token.coordinators.iter().filter(|_| !is_pod.contains(&false)) {
+        for address in addresses.iter().filter(|_| !is_pod.contains(&false)) {
             match tokio::time::timeout(ACCESS_CHECK_TIMEOUT, env.net.connect(address)).await {
                 Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
                     denial = Some(
@@ -340,7 +362,15 @@ impl Login<'_> {
             operator_dir: enrolled.operator_dir,
             port_forward: None,
             already_logged_in: false,
+            sso: None,
         })
+    }
+
+    /// Connects through the selected cluster, which is not recorded yet.
+    fn connect(&self, config: Config) -> Result<Client> {
+        let is_needed = config.coordinators.iter().any(|it| is_pod_address(it));
+        let port_forward = self.port_forward.clone().filter(|_| is_needed);
+        self.session.connect_with(Config { port_forward, ..config }, None)
     }
 
     /// Checks that the fleet accepts the existing credentials.
@@ -352,16 +382,9 @@ impl Login<'_> {
                 format!("{path} is not a user certificate"),
             ));
         };
-        let is_needed = existing.config.coordinators.iter().any(|it| is_pod_address(it));
-        let port_forward = self.port_forward.clone().filter(|_| is_needed);
-        let config = Config { port_forward, ..existing.config.clone() };
-        let status = self.session.connect_with(config, None)?.brief_status(true).await;
+        let status = self.connect(existing.config.clone())?.brief_status(true).await;
         let status = status.map_err(|error| match error.code() {
-            Code::Unauthenticated => error.with_remedy(format!(
-                "ask an admin for a token from `strongroom user add {name} --role {} --again`, \
-                 then run `strongroom login TOKEN`",
-                role.as_str()
-            )),
+            Code::Unauthenticated => error.with_remedy(config::login_remedy(name, *role)),
             _ => error,
         })?;
         Ok(LoginView {
@@ -372,6 +395,7 @@ impl Login<'_> {
             operator_dir: self.directory.clone(),
             port_forward: None,
             already_logged_in: true,
+            sso: None,
         })
     }
 }

@@ -11,7 +11,9 @@ use proto_types::{Code, FleetId, KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use crate::access::tokens::clusters::outdated_coordinator_error;
+use crate::access::tokens::codec::select_coordinators;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
+use crate::access::tokens::profile::SsoProfile;
 use crate::connection::operator_files::RECOVERY_PUB;
 use crate::files::keys;
 use crate::selector::Selector;
@@ -140,6 +142,14 @@ impl EnrollTokenIssuer {
     /// Issues one token. Returns `WRONG_FLEET` if the fleet's root CA is not the one that the user
     /// trusts.
     pub async fn issue(&self, wanted: &EnrollTokenSpec) -> Result<TokenView> {
+        // The coordinators would reset the user instead of storing the token.
+        if proto_types::is_sso_user_name(&wanted.operator) {
+            let name = point::text::escape::plain(&wanted.operator);
+            let message = format!("cannot create a token for {name}: the name is reserved for SSO");
+            return Err(Error::usage(message).with_remedy(format!(
+                "choose another name; to unblock an SSO user, run `strongroom user add {name} --again`"
+            )));
+        }
         let kind = match (wanted.cluster.is_empty(), wanted.operator.is_empty()) {
             (false, _) => TokenKind::Agent,
             (true, false) => TokenKind::Operator,
@@ -211,6 +221,12 @@ impl EnrollTokenIssuer {
             return Err(error);
         }
         Ok(TokenView { cluster_limit: limit.to_string(), ..token })
+    }
+
+    /// Returns the addresses and pins that all of this issuer's tokens contain.
+    pub(crate) fn public_part(&self) -> Result<SsoProfile> {
+        let coordinators = select_coordinators(self.coordinators.iter().cloned())?;
+        Ok(SsoProfile { fleet: self.fleet, root: self.root, recovery: self.recovery, coordinators })
     }
 
     /// Returns the client that issues the tokens.

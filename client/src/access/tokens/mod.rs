@@ -7,3 +7,4 @@ mod codec;
 pub mod enroll;
 pub mod issuer;
 pub mod join;
+pub mod profile;

@@ -17,7 +17,6 @@ use crate::access::enrollment;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
 use crate::connection::config;
 use crate::connection::port_forward::is_pod_address;
-use crate::files::config as config_file;
 use crate::files::staging::StagingDir;
 use crate::server::bootstrap::FleetSeed;
 use crate::server::bootstrap_from_snapshot::free_name;
@@ -85,6 +84,16 @@ pub(super) fn require_usable_directory(
         return staging.map(drop).map_err(|error| error.with_remedy(remedy));
     };
     match &login.identity.party {
+        // A recovery ends all SSO sessions, and creates a coordinator, which no SSO admin may do.
+        party if party.is_sso() => {
+            let message = format!(
+                "cannot recover a fleet with an SSO login: {} holds the credentials of {}. Nothing \
+                 was changed",
+                escape::path(&login.directory),
+                plain(&party.to_string())
+            );
+            Err(Error::new(Code::AlreadyExists, message).with_remedy(remedy))
+        }
         Principal::Operator { name, role: Role::Admin }
             if found.state.cluster_limit(name).is_none() =>
         {
@@ -201,10 +210,7 @@ fn save_addresses(directory: &Path, addresses: &TargetAddresses) -> Result<()> {
     if merged == saved.coordinators {
         return Ok(());
     }
-    let path = directory.join(config::FILE);
-    let mut table: toml::Table = config_file::read(&path)?;
-    table.insert("coordinators".to_owned(), merged.into());
-    Ok(proto::atomic_file::write_atomically(&path, table.to_string().as_bytes())?)
+    config::save_coordinators(directory, merged)
 }
 
 #[cfg(test)]

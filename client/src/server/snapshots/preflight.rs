@@ -21,6 +21,11 @@ pub(super) fn require_admin_stays_valid(
     admin: &TlsMaterial,
     found: &RestorableSnapshot,
 ) -> Result<()> {
+    if admin.identity().party.is_sso() {
+        let message = "cannot restore a snapshot with an SSO login. Nothing was changed";
+        return Err(Error::new(Code::PermissionDenied, message)
+            .with_remedy("restore as an admin who enrolled with a token"));
+    }
     let Principal::Operator { name, .. } = &admin.identity().party else { return Ok(()) };
     if found.accepts_user_certificate(name, admin.certificate_metadata().generation) {
         return Ok(());

@@ -12,7 +12,7 @@ use client::connection::port_forward::{self, is_pod_address};
 use client::selector::Selector;
 use client::{Config, Error, Result, datetime};
 use point::text::escape::{self, plain};
-use proto_types::Code;
+use proto_types::{Code, is_sso_user_name};
 
 use crate::commands::agent::TokenText;
 use crate::context::Context;
@@ -31,8 +31,19 @@ pub enum OperatorCommand {
   strongroom operator add carol --role operator -l env=prod
 
   # Replace a user's lost certificate
-  strongroom operator add bob --role viewer --again")]
+  strongroom operator add bob --role viewer --again
+
+  # Unblock a revoked SSO user, or let one register a new personal key
+  strongroom operator add sso-ann-5f2c81d09a3e --again")]
     Add(AddArgs),
+    /// Print the profile with which colleagues log in through SSO
+    ///
+    /// The profile contains the coordinators' addresses and the fingerprints that authenticate them. It
+    /// is not a secret, but publish it where only trusted people can change it.
+    #[command(after_help = "Examples:
+  # Print the profile for `strongroom login --sso PROFILE`
+  strongroom operator profile")]
+    Profile(ProfileArgs),
     /// Enroll as a user with a one-time token, and write your credentials
     #[command(after_help = "Examples:
   # Enroll with a token from `strongroom operator add`
@@ -91,20 +102,30 @@ pub struct AddArgs {
     /// Name of the user: lowercase letters, digits and hyphens
     pub name: String,
     /// Role of the user
-    #[arg(long)]
-    pub role: RoleArg,
+    #[arg(long, required_unless_present = "again")]
+    pub role: Option<RoleArg>,
     /// Limit the user to the clusters with these labels, such as env=prod [default: the name's
     /// existing limit, or all clusters]
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     pub selector: Vec<String>,
-    /// Re-enroll an existing user. Their current certificates are revoked when the token is used
+    /// Re-enroll an existing user. Their current certificates are revoked when the token is used. An
+    /// SSO user gets no token, but is unblocked and can register a new personal key
     #[arg(long)]
     pub again: bool,
     /// Lifetime of the token, such as 90s, 2h or 7d
-    #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    #[arg(long, value_name = "TIME", requires = "role", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
     /// public key [default: recovery.pub in --operator-dir]
+    #[arg(long, value_name = "FILE", requires = "role")]
+    pub recovery_key: Option<PathBuf>,
+}
+
+/// Arguments of `operator profile`.
+#[derive(Debug, Args)]
+pub struct ProfileArgs {
+    /// The fleet's public recovery key, which the profile pins [default: recovery.pub in
+    /// --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
@@ -158,6 +179,7 @@ pub struct ListArgs {
 pub(crate) async fn run(verb: OperatorCommand, context: &Context) -> Result<()> {
     match verb {
         OperatorCommand::Add(arguments) => add(arguments, context).await,
+        OperatorCommand::Profile(arguments) => profile(&arguments, context).await,
         OperatorCommand::Enroll(arguments) => enroll(arguments, context).await,
         OperatorCommand::Recover(arguments) => {
             let enrolled = recover::run(arguments, context).await?;
@@ -170,10 +192,17 @@ pub(crate) async fn run(verb: OperatorCommand, context: &Context) -> Result<()> 
 }
 
 async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
+    if arguments.again && is_sso_user_name(&arguments.name) {
+        return reset_sso_user(&arguments, context).await;
+    }
+    let role = arguments.role.ok_or_else(|| {
+        Error::usage("the user's role is missing")
+            .with_remedy("pass --role viewer, --role operator or --role admin")
+    })?;
     let limit = parse_limit(&arguments.selector)?;
     let maker =
         EnrollTokenIssuer::connect(&context.session, arguments.recovery_key.as_deref()).await?;
-    let role = match arguments.role {
+    let role = match role {
         RoleArg::Viewer => "viewer",
         RoleArg::Operator => "operator",
         RoleArg::Admin => "admin",
@@ -204,6 +233,27 @@ async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
             view.operator, view.expires, view.token
         )
     })
+}
+
+async fn reset_sso_user(arguments: &AddArgs, context: &Context) -> Result<()> {
+    if arguments.role.is_some() || !arguments.selector.is_empty() {
+        let message = "an SSO user's groups determine the role and the cluster limit";
+        return Err(Error::usage(message).with_remedy("pass only the name and --again"));
+    }
+    let view = context.connect()?.reset_sso_user(&arguments.name).await?;
+    context.screen.show(&view, |view| {
+        format!(
+            "User {} can log in with `strongroom login --sso`, and register a personal key with \
+             `strongroom access fingerprint`. A new key needs a new grant.\n",
+            plain(&view.operator)
+        )
+    })
+}
+
+async fn profile(arguments: &ProfileArgs, context: &Context) -> Result<()> {
+    let recovery_key = arguments.recovery_key.as_deref();
+    let issuer = EnrollTokenIssuer::connect(&context.session, recovery_key).await?;
+    context.screen.show(&issuer.sso_profile().await?, |view| format!("{}\n", view.profile))
 }
 
 fn parse_limit(selector: &[String]) -> Result<Option<Selector>> {
@@ -261,6 +311,9 @@ async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     let view = client.revoke_user(&arguments.name, arguments.unlisted).await?;
     context.screen.show(&view, |view| {
         let note = match view.was_known {
+            true if is_sso_user_name(&view.operator) => {
+                "note         SSO logins are blocked until `strongroom user add NAME --again`\n"
+            }
             true => "",
             false => "note         no certificate was recorded for this name\n",
         };
@@ -272,19 +325,24 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
     let views = client.list_users(arguments.stale).await?;
     context.screen.show(&views, |views| {
-        let mut rows = TextTable::new(&["NAME", "ROLE", "STATE", "SINCE", "EXPIRES", "CLUSTERS"]);
+        let header = ["NAME", "ROLE", "STATE", "SINCE", "EXPIRES", "CLUSTERS", "SSO IDENTITY"];
+        let has_sso = views.iter().any(|view| !view.sso_identity.is_empty());
+        let columns = header.len() - usize::from(!has_sso);
+        let mut rows = TextTable::new(&header[..columns]);
         for view in views {
             let or_dash = |time: &Option<String>| {
                 views::local(time.as_deref().unwrap_or("-"), context.now.time_zone())
             };
-            rows.push([
+            let cells = [
                 view.name.clone(),
                 if view.role.is_empty() { "-".to_owned() } else { view.role.clone() },
                 view.state.to_owned(),
                 or_dash(&view.since),
                 or_dash(&view.ends),
                 if view.cluster_limit.is_empty() { "all" } else { &view.cluster_limit }.to_owned(),
-            ]);
+                if view.sso_identity.is_empty() { "-" } else { &view.sso_identity }.to_owned(),
+            ];
+            rows.push(cells.into_iter().take(columns));
         }
         rows.render()
     })
