@@ -16,6 +16,7 @@ use source_neuvector::FileError;
 /// The result of a client operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
+pub(crate) const SSO_LOGIN_REMEDY: &str = "log in again with `strongroom login --sso`";
 const SCRUB_REMEDY: &str = "run `strongroom node scrub` to find damaged copies and repair them from the other coordinators";
 
 /// An error with a stable code, a message, an optional remedy and structured details.
@@ -238,6 +239,7 @@ impl Error {
     pub fn cli_remedy(&self) -> Option<&str> {
         let section = self.detail(detail::CONFIG_SECTION);
         self.remedy.as_deref().or_else(|| match self.code() {
+            _ if self.detail(detail::SSO_SESSION_ENDED).is_some() => Some(SSO_LOGIN_REMEDY),
             // An OS error is not a bug in strongroom.
             Code::Internal if self.detail(detail::OS_ERROR).is_some() => Some(
                 "check free disk space, the open file limit and file permissions, then try again",

@@ -33,6 +33,8 @@ pub mod detail {
     pub const OS_ERROR: &str = "os_error";
     /// Present if the message states that the restore changed nothing.
     pub const UNCHANGED: &str = "unchanged";
+    /// Present if the caller's SSO session has ended, so that the user must log in again.
+    pub const SSO_SESSION_ENDED: &str = "sso_session_ended";
 }
 
 /// The error of a failed API call.

@@ -96,10 +96,6 @@ pub(crate) fn respond(request: Option<&PageRequest>, reply: Result<Reply>) -> Re
                 .into_response()
         }
         Err(error) => {
-            let error = match request {
-                Some(request) => request.user.with_sso_remedy(error),
-                None => error,
-            };
             let (status, title) = classify(error.code());
             let may_recover = status == StatusCode::SERVICE_UNAVAILABLE || request.is_none();
             let refresh_seconds = may_recover.then_some(LIVE);

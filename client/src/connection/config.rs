@@ -24,7 +24,7 @@ use serde::Deserialize;
 
 use crate::connection::port_forward::PortForwardConfig;
 use crate::datetime;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, SSO_LOGIN_REMEDY};
 use crate::files::config;
 
 /// Name of the config file in the operator directory.
@@ -86,20 +86,12 @@ impl UserIdentity {
         Err(Error::new(Code::Unauthenticated, message)
             .with_remedy(login_remedy(&self.name, self.role)))
     }
-
-    /// Adds the command that starts a new session to an error about a rejected SSO certificate.
-    pub fn with_sso_remedy(&self, error: Error) -> Error {
-        if self.is_sso() && error.code() == Code::Unauthenticated && error.cli_remedy().is_none() {
-            return error.with_remedy(login_remedy(&self.name, self.role));
-        }
-        error
-    }
 }
 
 /// Returns the steps with which a user replaces a certificate that is no longer accepted.
 pub(crate) fn login_remedy(name: &str, role: Role) -> String {
     if is_sso_user_name(name) {
-        return "log in again with `strongroom login --sso`".to_owned();
+        return SSO_LOGIN_REMEDY.to_owned();
     }
     format!(
         "ask an admin for a token from `strongroom user add {name} --role {} --again`, then run \

@@ -179,7 +179,7 @@ fn renew_operator(
     if identity.party.is_sso() {
         let path = escape::path(&files.certificate);
         return Err(Error::usage(format!("cannot renew {path}: it is an SSO certificate"))
-            .with_remedy("log in again with `strongroom login --sso`"));
+            .with_remedy(crate::error::SSO_LOGIN_REMEDY));
     }
     let life_ms = config.certificates.life_ms(&identity.party);
     let term = CertificateTerms { generation: CertificateMetadata::of(&leaf)?.generation, life_ms };

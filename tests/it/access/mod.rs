@@ -9,3 +9,4 @@ mod cluster_limit;
 mod cluster_limit_methods;
 pub(crate) mod enroll;
 mod enroll_again;
+mod sso_login;

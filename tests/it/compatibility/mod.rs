@@ -4,4 +4,5 @@ mod cli;
 mod newer_formats;
 mod releases;
 mod skew;
+mod sso_login;
 mod upgrade;

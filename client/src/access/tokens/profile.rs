@@ -32,11 +32,13 @@ const CODEC: TokenCodec = TokenCodec {
 /// The addresses and pins of a fleet. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SsoProfile {
-    pub(crate) fleet: FleetId,
+    pub fleet: FleetId,
     /// SHA-256 of the fleet's root certificate.
-    pub(crate) root: [u8; 32],
-    pub(crate) recovery: KeyFingerprint,
-    pub(crate) coordinators: Vec<String>,
+    pub root: [u8; 32],
+    /// Fingerprint of the fleet's recovery key.
+    pub recovery: KeyFingerprint,
+    /// `host:port` of the coordinators to contact.
+    pub coordinators: Vec<String>,
 }
 
 impl SsoProfile {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use point::text::escape::{self, plain};
 use proto::authority::{PrivateKey, certificates_of, is_key_of, sso_nonce};
 use proto::fleet_client::{FleetClient, RetryPolicy, address_cache};
-use proto::identity::Identity;
+use proto::identity::{Identity, Principal};
 use proto::input_file::InputLimit;
 use proto::tls::ClientTls;
 use proto::v1;
@@ -157,6 +157,15 @@ impl Login<'_> {
 
         let config = Config::load(&self.directory)?;
         let user = config.user()?;
+        if let Some(Principal::Operator { name, .. }) = existing.map(|it| &it.identity.party)
+            && *name != user.name
+        {
+            self.session.observer().warn(&format!(
+                "this login replaces that of {}, and keeps that user's personal key, if any. To use \
+                 two accounts, give each its own --operator-dir",
+                plain(name)
+            ));
+        }
         // The login is complete, so a failure of this check is not an error.
         if let Err(error) = self.check_personal_key(config, &user.name).await {
             let warning = format!("cannot check your personal key: {}", error.cli_message());
@@ -236,18 +245,20 @@ impl Login<'_> {
 
     /// Warns if the user has registered a personal key that this machine does not have.
     async fn check_personal_key(&self, config: Config, user: &str) -> Result<()> {
+        let path = self.session.personal_key_path()?;
+        // The file is not read, because decrypting it may need a hardware token.
+        if path.exists() {
+            return Ok(());
+        }
         let client = self.connect(config)?;
         let request = v1::ListAccessRequest { users_only: true, ..Default::default() };
         let listed = rpc!(client, "listing personal keys", AccessClient::list_access, request);
-        let users = listed.await?.users;
-        let Some(registered) = users.iter().find(|it| it.user == user) else { return Ok(()) };
-        let own = self.session.personal_key_file()?;
-        if own.is_none_or(|own| own.public().to_vec()[..] != registered.public_key[..]) {
+        if listed.await?.users.iter().any(|it| it.user == user) {
             self.session.observer().warn(&format!(
                 "this machine lacks your registered personal key, so it cannot decrypt backups. Copy \
                  personal.key from your other machine to {}. If the key is lost, ask an admin to run \
                  `strongroom user add {user} --again`",
-                escape::path(&self.session.personal_key_path()?)
+                escape::path(&path)
             ));
         }
         Ok(())

@@ -1,0 +1,42 @@
+//! Tests the SSO commands against released coordinators, which have no SSO.
+
+use client::access::tokens::enroll::EnrollToken;
+use client::access::tokens::profile::SsoProfile;
+use proto_types::{Code, Level};
+use tests::host::released;
+use tests::{BootstrappedFleet, Cli, text};
+
+use crate::access::enroll::loopback;
+
+#[tokio::test]
+async fn compatibility_sso_asks_to_upgrade_old_coordinators() {
+    let releases =
+        released::below("compatibility_sso_asks_to_upgrade_old_coordinators", Level::new(9));
+    let Some(release) = releases.last() else { return };
+    let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
+    let old = Cli::without_operator().with_program(&release.program);
+    let (host, key) = (&fleet.hosts[0], fleet.directory().join("keys/recovery.pub"));
+    let mut init = old.command(&["fleet", "init", "--name", "home", "--listen", host.address()]);
+    init.args(["--dir", text(host.directory()), "--recovery-key", text(&key)]);
+    let _ = Cli::finish(init).await.success();
+    let config = host.directory().join("coordinator.toml");
+    let run = old.command(&["coordinator", "run", "--stop-with-stdin", "--config", text(&config)]);
+    fleet.hosts[0].start_with_command(run);
+    fleet.wait_until_serving().await;
+
+    let invited = fleet.json(0, &["user", "add", "ann", "--role", "viewer"]).await;
+    let token = EnrollToken::from_text(invited["token"].as_str().unwrap()).unwrap();
+    let profile = SsoProfile {
+        fleet: token.fleet,
+        root: token.root,
+        recovery: token.recovery,
+        coordinators: token.coordinators,
+    };
+    let ann = Cli::with_operator_dir(&fleet.directory().join("ann"));
+    for refused in [
+        fleet.run_as_admin(0, &["user", "profile"]).await,
+        ann.run(&["login", "--sso", &profile.to_text()]).await,
+    ] {
+        refused.assert_refused("SSO", Code::LevelTooLow, &["cannot use SSO", "upgrade"]);
+    }
+}
