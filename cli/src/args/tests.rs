@@ -68,7 +68,8 @@ impl LeafCommand {
 
 /// Formats an option the way clap's errors do.
 fn name(option: &Arg) -> String {
-    option.to_string().replace('[', "<").replace(']', ">")
+    let text = option.to_string();
+    if option.is_positional() { text.replace('[', "<").replace(']', ">") } else { text }
 }
 
 /// Returns the missing required arguments that an error lists.

@@ -10,6 +10,9 @@ pub const RUNS_SERVERS: bool = cfg!(target_os = "linux");
 /// Whether every command raises its open file limit. The default on macOS is only 256.
 pub const HAS_LOW_OPEN_FILE_LIMIT: bool = !cfg!(target_os = "linux");
 
+/// Whether a local session always has a desktop. On Linux, environment variables name the display.
+pub const ALWAYS_HAS_DISPLAY: bool = !cfg!(target_os = "linux");
+
 /// Upper bound for the open file limit. Kubeconfig exec plugins inherit it, and some close every
 /// possible file descriptor. macOS may reject more than `OPEN_MAX`, whatever the hard limit is.
 pub(super) const MAX_OPEN_FILES: u64 = if cfg!(target_os = "linux") { 1 << 20 } else { 10_240 };

@@ -1,7 +1,7 @@
 //! Tests `login --sso` with the real CLI against npm's `oidc-provider`. They need real processes,
 //! because the provider is outside the simulated network.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use proto_types::Code;
 use reqwest::Method;
@@ -46,25 +46,18 @@ impl SsoFleet {
         for (name, group) in [("ann", "platform"), ("bob", "shop"), ("eve", "sales")] {
             provider.control("user", json!({ "name": name, "groups": [group] })).await;
         }
-        let sso = format!(
-            "\n[sso]\nissuer = {:?}\nclient_id = \"strongroom\"\nlifetime = {lifetime:?}\n{GROUPS}",
+        std::fs::create_dir(&bucket).unwrap();
+        let sections = format!(
+            "[bucket]\nurl = \"file://{}\"\n\
+             [sso]\nissuer = {:?}\nclient_id = \"strongroom\"\nlifetime = {lifetime:?}\n{GROUPS}",
+            text(&bucket),
             provider.issuer
         );
-        let add_sso = |directory: &Path| {
-            let path = directory.join("coordinator.toml");
-            std::fs::write(&path, std::fs::read_to_string(&path).unwrap() + &sso).unwrap();
-        };
-        std::fs::create_dir(&bucket).unwrap();
-        std::fs::write(&settings, format!("[bucket]\nurl = \"file://{}\"\n", text(&bucket)))
-            .unwrap();
+        std::fs::write(&settings, sections).unwrap();
         let _ = fleet.init(&["--settings", text(&settings)]).await.success();
-        add_sso(fleet.hosts[0].directory());
         fleet.start_first_host().await;
         for host in 1..fleet.hosts.len() {
-            let _ = fleet.join(host, &fleet.token(host, &[]).await).await.success();
-            add_sso(fleet.hosts[host].directory());
-            fleet.hosts[host].start();
-            fleet.json(0, &["node", "promote", fleet.hosts[host].name()]).await;
+            fleet.join_and_promote(host).await;
         }
         until_true("the fleet supports SSO", async || {
             fleet.json(0, &["status"]).await["level"].as_u64() >= Some(9)

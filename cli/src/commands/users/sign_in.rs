@@ -8,6 +8,8 @@ use client::access::login::sso::{SignInPage, SsoFlow, SsoOptions};
 use client::access::tokens::profile::SsoProfile;
 use point::text::escape::{plain, plain_json};
 
+use crate::process::platform::ALWAYS_HAS_DISPLAY;
+
 /// The program that opens the sign-in page.
 #[derive(Debug, PartialEq, Eq)]
 enum Browser {
@@ -19,13 +21,14 @@ enum Browser {
 
 impl Browser {
     /// Returns the browser that the user would see. `variable` reads the environment.
-    fn detect(variable: impl Fn(&str) -> Option<String>, is_macos: bool) -> Option<Self> {
+    fn detect(variable: impl Fn(&str) -> Option<String>, always_has_display: bool) -> Option<Self> {
         let value = |name: &str| variable(name).filter(|value| !value.is_empty());
         if let Some(program) = value("BROWSER") {
             return Some(Self::Program(program));
         }
         let has_display = ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|it| value(it).is_some());
-        ((is_macos || has_display) && value("SSH_CONNECTION").is_none()).then_some(Self::Desktop)
+        ((always_has_display || has_display) && value("SSH_CONNECTION").is_none())
+            .then_some(Self::Desktop)
     }
 
     fn open(&self, url: &str) -> std::io::Result<()> {
@@ -42,7 +45,7 @@ impl Browser {
 
 /// Returns the options of an SSO login in this environment.
 pub(super) fn options(profile: Option<&str>, device: bool, is_json: bool) -> Result<SsoOptions> {
-    let browser = Browser::detect(|name| std::env::var(name).ok(), cfg!(target_os = "macos"));
+    let browser = Browser::detect(|name| std::env::var(name).ok(), ALWAYS_HAS_DISPLAY);
     let flow = match (device, &browser) {
         (true, _) => SsoFlow::Device,
         (false, Some(_)) => SsoFlow::Browser,
@@ -88,7 +91,7 @@ mod tests {
     #[test]
     fn no_browser_over_ssh_or_without_a_display() {
         let program = || Some(Browser::Program("x".to_owned()));
-        for (variables, is_macos, expected) in [
+        for (variables, always_has_display, expected) in [
             ("", false, None),
             ("", true, Some(Browser::Desktop)),
             ("WAYLAND_DISPLAY", false, Some(Browser::Desktop)),
@@ -98,7 +101,7 @@ mod tests {
         ] {
             let variable =
                 |name: &str| variables.split(' ').any(|it| it == name).then(|| "x".to_owned());
-            assert_eq!(Browser::detect(variable, is_macos), expected, "{variables}");
+            assert_eq!(Browser::detect(variable, always_has_display), expected, "{variables}");
         }
     }
 }
