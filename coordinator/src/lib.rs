@@ -12,6 +12,7 @@ mod errors;
 mod initialization;
 mod leader;
 pub mod maintenance;
+mod notifications;
 mod peers;
 mod raft;
 mod scheduled_snapshots;

@@ -79,6 +79,9 @@ proto::metric_names! {
     SNAPSHOT_BYTES Gauge "strongroom_snapshot_bytes" "Size of the last scheduled snapshot that this coordinator saved.";
     SNAPSHOT_SECONDS Histogram "strongroom_snapshot_save_seconds" "Time to save a scheduled snapshot and read it back.";
     SNAPSHOTS Counter "strongroom_snapshots_total" "Scheduled snapshots that this coordinator tried to save, by result.";
+    NOTIFICATIONS Counter "strongroom_notifications_total" "Requests that this coordinator sent as leader to a `receiver` or the heartbeat URL, by result (delivered, failed).";
+    NOTIFICATION_BACKLOG Gauge "strongroom_notification_backlog_events" "Queued events that a `receiver` has yet to get; 0 on followers.";
+    NOTIFICATIONS_DROPPED Counter "strongroom_notification_events_dropped_total" "Events that a `receiver` missed because the queue was full, counted when it is informed.";
     REQUESTS Counter "strongroom_requests_total" "gRPC requests, by method and code.";
     REQUEST_SECONDS Histogram "strongroom_request_seconds" "Duration of gRPC requests, by method.";
     REJECTED Counter "strongroom_raft_proposals_rejected_total" "Commands that this coordinator rejected or failed to commit as leader, by reason (the error code).";
@@ -396,6 +399,34 @@ pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
 pub(crate) fn cluster_label(cluster: String, label: String, is_set: bool) {
     let labels = [("member_cluster", cluster), ("cluster_label", label)];
     gauge!(CLUSTER_LABEL, &labels).set(f64::from(is_set));
+}
+
+/// Initializes the counters of a notification receiver.
+pub(crate) fn notification_receiver_configured(receiver: &str) {
+    for result in ["delivered", "failed"] {
+        counter!(NOTIFICATIONS, "receiver" => receiver.to_owned(), "result" => result).increment(0);
+    }
+    notification_events_dropped(receiver, 0);
+}
+
+/// Records a request to a notification receiver. `error` never contains the URL.
+pub(crate) fn notification_sent(receiver: &str, error: Option<&str>) {
+    let result = if error.is_some() { "failed" } else { "delivered" };
+    counter!(NOTIFICATIONS, "receiver" => receiver.to_owned(), "result" => result).increment(1);
+    if let Some(error) = error {
+        tracing::warn!(event = "notification_failed", receiver, error, "cannot notify; will retry");
+    }
+}
+
+pub(crate) fn notification_backlog(receiver: &str, events: u64) {
+    gauge!(NOTIFICATION_BACKLOG, "receiver" => receiver.to_owned()).set(as_f64(events));
+}
+
+pub(crate) fn notification_events_dropped(receiver: &str, events: u64) {
+    counter!(NOTIFICATIONS_DROPPED, "receiver" => receiver.to_owned()).increment(events);
+    if events > 0 {
+        tracing::warn!(event = "notifications_dropped", receiver, events, "the queue was full");
+    }
 }
 
 /// Counts a restore whose result a user has reported.

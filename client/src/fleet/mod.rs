@@ -13,6 +13,7 @@ pub mod findings;
 pub mod listing;
 pub mod lookup;
 pub mod nodes;
+pub mod notifications;
 pub mod pending;
 pub mod policies;
 pub mod protection;

@@ -6,6 +6,7 @@
 mod certificates;
 pub mod environment;
 mod locations;
+pub mod notifications;
 mod settings;
 mod sso;
 mod targets;
@@ -23,6 +24,8 @@ use serde::Deserialize;
 
 pub use certificates::CertificatesConfig;
 pub use locations::BackupLocations;
+use notifications::NotificationsConfig;
+use settings::SharedSections;
 pub use settings::{SettingsFile, SharedFleetSettings};
 pub use sso::{SsoConfig, SsoGroup, is_secure_url};
 pub use targets::{BucketConfig, SnapshotsConfig};
@@ -89,6 +92,8 @@ pub struct Config {
     pub sso: Option<SsoConfig>,
     /// Thresholds for the findings that the leader raises.
     pub findings: FindingsConfig,
+    /// The receivers of notifications, and the heartbeat. A trial restore has neither.
+    pub notifications: NotificationsConfig,
     /// Settings for pruning, which the leader performs.
     pub retention: RetentionConfig,
     /// Whether this fleet is a trial restore of a running fleet, whose bucket and snapshots it must
@@ -101,7 +106,7 @@ pub struct Config {
     /// The config file, if there is one.
     pub file: Option<PathBuf>,
     /// The sections shared by all coordinators, as written in the file.
-    sections: toml::Table,
+    sections: SharedSections,
     /// Base directory for the relative paths in those sections.
     directory: PathBuf,
 }
@@ -254,7 +259,7 @@ impl Config {
     /// Returns the shared settings that a new coordinator inherits, with the current contents of
     /// the files that they name.
     pub fn settings(&self) -> SharedFleetSettings {
-        SharedFleetSettings::read(self.sections.clone(), &self.directory)
+        SharedFleetSettings::read(self.sections.0.clone(), &self.directory)
     }
 }
 

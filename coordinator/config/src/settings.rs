@@ -8,7 +8,7 @@ use proto::input_file::InputLimit;
 use proto_types::Code;
 
 /// Sections that apply to the whole fleet.
-const SECTIONS: [&str; 11] = [
+const SECTIONS: [&str; 13] = [
     "membership",
     "raft",
     "limits",
@@ -18,11 +18,13 @@ const SECTIONS: [&str; 11] = [
     "certificates",
     "sso",
     "findings",
+    "notify",
+    "heartbeat",
     "retention",
     "trial",
 ];
 /// Keys in those sections whose values are file paths.
-const FILE_KEYS: [&str; 2] = ["ca", "credentials"];
+const FILE_KEYS: [&str; 4] = ["ca", "credentials", "url_file", "secret_file"];
 /// Directory, next to a new coordinator's config, that holds the inherited files.
 const DIRECTORY: &str = "settings";
 /// Maximum file size, enough for several certificates.
@@ -30,10 +32,26 @@ const FILE_BYTES_MAX: usize = 256 << 10;
 const FILE_LIMIT: InputLimit = InputLimit::new(FILE_BYTES_MAX, "a file in shared settings");
 
 /// The shared config sections as written, and the files that they name.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub struct SharedFleetSettings {
     table: toml::Table,
     files: Vec<SettingsFile>,
+}
+
+impl std::fmt::Debug for SharedFleetSettings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.table.keys()).entries(&self.files).finish()
+    }
+}
+
+/// The shared sections as written. They may contain secrets, so `Debug` shows only their names.
+#[derive(Clone)]
+pub(super) struct SharedSections(pub(super) toml::Table);
+
+impl std::fmt::Debug for SharedSections {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
 }
 
 /// A file that a shared section names.
@@ -61,6 +79,23 @@ pub(super) fn sections_of(table: &toml::Table) -> toml::Table {
     sections.map(|(name, section)| (name.clone(), section.clone())).collect()
 }
 
+/// Returns the table of each section with its name. The tables of a list are named `SECTION.INDEX`.
+fn tables_of(sections: &mut toml::Table) -> Vec<(String, &mut toml::Table)> {
+    let mut tables = Vec::new();
+    for (name, value) in sections.iter_mut() {
+        match value {
+            toml::Value::Table(table) => tables.push((name.clone(), table)),
+            toml::Value::Array(list) => {
+                for (index, item) in list.iter_mut().enumerate() {
+                    tables.extend(item.as_table_mut().map(|it| (format!("{name}.{index}"), it)));
+                }
+            }
+            _ => {}
+        }
+    }
+    tables
+}
+
 impl SharedFleetSettings {
     /// Loads the shared sections from a full or partial coordinator config. Fails with
     /// `INVALID_CONFIG` if the file is unreadable or has none of them.
@@ -80,8 +115,7 @@ impl SharedFleetSettings {
     /// referenced by its absolute path, and the code that needs it reports the error.
     pub(crate) fn read(mut table: toml::Table, directory: &Path) -> Self {
         let mut files = Vec::new();
-        for (section, value) in &mut table {
-            let Some(section_table) = value.as_table_mut() else { continue };
+        for (section, section_table) in tables_of(&mut table) {
             for key in FILE_KEYS {
                 let Some(toml::Value::String(named)) = section_table.get_mut(key) else { continue };
                 let from = directory.join(&*named);
@@ -105,8 +139,10 @@ impl SharedFleetSettings {
         let table: toml::Table = toml::from_str(text).map_err(|error| {
             refused(format!("invalid shared fleet settings: {}", error.message()))
         })?;
+        let mut table = sections_of(&table);
+        let sections: Vec<String> = tables_of(&mut table).into_iter().map(|it| it.0).collect();
         let belongs = |file: &SettingsFile| {
-            let mut names = SECTIONS.iter().flat_map(|section| {
+            let mut names = sections.iter().flat_map(|section| {
                 FILE_KEYS.iter().map(move |key| format!("{DIRECTORY}/{section}.{key}"))
             });
             names.any(|name| name == file.path)
@@ -116,7 +152,7 @@ impl SharedFleetSettings {
                 "the shared fleet settings include an unexpected file {:?}",
                 file.path
             ))),
-            None => Ok(Self { table: sections_of(&table), files }),
+            None => Ok(Self { table, files }),
         }
     }
 

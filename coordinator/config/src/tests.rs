@@ -157,3 +157,55 @@ fn config_from_environment_replaces_or_overrides_file() {
     let error = Config::load_with(None, []).unwrap_err().to_string();
     assert!(error.contains("missing field"), "{error}");
 }
+
+const HOOK: &str = "https://hooks.example/T0/s3cr3t";
+
+#[test]
+fn notification_urls_are_inherited_but_never_shown() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("url"), format!("{HOOK}\n")).unwrap();
+    let text = format!(
+        "{GOOD}[[notify]]\nurl = '{HOOK}'\n[[notify]]\nname = 'b'\nurl_file = 'url'\n\
+         [heartbeat]\nurl = '{HOOK}'\n"
+    );
+    let config = Config::parse(&text, directory.path()).unwrap();
+    assert_eq!(config.notifications.receivers.len(), 2);
+    for receiver in &config.notifications.receivers {
+        assert_eq!(*receiver.endpoint.url.read().unwrap(), HOOK);
+    }
+    let settings = config.settings();
+    let shown = format!("{config:?} {settings:?}");
+    assert!(!shown.contains("s3cr3t") && !shown.contains("hooks.example"), "{shown}");
+    assert_eq!(settings.files()[0].path, "settings/notify.1.url_file");
+    let received = SharedFleetSettings::received(&settings.text(), settings.files().to_vec());
+    assert_eq!(received.unwrap().sections(), ["heartbeat", "notify"]);
+
+    let trial = format!("{text}[trial]\nbeside_running_fleet = true\n");
+    let trial = Config::parse(&trial, directory.path()).unwrap().notifications;
+    assert!(trial.receivers.is_empty() && trial.heartbeat.is_none());
+}
+
+#[test]
+fn notification_errors_name_the_key_without_the_url() {
+    for (line, expected) in [
+        ("notify = 'URL'", "start each with [[notify]]"),
+        ("notify = ['URL']", "notify: expected a table"),
+        ("heartbeat = 'URL'", "heartbeat: expected a table"),
+        ("heartbeat = {url = 'URL', interval_seconds = 1}", "interval_seconds: "),
+        ("notify = [{}]", "set url, url_file or url_env"),
+        ("notify = [{url = 'xURL'}]", "url: the URL must start with https://"),
+        ("notify = [{url = 'URL', url_env = 'A'}]", "set only one of url,"),
+        ("notify = [{uri = 'URL'}]", "unknown field `uri`"),
+        ("notify = [{url = 'URL'}, {url = 'URL'}]", "notify[1]: name: default is taken"),
+        ("notify = [{name = 'URL'}]", "name: use up to 63"),
+        ("notify = [{url = 'URL', format = 'teams'}]", "format: "),
+        ("notify = [{url = 'URL', min_severity = 'high'}]", "min_severity: "),
+        ("notify = [{url = 'URL', selector = 'a in b'}]", "selector: "),
+        ("notify = [{url = 'URL', secret = 's3cr3t'}]", "whsec_"),
+        ("notify = [{url = 'URL', format = 'slack', secret_env = 'A'}]", "Slack does not verify"),
+    ] {
+        let text = format!("{}\n{GOOD}", line.replace("URL", HOOK));
+        let problems = Config::parse(&text, Path::new("/")).unwrap_err().join("; ");
+        assert!(problems.contains(expected) && !problems.contains("s3cr3t"), "{line}: {problems}");
+    }
+}

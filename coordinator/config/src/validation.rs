@@ -6,6 +6,10 @@ use proto::tls::TlsFiles;
 use proto_types::{FleetId, Level, NodeId};
 use serde::Deserialize;
 
+use super::notifications::{
+    HeartbeatFile, NotificationsConfig, ReceiverFile, heartbeat_file, receiver_files,
+};
+use super::settings::SharedSections;
 use super::sso::SsoFile;
 use super::targets::SnapshotsFile;
 
@@ -55,6 +59,10 @@ pub(super) struct RawCoordinatorConfig {
     sso: Option<SsoFile>,
     #[serde(default)]
     findings: FindingsConfig,
+    #[serde(default, deserialize_with = "receiver_files")]
+    notify: Vec<ReceiverFile>,
+    #[serde(default, deserialize_with = "heartbeat_file")]
+    heartbeat: Option<HeartbeatFile>,
     #[serde(default)]
     retention: RetentionConfig,
     #[serde(default)]
@@ -140,6 +148,8 @@ impl Config {
             .then(SnapshotsFile::default);
         let [snapshots, default_snapshots] = [snapshots, default_snapshots]
             .map(|file| file?.check(bucket.as_ref(), directory, &mut problems));
+        let notifications =
+            NotificationsConfig::check(file.notify, file.heartbeat, directory, &mut problems);
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -181,11 +191,13 @@ impl Config {
             certificates: file.certificates,
             sso,
             findings: file.findings,
+            // Its heartbeat would hide an outage of the running fleet.
+            notifications: if is_trial { NotificationsConfig::default() } else { notifications },
             retention: file.retention,
             upgrade: file.upgrade,
             host_cluster: None,
             file: None,
-            sections,
+            sections: SharedSections(sections),
             directory: directory.to_owned(),
         })
     }

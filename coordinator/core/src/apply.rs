@@ -11,6 +11,7 @@ use crate::handlers::context::ApplyContext;
 use crate::handlers::fleet::{init, levels, time};
 use crate::handlers::keys::{self, authority};
 use crate::handlers::members::{self, join_tokens, node_address};
+use crate::handlers::notifications::{self, NotificationBaseline};
 use crate::handlers::recovery::{forced_recovery, snapshot_restore, snapshots};
 use crate::handlers::retention::{holds, pending_changes, policies, pruning};
 use crate::handlers::{audit, commit, findings, sessions};
@@ -25,6 +26,7 @@ pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Appl
     state.time = state.time.max(request.time);
     let audit_note = String::new();
     let mut context = ApplyContext { log: *log, now: state.time, events: Vec::new(), audit_note };
+    let baseline = NotificationBaseline::of(state);
     audit::flush_due_refusals(state, &mut context);
     let mut is_executed = false;
     let outcome = sessions::execute_once(state, &mut context, request.session, |state, context| {
@@ -36,6 +38,9 @@ pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Appl
     // Audit session errors. A duplicate request was already audited when it first ran.
     if !is_executed && outcome.refusal().is_some_and(Refusal::is_session_error) {
         audit::record(state, &mut context, request, &outcome);
+    }
+    if let Some(baseline) = baseline {
+        baseline.queue_changes(state, &context);
     }
     ApplyResult { outcome, events: context.events }
 }
@@ -118,6 +123,9 @@ fn execute(
         Command::RecordAgent(command) => agents::record(state, command),
         Command::RecordClusterUids(command) => registration::record_uids(state, command),
         Command::RecordSchedules(command) => agents::record_schedules(state, command),
+        Command::SetReceivers(command) => notifications::set_receivers(state, context, command),
+        Command::RecordVerdicts(command) => notifications::record_verdicts(state, context, command),
+        Command::RecordDelivery(command) => notifications::record_delivery(state, context, command),
         Command::CreateTask(command) => tasks::create(state, context, sender, command),
         Command::UpdateTask(command) => tasks::update(state, context, command),
         Command::CancelTask(command) => tasks::cancel(state, context, *command),

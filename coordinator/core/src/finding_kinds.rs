@@ -292,6 +292,16 @@ proto_types::finding_kinds! {
     /// Until you retire the previous CA, its key can still issue valid certificates.
     AUTHORITY_OVERLAPS = "authority-overlaps", Warning, ByItself,
         "stop trusting the previous CA with `strongroom fleet authority end`";
+    /// For five minutes, the leader has failed to reach a notification receiver or the heartbeat
+    /// URL. It keeps the receiver's events and retries.
+    NOTIFICATION_FAILING = "notification-failing", Warning, ByItself,
+        "check the receiver, its URL and the coordinators' network access, then run `strongroom \
+         fleet test-notifications`; see docs/notifications.md";
+    /// A notification receiver was missing from the leader's config for ten minutes, so it gets no
+    /// more events, and its undelivered events were discarded.
+    NOTIFICATION_RECEIVER_REMOVED = "notification-receiver-removed", Warning, Either,
+        "if you removed the receiver on purpose, clear this finding. Otherwise, give all \
+         coordinators the same [[notify]] sections, and restart them";
     /// A coordinator is close to its connection limit. It rejects connections above the limit.
     CONNECTIONS_SCARCE = "connections-scarce", Warning, ByItself,
         "check which clients hold the connections (`ss -tn` on the coordinator's host). Raise \

@@ -62,6 +62,9 @@ pub(crate) const LINEAGE_HOLD_LEVEL: Level = Level::new(9);
 /// From this level on, approving a signing key makes the finding for its lineage informational.
 pub(crate) const APPROVED_LINEAGE_LEVEL: Level = Level::new(9);
 
+/// From this level on, the state queues events for the receivers of notifications.
+pub const NOTIFICATIONS_LEVEL: Level = Level::new(9);
+
 /// From this level on, the state remembers the warnings that a user has accepted.
 pub(crate) const ACCEPTED_FINDINGS_LEVEL: Level = Level::new(9);
 

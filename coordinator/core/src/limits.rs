@@ -115,6 +115,15 @@ pub const FINDING_KIND_BYTES_MAX: usize = 64;
 pub const FINDING_SUBJECT_BYTES_MAX: usize = 256;
 /// Maximum length of a finding's message, and of its remedy.
 pub const FINDING_TEXT_BYTES_MAX: usize = 1024;
+/// Maximum number of notification receivers.
+pub const RECEIVERS_MAX: usize = 16;
+/// Maximum length of a receiver's name.
+pub const RECEIVER_NAME_BYTES_MAX: usize = 63;
+/// Maximum number of queued notification events: enough for a finding and a verdict of 2,000
+/// clusters to open and clear.
+pub const NOTIFICATION_EVENTS_MAX: u64 = 10_000;
+/// Maximum number of verdicts in one log entry.
+pub const VERDICTS_PER_COMMAND_MAX: usize = 100;
 
 /// Maximum number of stored enrollment tokens, used or not. This bounds the size of an enrollment
 /// batch.

@@ -327,6 +327,7 @@ async fn serve(
             crate::agents::last_seen::exchange(&env, &raft, &peers, &shared.heartbeats),
         ),
         task("the metrics task stopped", crate::server::gauges::refresh_gauges(&shared, &tls)),
+        task("the notification task stopped", crate::notifications::run(&shared)),
         task("the snapshot scheduler stopped", scheduled_snapshots::run(&shared)),
         task(
             "the audit log task stopped",

@@ -63,6 +63,22 @@ snapshots: {}
   # keep_days: 0
   # stale_after_hours: 48
 
+# Webhooks that are notified when a finding opens or clears, or a cluster's protection changes. See docs/notifications.md.
+# `url` and `secret` are text, which the chart stores in a Secret, or refer to an existing Secret.
+notify: []
+  # - name: ops
+  #   url: {secretName: webhooks, key: url}
+  #   format: json    # or slack
+  #   secret: {secretName: webhooks, key: secret}
+  #   min_severity: warning
+  #   selector: env=prod
+  #   ca: {secretName: webhook-ca, key: ca.crt}
+
+# A URL that the leader requests periodically while it has a quorum, for a dead man's switch. Also accepts ca.
+heartbeat: {}
+  # url: {secretName: webhooks, key: heartbeat}
+  # interval_seconds: 60
+
 upgrade:
   # Caps the feature level. Set it to the current level before an upgrade, so that `helm rollback` remains possible,
   # and remove it afterward. See docs/operations/upgrade.md.
@@ -187,7 +203,7 @@ networkPolicy:
   # Peers that may scrape metrics. The default is every pod in the cluster. Empty allows none.
   metricsFrom:
     - namespaceSelector: {}
-  # Egress rules. The default allows all. Narrower rules must allow the Kubernetes API server and your buckets.
+  # Egress rules. The default allows all. Narrower rules must allow the Kubernetes API server, your buckets and your webhooks.
   egress:
     - {}
 

@@ -56,7 +56,7 @@ fn expectation(service: &str, method: &str) -> Expectation {
              SetActDelay ListErasures VerifyAudit ExportAudit CreateEnrolToken DecideEnrolment
              SetClusterLimit SucceedAuthority EndAuthority RotateRecovery AttestShare RecordKeys
              BeginLineage CheckPolicies ApplyPolicies LabelCluster UpdateTask GetClusterSet
-             PreviewTime AppendAccessEntry PublishReadKeys",
+             PreviewTime TestNotifications AppendAccessEntry PublishReadKeys",
         ) =>
         {
             Refused

@@ -268,6 +268,29 @@ fn helm_coordinator_settings_refer_to_mounted_secrets() {
 }
 
 #[test]
+fn helm_notification_urls_are_only_in_a_secret() {
+    for helm in Helm::all("helm_notification_urls_are_only_in_a_secret") {
+        let objects = helm.render(COORDINATOR, "production", &json!({}));
+        assert!(!json!(objects).to_string().contains("s3cr3t"));
+        let data = &find(&objects, "Secret", "strongroom-notify")["data"];
+        assert_eq!(data["ops.url"], "aHR0cHM6Ly9ob29rcy5leGFtcGxlLmNvbS9zM2NyM3Q=");
+        let config: Value = serde_json::from_str(config_file(&objects, COORDINATOR, "pod.json"))
+            .expect("pod.json is JSON");
+        let receivers = &config["settings"]["notify"];
+        assert_eq!(receivers[0]["url_file"], "/etc/strongroom-notify/ops.url");
+        assert_eq!(receivers[1]["secret_file"], "/etc/strongroom-notify-5dfff7fb/signing");
+        let pod = &find(&objects, "StatefulSet", COORDINATOR)["spec"]["template"]["spec"];
+        let volumes = pod["volumes"].as_array().expect("a list");
+        for (name, secret) in [("notify", "strongroom-notify"), ("notify-5dfff7fb", "pager")] {
+            assert!(volumes.contains(&json!({"name": name, "secret": {"secretName": secret}})));
+        }
+        let values = json!({"notify": [{"url": "hooks.example.com/s3cr3t"}]});
+        let message = helm.refusal(COORDINATOR, COORDINATOR, &values, "does not start with https");
+        assert!(!message.contains("s3cr3t"), "{message}");
+    }
+}
+
+#[test]
 fn helm_config_is_accepted_by_the_pods() {
     let Some(helm) = Helm::all("helm_config_is_accepted_by_the_pods").pop() else { return };
     for chart in [COORDINATOR, AGENT] {

@@ -11,7 +11,7 @@ use tests::servers::prometheus::{self, list, rules};
 use tests::skip::skip;
 
 /// Metrics that no panel or rule uses, because they are redundant or only for debugging.
-const NOT_SHOWN: [&str; 17] = [
+const NOT_SHOWN: [&str; 20] = [
     "process_threads",
     "process_virtual_memory_bytes",
     "strongroom_agent_backups_total",
@@ -20,6 +20,9 @@ const NOT_SHOWN: [&str; 17] = [
     "strongroom_audit_segments_total",
     "strongroom_bundles_stored_total",
     "strongroom_newest_point_timestamp_seconds",
+    "strongroom_notification_backlog_events",
+    "strongroom_notification_events_dropped_total",
+    "strongroom_notifications_total",
     "strongroom_raft_last_log_index",
     "strongroom_raft_leader_changes_total",
     "strongroom_raft_proposals_rejected_total",

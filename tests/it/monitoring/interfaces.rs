@@ -65,11 +65,15 @@ async fn health_and_reflection(fleet: &Fleet) {
     assert!(names.contains(&"grpc.health.v1.Health"), "{names:?}");
 }
 
-/// Returns all metrics except those for scheduled snapshots, open findings and labels, which this fleet
-/// does not have. `recovery/schedule.rs` and `alerts.rs` test those.
+/// Returns all metrics except those for scheduled snapshots, open findings, labels and notifications,
+/// which this fleet does not have. `recovery/schedule.rs`, `alerts.rs` and `notifications.rs` test those.
 fn expected_metrics() -> impl Iterator<Item = &'static coordinator::telemetry::Metric> {
-    let elsewhere =
-        ["strongroom_snapshot", "strongroom_findings_standing", "strongroom_cluster_label"];
+    let elsewhere = [
+        "strongroom_snapshot",
+        "strongroom_findings_standing",
+        "strongroom_cluster_label",
+        "strongroom_notification",
+    ];
     let all = METRICS.iter().chain(COMMON);
     all.filter(move |metric| !elsewhere.iter().any(|name| metric.name.starts_with(name)))
 }

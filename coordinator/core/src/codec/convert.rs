@@ -12,8 +12,8 @@ use proto_types::{
 use super::DecodeError;
 use crate::command::UploadEnd;
 use crate::model::{
-    AgentInstanceId, BundleLocation, BundlePrefix, NodeState, OperatorRole, ReadPurpose, TaskKind,
-    TaskRunState,
+    AgentInstanceId, BundleLocation, BundlePrefix, NodeState, NotificationType, OperatorRole,
+    ReadPurpose, TaskKind, TaskRunState,
 };
 
 /// A value that is stored as the protobuf value `W`.
@@ -132,6 +132,7 @@ enums! {
     TaskRunState { Pending = 1 Running = 2 Succeeded = 3 Failed = 4 Expired = 5 Canceled = 6 Unsupported = 7 }
     DrillDepth { Decrypt = 1 Validate = 2 Restore = 3 }
     Severity { Info = 1 Warning = 2 Critical = 3 }
+    NotificationType { FindingOpened = 1 FindingChanged = 2 FindingCleared = 3 ClusterUnprotected = 4 ClusterProtected = 5 ClusterDeleted = 6 }
     NodeState { Admitted = 1 Removed = 2 }
     BundleLocation { Disks = 1 Bucket = 2 }
     OperatorRole { Viewer = 1 Operator = 2 Admin = 3 }

@@ -17,6 +17,7 @@ mod commit;
 mod convert;
 mod enrollment;
 mod keys;
+mod notifications;
 mod outcome;
 mod request;
 mod retention;

@@ -101,6 +101,7 @@ wire_kinds! {
     133 => DrillRecorded {},
     140 => AccessRecorded { is_changed: flag },
     141 => ClusterLimitSet {},
+    142 => NotificationsRecorded {},
     _ => unknown,
 }
 

@@ -2,7 +2,9 @@
 //! type.
 
 use super::audit::WireSender;
-use super::{access, audit, bucket, commands, commit, enrollment, keys, retention, tasks};
+use super::{
+    access, audit, bucket, commands, commit, enrollment, keys, notifications, retention, tasks,
+};
 use crate::command::{Command, Request, with_wire_commands};
 
 /// Generates the request message, its `oneof` of commands, and the conversions of [`Command`].

@@ -18,8 +18,8 @@ use super::audit::{
     keys_rule, keys_subject, principal_subject, restored_subject, retention_set, token_label,
 };
 use crate::levels::{
-    ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, MANAGEMENT_LEVEL, PROTECTION_LEVEL,
-    RECOVERY_LEVEL, RETENTION_LEVEL, TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
+    ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL,
+    PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
 };
 use crate::model::{
     AuditSubject, BundleLocation, EnrollGrant, Outcome, PendingChange, ReadPurpose,
@@ -719,6 +719,33 @@ commands! {
         level: CLUSTER_UIDS_LEVEL,
         audit: if_refused("record-cluster-uids"),
         subject: AuditSubject::cluster(command.cluster),
+    }
+
+    /// Sets the receivers for which notification events are queued. Proposed by the leader.
+    SetReceivers(SetReceivers) {
+        wire: message notifications::WireSetReceivers = 193,
+        name: "set_receivers",
+        level: NOTIFICATIONS_LEVEL,
+        audit: if_refused("set-receivers"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Queues an event for each verdict that differs from the recorded one. Proposed by the leader.
+    RecordVerdicts(RecordVerdicts) {
+        wire: message notifications::WireRecordVerdicts = 194,
+        name: "record_verdicts",
+        level: NOTIFICATIONS_LEVEL,
+        audit: if_refused("record-verdicts"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Advances a receiver's position in the queue. Proposed by the leader.
+    RecordDelivery(RecordDelivery) {
+        wire: message notifications::WireRecordDelivery = 195,
+        name: "record_delivery",
+        level: NOTIFICATIONS_LEVEL,
+        audit: if_refused("record-delivery"),
+        subject: AuditSubject::default(),
     }
 
     /// Records the schedules that a cluster's agent follows.

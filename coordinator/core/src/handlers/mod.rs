@@ -15,6 +15,7 @@ pub(crate) mod fleet;
 pub(crate) mod keys;
 pub(crate) mod lineage;
 pub(crate) mod members;
+pub(crate) mod notifications;
 mod pending_queue;
 pub(crate) mod recovery;
 pub(crate) mod retention;

@@ -275,6 +275,8 @@ pub enum Outcome {
     TaskRunsEnded { ended: u64 },
     /// The drill's result is recorded.
     DrillRecorded,
+    /// The receivers, verdicts or deliveries of notifications are recorded.
+    NotificationsRecorded,
     /// The backup is held.
     PointHeld {
         /// The hold's expiry time, which may be later than requested.

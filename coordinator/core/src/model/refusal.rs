@@ -563,6 +563,7 @@ words! {
         ClusterSet = 141, "set of clusters", "send the set whose root the grant signs, with at most 8192 clusters", InvalidArgument;
         KeyPackage = 142, "key package", "send 1 byte to 256 KiB of keys, one envelope each for at most 1024 readers, and an acknowledgement of at most 256 bytes", InvalidArgument;
         ClusterLimit = 143, "cluster limit", "use a label selector of 1 to 32 terms and at most 1024 bytes, without control characters", InvalidArgument;
+        Notification = 144, "notification record", "name a known receiver and queued events, and stay within the size limits", InvalidArgument;
         Policies = 120, "set of policies", "run `strongroom policy check` for details", InvalidArgument;
         /// A retention change that was requested directly as a pending change, instead of with its
         /// own command.

@@ -10,7 +10,8 @@ use proto_types::{Level, Sequence};
 
 use super::State;
 use crate::model::{
-    Cluster, Drill, DrillHistory, ObjectRow, PointRow, ReadLease, ReadPurpose, Session, TaskTable,
+    Cluster, Drill, DrillHistory, NotificationQueue, ObjectRow, PointRow, ReadLease, ReadPurpose,
+    Session, TaskTable,
 };
 
 /// The feature level that every released CLI can read.
@@ -49,6 +50,8 @@ impl State {
         }
         // The warnings are raised again.
         state.accepted_findings.clear();
+        // A restore ignores the queue.
+        state.notifications = NotificationQueue::default();
         let sessions = self.sessions.iter().map(|(id, session)| (*id, without_results(session)));
         state.sessions = sessions.collect();
         // Agents report the current UIDs again with their next backup.

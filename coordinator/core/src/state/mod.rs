@@ -29,9 +29,9 @@ use crate::model::{
     AccessState, AgentSchedules, AuditLog, Authority, BackupCoverage, BundleLocationState,
     BundleRow, CaRotationState, ChangeDelay, Cluster, ClusterLimit, DrillHistory, EnrollToken,
     Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold, JoinToken, KeyManagementState,
-    ManualSnapshot, NodeRow, ObjectRow, PendingChangeRow, PendingEnrollment, PersonalKeys,
-    PointRow, PrincipalId, PrincipalRow, ReadLease, RetentionState, Session, SnapshotRestoreRow,
-    SnapshotRow, TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
+    ManualSnapshot, NodeRow, NotificationQueue, ObjectRow, PendingChangeRow, PendingEnrollment,
+    PersonalKeys, PointRow, PrincipalId, PrincipalRow, ReadLease, RetentionState, Session,
+    SnapshotRestoreRow, SnapshotRow, TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
 };
 
 /// The state of the whole fleet. Clones share structure and are cheap.
@@ -52,6 +52,8 @@ pub struct State {
     pub(crate) findings: OrdMap<FindingKey, Arc<Finding>>,
     /// Warnings that a user has accepted. They are not raised again while their cause lasts.
     pub(crate) accepted_findings: OrdSet<FindingKey>,
+    /// A restore keeps the new fleet's queue, and ignores the one in the snapshot.
+    pub(crate) notifications: NotificationQueue,
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRow>>,
     pub(crate) change: Option<Arc<VoterChangeRow>>,
     pub(crate) restore: Option<SnapshotRestoreRow>,
@@ -185,6 +187,11 @@ impl State {
     /// Returns all open findings, ordered by scope, kind and subject.
     pub fn findings(&self) -> impl Iterator<Item = (&FindingKey, &Finding)> {
         self.findings.iter().map(|(key, finding)| (key, finding.as_ref()))
+    }
+
+    /// Returns the queue of notification events.
+    pub const fn notifications(&self) -> &NotificationQueue {
+        &self.notifications
     }
 
     /// Returns the part of the audit log that is kept in the state.

@@ -9,6 +9,7 @@ mod clusters;
 mod encoding;
 mod findings;
 mod fleet;
+mod notifications;
 mod random;
 mod recovery;
 mod retention;

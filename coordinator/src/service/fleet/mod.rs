@@ -160,6 +160,8 @@ grpc_service!(Fleet for FleetService {
         -> v1::GetBundleHomeResponse as "GetBundleHome", Filtered;
     fn confirm_time(v1::ConfirmTimeRequest) -> v1::ConfirmTimeResponse as "ConfirmTime";
     fn preview_time(v1::PreviewTimeRequest) -> v1::PreviewTimeResponse as "PreviewTime";
+    fn test_notifications(v1::TestNotificationsRequest)
+        -> v1::TestNotificationsResponse as "TestNotifications";
     fn scrub_node(v1::ScrubNodeRequest) -> ReceiverStreamOf<v1::ScrubProgress> as "ScrubNode";
 });
 
@@ -369,6 +371,26 @@ impl FleetService {
     ) -> Result<v1::PreviewTimeResponse, ApiError> {
         self.0.caller(&request)?.operator("confirm the time", Role::Admin)?;
         self.0.preview_time().await
+    }
+
+    async fn test_notifications(
+        &self,
+        request: Request<v1::TestNotificationsRequest>,
+    ) -> Result<v1::TestNotificationsResponse, ApiError> {
+        self.0.caller(&request)?.operator("test notifications", Role::Admin)?;
+        let config = &self.0.config;
+        if config.notifications.receivers.is_empty() && config.notifications.heartbeat.is_none() {
+            let message = format!(
+                "{} has no notification receivers; add [[notify]] or [heartbeat] to the config of \
+                 every coordinator, and restart them",
+                config.name
+            );
+            return Err(ApiError::new(proto_types::Code::InvalidConfig, message));
+        }
+        // This needs a quorum, as the heartbeat does.
+        self.0.record_event("test-notifications", AuditSubject::node(config.node_id)).await?;
+        let results = crate::notifications::send_test(&self.0).await;
+        Ok(v1::TestNotificationsResponse { node_name: config.name.clone(), results })
     }
 
     async fn confirm_time(

@@ -32,6 +32,10 @@ bucket:
 snapshots:
   to: s3://backups/snapshots
   credentials: {secretName: bucket, key: snapshots.env}
+notify:
+  - {name: ops, format: slack, url: "https://hooks.example.com/s3cr3t"}
+  - {name: pager, url: {secretName: pager}, secret: {secretName: pager, key: signing}, selector: env=prod}
+heartbeat: {url: "https://ping.example.com/s3cr3t", interval_seconds: 300}
 upgrade: {levelMax: 7}
 settings:
   limits: {cluster_bytes_max: 10737418240}

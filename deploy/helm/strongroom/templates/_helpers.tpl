@@ -83,6 +83,34 @@ ipFamilies: {{ toJson . }}
 {{- merge dict $own (default dict $external.annotations) | toJson -}}
 {{- end }}
 
+{{/* The values `notify` and `heartbeat` as JSON: their `settings`, in which files replace the secrets, the `volumes` with those files, and the `data` of the chart's own Secret. */}}
+{{- define "strongroom.notifications" -}}
+{{- $settings := pick .Values "notify" "heartbeat" | deepCopy -}}
+{{- $sections := dict -}}
+{{- range $index, $receiver := $settings.notify }}{{ $_ := set $sections (printf "notify-%d" $index) $receiver }}{{ end -}}
+{{- with $settings.heartbeat }}{{ $_ := set $sections "heartbeat" . }}{{ end -}}
+{{- $volumes := dict -}}
+{{- $data := dict -}}
+{{- range $section, $keys := $sections -}}
+  {{- range $key, $value := pick $keys "url" "secret" "ca" -}}
+    {{- /* No path depends on the order, so a pod with the previous config never posts to another receiver's URL. */ -}}
+    {{- $volume := "notify" -}}
+    {{- $file := printf "%s.%s" (eq $section "heartbeat" | ternary $section ($keys.name | default "default")) $key -}}
+    {{- if kindIs "string" $value -}}
+      {{- $_ := set $data $file (b64enc $value) -}}
+      {{- $_ := set $volumes $volume (printf "%s-notify" (include "strongroom.fullname" $)) -}}
+    {{- else -}}
+      {{- $volume = printf "notify-%s" (sha256sum $value.secretName | trunc 8) -}}
+      {{- $file = $value.key | default (eq $key "ca" | ternary "ca.crt" $key) -}}
+      {{- $_ := set $volumes $volume $value.secretName -}}
+    {{- end -}}
+    {{- $_ := unset $keys $key -}}
+    {{- $_ := set $keys (eq $key "ca" | ternary $key (printf "%s_file" $key)) (printf "/etc/strongroom-%s/%s" $volume $file) -}}
+  {{- end -}}
+{{- end -}}
+{{- dict "settings" $settings "volumes" $volumes "data" $data | toJson -}}
+{{- end }}
+
 {{/* pod.json, the configuration of `strongroom coordinator up`. */}}
 {{- define "strongroom.podConfig" -}}
 {{- $name := include "strongroom.fullname" . -}}
@@ -99,6 +127,7 @@ ipFamilies: {{ toJson . }}
   {{- end -}}
 {{- end -}}
 {{- with $settings.snapshots }}{{ $_ := set . "schedule" (.schedule | default "30 2 * * *") }}{{ end -}}
+{{- range $section, $keys := (include "strongroom.notifications" . | fromJson).settings }}{{ if $keys }}{{ $_ := set $settings $section $keys }}{{ end }}{{ end -}}
 {{- with (.Values.upgrade).levelMax }}{{ $_ := set $settings "upgrade" (dict "level_max" .) }}{{ end -}}
 {{- $external := .Values.external -}}
 {{- dict
@@ -112,9 +141,9 @@ ipFamilies: {{ toJson . }}
   | toPrettyJson -}}
 {{- end }}
 
-{{/* The Secrets that `bucket` and `snapshots` refer to, as a JSON map from volume name to Secret name. */}}
+{{/* The Secrets that the values refer to, as a JSON map from volume name to Secret name. */}}
 {{- define "strongroom.secretVolumes" -}}
-{{- $volumes := dict -}}
+{{- $volumes := (include "strongroom.notifications" . | fromJson).volumes -}}
 {{- range $section := list "bucket" "snapshots" -}}
   {{- range $file, $reference := pick (get $.Values $section | default dict) "credentials" "ca" -}}
     {{- $_ := set $volumes (printf "%s-%s" $section $file) $reference.secretName -}}

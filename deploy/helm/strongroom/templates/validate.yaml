@@ -65,3 +65,17 @@
     {{- $seen = append $seen $route }}
   {{- end }}
 {{- end }}
+{{- /* Checked here, because a schema error would print the URL. */}}
+{{- $receivers := list }}
+{{- range concat (.Values.notify | default list) (list (.Values.heartbeat | default dict)) }}
+  {{- if and (kindIs "string" .url) (not (regexMatch "^https?://[^/ ]" (toString .url))) }}
+    {{- fail "a url in notify or heartbeat does not start with https:// or http://. Correct it, or refer to a Secret with {secretName: NAME, key: KEY}" }}
+  {{- end }}
+{{- end }}
+{{- range .Values.notify }}
+  {{- $name := .name | default "default" }}
+  {{- if or (has $name $receivers) (eq $name "heartbeat") }}
+    {{- fail (printf "notify cannot use the name %s twice, or the name heartbeat. Give each receiver a unique name" $name) }}
+  {{- end }}
+  {{- $receivers = append $receivers $name }}
+{{- end }}

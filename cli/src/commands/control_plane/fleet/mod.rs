@@ -6,6 +6,7 @@ mod confirm_time;
 mod init;
 mod recover;
 mod renew;
+mod test_notifications;
 
 use clap::Subcommand;
 use client::Result;
@@ -74,6 +75,14 @@ pub enum FleetCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Send a test message to each notification receiver
+    ///
+    /// One coordinator sends the message to the receivers in its configuration, and requests the
+    /// heartbeat URL. The command prints each result, and fails if any receiver does.
+    #[command(after_help = "Examples:
+  # Check the receivers after you have configured them
+  strongroom fleet test-notifications")]
+    TestNotifications,
 }
 
 impl FleetCommand {
@@ -94,5 +103,6 @@ pub(crate) async fn run(verb: FleetCommand, context: &Context) -> Result<()> {
         FleetCommand::Renew(arguments) => renew::run(&arguments, context),
         FleetCommand::Authority(verb) => authority::run(verb, context).await,
         FleetCommand::ConfirmTime { yes } => confirm_time::run(yes, context).await,
+        FleetCommand::TestNotifications => test_notifications::run(context).await,
     }
 }

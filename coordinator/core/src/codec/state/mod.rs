@@ -12,7 +12,7 @@
 //! enrollments, the delay for pending changes, pending changes, former recovery keys, attested
 //! shares, key rotation orders, lineages, replaced wrapped keys, holds, key erasures, former CAs, principals that have
 //! migrated to the current CA, policies, tasks, task runs, backup coverage, drills, agent
-//! schedules, the access log, cluster sets, acknowledgements with key packages, personal keys and
+//! schedules, notification receivers, events and verdicts, the access log, cluster sets, acknowledgements with key packages, personal keys and
 //! cluster limits.
 
 use std::borrow::Cow;
@@ -25,7 +25,7 @@ use prost::Message;
 
 use super::convert::{FieldLocation, WireEntry, WireValue};
 use super::{DecodeError, STATE_MAGIC, STATE_VERSION, audit, decode_exact};
-use crate::levels::{MANAGEMENT_LEVEL, RETENTION_LEVEL};
+use crate::levels::{MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, RETENTION_LEVEL};
 use crate::model::{
     AuditLog, BackupCoverage, BundleLocationState, ChangeDelay, Cluster, ForcedRecoveryRow, Hold,
     NodeRow, ObjectRow, PointRow, ReadLease, RetentionState, SnapshotRow, TaskRun, UploadLease,
@@ -121,6 +121,9 @@ pub fn write_state_rest(state: &State, out: &mut dyn Write) -> std::io::Result<(
     writer.entries(StateRow::Coverage, &state.coverage)?;
     writer.entries(StateRow::Drills, &state.drills)?;
     writer.entries(StateRow::AgentSchedules, &state.agent_schedules)?;
+    writer.entries(StateRow::Receiver, &state.notifications.receivers)?;
+    writer.entries(StateRow::Notification, &state.notifications.events)?;
+    writer.values(StateRow::Unprotected, &state.notifications.unprotected)?;
     access::write(state, &mut writer)?;
     let rows = writer.rows;
     writer.row(StateRow::End(WireEnd { rows }))?;
@@ -471,6 +474,21 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         }
         StateRow::Drills(row) => insert_row(&mut state.drills, row)?,
         StateRow::AgentSchedules(row) => insert_row(&mut state.agent_schedules, row)?,
+        StateRow::Receiver(_) if state.level < NOTIFICATIONS_LEVEL => {
+            return Err(contradiction("a row needs a higher feature level"));
+        }
+        StateRow::Receiver(row) => insert_row(&mut state.notifications.receivers, row)?,
+        StateRow::Notification(_) | StateRow::Unprotected(_)
+            if !state.notifications.is_enabled() =>
+        {
+            return Err(contradiction("a notification has no receiver"));
+        }
+        StateRow::Notification(row) => insert_row(&mut state.notifications.events, row)?,
+        StateRow::Unprotected(row) => {
+            if state.notifications.unprotected.insert(ROW.decode(row)?).is_some() {
+                return Err(contradiction("duplicate row"));
+            }
+        }
         StateRow::AccessEntry(_)
         | StateRow::ClusterSet(_)
         | StateRow::Acknowledgement(_)

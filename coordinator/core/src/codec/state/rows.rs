@@ -10,7 +10,9 @@ use crate::codec::commit::WireProof;
 use crate::codec::convert::{FieldLocation, WireEntry, WireValue};
 use crate::codec::keys::WireRecoveryKey;
 use crate::codec::outcome::WireOutcome;
-use crate::codec::{DecodeError, access, audit, bucket, enrollment, keys, retention, tasks};
+use crate::codec::{
+    DecodeError, access, audit, bucket, enrollment, keys, notifications, retention, tasks,
+};
 use crate::model::{
     BundleFacts, BundleRow, Cluster, ClusterHead, Finding, FindingKey, Fleet, ForcedRecoveryRow,
     NodeRow, Outcome, PointRow, ReadLease, Session, SnapshotRestoreRow, TimeFreeze, UploadLease,
@@ -30,6 +32,10 @@ wire_oneof! {
         Session: message WireSession = 7,
         Finding: message WireFinding = 8,
         AcceptedFinding: message WireAcceptedFinding = 160,
+        Receiver: message notifications::WireReceiverEntry = 161,
+        Notification: message notifications::WireNotificationEntry = 162,
+        // The ID of a cluster whose last recorded verdict is "unprotected".
+        Unprotected: bytes Vec<u8> = 163,
         Node: message WireNode = 9,
         Change: message WireVoterChange = 10,
         End: message WireEnd = 15,

@@ -261,6 +261,11 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         ("finish_restore-claimed", crate::recovery::restore::finish_claimed(3, true)),
         19_201,
     )]);
+    let numbered = numbered.chain([
+        (("set_receivers", crate::notifications::set_receivers(&["a", "b"])), 19_302),
+        (("record_verdicts", crate::notifications::record_verdict("no-backup")), 19_402),
+        (("record_delivery", crate::notifications::record_delivery("a", 1, 2)), 19_502),
+    ]);
     let carried = ("commit_point-carried", crate::backups::inline_bundles::sample());
     let manual = ("record_manual_snapshot", Command::RecordManualSnapshot(LogIndex::new(41)));
     let numbered = numbered.chain([(carried, 8801), (manual, 12_602)]);
@@ -397,6 +402,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("task_updated".to_owned(), Outcome::TaskUpdated { is_running: true }),
         ("task_runs_ended".to_owned(), Outcome::TaskRunsEnded { ended: 3 }),
         ("drill_recorded".to_owned(), Outcome::DrillRecorded),
+        ("notifications_recorded".to_owned(), Outcome::NotificationsRecorded),
         ("access_recorded".to_owned(), Outcome::AccessRecorded { is_changed: true }),
         ("cluster_limit_set".to_owned(), Outcome::ClusterLimitSet),
     ];
@@ -653,7 +659,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
     }
     // Every command needs a sample. The exhaustive match fails to compile until a new command is
     // listed.
-    let mut seen = [false; 68];
+    let mut seen = [false; 71];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -724,9 +730,12 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::RecordClusterUids(_) => 65,
             Command::RecordReadability(_) => 66,
             Command::FinishRecovery(_) => 67,
+            Command::SetReceivers(_) => 68,
+            Command::RecordVerdicts(_) => 69,
+            Command::RecordDelivery(_) => 70,
         }] = true;
     }
-    assert_eq!(seen, [true; 68]);
+    assert_eq!(seen, [true; 71]);
 }
 
 #[test]
@@ -751,7 +760,7 @@ fn frozen_outcomes_of_version_1_are_read_and_written() {
             .chain(55..=58)
             .chain([110, 120, 121, 122, 123])
             .chain(130..=133)
-            .chain(140..=141)
+            .chain(140..=142)
             .collect()
     );
 }

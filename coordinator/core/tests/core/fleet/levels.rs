@@ -77,7 +77,8 @@ const SAMPLE_LEVELS: [(u16, &str); 6] = [
          append_access_entry-signers append_access_entry-grant append_access_entry-revoke \
          publish_read_keys publish_read_keys-acknowledgement share_read_keys set_cluster_limit \
          set_cluster_limit-none"),
-    (9, "record_readability record_cluster_uids finish_restore-claimed"),
+    (9, "set_receivers record_verdicts record_delivery \
+         record_readability record_cluster_uids finish_restore-claimed"),
 ];
 
 /// A released command never changes its level, because older versions read exactly this set of

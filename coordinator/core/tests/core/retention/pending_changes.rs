@@ -262,3 +262,20 @@ fn sabotage_delay_floor_applies_to_already_pending_changes() {
         assert_eq!(world.state.change_delay().delay_ms, expected, "level {level}");
     }
 }
+
+#[test]
+fn deletion_of_unprotected_cluster_is_notified() {
+    let mut world = world();
+    world.ok(Command::RaiseLevel(coordinator_core::RaiseLevel {
+        to: coordinator_core::NOTIFICATIONS_LEVEL,
+    }));
+    let change_id = approve_deletion(&mut world);
+    world.ok(crate::notifications::set_receivers(&["a"]));
+    world.ok(crate::notifications::record_verdict("no-backup"));
+    world.now_ms += 3 * DAY_MS;
+    world.ok(perform(change_id));
+    let queue = world.state.notifications();
+    let (_, last) = queue.events_after(0).last().unwrap();
+    assert_eq!(last.change, coordinator_core::NotificationType::ClusterDeleted);
+    assert!(last.cluster_name == "c1" && !queue.is_unprotected(&cluster(1)));
+}

@@ -1,0 +1,201 @@
+//! Fills the queue of notification events, and records its delivery.
+//!
+//! Finding events come from comparing the findings before and after each log entry, so none is
+//! missed, however briefly the finding is open. Verdicts also change as time passes, so the leader
+//! evaluates them, and an event results if one differs from the recorded verdict.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use proto_types::{ClusterId, LogTime, Severity};
+
+use super::context::ApplyContext;
+use crate::command::{ObservedVerdict, RecordDelivery, RecordVerdicts, SetReceivers};
+use crate::limits::{
+    FINDING_KIND_BYTES_MAX, FINDING_TEXT_BYTES_MAX, NOTIFICATION_EVENTS_MAX,
+    RECEIVER_NAME_BYTES_MAX, RECEIVERS_MAX, VERDICTS_PER_COMMAND_MAX,
+};
+use crate::model::{
+    Cluster, Event, Field, Finding, FindingKey, FindingScope, NotificationEvent, NotificationQueue,
+    NotificationType, Outcome, ReceiverProgress, Refusal, is_word,
+};
+use crate::state::State;
+use crate::state::preconditions::require_fleet;
+
+fn require(is_valid: bool) -> Result<(), Refusal> {
+    if is_valid { Ok(()) } else { Err(Refusal::InvalidField { field: Field::Notification }) }
+}
+
+pub(crate) fn set_receivers(
+    state: &mut State,
+    context: &ApplyContext<'_>,
+    SetReceivers { names, unprotected }: &SetReceivers,
+) -> Result<Outcome, Refusal> {
+    require_fleet(state)?;
+    require(names.len() <= RECEIVERS_MAX)?;
+    require(names.iter().all(|name| is_word(name, RECEIVER_NAME_BYTES_MAX)))?;
+    let queue = &mut state.notifications;
+    if names.is_empty() {
+        *queue = NotificationQueue::default();
+        return Ok(Outcome::NotificationsRecorded);
+    }
+    if !queue.is_enabled() {
+        let known = unprotected.iter().filter(|id| state.clusters.contains_key(*id));
+        queue.unprotected = known.copied().collect();
+    }
+    let last = queue.last();
+    let new = ReceiverProgress { delivered: last, sending: last, since: context.now };
+    let receivers = names.iter().map(|name| (name.clone(), queue.progress(name).unwrap_or(new)));
+    queue.receivers = receivers.collect();
+    remove_delivered(queue);
+    Ok(Outcome::NotificationsRecorded)
+}
+
+pub(crate) fn record_verdicts(
+    state: &mut State,
+    context: &ApplyContext<'_>,
+    RecordVerdicts { verdicts }: &RecordVerdicts,
+) -> Result<Outcome, Refusal> {
+    let fits = |it: &ObservedVerdict| {
+        it.reason.len() <= FINDING_KIND_BYTES_MAX
+            && it.message.len().max(it.remedy.len()) <= FINDING_TEXT_BYTES_MAX
+    };
+    require(state.notifications.is_enabled())?;
+    require(verdicts.len() <= VERDICTS_PER_COMMAND_MAX && verdicts.iter().all(fits))?;
+    let queue = &mut state.notifications;
+    for verdict in verdicts {
+        // The cluster may have been deleted since the evaluation.
+        let Some(cluster) = state.clusters.get(&verdict.cluster) else { continue };
+        let change = match (verdict.reason.is_empty(), queue.is_unprotected(&cluster.id)) {
+            (true, true) => {
+                queue.unprotected.remove(&cluster.id);
+                NotificationType::ClusterProtected
+            }
+            (false, false) => {
+                queue.unprotected.insert(cluster.id);
+                NotificationType::ClusterUnprotected
+            }
+            (true, false) | (false, true) => continue,
+        };
+        let mut event = cluster_event(change, cluster, context.now);
+        event.key.kind.clone_from(&verdict.reason);
+        event.message.clone_from(&verdict.message);
+        event.remedy.clone_from(&verdict.remedy);
+        push(queue, event);
+    }
+    Ok(Outcome::NotificationsRecorded)
+}
+
+pub(crate) fn record_delivery(
+    state: &mut State,
+    context: &ApplyContext<'_>,
+    RecordDelivery { receiver, delivered, sending }: &RecordDelivery,
+) -> Result<Outcome, Refusal> {
+    let queue = &mut state.notifications;
+    require(delivered <= sending && *sending <= queue.last())?;
+    let progress = queue.receivers.get_mut(receiver);
+    let progress = progress.ok_or(Refusal::InvalidField { field: Field::Notification })?;
+    progress.delivered = progress.delivered.max(*delivered);
+    if progress.sending <= progress.delivered {
+        progress.sending = progress.delivered.max(*sending);
+        progress.since = context.now;
+    }
+    remove_delivered(queue);
+    Ok(Outcome::NotificationsRecorded)
+}
+
+/// The rows before a log entry. They share their structure with the state.
+pub(crate) struct NotificationBaseline {
+    findings: OrdMap<FindingKey, Arc<Finding>>,
+    clusters: OrdMap<ClusterId, Arc<Cluster>>,
+}
+
+impl NotificationBaseline {
+    /// Returns `None` if the fleet has no receiver.
+    pub(crate) fn of(state: &State) -> Option<Self> {
+        let rows = || Self { findings: state.findings.clone(), clusters: state.clusters.clone() };
+        state.notifications.is_enabled().then(rows)
+    }
+
+    /// Queues the events for the changes that the entry has made.
+    pub(crate) fn queue_changes(&self, state: &mut State, context: &ApplyContext<'_>) {
+        let queue = &mut state.notifications;
+        if !queue.is_enabled() {
+            return;
+        }
+        let is_restore = context.events.iter().any(|it| matches!(it, Event::Restored { .. }));
+        for item in self.findings.diff(&state.findings) {
+            let (change, key, finding, previous_severity) = match item {
+                // The lost fleet has reported the findings in its snapshot.
+                DiffItem::Add(_, new) if is_restore && new.since < context.now => continue,
+                DiffItem::Add(key, new) => (NotificationType::FindingOpened, key, new, None),
+                DiffItem::Update { old: (_, old), new: (key, new) } => {
+                    if old.severity == new.severity {
+                        continue;
+                    }
+                    (NotificationType::FindingChanged, key, new, Some(old.severity))
+                }
+                DiffItem::Remove(key, old) => (NotificationType::FindingCleared, key, old, None),
+            };
+            let cluster = match &key.scope {
+                FindingScope::Cluster(id) => state.clusters.get(id).or(self.clusters.get(id)),
+                FindingScope::Fleet | FindingScope::Node(_) => None,
+            };
+            let is_open = change != NotificationType::FindingCleared;
+            let event = NotificationEvent {
+                change,
+                time: context.now,
+                key: key.clone(),
+                severity: finding.severity,
+                previous_severity,
+                cluster_name: cluster.map(|it| it.name.clone()).unwrap_or_default(),
+                labels: cluster.map(|it| it.labels.clone()).unwrap_or_default(),
+                message: finding.message.clone(),
+                remedy: if is_open { finding.remedy.clone() } else { String::new() },
+            };
+            push(queue, event);
+        }
+        if state.clusters.len() < self.clusters.len() {
+            for (id, cluster) in &self.clusters {
+                if !state.clusters.contains_key(id) && queue.unprotected.remove(id).is_some() {
+                    let change = NotificationType::ClusterDeleted;
+                    push(queue, cluster_event(change, cluster, context.now));
+                }
+            }
+        }
+    }
+}
+
+fn cluster_event(change: NotificationType, cluster: &Cluster, time: LogTime) -> NotificationEvent {
+    let scope = FindingScope::Cluster(cluster.id);
+    NotificationEvent {
+        change,
+        time,
+        key: FindingKey { scope, kind: String::new(), subject: String::new() },
+        severity: Severity::Critical,
+        previous_severity: None,
+        cluster_name: cluster.name.clone(),
+        labels: cluster.labels.clone(),
+        message: String::new(),
+        remedy: String::new(),
+    }
+}
+
+/// Appends an event. A full queue drops its oldest, which leaves a gap that receivers are told of.
+fn push(queue: &mut NotificationQueue, event: NotificationEvent) {
+    let number = queue.last() + 1;
+    queue.events.insert(number, Arc::new(event));
+    if let Some(oldest) = number.checked_sub(NOTIFICATION_EVENTS_MAX) {
+        queue.events.remove(&oldest);
+    }
+}
+
+fn remove_delivered(queue: &mut NotificationQueue) {
+    let delivered = queue.receivers.values().map(|it| it.delivered).min().unwrap_or(u64::MAX);
+    while let Some(first) = queue.events.get_min().map(|(number, _)| *number)
+        && first <= delivered
+    {
+        queue.events.remove(&first);
+    }
+}

@@ -1,0 +1,184 @@
+//! Records the leader's receivers and the changes of verdicts in the replicated state.
+//!
+//! The state has the last recorded verdict of every cluster, so a new leader reports exactly the
+//! changes that its predecessor did not. Changes of findings need no help from the leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use coordinator_config::notifications::{HEARTBEAT_NAME, NotificationsConfig};
+use coordinator_core::finding_kinds::{NOTIFICATION_FAILING, NOTIFICATION_RECEIVER_REMOVED};
+use coordinator_core::limits::{FINDING_TEXT_BYTES_MAX, RECEIVERS_MAX, VERDICTS_PER_COMMAND_MAX};
+use coordinator_core::{
+    ClearFinding, Command, FindingHandle, FindingScope, NOTIFICATIONS_LEVEL, ObservedVerdict,
+    RecordVerdicts, SetReceivers, State,
+};
+use proto::ApiError;
+use proto_types::verdict::kind::NO_BACKUP;
+use proto_types::{ClusterId, Code, LogTime, count};
+
+use crate::raft::core_request;
+use crate::service::ServiceContext;
+
+/// Interval between evaluations of the verdicts.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// How long a new cluster may wait for its first backup before it is reported as unprotected.
+const FIRST_BACKUP_MS: u64 = 3_600_000;
+/// How long a receiver outlives its section in the leader's config. During a rolling restart, the
+/// leader may still have the previous config.
+pub(super) const REMOVAL_DELAY_MS: u64 = 600_000;
+
+/// Records changes whenever this node is the leader.
+pub(super) async fn record(shared: &ServiceContext) {
+    let mut tracker = ChangeTracker::default();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if !shared.raft.status().is_leader {
+            tracker = ChangeTracker::default();
+        } else if let Err(error) = round(shared, &mut tracker).await {
+            tracing::debug!(%error, "cannot record notification events; will retry");
+        }
+    }
+}
+
+async fn round(shared: &ServiceContext, tracker: &mut ChangeTracker) -> Result<(), ApiError> {
+    let (config, raft) = (&shared.config.notifications, &shared.raft);
+    let state = raft.local().state;
+    let mut commands = outdated_findings(config, &state);
+    let is_used = !config.receivers.is_empty() || state.notifications().is_enabled();
+    if is_used && state.fleet().is_some() && state.level() >= NOTIFICATIONS_LEVEL {
+        let state = raft.confirm_leadership().await?.1.state;
+        let (aged, now) = raft.state_for_ages(&state);
+        let evaluate = move || changed_verdicts(&aged, now);
+        let changed = shared.env.blocking("evaluate-verdicts", evaluate).await;
+        let changed = changed.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
+        commands.extend(tracker.commands(
+            config,
+            &state,
+            changed,
+            shared.env.clock.elapsed_millis(),
+        ));
+    }
+    for command in commands {
+        raft.propose_here(core_request(None, command)).await?;
+    }
+    Ok(())
+}
+
+/// Clears the findings about receivers that are gone, or that have returned.
+fn outdated_findings(config: &NotificationsConfig, state: &State) -> Vec<Command> {
+    let is_configured = |name: &str| {
+        config.receivers.iter().any(|receiver| receiver.name == name)
+            || name == HEARTBEAT_NAME && config.heartbeat.is_some()
+    };
+    let outdated = state.findings_of(FindingScope::Fleet).filter(|(key, _)| {
+        key.kind == NOTIFICATION_FAILING.name && !is_configured(&key.subject)
+            || key.kind == NOTIFICATION_RECEIVER_REMOVED.name && is_configured(&key.subject)
+    });
+    outdated.map(|(key, _)| Command::ClearFinding(ClearFinding { key: key.clone() })).collect()
+}
+
+/// Returns the verdicts that differ from the recorded ones. A cluster without one is presumed to be
+/// protected.
+pub(super) fn changed_verdicts(state: &State, now: LogTime) -> Vec<ObservedVerdict> {
+    let fleet_findings = state.critical_fleet_findings();
+    let truncated =
+        |text: &str| text[..text.floor_char_boundary(FINDING_TEXT_BYTES_MAX)].to_owned();
+    let mut changed = Vec::new();
+    for cluster in state.clusters() {
+        // Listing the bucket is too expensive here. If it is unreachable, that is a finding.
+        let reasons =
+            state.evaluate_protection(cluster, &fleet_findings, false, now).verdict.reasons;
+        let worst = reasons.first();
+        let is_new = worst.is_some_and(|reason| reason.kind == NO_BACKUP)
+            && state.points(&cluster.id).next().is_none()
+            && now.millis_since(cluster.registered) < FIRST_BACKUP_MS;
+        if is_new || worst.is_some() == state.notifications().is_unprotected(&cluster.id) {
+            continue;
+        }
+        let messages: Vec<&str> = reasons.iter().map(|reason| reason.message.as_str()).collect();
+        changed.push(ObservedVerdict {
+            cluster: cluster.id,
+            reason: worst.map(|reason| reason.kind.clone()).unwrap_or_default(),
+            message: truncated(&messages.join("; ")),
+            remedy: worst.map(|reason| truncated(&reason.help)).unwrap_or_default(),
+        });
+    }
+    changed
+}
+
+/// Decides which changes to record, from the current and the previous rounds of one leader.
+#[derive(Default)]
+pub(super) struct ChangeTracker {
+    /// The changed verdicts of the previous round, with whether the cluster was protected.
+    unconfirmed: BTreeSet<(ClusterId, bool)>,
+    /// When each recorded receiver was first missing from the config, on the monotonic clock.
+    missing_since: BTreeMap<String, u64>,
+}
+
+impl ChangeTracker {
+    /// Returns the commands of one round. `changed` is the result of [`changed_verdicts`].
+    pub(super) fn commands(
+        &mut self,
+        config: &NotificationsConfig,
+        state: &State,
+        mut changed: Vec<ObservedVerdict>,
+        now: u64,
+    ) -> Vec<Command> {
+        let queue = state.notifications();
+        let (names, mut commands) = self.receivers(config, state, now);
+        let has_receivers = !names.is_empty();
+        if !names.iter().map(String::as_str).eq(queue.receivers()) {
+            // Problems that exist when notifications are enabled are no news.
+            let known = changed.iter().filter(|_| !queue.is_enabled());
+            let unprotected = known.map(|verdict| verdict.cluster).collect();
+            let names = names.into_iter().collect();
+            commands.push(Command::SetReceivers(SetReceivers { names, unprotected }));
+        }
+        if queue.is_enabled() && has_receivers {
+            // A change must last for two rounds, because a new leader's clock may differ a little.
+            let key = |verdict: &ObservedVerdict| (verdict.cluster, verdict.reason.is_empty());
+            let previous =
+                std::mem::replace(&mut self.unconfirmed, changed.iter().map(key).collect());
+            changed.retain(|verdict| previous.contains(&key(verdict)));
+            for verdicts in changed.chunks(VERDICTS_PER_COMMAND_MAX).map(<[_]>::to_vec) {
+                commands.push(Command::RecordVerdicts(RecordVerdicts { verdicts }));
+            }
+        }
+        commands
+    }
+
+    /// Returns the receivers that the state should have, and a finding for each that it loses.
+    fn receivers(
+        &mut self,
+        config: &NotificationsConfig,
+        state: &State,
+        now: u64,
+    ) -> (BTreeSet<String>, Vec<Command>) {
+        let queue = state.notifications();
+        let mut names: BTreeSet<String> =
+            config.receivers.iter().map(|it| it.name.clone()).collect();
+        let (previous, mut findings) = (std::mem::take(&mut self.missing_since), Vec::new());
+        for name in queue.receivers() {
+            if names.contains(name) {
+                continue;
+            }
+            let since = previous.get(name).copied().unwrap_or(now);
+            self.missing_since.insert(name.to_owned(), since);
+            if now < since + REMOVAL_DELAY_MS && names.len() < RECEIVERS_MAX {
+                names.insert(name.to_owned());
+                continue;
+            }
+            let lost =
+                queue.progress(name).map_or(0, |it| queue.last().saturating_sub(it.delivered));
+            let message = format!(
+                "the receiver {name} is not in the leader's config, and was removed with {}",
+                count(lost, "undelivered event")
+            );
+            let finding =
+                FindingHandle::new(&NOTIFICATION_RECEIVER_REMOVED, FindingScope::Fleet, name);
+            findings.push(Command::from(finding.raise(message)));
+        }
+        (names, findings)
+    }
+}

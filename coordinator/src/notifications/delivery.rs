@@ -1,0 +1,186 @@
+//! The leader's loops that deliver each receiver's events and send the heartbeat.
+
+use std::time::Duration;
+
+use coordinator_config::notifications::{HEARTBEAT_NAME, HeartbeatConfig, ReceiverConfig};
+use coordinator_core::finding_kinds::NOTIFICATION_FAILING;
+use coordinator_core::{
+    Command, FindingHandle, FindingScope, NOTIFICATIONS_LEVEL, ReceiverProgress, RecordDelivery,
+};
+use proto::ApiError;
+
+use super::batch::{self, NotificationMessage};
+use super::schedule::{DeliverySchedule, ReceiverHealth};
+use super::webhook::{Webhook, WebhookFailure};
+use crate::raft::core_request;
+use crate::service::ServiceContext;
+use crate::telemetry;
+
+/// Interval between checks for due work.
+const TICK: Duration = Duration::from_secs(1);
+
+fn is_leading(shared: &ServiceContext) -> bool {
+    shared.raft.status().is_leader && shared.raft.local().state.fleet().is_some()
+}
+
+/// Delivers a receiver's events whenever this node is the leader.
+pub(super) async fn deliver(shared: &ServiceContext, receiver: &ReceiverConfig) {
+    let name = receiver.name.as_str();
+    let mut delivery = ReceiverDelivery {
+        shared,
+        receiver,
+        webhook: Webhook::new(&shared.env, &receiver.endpoint),
+        schedule: DeliverySchedule::default(),
+        health: ReceiverHealth::Unknown,
+    };
+    telemetry::notification_receiver_configured(name);
+    loop {
+        tokio::time::sleep(TICK).await;
+        let mut backlog = 0;
+        if is_leading(shared) {
+            if let Err(error) = delivery.step().await {
+                tracing::debug!(%error, receiver = name, "cannot record a notification; will retry");
+            }
+            update_finding(shared, name, &delivery.health).await;
+            let state = shared.raft.local().state;
+            let queue = state.notifications();
+            backlog =
+                queue.progress(name).map_or(0, |it| queue.last().saturating_sub(it.delivered));
+        } else {
+            (delivery.schedule, delivery.health) = Default::default();
+        }
+        telemetry::notification_backlog(name, backlog);
+    }
+}
+
+struct ReceiverDelivery<'a> {
+    shared: &'a ServiceContext,
+    receiver: &'a ReceiverConfig,
+    webhook: Webhook<'a>,
+    schedule: DeliverySchedule,
+    health: ReceiverHealth,
+}
+
+impl ReceiverDelivery<'_> {
+    /// Sends the next message if it is due.
+    async fn step(&mut self) -> Result<(), ApiError> {
+        let (shared, receiver) = (self.shared, self.receiver);
+        let (state, now) = (shared.raft.local().state, shared.env.clock.elapsed_millis());
+        if state.level() < NOTIFICATIONS_LEVEL {
+            let reason = format!(
+                "notifications need feature level {NOTIFICATIONS_LEVEL}; upgrade all coordinators, \
+                 and remove upgrade.level_max"
+            );
+            self.health.failed(now, reason);
+            return Ok(());
+        }
+        let queue = state.notifications();
+        let Some(progress) = queue.progress(&receiver.name) else { return Ok(()) };
+        if !batch::has_news(receiver, queue, progress.delivered) {
+            self.schedule.idle();
+            self.health = ReceiverHealth::Working;
+            if progress.delivered < queue.last() {
+                self.record(queue.last(), queue.last()).await?;
+            }
+            return Ok(());
+        }
+        if !self.schedule.is_due(now) {
+            return Ok(());
+        }
+        if progress.sending == progress.delivered {
+            let end = batch::message_end(receiver, queue, progress.delivered);
+            self.record(progress.delivered, end).await?;
+        }
+        let last = queue.last();
+        drop(state);
+        self.send(last).await
+    }
+
+    /// Sends the recorded message. `last` is the newest event that was queued when it became due.
+    async fn send(&mut self, last: u64) -> Result<(), ApiError> {
+        let (shared, receiver) = (self.shared, self.receiver);
+        // A deposed or lagging leader would repeat a message that was already delivered.
+        let state = shared.raft.confirm_leadership().await?.1.state;
+        let queue = state.notifications();
+        let is_sending = |it: &ReceiverProgress| it.sending > it.delivered;
+        let Some(progress) = queue.progress(&receiver.name).filter(is_sending) else {
+            return Ok(());
+        };
+        let message = NotificationMessage::sending(&shared.config.fleet, receiver, queue, progress);
+        // An outdated state would keep its memory for as long as the receiver takes.
+        drop(state);
+        let dropped = message.dropped;
+        // The filters may have changed since the message was recorded.
+        if dropped > 0 || !message.events.is_empty() {
+            let sent = self.webhook.post(receiver, message).await;
+            let now = observe(shared, &receiver.name, &mut self.health, &sent);
+            if let Err(failure) = sent {
+                self.schedule.failed(now, failure.retry_after_ms, shared.env.random.next_u64());
+                return Ok(());
+            }
+            self.schedule.succeeded(now, progress.sending < last);
+            telemetry::notification_events_dropped(&receiver.name, dropped);
+        }
+        self.record(progress.sending, progress.sending).await
+    }
+
+    async fn record(&self, delivered: u64, sending: u64) -> Result<(), ApiError> {
+        let receiver = self.receiver.name.clone();
+        let command = Command::RecordDelivery(RecordDelivery { receiver, delivered, sending });
+        self.shared.raft.propose_here(core_request(None, command)).await.map(drop)
+    }
+}
+
+/// Requests the heartbeat URL whenever this node is the leader and a quorum confirms that.
+pub(super) async fn send_heartbeats(shared: &ServiceContext, heartbeat: &HeartbeatConfig) {
+    let webhook = Webhook::new(&shared.env, &heartbeat.endpoint);
+    let (mut due, mut health) = (0, ReceiverHealth::Unknown);
+    telemetry::notification_receiver_configured(HEARTBEAT_NAME);
+    loop {
+        tokio::time::sleep(TICK).await;
+        if !is_leading(shared) {
+            health = ReceiverHealth::Unknown;
+            continue;
+        }
+        let started = shared.env.clock.elapsed_millis();
+        if started >= due && shared.raft.confirm_leadership().await.is_ok() {
+            let sent = webhook.get().await;
+            let now = observe(shared, HEARTBEAT_NAME, &mut health, &sent);
+            let retry_after_ms = sent.err().map_or(0, |failure| failure.retry_after_ms);
+            due = (started + heartbeat.interval_seconds * 1000).max(now + retry_after_ms);
+        }
+        update_finding(shared, HEARTBEAT_NAME, &health).await;
+    }
+}
+
+/// Records the result of a request in the log, the metrics and `health`. Returns the monotonic time.
+fn observe(
+    shared: &ServiceContext,
+    name: &str,
+    health: &mut ReceiverHealth,
+    sent: &Result<(), WebhookFailure>,
+) -> u64 {
+    let now = shared.env.clock.elapsed_millis();
+    telemetry::notification_sent(name, sent.as_ref().err().map(|it| it.reason.as_str()));
+    match sent {
+        Ok(()) => *health = ReceiverHealth::Working,
+        Err(failure) => health.failed(now, failure.reason.clone()),
+    }
+    now
+}
+
+/// Raises or clears a receiver's finding. A new leader leaves it as it is until it knows better.
+async fn update_finding(shared: &ServiceContext, name: &str, health: &ReceiverHealth) {
+    let finding = FindingHandle::new(&NOTIFICATION_FAILING, FindingScope::Fleet, name);
+    let due = match health.lasting_failure(shared.env.clock.elapsed_millis()) {
+        Some(reason) => Some(finding.raise(format!("cannot notify {name}: {reason:.200}"))),
+        None if matches!(health, ReceiverHealth::Working) => None,
+        None => return,
+    };
+    let command = finding.reconcile(&shared.raft.local().state, due);
+    if let Some(command) = command
+        && let Err(error) = shared.raft.propose_here(core_request(None, command)).await
+    {
+        tracing::debug!(%error, receiver = name, "cannot update a finding; will retry");
+    }
+}

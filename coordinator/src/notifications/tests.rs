@@ -1,0 +1,288 @@
+//! Tests of the notification decisions against the real state machine.
+
+use std::path::Path;
+
+use coordinator_config::Config;
+use coordinator_config::notifications::signing_keys;
+use coordinator_core::{
+    ClearFinding, Command, FindingKey, FindingScope, InitFleet, LogContext, NOTIFICATIONS_LEVEL,
+    RaiseFinding, RaiseLevel, RecordDelivery, RecoveryPublicKey, RegisterCluster, Request, State,
+    Voters, apply,
+};
+use proto_types::{ClusterId, LogIndex, LogTime, Severity, SigningPublicKey};
+use serde_json::{Value, json};
+
+use super::batch::{self, NotificationMessage};
+use super::changes::{ChangeTracker, REMOVAL_DELAY_MS, changed_verdicts};
+use super::schedule::{DeliverySchedule, retry_after_ms};
+use super::{json as json_format, slack};
+
+const HOUR_MS: u64 = 3_600_000;
+/// A valid public key: the Ed25519 base point.
+const SIGNING_KEY: [u8; 32] = {
+    let mut key = [0x66; 32];
+    key[0] = 0x58;
+    key
+};
+
+/// Returns a config with the receivers `json`, `slack` and `prod`.
+fn config() -> Config {
+    let (id, key) = ("1".repeat(32), "1".repeat(64));
+    let text = format!(
+        "node_id = 1\nname = 'a'\ndata_dir = 'd'\nlisten = 'a:1'\njoin = true\nmembers = []\n\
+         tls = {{ca = 'c', certificate = 'c', key = 'k'}}\n\
+         [fleet]\nid = '{id}'\nname = 'home'\nrecovery_hpke = '{key}'\nrecovery_signing = '{key}'\n\
+         [[notify]]\nname = 'json'\nurl_file = 'u'\n\
+         [[notify]]\nname = 'slack'\nurl_file = 'u'\nformat = 'slack'\n\
+         [[notify]]\nname = 'prod'\nurl_file = 'u'\nselector = 'env!=dev'\nmin_severity = 'critical'\n"
+    );
+    Config::parse(&text, Path::new("/")).unwrap()
+}
+
+fn cluster(number: u16) -> ClusterId {
+    let mut bytes = [7; 16];
+    bytes[..2].copy_from_slice(&number.to_be_bytes());
+    ClusterId::from_bytes(bytes)
+}
+
+fn key(scope: FindingScope, kind: &str) -> FindingKey {
+    FindingKey { scope, kind: kind.to_owned(), subject: String::new() }
+}
+
+/// A leader with its state, whose time starts at one hour.
+struct TestLeader {
+    config: Config,
+    state: State,
+    tracker: ChangeTracker,
+    now: u64,
+}
+
+impl TestLeader {
+    /// Registers clusters without backups. Those with odd numbers are labeled `env=dev`.
+    fn new(clusters: u16) -> Self {
+        let (state, tracker) = Default::default();
+        let mut leader = Self { config: config(), state, tracker, now: HOUR_MS };
+        leader.run(Command::RaiseLevel(RaiseLevel { to: NOTIFICATIONS_LEVEL }));
+        let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
+        let (fleet, name) = (leader.config.fleet.id, "home".to_owned());
+        leader.run(Command::InitFleet(InitFleet { fleet, name, recovery }));
+        for number in 0..clusters {
+            let env = ["prod", "dev"][usize::from(number % 2)];
+            leader.run(Command::RegisterCluster(RegisterCluster {
+                cluster: cluster(number),
+                name: format!("c{number}"),
+                signing_key: SigningPublicKey::from_bytes(SIGNING_KEY),
+                labels: [("env".to_owned(), env.to_owned())].into(),
+                kube_system_uid: None,
+            }));
+        }
+        leader
+    }
+
+    fn run(&mut self, command: Command) {
+        let time = LogTime::from_millis(self.now);
+        let request = Request { session: None, time, sender: None, command };
+        let log = LogContext { index: LogIndex::new(1), voters: &Voters::default() };
+        let outcome = apply(&mut self.state, &request, &log).outcome;
+        assert!(outcome.refusal().is_none(), "{outcome:?}");
+    }
+
+    fn raise(&mut self, key: FindingKey, severity: Severity, message: &str) {
+        let (message, remedy) = (message.to_owned(), "fix it".to_owned());
+        self.run(RaiseFinding { key, severity, message, remedy, held: Vec::new() }.into());
+    }
+
+    /// Runs one round, and returns the number of its commands.
+    fn round(&mut self) -> usize {
+        let changed = changed_verdicts(&self.state, LogTime::from_millis(self.now));
+        let config = &self.config.notifications;
+        let commands = self.tracker.commands(config, &self.state, changed, self.now);
+        let count = commands.len();
+        commands.into_iter().for_each(|command| self.run(command));
+        count
+    }
+
+    /// Delivers the whole backlog of the receiver with this index.
+    fn deliver(&mut self, index: usize) -> Vec<NotificationMessage> {
+        let receiver = self.config.notifications.receivers[index].clone();
+        let progress = |state: &State| state.notifications().progress(&receiver.name).unwrap();
+        let record = |delivered, sending| {
+            let receiver = receiver.name.clone();
+            Command::RecordDelivery(RecordDelivery { receiver, delivered, sending })
+        };
+        let mut messages = Vec::new();
+        loop {
+            let (queue, delivered) = (self.state.notifications(), progress(&self.state).delivered);
+            if !batch::has_news(&receiver, queue, delivered) {
+                return messages;
+            }
+            let end = batch::message_end(&receiver, queue, delivered);
+            self.run(record(delivered, end));
+            let (queue, sending) = (self.state.notifications(), progress(&self.state));
+            messages.push(NotificationMessage::sending(
+                &self.config.fleet,
+                &receiver,
+                queue,
+                sending,
+            ));
+            self.run(record(end, end));
+        }
+    }
+}
+
+fn section_texts(message: &NotificationMessage) -> Vec<String> {
+    let body = slack::render(message);
+    let blocks = body["blocks"].as_array().unwrap();
+    assert!(blocks.len() <= 50 && body.to_string().len() < 20_000, "{body}");
+    let sections = blocks.iter().filter(|block| block["type"] == "section");
+    let text = |block: &Value| {
+        assert_eq!(block["text"]["type"], "plain_text");
+        block["text"]["text"].as_str().unwrap().to_owned()
+    };
+    sections.map(text).collect()
+}
+
+#[test]
+fn two_thousand_failing_clusters_give_few_messages() {
+    let mut leader = TestLeader::new(2000);
+    assert_eq!([leader.round(), leader.round(), leader.round()], [1, 0, 0], "they are still new");
+    leader.now += HOUR_MS;
+    assert_eq!([leader.round(), leader.round(), leader.round()], [0, 20, 0]);
+    leader.tracker = ChangeTracker::default();
+    assert_eq!([leader.round(), leader.round()], [0, 0], "a new leader repeats nothing");
+
+    let bodies: Vec<Value> = leader.deliver(0).iter().map(json_format::render).collect();
+    assert_eq!(bodies.len(), 2);
+    for body in &bodies {
+        assert_eq!(body["data"]["events"].as_array().unwrap().len(), 1000);
+        assert!(body.to_string().len() < 320 << 10);
+    }
+    let first = &bodies[0]["data"]["events"][0];
+    assert_eq!([&first["type"], &first["kind"]], ["cluster.unprotected", "no-backup"]);
+    assert_eq!(first["details"]["labels"], json!({"env": "prod"}));
+    let messages = leader.deliver(1);
+    let texts = section_texts(&messages[0]);
+    assert_eq!((messages.len(), texts.len()), (1, 2));
+    assert!(texts[1].contains(" and 1990 more\n"), "{texts:?}");
+    assert_eq!(leader.deliver(2)[0].events.len(), 1000);
+}
+
+#[test]
+fn enabling_notifications_replays_nothing() {
+    let mut leader = TestLeader::new(2);
+    leader.raise(key(FindingScope::Fleet, "old"), Severity::Critical, "old");
+    leader.now += HOUR_MS;
+    assert_eq!([leader.round(), leader.round(), leader.round()], [1, 0, 0]);
+    assert_eq!(leader.state.notifications().last(), 0);
+}
+
+#[test]
+fn filters_keep_a_finding_that_falls_below_the_minimum() {
+    let mut leader = TestLeader::new(2);
+    leader.round();
+    let [prod, dev] = [0, 1].map(|number| key(FindingScope::Cluster(cluster(number)), "a"));
+    leader.raise(key(FindingScope::Fleet, "a"), Severity::Critical, "of the fleet");
+    leader.raise(dev, Severity::Critical, "not selected");
+    leader.raise(prod.clone(), Severity::Warning, "too low");
+    leader.raise(prod.clone(), Severity::Critical, "worse");
+    leader.raise(prod.clone(), Severity::Info, "better");
+    leader.run(Command::ClearFinding(ClearFinding { key: prod }));
+    let messages = leader.deliver(2);
+    let texts: Vec<&str> = messages[0].events.iter().map(|it| it.1.message.as_str()).collect();
+    assert_eq!(texts, ["worse", "better"]);
+}
+
+#[test]
+fn slack_shows_hostile_text_as_text_and_omits_no_kind() {
+    let mut leader = TestLeader::new(1);
+    leader.round();
+    let of = |kind: &str| key(FindingScope::Cluster(cluster(0)), kind);
+    let hostile = FindingKey { subject: "<@U1>".to_owned(), ..of("a") };
+    leader.raise(hostile.clone(), Severity::Critical, "<!channel> &\n<https://x|y>");
+    leader.run(Command::ClearFinding(ClearFinding { key: hostile }));
+    assert_eq!(
+        section_texts(&leader.deliver(1)[0])[1],
+        "Finding opened and cleared: a (critical)\nc0 (&lt;@U1&gt;)\n\
+         &lt;!channel&gt; &amp; &lt;https://x|y&gt;"
+    );
+    for number in 0..30 {
+        leader.raise(of(&format!("k{number}")), Severity::Warning, &"<".repeat(1024));
+    }
+    let groups: Vec<usize> =
+        leader.deliver(1).iter().map(|it| section_texts(it).len() - 1).collect();
+    assert_eq!(groups, [12, 12, 6]);
+}
+
+#[test]
+fn overflow_is_reported_in_both_formats() {
+    let mut leader = TestLeader::new(0);
+    leader.round();
+    for _ in 0..5002 {
+        let key = key(FindingScope::Fleet, "a");
+        leader.raise(key.clone(), Severity::Warning, "again");
+        leader.run(Command::ClearFinding(ClearFinding { key }));
+    }
+    let messages = leader.deliver(0);
+    assert_eq!(json_format::render(&messages[0])["data"]["dropped_events"], 4);
+    assert_eq!(messages.iter().map(|it| it.dropped + it.events.len() as u64).sum::<u64>(), 10_004);
+    assert!(section_texts(&leader.deliver(1)[0])[0].contains("dropped 4 earlier events"));
+}
+
+#[test]
+fn missing_receiver_is_removed_late_and_with_a_finding() {
+    let mut leader = TestLeader::new(0);
+    leader.round();
+    leader.config.notifications.receivers.truncate(2);
+    assert_eq!(leader.round(), 0);
+    leader.now += REMOVAL_DELAY_MS;
+    leader.round();
+    assert!(leader.state.notifications().receivers().eq(["json", "slack"]));
+    let messages = leader.deliver(0);
+    let key = &messages[0].events[0].1.key;
+    assert_eq!([&key.kind, &key.subject], ["notification-receiver-removed", "prod"]);
+}
+
+#[test]
+fn steady_events_are_grouped_and_failures_back_off() {
+    let times = |schedule: &mut DeliverySchedule, act: fn(&mut DeliverySchedule, u64)| {
+        let mut sent = Vec::new();
+        for second in 0..700 {
+            if schedule.is_due(second * 1000) {
+                act(schedule, second * 1000);
+                sent.push(second);
+            }
+        }
+        sent
+    };
+    let busy = times(&mut DeliverySchedule::default(), |it, now| it.succeeded(now, false));
+    assert_eq!(busy, [5, 15, 35, 75, 155, 275, 395, 515, 635]);
+    let down = times(&mut DeliverySchedule::default(), |it, now| it.failed(now, 0, 0));
+    assert_eq!(down, [5, 10, 20, 40, 80, 160, 320, 620]);
+    let limited = times(&mut DeliverySchedule::default(), |it, now| it.failed(now, 250_000, 0));
+    assert_eq!(limited, [5, 255, 505]);
+}
+
+#[test]
+fn retry_after_takes_seconds_or_a_date_up_to_an_hour() {
+    let now = LogTime::from_millis(784_111_747_000);
+    for (header, expected) in [
+        (" 120", 120_000),
+        ("Sun, 06 Nov 1994 08:49:37 GMT", 30_000),
+        ("Sun, 06 Nov 1994 08:00:00 GMT", 0),
+        ("Mon, 07 Nov 1994 08:49:37 GMT", HOUR_MS),
+        ("99999999999999999999999", HOUR_MS),
+        ("-1", 0),
+        ("", 0),
+    ] {
+        assert_eq!(retry_after_ms(header, now), expected, "{header}");
+    }
+}
+
+/// The test vector of the Standard Webhooks libraries.
+#[test]
+fn signature_matches_the_standard_webhooks_vector() {
+    let keys = signing_keys("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").unwrap();
+    let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", r#"{"test": 2432232314}"#);
+    let signature = json_format::signature(&keys, id, 1_614_265_330, body);
+    assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+}
