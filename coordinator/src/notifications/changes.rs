@@ -17,8 +17,8 @@ use proto::ApiError;
 use proto_types::verdict::kind::NO_BACKUP;
 use proto_types::{ClusterId, Code, LogTime, count};
 
+use super::Notifier;
 use crate::raft::core_request;
-use crate::service::ServiceContext;
 
 /// Interval between evaluations of the verdicts.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -29,20 +29,20 @@ const FIRST_BACKUP_MS: u64 = 3_600_000;
 pub(super) const REMOVAL_DELAY_MS: u64 = 600_000;
 
 /// Records changes whenever this node is the leader.
-pub(super) async fn record(shared: &ServiceContext) {
+pub(super) async fn record(notifier: Notifier<'_>) {
     let mut tracker = ChangeTracker::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !shared.raft.status().is_leader {
+        if !notifier.raft.status().is_leader {
             tracker = ChangeTracker::default();
-        } else if let Err(error) = round(shared, &mut tracker).await {
+        } else if let Err(error) = round(notifier, &mut tracker).await {
             tracing::debug!(%error, "cannot record notification events; will retry");
         }
     }
 }
 
-async fn round(shared: &ServiceContext, tracker: &mut ChangeTracker) -> Result<(), ApiError> {
-    let (config, raft) = (&shared.config.notifications, &shared.raft);
+async fn round(notifier: Notifier<'_>, tracker: &mut ChangeTracker) -> Result<(), ApiError> {
+    let (config, raft) = (&notifier.config.notifications, notifier.raft);
     let state = raft.local().state;
     let mut commands = outdated_findings(config, &state);
     let is_used = !config.receivers.is_empty() || state.notifications().is_enabled();
@@ -50,13 +50,13 @@ async fn round(shared: &ServiceContext, tracker: &mut ChangeTracker) -> Result<(
         let state = raft.confirm_leadership().await?.1.state;
         let (aged, now) = raft.state_for_ages(&state);
         let evaluate = move || changed_verdicts(&aged, now);
-        let changed = shared.env.blocking("evaluate-verdicts", evaluate).await;
+        let changed = notifier.env.blocking("evaluate-verdicts", evaluate).await;
         let changed = changed.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         commands.extend(tracker.commands(
             config,
             &state,
             changed,
-            shared.env.clock.elapsed_millis(),
+            notifier.env.clock.elapsed_millis(),
         ));
     }
     for command in commands {

@@ -9,27 +9,27 @@ use coordinator_core::{
 };
 use proto::ApiError;
 
+use super::Notifier;
 use super::batch::{self, NotificationMessage};
 use super::schedule::{DeliverySchedule, ReceiverHealth};
 use super::webhook::{Webhook, WebhookFailure};
 use crate::raft::core_request;
-use crate::service::ServiceContext;
 use crate::telemetry;
 
 /// Interval between checks for due work.
 const TICK: Duration = Duration::from_secs(1);
 
-fn is_leading(shared: &ServiceContext) -> bool {
-    shared.raft.status().is_leader && shared.raft.local().state.fleet().is_some()
+fn is_leading(notifier: Notifier<'_>) -> bool {
+    notifier.raft.status().is_leader && notifier.raft.local().state.fleet().is_some()
 }
 
 /// Delivers a receiver's events whenever this node is the leader.
-pub(super) async fn deliver(shared: &ServiceContext, receiver: &ReceiverConfig) {
+pub(super) async fn deliver(notifier: Notifier<'_>, receiver: &ReceiverConfig) {
     let name = receiver.name.as_str();
     let mut delivery = ReceiverDelivery {
-        shared,
+        notifier,
         receiver,
-        webhook: Webhook::new(&shared.env, &receiver.endpoint),
+        webhook: Webhook::new(notifier.env, &receiver.endpoint),
         schedule: DeliverySchedule::default(),
         health: ReceiverHealth::Unknown,
     };
@@ -37,12 +37,12 @@ pub(super) async fn deliver(shared: &ServiceContext, receiver: &ReceiverConfig) 
     loop {
         tokio::time::sleep(TICK).await;
         let mut backlog = 0;
-        if is_leading(shared) {
+        if is_leading(notifier) {
             if let Err(error) = delivery.step().await {
                 tracing::debug!(%error, receiver = name, "cannot record a notification; will retry");
             }
-            update_finding(shared, name, &delivery.health).await;
-            let state = shared.raft.local().state;
+            update_finding(notifier, name, &delivery.health).await;
+            let state = notifier.raft.local().state;
             let queue = state.notifications();
             backlog =
                 queue.progress(name).map_or(0, |it| queue.last().saturating_sub(it.delivered));
@@ -54,7 +54,7 @@ pub(super) async fn deliver(shared: &ServiceContext, receiver: &ReceiverConfig) 
 }
 
 struct ReceiverDelivery<'a> {
-    shared: &'a ServiceContext,
+    notifier: Notifier<'a>,
     receiver: &'a ReceiverConfig,
     webhook: Webhook<'a>,
     schedule: DeliverySchedule,
@@ -64,8 +64,8 @@ struct ReceiverDelivery<'a> {
 impl ReceiverDelivery<'_> {
     /// Sends the next message if it is due.
     async fn step(&mut self) -> Result<(), ApiError> {
-        let (shared, receiver) = (self.shared, self.receiver);
-        let (state, now) = (shared.raft.local().state, shared.env.clock.elapsed_millis());
+        let (notifier, receiver) = (self.notifier, self.receiver);
+        let (state, now) = (notifier.raft.local().state, notifier.env.clock.elapsed_millis());
         if state.level() < NOTIFICATIONS_LEVEL {
             let reason = format!(
                 "notifications need feature level {NOTIFICATIONS_LEVEL}; upgrade all coordinators, \
@@ -98,24 +98,25 @@ impl ReceiverDelivery<'_> {
 
     /// Sends the recorded message. `last` is the newest event that was queued when it became due.
     async fn send(&mut self, last: u64) -> Result<(), ApiError> {
-        let (shared, receiver) = (self.shared, self.receiver);
+        let (notifier, receiver) = (self.notifier, self.receiver);
         // A deposed or lagging leader would repeat a message that was already delivered.
-        let state = shared.raft.confirm_leadership().await?.1.state;
+        let state = notifier.raft.confirm_leadership().await?.1.state;
         let queue = state.notifications();
         let is_sending = |it: &ReceiverProgress| it.sending > it.delivered;
         let Some(progress) = queue.progress(&receiver.name).filter(is_sending) else {
             return Ok(());
         };
-        let message = NotificationMessage::sending(&shared.config.fleet, receiver, queue, progress);
+        let message =
+            NotificationMessage::sending(&notifier.config.fleet, receiver, queue, progress);
         // An outdated state would keep its memory for as long as the receiver takes.
         drop(state);
         let dropped = message.dropped;
         // The filters may have changed since the message was recorded.
         if dropped > 0 || !message.events.is_empty() {
             let sent = self.webhook.post(receiver, message).await;
-            let now = observe(shared, &receiver.name, &mut self.health, &sent);
+            let now = observe(notifier, &receiver.name, &mut self.health, &sent);
             if let Err(failure) = sent {
-                self.schedule.failed(now, failure.retry_after_ms, shared.env.random.next_u64());
+                self.schedule.failed(now, failure.retry_after_ms, notifier.env.random.next_u64());
                 return Ok(());
             }
             self.schedule.succeeded(now, progress.sending < last);
@@ -127,40 +128,42 @@ impl ReceiverDelivery<'_> {
     async fn record(&self, delivered: u64, sending: u64) -> Result<(), ApiError> {
         let receiver = self.receiver.name.clone();
         let command = Command::RecordDelivery(RecordDelivery { receiver, delivered, sending });
-        self.shared.raft.propose_here(core_request(None, command)).await.map(drop)
+        self.notifier.raft.propose_here(core_request(None, command)).await.map(drop)
     }
 }
 
 /// Requests the heartbeat URL whenever this node is the leader and a quorum confirms that.
-pub(super) async fn send_heartbeats(shared: &ServiceContext, heartbeat: &HeartbeatConfig) {
-    let webhook = Webhook::new(&shared.env, &heartbeat.endpoint);
+pub(super) async fn send_heartbeats(notifier: Notifier<'_>, heartbeat: &HeartbeatConfig) {
+    let webhook = Webhook::new(notifier.env, &heartbeat.endpoint);
     let (mut due, mut health) = (0, ReceiverHealth::Unknown);
     telemetry::notification_receiver_configured(HEARTBEAT_NAME);
     loop {
         tokio::time::sleep(TICK).await;
-        if !is_leading(shared) {
+        if !is_leading(notifier) {
             health = ReceiverHealth::Unknown;
             continue;
         }
-        let started = shared.env.clock.elapsed_millis();
-        if started >= due && shared.raft.confirm_leadership().await.is_ok() {
+        let started = notifier.env.clock.elapsed_millis();
+        // A superseded fleet would hide an outage of the one that replaced it.
+        let is_due = started >= due && notifier.bundle_manager.require_not_superseded().is_ok();
+        if is_due && notifier.raft.confirm_leadership().await.is_ok() {
             let sent = webhook.get().await;
-            let now = observe(shared, HEARTBEAT_NAME, &mut health, &sent);
+            let now = observe(notifier, HEARTBEAT_NAME, &mut health, &sent);
             let retry_after_ms = sent.err().map_or(0, |failure| failure.retry_after_ms);
             due = (started + heartbeat.interval_seconds * 1000).max(now + retry_after_ms);
         }
-        update_finding(shared, HEARTBEAT_NAME, &health).await;
+        update_finding(notifier, HEARTBEAT_NAME, &health).await;
     }
 }
 
 /// Records the result of a request in the log, the metrics and `health`. Returns the monotonic time.
 fn observe(
-    shared: &ServiceContext,
+    notifier: Notifier<'_>,
     name: &str,
     health: &mut ReceiverHealth,
     sent: &Result<(), WebhookFailure>,
 ) -> u64 {
-    let now = shared.env.clock.elapsed_millis();
+    let now = notifier.env.clock.elapsed_millis();
     telemetry::notification_sent(name, sent.as_ref().err().map(|it| it.reason.as_str()));
     match sent {
         Ok(()) => *health = ReceiverHealth::Working,
@@ -170,16 +173,16 @@ fn observe(
 }
 
 /// Raises or clears a receiver's finding. A new leader leaves it as it is until it knows better.
-async fn update_finding(shared: &ServiceContext, name: &str, health: &ReceiverHealth) {
+async fn update_finding(notifier: Notifier<'_>, name: &str, health: &ReceiverHealth) {
     let finding = FindingHandle::new(&NOTIFICATION_FAILING, FindingScope::Fleet, name);
-    let due = match health.lasting_failure(shared.env.clock.elapsed_millis()) {
+    let due = match health.lasting_failure(notifier.env.clock.elapsed_millis()) {
         Some(reason) => Some(finding.raise(format!("cannot notify {name}: {reason:.200}"))),
         None if matches!(health, ReceiverHealth::Working) => None,
         None => return,
     };
-    let command = finding.reconcile(&shared.raft.local().state, due);
+    let command = finding.reconcile(&notifier.raft.local().state, due);
     if let Some(command) = command
-        && let Err(error) = shared.raft.propose_here(core_request(None, command)).await
+        && let Err(error) = notifier.raft.propose_here(core_request(None, command)).await
     {
         tracing::debug!(%error, receiver = name, "cannot update a finding; will retry");
     }

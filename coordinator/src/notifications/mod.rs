@@ -16,37 +16,49 @@ mod webhook;
 
 use std::time::Duration;
 
+use coordinator_config::Config;
 use coordinator_config::notifications::HEARTBEAT_NAME;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use proto::env::Env;
 use proto::v1;
 
 use self::batch::NotificationMessage;
 use self::webhook::{Webhook, WebhookFailure};
-use crate::service::ServiceContext;
+use crate::bundle_manager::BundleManager;
+use crate::raft::RaftNode;
 
 /// The time limit of a test message. Clients wait ten seconds for the result.
 const TEST_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// The components that the notification loops use.
+#[derive(Clone, Copy)]
+pub(crate) struct Notifier<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) env: &'a Env,
+    pub(crate) raft: &'a RaftNode,
+    pub(crate) bundle_manager: &'a BundleManager,
+}
+
 /// Sends notifications whenever this node is the leader, until the future is dropped.
-pub(crate) async fn run(shared: &ServiceContext) {
-    let config = &shared.config.notifications;
-    let mut loops = vec![changes::record(shared).boxed()];
+pub(crate) async fn run(notifier: Notifier<'_>) {
+    let config = &notifier.config.notifications;
+    let mut loops = vec![changes::record(notifier).boxed()];
     for receiver in &config.receivers {
-        loops.push(delivery::deliver(shared, receiver).boxed());
+        loops.push(delivery::deliver(notifier, receiver).boxed());
     }
     if let Some(heartbeat) = &config.heartbeat {
-        loops.push(delivery::send_heartbeats(shared, heartbeat).boxed());
+        loops.push(delivery::send_heartbeats(notifier, heartbeat).boxed());
     }
     join_all(loops).await;
 }
 
 /// Sends a test message to every receiver of this node, and requests its heartbeat URL.
-pub(crate) async fn send_test(shared: &ServiceContext) -> Vec<v1::NotificationTestResult> {
-    let (config, env) = (&shared.config.notifications, &shared.env);
+pub(crate) async fn send_test(config: &Config, env: &Env) -> Vec<v1::NotificationTestResult> {
+    let (fleet, config) = (&config.fleet, &config.notifications);
     let mut tests = Vec::new();
     for receiver in &config.receivers {
-        let message = NotificationMessage::test(&shared.config.fleet, receiver, env.clock.now());
+        let message = NotificationMessage::test(fleet, receiver, env.clock.now());
         let send =
             async move { Webhook::new(env, &receiver.endpoint).post(receiver, message).await };
         tests.push(test_result(&receiver.name, send.boxed()));

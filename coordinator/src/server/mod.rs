@@ -278,6 +278,12 @@ async fn serve(
     }
     telemetry::serving(config.node_id, &config.listen, config.metrics_listen.as_deref());
 
+    let notifier = crate::notifications::Notifier {
+        config: &config,
+        env: &env,
+        raft: &raft,
+        bundle_manager: &bundle_manager,
+    };
     // Unlike `select!`, this polls only the tasks that were woken. Some wake for every log entry.
     let tasks = FuturesUnordered::from_iter([
         task("the leader monitor stopped", raft.monitor_leader()),
@@ -327,7 +333,7 @@ async fn serve(
             crate::agents::last_seen::exchange(&env, &raft, &peers, &shared.heartbeats),
         ),
         task("the metrics task stopped", crate::server::gauges::refresh_gauges(&shared, &tls)),
-        task("the notification task stopped", crate::notifications::run(&shared)),
+        task("the notification task stopped", crate::notifications::run(notifier)),
         task("the snapshot scheduler stopped", scheduled_snapshots::run(&shared)),
         task(
             "the audit log task stopped",

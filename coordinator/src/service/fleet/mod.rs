@@ -389,7 +389,7 @@ impl FleetService {
         }
         // This needs a quorum, as the heartbeat does.
         self.0.record_event("test-notifications", AuditSubject::node(config.node_id)).await?;
-        let results = crate::notifications::send_test(&self.0).await;
+        let results = crate::notifications::send_test(config, &self.0.env).await;
         Ok(v1::TestNotificationsResponse { node_name: config.name.clone(), results })
     }
 
