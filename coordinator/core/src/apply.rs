@@ -4,7 +4,7 @@
 //! handlers.
 
 use crate::command::{Command, LogContext, Request};
-use crate::handlers::access::{cluster_limits, enrollment, grants};
+use crate::handlers::access::{cluster_limits, enrollment, grants, sso};
 use crate::handlers::bundles::{bucket, holders, leases, uploads};
 use crate::handlers::clusters::{agents, drills, registration, tasks};
 use crate::handlers::context::ApplyContext;
@@ -109,6 +109,8 @@ fn execute(
         Command::RevokeEnrollToken(command) => enrollment::revoke_token(state, command),
         Command::RecordCertificate(command) => enrollment::renew(state, context, command),
         Command::RevokeParty(command) => enrollment::revoke(state, context, sender, command),
+        Command::SsoLogin(command) => sso::login(state, context, command),
+        Command::ResetSsoUser(command) => sso::reset(state, context, sender, command),
         Command::DecideEnrolment(command) => enrollment::decide(state, context, *command),
         Command::RequestChange(command) => {
             pending_changes::request(state, context, sender, command)

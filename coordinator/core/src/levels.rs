@@ -47,6 +47,9 @@ pub(crate) const ACCESS_REVIEW_LEVEL: Level = Level::new(9);
 /// From this level on, the catalog has a fleet record, and a restore claims the bucket.
 pub const RECOVERY_LEVEL: Level = Level::new(9);
 
+/// From this level on, users can log in through an OIDC provider, and their names are reserved.
+pub const SSO_LEVEL: Level = Level::new(9);
+
 /// From this level on, only the agent's drill of the newest backup counts for a policy.
 pub(crate) const POLICY_DRILL_LEVEL: Level = Level::new(9);
 

@@ -105,7 +105,7 @@ pub(crate) fn after_catalog_ahead(state: &State) -> Option<RaiseFinding> {
 
 /// Requires a review of the grants, unless an open finding of a `known` kind already has.
 fn unless_known(state: &State, known: &[&str], witness: &str) -> Option<RaiseFinding> {
-    let is_due = !state.access_log().grants.is_empty()
+    let is_due = state.has_access_to_review()
         && reason(state).is_none()
         && !state.findings().any(|(key, _)| known.contains(&key.kind.as_str()));
     is_due.then(|| {

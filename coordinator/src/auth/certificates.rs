@@ -106,8 +106,12 @@ async fn certify_own(
 
 /// Returns the commands that raise or clear expiry findings for agent and user certificates.
 pub(crate) fn expiry_finding_commands(state: &State, now: LogTime) -> Vec<Command> {
-    let principals =
-        state.principals().filter(|(party, _)| !matches!(party, PrincipalId::Coordinator(_)));
+    let principals = state.principals().filter(|(party, _)| match party {
+        PrincipalId::Coordinator(_) => false,
+        PrincipalId::Agent(_) => true,
+        // SSO certificates are meant to expire.
+        PrincipalId::Operator(name) => !proto_types::is_sso_user_name(name),
+    });
     let pending = principals.filter_map(|(party, row)| {
         let PrincipalRow { since, ends, .. } = *row;
         finding(state, party, since, ends, now)

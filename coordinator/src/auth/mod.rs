@@ -8,6 +8,8 @@ pub(crate) mod certificates;
 mod first_admin;
 pub(crate) mod request_limiter;
 pub(crate) mod revocation;
+pub(crate) mod sso;
+pub(crate) mod sso_allowlist;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -31,7 +33,14 @@ fn no_certificate() -> ApiError {
 }
 
 /// Returns the error for a revoked certificate.
-pub(crate) fn revoked_error() -> ApiError {
+pub(crate) fn revoked_error(party: &Principal) -> ApiError {
+    if party.is_sso() {
+        return ApiError::new(
+            Code::Unauthenticated,
+            "the SSO session has ended: it expired, the user was revoked or reset, another login \
+             changed the role or cluster limit, or the fleet was restored",
+        );
+    }
     let refusal = Refusal::CertificateVoid;
     ApiError::new(refusal.code(), refusal.to_string())
 }
@@ -158,6 +167,10 @@ impl Caller {
     /// Rejects a certificate that is revoked, was issued by a retired CA, or has expired since the
     /// connection was established.
     pub(crate) fn require_valid(&self, state: &State, now: LogTime) -> Result<(), ApiError> {
+        let is_outdated = self.facts.ends <= now || self.facts.authority < state.least_authority();
+        if self.party.is_sso() && is_outdated {
+            return Err(revoked_error(&self.party));
+        }
         if self.facts.ends <= now {
             return Err(ApiError::new(
                 Code::Unauthenticated,
@@ -180,7 +193,7 @@ impl Caller {
         let is_coordinator = matches!(self.party, Principal::Coordinator(_));
         if !is_coordinator && state.is_certificate_revoked(&self.party_id(), self.facts.generation)
         {
-            return Err(revoked_error());
+            return Err(revoked_error(&self.party));
         }
         Ok(())
     }
@@ -249,8 +262,17 @@ impl Caller {
         }
     }
 
-    /// Requires a user with at least the role `least`.
+    /// Requires a user with at least the role `least`. For the admin role, it refuses SSO users:
+    /// [`Self::admin`] has the exceptions.
     pub(crate) fn operator(&self, what: &str, least: Role) -> Result<(), ApiError> {
+        self.require_role(what, least)?;
+        if least == Role::Admin && self.party.is_sso() {
+            return Err(self.refuse(what, "an admin who enrolled with a token, not through SSO"));
+        }
+        Ok(())
+    }
+
+    fn require_role(&self, what: &str, least: Role) -> Result<(), ApiError> {
         match &self.party {
             Principal::Operator { role, .. } if *role >= least => Ok(()),
             Principal::Operator { .. } | Principal::Agent(_) | Principal::Coordinator(_) => {

@@ -1,5 +1,6 @@
 //! Aborts a principal's open calls and streams when its certificate is revoked, regardless of the
-//! handler. Also ends a user's response streams when the user's cluster limit changes.
+//! handler. Also ends a user's response streams when the user's cluster limit changes, and an SSO
+//! user's calls when the certificate expires.
 //!
 //! New calls are rejected during authentication instead, so that the refusal is recorded in the
 //! audit log.
@@ -8,6 +9,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::PrincipalId;
@@ -16,6 +18,7 @@ use futures::future::{BoxFuture, Shared};
 use http_body::Frame;
 use proto::ApiError;
 use proto::authority::CertificateMetadata;
+use proto_types::env::Clock;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
@@ -31,6 +34,7 @@ pub(crate) struct RevocationService<S> {
     inner: S,
     raft: RaftNode,
     certificates: Arc<ClientCertificateCache>,
+    clock: Arc<dyn Clock>,
 }
 
 impl<S> RevocationService<S> {
@@ -38,8 +42,9 @@ impl<S> RevocationService<S> {
         inner: S,
         raft: RaftNode,
         certificates: Arc<ClientCertificateCache>,
+        clock: Arc<dyn Clock>,
     ) -> Self {
-        Self { inner, raft, certificates }
+        Self { inner, raft, certificates, clock }
     }
 }
 
@@ -79,8 +84,12 @@ fn limit_change_signal(user: String, is_watch: bool, raft: &RaftNode) -> Revocat
     changed.boxed().shared()
 }
 
-fn revocation_signal(shown: &ParsedClientCertificate, raft: &RaftNode) -> Option<RevocationSignal> {
-    let (party, CertificateMetadata { generation, authority, .. }) = shown.party();
+fn revocation_signal(
+    shown: &ParsedClientCertificate,
+    raft: &RaftNode,
+    clock: &dyn Clock,
+) -> Option<RevocationSignal> {
+    let (party, CertificateMetadata { generation, authority, ends, .. }) = shown.party();
     // A removed coordinator learns of its removal from its peers and shuts down.
     if matches!(party, PrincipalId::Coordinator(_)) {
         return None;
@@ -90,17 +99,28 @@ fn revocation_signal(shown: &ParsedClientCertificate, raft: &RaftNode) -> Option
     if revocations.borrow().is_certificate_revoked(&party, generation, authority) {
         return None;
     }
+    let principal = shown.identity.party.clone();
+    let remaining = Duration::from_millis(ends.millis_since(clock.now()));
+    // Other certificates are renewed, so their holders keep access. Authentication rejects an expired one.
+    let expiry = (principal.is_sso() && !remaining.is_zero())
+        .then(|| tokio::time::Instant::now() + remaining);
     let gone = async move {
-        let void = revocations
-            .wait_for(|known| known.is_certificate_revoked(&party, generation, authority))
-            .await
-            .is_ok();
-        if !void {
-            // The coordinator is shutting down and aborts its calls itself.
-            std::future::pending::<()>().await;
+        let revoked = async {
+            let void = revocations
+                .wait_for(|known| known.is_certificate_revoked(&party, generation, authority))
+                .await
+                .is_ok();
+            if !void {
+                // The coordinator is shutting down and aborts its calls itself.
+                std::future::pending::<()>().await;
+            }
+        };
+        match expiry {
+            Some(expiry) => tokio::time::timeout_at(expiry, revoked).await.unwrap_or(()),
+            None => revoked.await,
         }
         tracing::info!(event = "revoked_cut", party = ?party, "aborted a request from a revoked client");
-        Status::from(revoked_error())
+        Status::from(revoked_error(&principal))
     };
     Some(gone.boxed().shared())
 }
@@ -128,7 +148,9 @@ where
             PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => None,
         });
         let is_watch = request.uri().path() == "/strongroom.v1.Updates/Watch";
-        let Some(gone) = shown.and_then(|shown| revocation_signal(&shown, &self.raft)) else {
+        let Some(gone) =
+            shown.and_then(|shown| revocation_signal(&shown, &self.raft, &*self.clock))
+        else {
             return self.inner.call(request).boxed();
         };
         let request = request.map(|body| Body::new(RevocableBody::incoming(body, gone.clone())));

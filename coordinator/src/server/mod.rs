@@ -509,8 +509,12 @@ type AuthenticatedService<S> =
 
 /// Wraps a service so that it requires a valid, unrevoked client certificate from this fleet.
 fn with_client_auth<S>(shared: &ServiceContext, service: S) -> AuthenticatedService<S> {
-    let revocable =
-        RevocationService::new(service, shared.raft.clone(), shared.certificates.clone());
+    let revocable = RevocationService::new(
+        service,
+        shared.raft.clone(),
+        shared.certificates.clone(),
+        shared.env.clock.clone(),
+    );
     InterceptedService::new(revocable, require_certificate)
 }
 

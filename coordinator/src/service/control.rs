@@ -52,6 +52,8 @@ fn first_admin_state(state: &State) -> FirstAdminState {
         return FirstAdminState::Claimed;
     }
     let mut users = state.principals().filter_map(|(id, row)| match id {
+        // An SSO login must not prevent the first admin from enrolling.
+        PrincipalId::Operator(name) if proto_types::is_sso_user_name(name) => None,
         PrincipalId::Operator(name) => Some((name, row)),
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => None,
     });

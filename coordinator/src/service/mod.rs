@@ -182,6 +182,9 @@ impl ServiceContext {
         let state = self.raft.local().state;
         caller.require_valid(&state, self.env.clock.now())?;
         self.require_served(&caller, &state)?;
+        if caller.party().is_sso() {
+            self.sso_config()?;
+        }
         Ok(caller)
     }
 

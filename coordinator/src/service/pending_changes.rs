@@ -16,6 +16,7 @@ use super::request::adapter::grpc_service;
 use super::request::pagination::{Page, PageSortKey, Paginator};
 use super::request::selection::{self, ClusterFilter};
 use super::request::{cluster_limit, convert};
+use crate::auth::sso_allowlist::AdminAction;
 use crate::errors::refusal_error;
 
 /// Maximum duration of a hold set by an agent. An agent holds the backup of data that it overwrites
@@ -278,7 +279,7 @@ impl ActsService {
         &self,
         request: Request<v1::RequestActRequest>,
     ) -> Result<v1::RequestActResponse, ApiError> {
-        self.0.caller(&request)?.operator("request this change", Role::Admin)?;
+        self.0.caller(&request)?.admin("request this change", AdminAction::RequestChange)?;
         Ok(v1::RequestActResponse { act: self.0.request_change(request.into_inner()).await?.get() })
     }
 
@@ -286,7 +287,9 @@ impl ActsService {
         &self,
         request: Request<v1::DecideActRequest>,
     ) -> Result<v1::DecideActResponse, ApiError> {
-        self.0.caller(&request)?.operator("approve or cancel a pending change", Role::Admin)?;
+        let approve = request.get_ref().approve;
+        let what = if approve { "approve a pending change" } else { "cancel a pending change" };
+        self.0.caller(&request)?.admin(what, AdminAction::DecideChange { approve })?;
         self.0.decide_change(LogIndex::new(request.get_ref().act), request.into_inner()).await
     }
 

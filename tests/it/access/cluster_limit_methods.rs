@@ -34,6 +34,7 @@ fn expectation(service: &str, method: &str) -> Expectation {
     match service {
         "LocalAgent" => NotForUsers(Code::UnsupportedVersion),
         "Join" if is_in("JoinFleet Enrol") => NotForUsers(Code::InvalidArgument),
+        "Join" if is_in("GetSsoSettings SsoLogin") => NotForUsers(Code::SsoNotConfigured),
         "Peer" | "Backup" => NotForUsers(Code::PermissionDenied),
         "Restore" => Refused,
         _ if is_in(
@@ -176,7 +177,7 @@ impl Target {
 }
 
 /// Calls a method, and returns its responses concatenated. A watch ends after one response.
-async fn call(
+pub(crate) async fn call(
     (caller, address): (&TestPrincipal, &str),
     path: &str,
     request: Vec<u8>,

@@ -10,3 +10,5 @@ mod cluster_limit_methods;
 pub(crate) mod enroll;
 mod enroll_again;
 mod sso_login;
+mod sso_permissions;
+mod sso_sessions;

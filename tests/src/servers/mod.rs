@@ -9,4 +9,5 @@ pub mod oidc_provider;
 pub mod peers;
 pub mod prometheus;
 pub mod s3;
+pub mod token_issuer;
 pub mod vault;

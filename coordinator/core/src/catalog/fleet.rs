@@ -17,6 +17,7 @@ use crate::codec::{self, DecodeError};
 use crate::finding_kinds::FLEET_RECORD_OUTDATED;
 use crate::model::{
     AccessState, Cluster, ClusterHead, FindingScope, KeyManagementState, PointRow, PrincipalId,
+    SsoState, SsoUser,
 };
 use crate::state::State;
 
@@ -156,6 +157,10 @@ impl FleetRecord {
         let mut missing = Vec::new();
         for (party, recorded) in self.state.principals() {
             let is_kept = match state.principal(party) {
+                // A login also raises the minimum generation, so only a reset can explain it.
+                Some(row) if recorded.is_revoked() && state.is_sso_principal(party) => {
+                    row.is_revoked() || sso_resets(state, party) > sso_resets(&self.state, party)
+                }
                 Some(row) => row.is_revoked() || row.least >= recorded.least,
                 None => !recorded.is_revoked(),
             };
@@ -246,6 +251,11 @@ impl FleetRecord {
     }
 }
 
+fn sso_resets(state: &State, party: &PrincipalId) -> u32 {
+    let PrincipalId::Operator(name) = party else { return 0 };
+    state.sso_user(name).map_or(0, |user| user.resets)
+}
+
 /// Returns the parts of the state that a restore imports and that no other record has.
 fn without_backups(state: &State) -> State {
     let clusters = state.clusters().map(|row| {
@@ -257,6 +267,10 @@ fn without_backups(state: &State) -> State {
         key.scope == FindingScope::Fleet && key.kind != FLEET_RECORD_OUTDATED.name
     });
     let released = state.objects.iter().filter(|(_, row)| row.lease.is_none());
+    // A recovery refuses all earlier ID tokens.
+    let sso_users = state.sso.users.iter().map(|(name, user)| {
+        (name.clone(), Arc::new(SsoUser { logins: Vec::new(), ..SsoUser::clone(user) }))
+    });
     State {
         fleet: state.fleet.clone(),
         time: state.time,
@@ -281,6 +295,7 @@ fn without_backups(state: &State) -> State {
         access: AccessState { clusters: OrdMap::new(), ..state.access.clone() },
         personal_keys: state.personal_keys.clone(),
         cluster_limits: state.cluster_limits.clone(),
+        sso: SsoState { users: sso_users.collect(), ..SsoState::default() },
         accepted_findings: state.accepted_findings.clone(),
         ..State::default()
     }

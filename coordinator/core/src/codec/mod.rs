@@ -21,6 +21,7 @@ mod notifications;
 mod outcome;
 mod request;
 mod retention;
+mod sso;
 mod state;
 mod tasks;
 

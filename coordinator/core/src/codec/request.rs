@@ -3,7 +3,7 @@
 
 use super::audit::WireSender;
 use super::{
-    access, audit, bucket, commands, commit, enrollment, keys, notifications, retention, tasks,
+    access, audit, bucket, commands, commit, enrollment, keys, notifications, retention, sso, tasks,
 };
 use crate::command::{Command, Request, with_wire_commands};
 

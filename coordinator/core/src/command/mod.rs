@@ -21,6 +21,7 @@ mod notifications;
 mod pending_changes;
 mod retention;
 mod snapshots;
+mod sso;
 mod table;
 mod tasks;
 
@@ -44,6 +45,7 @@ pub use notifications::*;
 pub use pending_changes::*;
 pub use retention::*;
 pub use snapshots::*;
+pub use sso::*;
 pub use table::Command;
 pub(crate) use table::with_wire_commands;
 pub use tasks::*;

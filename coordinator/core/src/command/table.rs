@@ -19,7 +19,8 @@ use super::audit::{
 };
 use crate::levels::{
     ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL,
-    PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
+    PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, SSO_LEVEL, TOKEN_MANAGEMENT_LEVEL,
+    UNREADABLE_LEVEL,
 };
 use crate::model::{
     AuditSubject, BundleLocation, EnrollGrant, Outcome, PendingChange, ReadPurpose,
@@ -590,6 +591,27 @@ commands! {
         level: Level::new(2),
         audit: always("revoke"),
         subject: principal_subject(&command.party),
+    }
+
+    /// Records the login of an SSO user, and sets the user's role and cluster limit.
+    SsoLogin(Box<SsoLogin>) {
+        wire: message sso::WireSsoLogin = 210,
+        name: "sso_login",
+        level: SSO_LEVEL,
+        audit: always("sso-login"),
+        subject: AuditSubject::text(&match &command.limit {
+            Some(limit) => format!("{} limited to {limit}", command.identity),
+            None => command.identity.clone(),
+        }),
+    }
+
+    /// Ends an SSO user's sessions, deletes the personal key, and lets a revoked user log in again.
+    ResetSsoUser(ResetSsoUser) {
+        wire: message sso::WireResetSsoUser = 211,
+        name: "reset_sso_user",
+        level: SSO_LEVEL,
+        audit: always("reset-sso-user"),
+        subject: AuditSubject::text(&format!("user {}", command.user)),
     }
 
     /// Approves or rejects a pending agent enrollment.

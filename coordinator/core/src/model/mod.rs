@@ -22,6 +22,7 @@ pub use access::cluster_limit::*;
 pub use access::enrollment::*;
 pub use access::grants::*;
 pub use access::keys::*;
+pub use access::sso::*;
 pub use audit::*;
 pub use backups::bundles::*;
 pub use backups::dropped_bundles::*;

@@ -562,6 +562,7 @@ words! {
         AccessEntry = 140, "access log entry", "send a signed entry of at most 60 KiB in a format that the coordinators support", InvalidArgument;
         ClusterSet = 141, "set of clusters", "send the set whose root the grant signs, with at most 8192 clusters", InvalidArgument;
         KeyPackage = 142, "key package", "send 1 byte to 256 KiB of keys, one envelope each for at most 1024 readers, and an acknowledgement of at most 256 bytes", InvalidArgument;
+        SsoIdentity = 210, "SSO identity", "use 1 to 100 bytes without control characters", InvalidArgument;
         ClusterLimit = 143, "cluster limit", "use a label selector of 1 to 32 terms and at most 1024 bytes, without control characters", InvalidArgument;
         Notification = 144, "notification record", "name a known receiver and queued events, and stay within the size limits", InvalidArgument;
         Policies = 120, "set of policies", "run `strongroom policy check` for details", InvalidArgument;
@@ -608,6 +609,8 @@ words! {
         KeyPackages = 142, "the number of key packages for the cluster", "revoke the grants for this cluster, which drops its packages, then grant access again", LimitReached;
         KeyPackageBytes = 143, "the size of the cluster's key packages in bytes", "revoke the grants for this cluster, which drops its packages, then grant access again", LimitReached;
         UserRows = 144, "the number of users with a personal key or a cluster limit", "revoke unused users, and remove their limits", LimitReached;
+        SsoUsers = 210, "the number of SSO users", "enroll further users with tokens", LimitReached;
+        SsoLogins = 211, "the number of this user's recent SSO logins", "wait eleven minutes", LimitReached;
         Holds = 110, "the number of held backups in this cluster", "hold fewer backups", LimitReached;
     }
     second remedy: /** What to do about it. */
@@ -670,6 +673,14 @@ words! {
         UnlimitedAdminNeeded = 8, "only an admin without a cluster limit can manage users", "ask such an admin", PermissionDenied;
         /// This keeps at least one admin unlimited.
         OwnLimit = 9, "you cannot limit yourself", "ask another admin", Conflict;
+        SsoTokenUsed = 20, "the ID token was already used, or is outdated", "log in again", SsoLoginRefused;
+        SsoUserRevoked = 21, "an admin has revoked this SSO user", "ask an admin who enrolled with a token to run `strongroom user add NAME --again`", SsoLoginRefused;
+        /// The names of two accounts collide, although each contains a hash.
+        SsoNameTaken = 22, "the user name for this account belongs to another account", "change the account's email address, or ask an admin for a token", SsoLoginRefused;
+        SsoUserManaged = 23, "this name is reserved for an SSO user, whose certificate, role and cluster limit come from `strongroom login --sso`", "change the user's groups at the provider, or choose another name", InvalidArgument;
+        SsoKeyRegistered = 24, "an SSO user cannot replace a registered personal key", "copy the key from your other machine, or ask an admin who enrolled with a token to run `strongroom user add NAME --again`", AlreadyExists;
+        SsoSigner = 25, "an SSO user cannot be a signer", "choose a user who enrolled with a token", InvalidArgument;
+        SsoAdmin = 26, "an SSO user cannot do this", "ask an admin who enrolled with a token", PermissionDenied;
     }
     second remedy: /** What to do about it. */
 }

@@ -11,7 +11,7 @@ use proto_types::{Level, Sequence};
 use super::State;
 use crate::model::{
     Cluster, Drill, DrillHistory, NotificationQueue, ObjectRow, PointRow, ReadLease, ReadPurpose,
-    Session, TaskTable,
+    Session, SsoState, TaskTable,
 };
 
 /// The feature level that every released CLI can read.
@@ -38,9 +38,14 @@ impl State {
         if self.points.values().any(|point| point.original_sequence.is_some()) {
             return None;
         }
+        // An older coordinator would treat SSO users as admins that can approve changes.
+        if self.principals.keys().any(|party| self.is_sso_principal(party)) {
+            return None;
+        }
         let mut state = self.clone();
         state.level = self.level.min(LEVEL_0_2_0);
         state.keys.release_all_snapshots();
+        state.sso = SsoState::default();
         // Without the base, the names of these objects would not match their uploads, which a restore
         // ends anyway.
         if std::mem::take(&mut state.location.name_base) != 0 {

@@ -31,7 +31,7 @@ use crate::model::{
     Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold, JoinToken, KeyManagementState,
     ManualSnapshot, NodeRow, NotificationQueue, ObjectRow, PendingChangeRow, PendingEnrollment,
     PersonalKeys, PointRow, PrincipalId, PrincipalRow, ReadLease, RetentionState, Session,
-    SnapshotRestoreRow, SnapshotRow, TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
+    SnapshotRestoreRow, SnapshotRow, SsoState, TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
 };
 
 /// The state of the whole fleet. Clones share structure and are cheap.
@@ -101,6 +101,8 @@ pub struct State {
     pub(crate) personal_keys: PersonalKeys,
     /// By user name.
     pub(crate) cluster_limits: OrdMap<String, Arc<ClusterLimit>>,
+    /// The users who log in through the OIDC provider.
+    pub(crate) sso: SsoState,
 }
 
 impl State {

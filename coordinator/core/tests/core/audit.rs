@@ -310,6 +310,8 @@ fn audit_action_table_is_complete_and_stable() {
         ("publish-read-keys", "publish_read_keys", "refused"),
         ("share-read-keys", "share_read_keys", "always"),
         ("set-cluster-limit", "set_cluster_limit", "always"),
+        ("sso-login", "sso_login", "always"),
+        ("reset-sso-user", "reset_sso_user", "always"),
         ("revoke-enrol-token", "revoke_enrol_token", "always"),
         ("acknowledge-erasure", "acknowledge_erasure", "always"),
         ("rotate-authority", "succeed_authority", "always"),

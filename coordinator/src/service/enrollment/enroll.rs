@@ -54,12 +54,12 @@ fn token_sender(shared: &ServiceContext, state: &State, hash: &[u8; 32]) -> Audi
 }
 
 /// The principal for which a certificate will be issued.
-struct EnrolledPrincipal {
-    party: Principal,
-    name: String,
-    generation: u32,
+pub(super) struct EnrolledPrincipal {
+    pub(super) party: Principal,
+    pub(super) name: String,
+    pub(super) generation: u32,
     /// The registered signing key of an agent's cluster.
-    signing_key: Option<SigningPublicKey>,
+    pub(super) signing_key: Option<SigningPublicKey>,
 }
 
 impl JoinService {
@@ -110,7 +110,8 @@ impl JoinService {
                     return Err(ApiError::new(Code::WrongCluster, what));
                 }
                 shared.learn_missing_addresses().await;
-                self.enrolled_response(authority, certify, &message.request, begins)
+                let life_ms = shared.config.certificates.life_ms(&certify.party);
+                self.enrolled_response(authority, certify, &message.request, begins, life_ms)
             }
         }
     }
@@ -200,17 +201,18 @@ impl JoinService {
         }
     }
 
-    fn enrolled_response(
+    pub(super) fn enrolled_response(
         &self,
         authority: &Authority,
         certify: EnrolledPrincipal,
         request: &[u8],
         begins: LogTime,
+        life_ms: u64,
     ) -> Result<v1::EnrolResponse, ApiError> {
         let shared = self.shared();
         let config = &shared.config;
         let EnrolledPrincipal { party, name, generation, signing_key } = certify;
-        let term = CertificateTerms { generation, life_ms: config.certificates.life_ms(&party) };
+        let term = CertificateTerms { generation, life_ms };
         let identity = Identity { fleet: config.fleet.id, party };
         let random = &*shared.env.random;
         let certified =

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use crate::auth::authority::Authority;
+use crate::auth::sso::provider::OidcProvider;
 use crate::errors::refusal_error;
 use crate::raft::core_request;
 use crate::service::request::adapter::grpc_service;
@@ -33,6 +34,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct JoinService {
     shared: ServiceContext,
     permits: Semaphore,
+    pub(super) provider: OidcProvider,
 }
 
 /// Returns the unexpired join token with this hash. Hashes are compared in constant time, so the
@@ -52,7 +54,8 @@ fn find_join_token(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinT
 
 impl JoinService {
     pub(crate) fn new(shared: ServiceContext) -> Self {
-        Self { shared, permits: Semaphore::new(CONCURRENT_JOINS_MAX) }
+        let provider = OidcProvider::new(shared.env.clone());
+        Self { shared, permits: Semaphore::new(CONCURRENT_JOINS_MAX), provider }
     }
 
     pub(crate) const fn shared(&self) -> &ServiceContext {
@@ -248,6 +251,8 @@ impl ServiceContext {
 grpc_service!(Join for JoinService {
     fn join_fleet(v1::JoinFleetRequest) -> v1::JoinFleetResponse;
     fn enrol(v1::EnrolRequest) -> v1::EnrolResponse;
+    fn get_sso_settings(v1::GetSsoSettingsRequest) -> v1::GetSsoSettingsResponse;
+    fn sso_login(v1::SsoLoginRequest) -> v1::SsoLoginResponse;
 });
 
 impl JoinService {
@@ -263,5 +268,19 @@ impl JoinService {
         request: Request<v1::EnrolRequest>,
     ) -> Result<Response<v1::EnrolResponse>, Status> {
         self.shared.handle_rpc("Enrol", self.enroll(request.into_inner())).await
+    }
+
+    async fn get_sso_settings(
+        &self,
+        _: Request<v1::GetSsoSettingsRequest>,
+    ) -> Result<Response<v1::GetSsoSettingsResponse>, Status> {
+        self.shared.handle_rpc("GetSsoSettings", self.sso_settings()).await
+    }
+
+    async fn sso_login(
+        &self,
+        request: Request<v1::SsoLoginRequest>,
+    ) -> Result<Response<v1::SsoLoginResponse>, Status> {
+        self.shared.handle_rpc("SsoLogin", self.log_in(request.into_inner())).await
     }
 }

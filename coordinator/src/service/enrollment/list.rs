@@ -89,6 +89,12 @@ impl ServiceContext {
                 revoked: row.is_revoked(),
                 since_ms: row.since.as_millis(),
                 ends_ms: row.ends.as_millis(),
+                sso_identity: match party {
+                    PrincipalId::Operator(name) => {
+                        state.sso_user(name).map(|user| user.identity.clone()).unwrap_or_default()
+                    }
+                    PrincipalId::Coordinator(_) | PrincipalId::Agent(_) => String::new(),
+                },
                 cluster_limit: match party {
                     PrincipalId::Operator(name) => cluster_limit::text(state, name),
                     PrincipalId::Coordinator(_) | PrincipalId::Agent(_) => String::new(),

@@ -6,6 +6,7 @@ mod authority;
 mod enroll;
 pub(crate) mod join;
 mod list;
+mod sso_login;
 
 use coordinator_core::{
     ClusterLimit, Command, CreateEnrolToken, DecideEnrolment, EnrollGrant, OperatorRole, Outcome,
@@ -15,7 +16,7 @@ use proto::authority::{CertificateTerms, certificate_digest};
 use proto::identity::{Identity, Role};
 use proto::v1::enrolment_server::Enrolment;
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, Code};
+use proto_types::{ClusterId, Code, is_sso_user_name};
 use tonic::Request;
 
 use super::ServiceContext;
@@ -23,6 +24,7 @@ use super::request::adapter::grpc_service;
 use super::request::{cluster_limit, convert, selection};
 use crate::auth::Caller;
 use crate::auth::authority::Authority;
+use crate::auth::sso_allowlist::AdminAction;
 use crate::raft::core_request;
 
 pub(crate) struct EnrollmentService(pub(crate) ServiceContext);
@@ -96,6 +98,7 @@ impl ServiceContext {
             state.enroll_token(&token).is_some_and(|token| token.grant.is_auto_approved())
         };
         Ok(v1::CreateEnrolTokenResponse {
+            sso_user_reset: false,
             auto_approve,
             cluster_limit: cluster_limit::text(&state, &message.operator),
             expires_ms: expires.as_millis(),
@@ -104,9 +107,14 @@ impl ServiceContext {
         })
     }
 
-    async fn revoke(&self, message: v1::RevokeRequest) -> Result<v1::RevokeResponse, ApiError> {
+    async fn revoke(
+        &self,
+        caller: &Caller,
+        message: v1::RevokeRequest,
+    ) -> Result<v1::RevokeResponse, ApiError> {
         let has_token = !message.token_hash.is_empty();
         let state = self.view(false).await?.state;
+        caller.admin("revoke a certificate", AdminAction::Revoke(&message, &state))?;
         if message.cluster.is_empty() {
             cluster_limit::require_unlimited(&state, "revoke a user or a token")?;
         }
@@ -163,6 +171,7 @@ impl ServiceContext {
         caller: &Caller,
         message: v1::RenewCertificateRequest,
     ) -> Result<v1::RenewCertificateResponse, ApiError> {
+        caller.require_renewable()?;
         let authority = self.require_authority()?;
         self.require_issuing()?;
         let now = self.raft.certifying_time().await;
@@ -254,7 +263,10 @@ impl EnrollmentService {
         let caller = self.0.caller(&request)?;
         let message = request.into_inner();
         if message.recovery_signature.is_empty() {
-            caller.operator("create an enrollment token", Role::Admin)?;
+            caller.admin("create an enrollment token", AdminAction::CreateToken(&message))?;
+            if message.again && message.cluster.is_empty() && is_sso_user_name(&message.operator) {
+                return self.0.reset_sso_user(message).await;
+            }
         } else {
             self.0.authorize_admin_recovery(&caller, &message).await?;
         }
@@ -273,7 +285,9 @@ impl EnrollmentService {
         &self,
         request: Request<v1::DecideEnrolmentRequest>,
     ) -> Result<v1::DecideEnrolmentResponse, ApiError> {
-        self.0.caller(&request)?.operator("approve or reject an agent", Role::Admin)?;
+        self.0
+            .caller(&request)?
+            .admin("approve or reject an agent", AdminAction::DecideEnrollment)?;
         let message = request.into_inner();
         let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
             ("", _) => convert::cluster_id(&message.cluster_id, "cluster_id")?,
@@ -294,8 +308,8 @@ impl EnrollmentService {
         &self,
         request: Request<v1::RevokeRequest>,
     ) -> Result<v1::RevokeResponse, ApiError> {
-        self.0.caller(&request)?.operator("revoke a certificate", Role::Admin)?;
-        self.0.revoke(request.into_inner()).await
+        let caller = self.0.caller(&request)?;
+        self.0.revoke(&caller, request.into_inner()).await
     }
 
     async fn set_cluster_limit(

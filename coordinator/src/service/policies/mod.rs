@@ -19,6 +19,7 @@ use tonic::Request;
 use super::ServiceContext;
 use super::request::adapter::grpc_service;
 use super::request::{cluster_limit, convert, selection};
+use crate::auth::sso_allowlist::AdminAction;
 use crate::state::applied::AppliedStateView;
 
 use crate::streams::ReceiverStreamOf;
@@ -215,7 +216,7 @@ impl PoliciesService {
         &self,
         request: Request<v1::ApplyPoliciesRequest>,
     ) -> Result<v1::RetentionChange, ApiError> {
-        self.0.caller(&request)?.operator("apply policies", Role::Admin)?;
+        self.0.caller(&request)?.admin("apply policies", AdminAction::ApplyPolicies)?;
         let message = request.get_ref();
         let file = parse_and_test(message.file.as_ref(), &self.0.view(false).await?)?;
         let command = Command::SetPolicies(SetPolicies { policies: Arc::new(file.policies) });
@@ -226,7 +227,7 @@ impl PoliciesService {
         &self,
         request: Request<v1::LabelClusterRequest>,
     ) -> Result<v1::LabelClusterResponse, ApiError> {
-        self.0.caller(&request)?.operator("change a cluster's labels", Role::Admin)?;
+        self.0.caller(&request)?.admin("change a cluster's labels", AdminAction::LabelCluster)?;
         self.0.label_cluster(request.into_inner()).await
     }
 

@@ -16,7 +16,7 @@ use proto_types::{ClusterId, Code};
 use tonic::{Request, Response, Status};
 
 use crate::audit::{AuditContext, audit_event_name};
-use crate::auth::Caller;
+use crate::auth::{Caller, revoked_error};
 use crate::errors::refusal_error;
 use crate::service::ServiceContext;
 use crate::state::applied::AppliedStateView;
@@ -129,9 +129,13 @@ impl ServiceContext {
             {
                 state = self.raft.read().await?.state;
             }
-            let limit = state
-                .caller_limit(&name, user.generation())
-                .map_err(|refusal| refusal_error(&refusal))?;
+            let limit =
+                state.caller_limit(&name, user.generation()).map_err(|refusal| {
+                    match user.party().is_sso() {
+                        true => revoked_error(user.party()),
+                        false => refusal_error(&refusal),
+                    }
+                })?;
             if is_refused && limit.is_some() {
                 let action = format!("run a fleet-wide operation ({})", audit_event_name(method));
                 require_unlimited(&state, &action)?;

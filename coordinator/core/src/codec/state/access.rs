@@ -1,17 +1,18 @@
-//! Writes and reads the state rows of the access log, personal keys, key packages and cluster limits.
+//! Writes and reads the state rows of the access log, personal keys, key packages, cluster limits
+//! and SSO users.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use proto_types::ClusterId;
 use proto_types::access::{ClusterSet, SignedEntry};
+use proto_types::{ClusterId, LogTime};
 
 use super::rows::StateRow;
-use super::{ROW, RowWriter, contradiction, insert_row, insert_unique};
+use super::{ROW, RowWriter, contradiction, insert_row, insert_unique, unless_default};
 use crate::codec::DecodeError;
 use crate::codec::access::{decode_package, package_rows};
 use crate::codec::convert::WireEntry;
-use crate::levels::ACCESS_LEVEL;
+use crate::levels::{ACCESS_LEVEL, SSO_LEVEL};
 use crate::model::ClusterAccess;
 use crate::state::State;
 
@@ -31,7 +32,9 @@ pub(super) fn write(state: &State, writer: &mut RowWriter<'_>) -> std::io::Resul
         }
     }
     writer.entries(StateRow::PersonalKey, &state.personal_keys)?;
-    writer.entries(StateRow::ClusterLimit, &state.cluster_limits)
+    writer.entries(StateRow::ClusterLimit, &state.cluster_limits)?;
+    writer.entries(StateRow::SsoUser, &state.sso.users)?;
+    writer.values(StateRow::SsoTokensFrom, unless_default(&state.sso.tokens_from))
 }
 
 pub(super) fn add(state: &mut State, row: StateRow) -> Result<(), DecodeError> {
@@ -72,6 +75,13 @@ pub(super) fn add(state: &mut State, row: StateRow) -> Result<(), DecodeError> {
         }
         StateRow::PersonalKey(row) => insert_row(&mut state.personal_keys, row),
         StateRow::ClusterLimit(row) => insert_row(&mut state.cluster_limits, row),
+        _ if state.level < SSO_LEVEL => Err(contradiction("a row needs a higher feature level")),
+        StateRow::SsoUser(row) => insert_row(&mut state.sso.users, row),
+        // The default value is never written.
+        StateRow::SsoTokensFrom(ms) if ms > 0 && state.sso.tokens_from == LogTime::ZERO => {
+            state.sso.tokens_from = LogTime::from_millis(ms);
+            Ok(())
+        }
         _ => Err(ROW.invalid()),
     }
 }

@@ -12,8 +12,8 @@
 //! enrollments, the delay for pending changes, pending changes, former recovery keys, attested
 //! shares, key rotation orders, lineages, replaced wrapped keys, holds, key erasures, former CAs, principals that have
 //! migrated to the current CA, policies, tasks, task runs, backup coverage, drills, agent
-//! schedules, notification receivers, events and verdicts, the access log, cluster sets, acknowledgements with key packages, personal keys and
-//! cluster limits.
+//! schedules, notification receivers, events and verdicts, the access log, cluster sets, acknowledgements with key packages, personal keys,
+//! cluster limits and SSO users.
 
 use std::borrow::Cow;
 use std::io::{Read, Write};
@@ -494,7 +494,9 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         | StateRow::Acknowledgement(_)
         | StateRow::KeyPackage(_)
         | StateRow::PersonalKey(_)
-        | StateRow::ClusterLimit(_) => access::add(state, row)?,
+        | StateRow::ClusterLimit(_)
+        | StateRow::SsoUser(_)
+        | StateRow::SsoTokensFrom(_) => access::add(state, row)?,
         // `read` handles these rows.
         StateRow::Point(_) | StateRow::End(_) => {
             return Err(contradiction("unexpected row after the last row"));

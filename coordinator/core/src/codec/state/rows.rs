@@ -11,7 +11,7 @@ use crate::codec::convert::{FieldLocation, WireEntry, WireValue};
 use crate::codec::keys::WireRecoveryKey;
 use crate::codec::outcome::WireOutcome;
 use crate::codec::{
-    DecodeError, access, audit, bucket, enrollment, keys, notifications, retention, tasks,
+    DecodeError, access, audit, bucket, enrollment, keys, notifications, retention, sso, tasks,
 };
 use crate::model::{
     BundleFacts, BundleRow, Cluster, ClusterHead, Finding, FindingKey, Fleet, ForcedRecoveryRow,
@@ -79,6 +79,8 @@ wire_oneof! {
         KeyPackage: message access::WireKeyPackageEntry = 143,
         PersonalKey: message access::WirePersonalKeyEntry = 144,
         ClusterLimit: message access::WireClusterLimitEntry = 145,
+        SsoUser: message sso::WireSsoUserEntry = 210,
+        SsoTokensFrom: uint64 u64 = 211,
     }
 }
 

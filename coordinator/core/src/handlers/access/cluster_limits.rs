@@ -31,6 +31,9 @@ pub(crate) fn set(
         return Err(AccessProblem::UnlimitedAdminNeeded.into());
     }
     check_cluster_name(user).map_err(|_| Refusal::InvalidField { field: Field::OperatorName })?;
+    if state.is_sso_user(user) {
+        return Err(AccessProblem::SsoUserManaged.into());
+    }
     let principal = PrincipalId::Operator(user.clone());
     let is_listed = state.principal(&principal).is_some() || is_invited(state, user, context.now);
     if !is_listed && !command.unlisted && state.cluster_limit(user).is_none() {
@@ -85,11 +88,14 @@ pub(crate) fn require_user<'a>(
 /// becomes valid again through a later one.
 pub(crate) fn generation_floor(state: &State, principal: &PrincipalId, now: LogTime) -> u32 {
     match principal {
-        PrincipalId::Operator(name) if state.cluster_limit(name).is_some() => {
-            let seconds = u32::try_from(now.as_millis() / 1000).unwrap_or(u32::MAX);
-            // A quarter of the Unix time leaves room for a billion later generations.
-            LIMITED_GENERATION_MIN + seconds / 4
-        }
+        PrincipalId::Operator(name) if state.cluster_limit(name).is_some() => generation_at(now),
         _ => 0,
     }
+}
+
+/// Returns a generation that grows with time, and that is valid only if the state has recorded it.
+pub(crate) fn generation_at(now: LogTime) -> u32 {
+    let seconds = u32::try_from(now.as_millis() / 1000).unwrap_or(u32::MAX);
+    // A quarter of the Unix time leaves room for a billion later generations.
+    LIMITED_GENERATION_MIN + seconds / 4
 }

@@ -129,6 +129,9 @@ fn validate_grant(state: &State, grant: &EnrollGrant) -> Result<EnrollGrant, Ref
         }
         EnrollGrant::Operator { name, again, .. } => {
             check_operator(name)?;
+            if state.is_sso_user(name) {
+                return Err(AccessProblem::SsoUserManaged.into());
+            }
             let exists = state
                 .principal(&PrincipalId::Operator(name.clone()))
                 .is_some_and(|row| !row.is_revoked());
@@ -438,6 +441,9 @@ pub(crate) fn renew(
             return Err(Refusal::NodeWasRemoved { node: *node });
         }
         PrincipalId::Agent(cluster) => drop(require_cluster(state, cluster)?.id),
+        PrincipalId::Operator(name) if state.is_sso_user(name) => {
+            return Err(AccessProblem::SsoUserManaged.into());
+        }
         PrincipalId::Operator(name) => {
             check_operator(name)?;
             // A renewal must not make a lost enrollment known without its limit.
@@ -521,13 +527,14 @@ fn is_for(grant: &EnrollGrant, party: &PrincipalId) -> bool {
 }
 
 /// Imports the certificate state of agents and users from a snapshot. Coordinators are skipped
-/// because the restored fleet has new ones, and tokens are not restored.
+/// because the restored fleet has new ones, and tokens are not restored. SSO users have
+/// their own import.
 pub(crate) fn restore_principals(
     state: &mut State,
     theirs: &OrdMap<PrincipalId, Arc<PrincipalRow>>,
 ) {
     for (party, row) in theirs {
-        if matches!(party, PrincipalId::Coordinator(_)) {
+        if matches!(party, PrincipalId::Coordinator(_)) || state.is_sso_principal(party) {
             continue;
         }
         let ours = state.principal(party).cloned().unwrap_or_default();

@@ -42,6 +42,10 @@ pub(crate) fn register_key(
     if key.hpke == [0; 32] || key.signing.is_zero() {
         return Err(Refusal::InvalidField { field: Field::PublicKey });
     }
+    // Someone who impersonates the user at the provider must not receive the user's next grant.
+    if state.is_sso_user(user) && state.personal_keys.get(user).is_some_and(|known| *known != key) {
+        return Err(AccessProblem::SsoKeyRegistered.into());
+    }
     if !state.personal_keys.contains_key(user) {
         check_limit(Limit::UserRows, state.personal_keys.len() + 1, USER_ROWS_MAX)?;
     }
@@ -61,6 +65,11 @@ pub(crate) fn append(
         .map_err(|_| Refusal::InvalidField { field: Field::AccessEntry })?;
     let log = verify(state, &signed)?;
     let entry = signed.entry();
+    if let AccessChange::Signers(signers) = &entry.change
+        && signers.keys().any(|name| state.is_sso_user(name))
+    {
+        return Err(AccessProblem::SsoSigner.into());
+    }
     let mut access = if entry.index == 1 { AccessState::default() } else { state.access.clone() };
     check_limit(Limit::AccessEntries, access.entries.len() + 1, ACCESS_ENTRIES_MAX)?;
     check_limit(Limit::Grants, log.grants.len(), GRANTS_MAX)?;
@@ -213,7 +222,8 @@ pub(crate) fn share(
     let cluster = require_cluster(state, &command.cluster)?.id;
     let (name, role) = require_user(state, sender)?;
     let own_set = state.access.log.grants.get(name).and_then(|it| state.cluster_set(&it.clusters));
-    if role != OperatorRole::Admin && own_set.is_none_or(|set| set.leaves_of(cluster).is_empty()) {
+    let is_admin = role == OperatorRole::Admin && !state.is_sso_user(name);
+    if !is_admin && own_set.is_none_or(|set| set.leaves_of(cluster).is_empty()) {
         return Err(AccessProblem::ReaderNeeded.into());
     }
     let reader = command.envelope.reader;
@@ -275,9 +285,10 @@ pub(crate) fn restore(state: &mut State, mut theirs: AccessState, keys: Personal
     state.personal_keys = kept.collect();
 }
 
-/// Requires a review of the grants, if there are any, after `cause` has discarded committed changes.
+/// Requires a review of the grants and SSO users, if there are any, after `cause` has discarded
+/// committed changes.
 pub(crate) fn require_review(state: &mut State, context: &mut ApplyContext<'_>, cause: &str) {
-    if state.level >= ACCESS_REVIEW_LEVEL && !state.access.log.grants.is_empty() {
+    if state.level >= ACCESS_REVIEW_LEVEL && state.has_access_to_review() {
         open_review(state, context, cause);
     }
 }

@@ -3,3 +3,4 @@
 pub(crate) mod cluster_limits;
 pub(crate) mod enrollment;
 pub(crate) mod grants;
+pub(crate) mod sso;

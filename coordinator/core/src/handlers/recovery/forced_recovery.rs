@@ -12,7 +12,7 @@ use proto_types::{Epoch, NodeId};
 use super::snapshot_restore;
 use crate::command::{FindingHandle, RecoverByForce};
 use crate::finding_kinds::RECOVERED_BY_FORCE;
-use crate::handlers::access::grants;
+use crate::handlers::access::{grants, sso};
 use crate::handlers::context::ApplyContext;
 use crate::handlers::{findings, members};
 use crate::model::{
@@ -84,6 +84,7 @@ pub(crate) fn recover(
     let finding = FindingHandle::new(&RECOVERED_BY_FORCE, FindingScope::Fleet, number);
     let finding = finding.raise(message(&recovery, state.points.len())).with_remedy(REMEDY);
     findings::raise_internal(state, context, finding);
+    sso::end_sessions(state, context.now);
     grants::require_review(state, context, "a forced recovery");
     context.events.push(Event::RecoveredByForce { node, number });
     state.recoveries.insert(number, Arc::new(recovery));

@@ -13,7 +13,7 @@ use proto_types::{Epoch, LeaseId, NodeId, Sequence, Sha256};
 
 use crate::command::{AbandonRestore, BeginRestore, FindingHandle, FinishRecovery, RestorePiece};
 use crate::finding_kinds::{ACT_WAITS, RESTORED};
-use crate::handlers::access::{enrollment, grants};
+use crate::handlers::access::{enrollment, grants, sso};
 use crate::handlers::context::ApplyContext;
 use crate::handlers::findings;
 use crate::levels::CATALOG_LEVEL;
@@ -297,6 +297,7 @@ fn import_snapshot(
     state.last_good_snapshot = snapshot.last_good_snapshot;
     state.reads = OrdMap::new();
     enrollment::restore_principals(state, &snapshot.principals);
+    sso::restore(state, context.now, snapshot.sso.users, &snapshot.principals);
     grants::restore(state, snapshot.access, snapshot.personal_keys);
     // A user who is limited in either state stays limited. The fleet's own limit is the newer one.
     let own_limits = std::mem::replace(&mut state.cluster_limits, snapshot.cluster_limits);

@@ -15,7 +15,8 @@ use crate::handlers::pending_queue;
 use crate::handlers::pending_queue::{begin, end, require_admin};
 use crate::limits::{CHANGE_DELAY_FLOOR_MS, CHANGE_DELAY_MS_MAX};
 use crate::model::{
-    AuditSender, ChangeDelay, Field, Outcome, PendingChange, PendingChangeRow, Refusal,
+    AccessProblem, AuditSender, ChangeDelay, Field, Outcome, PendingChange, PendingChangeRow,
+    Refusal,
 };
 use crate::state::State;
 use crate::state::preconditions::{require_cluster, require_fleet, require_unfrozen};
@@ -74,6 +75,10 @@ pub(crate) fn decide(
     if !command.approve {
         pending_queue::withdraw(state, context, change_id);
         return Ok(Outcome::ChangeDecided { approved: false, due: LogTime::ZERO });
+    }
+    // The provider's administrators can create any number of SSO admins.
+    if state.is_sso_user(name) {
+        return Err(AccessProblem::SsoAdmin.into());
     }
     if row.approved_by.is_some() {
         return Ok(Outcome::ChangeDecided { approved: true, due: row.due });

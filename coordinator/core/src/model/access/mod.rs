@@ -5,3 +5,4 @@ pub(crate) mod cluster_limit;
 pub(crate) mod enrollment;
 pub(crate) mod grants;
 pub(crate) mod keys;
+pub(crate) mod sso;

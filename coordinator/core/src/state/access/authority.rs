@@ -40,7 +40,8 @@ impl State {
 
     /// Returns the agents and users that would be locked out if the previous CA were ended now.
     ///
-    /// A user is known only after enrolling with a token or renewing a certificate.
+    /// A user is known only after enrolling with a token or renewing a certificate. SSO users are
+    /// omitted, because they only need to log in again.
     pub fn unmigrated_principals(&self, now: LogTime) -> impl Iterator<Item = PrincipalId> {
         let agents = self.clusters.keys().map(|cluster| PrincipalId::Agent(*cluster));
         let agents =
@@ -48,6 +49,7 @@ impl State {
         let operators = self.principals.iter().filter(move |(party, row)| {
             matches!(party, PrincipalId::Operator(_)) && !row.is_revoked() && row.ends > now
         });
+        let operators = operators.filter(|(party, _)| !self.is_sso_principal(party));
         let all = agents.chain(operators.map(|(party, _)| party.clone()));
         all.filter(|party| self.authority_overlaps() && !self.ca_rotation.moved.contains(party))
     }

@@ -20,14 +20,14 @@ impl State {
     /// Returns the cluster limit of a user who presents a certificate of this generation.
     ///
     /// # Errors
-    /// Fails if the user enrolled under a limit and this state lacks that enrollment, because it was
-    /// restored from an older snapshot or has not applied the enrollment yet.
+    /// Fails if the user enrolled under a limit or through SSO and this state lacks that enrollment,
+    /// because it was restored from an older snapshot or has not applied the enrollment yet.
     pub fn caller_limit(
         &self,
         user: &str,
         generation: u32,
     ) -> Result<Option<&Arc<ClusterLimit>>, Refusal> {
-        if generation >= LIMITED_GENERATION_MIN {
+        if generation >= LIMITED_GENERATION_MIN || self.is_sso_user(user) {
             let row = self.principal(&PrincipalId::Operator(user.to_owned()));
             // Each enrollment sets `least`. A snapshot restore advances `issued`, so it proves nothing.
             if row.is_none_or(|row| row.least < generation) {

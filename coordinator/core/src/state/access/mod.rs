@@ -6,3 +6,4 @@ pub(crate) mod enrollment;
 pub(crate) mod grants;
 pub(crate) mod keys;
 pub(crate) mod sole_admin;
+mod sso;

@@ -1,7 +1,8 @@
 //! Determines whether an admin is the fleet's only admin, and since when.
 //!
 //! A sole admin can reduce retention after the delay, without approval. An admin who first removes
-//! the other admins must wait for an additional delay.
+//! the other admins must wait for an additional delay. SSO admins do not count, and are never the
+//! sole admin.
 
 use proto_types::LogTime;
 
@@ -30,10 +31,14 @@ impl State {
     /// uses an external CA, or if its first admin has no row.
     pub(crate) fn sole_admin_since(&self, name: &str, now: LogTime) -> Option<LogTime> {
         self.authority()?;
+        if self.is_sso_user(name) {
+            return None;
+        }
         let mut since = self.retention.demoted;
         let is_listed = self.principal(&PrincipalId::Operator(name.to_owned())).is_some();
         let mut knows_founder = self.retention.knows_founder || !is_listed;
-        for (party, row) in self.principals.range(PrincipalId::Operator(String::new())..) {
+        let users = self.principals.range(PrincipalId::Operator(String::new())..);
+        for (party, row) in users.filter(|(party, _)| !self.is_sso_principal(party)) {
             knows_founder |= is_first_admin(row);
             let is_he = matches!(party, PrincipalId::Operator(other) if other == name);
             let until = match row.is_revoked() {

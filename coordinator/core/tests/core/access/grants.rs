@@ -104,7 +104,7 @@ fn share(n: u8, reader: u8, keys: &[u8]) -> Command {
     Command::ShareReadKeys(ShareReadKeys { cluster: cluster(n), keys: keys.into(), envelope })
 }
 
-fn register_key(n: u8) -> Command {
+pub(crate) fn register_key(n: u8) -> Command {
     Command::RegisterPersonalKey(RegisterPersonalKey { key: key(n) })
 }
 
@@ -511,4 +511,13 @@ fn snapshot_with_access_log_is_not_downgraded() {
     assert_round_trip(&world.state.downgraded().unwrap());
     world.ok(first_entry(1, RECOVERY));
     assert!(world.state.downgraded().is_none());
+}
+
+#[test]
+fn sso_user_cannot_be_a_signer() {
+    let mut world = world();
+    world.ok(Command::RaiseLevel(RaiseLevel { to: coordinator_core::SSO_LEVEL }));
+    let change = AccessChange::Signers([(super::sso::BOB.to_owned(), key(BOB))].into());
+    let command = append(&next_entry(&world.state, RECOVERY, change), RECOVERY, Vec::new());
+    assert_eq!(world.refused(command), Refusal::from(AccessProblem::SsoSigner));
 }

@@ -249,6 +249,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     let numbered = numbered.chain(crate::access::grants::commands().into_iter().zip(15_001..));
     let numbered =
         numbered.chain(crate::access::cluster_limits::commands().into_iter().zip(15_101..));
+    let numbered = numbered.chain(crate::access::sso::commands().into_iter().zip(21_001..));
     let numbered = numbered.chain([(
         ("record_cluster_uids", crate::access::enrollment::record_uids(&["a-1"])),
         19_001,
@@ -659,7 +660,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
     }
     // Every command needs a sample. The exhaustive match fails to compile until a new command is
     // listed.
-    let mut seen = [false; 71];
+    let mut seen = [false; 73];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -727,6 +728,8 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::PublishReadKeys(_) => 62,
             Command::ShareReadKeys(_) => 63,
             Command::SetClusterLimit(_) => 64,
+            Command::SsoLogin(_) => 71,
+            Command::ResetSsoUser(_) => 72,
             Command::RecordClusterUids(_) => 65,
             Command::RecordReadability(_) => 66,
             Command::FinishRecovery(_) => 67,
@@ -735,7 +738,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::RecordDelivery(_) => 70,
         }] = true;
     }
-    assert_eq!(seen, [true; 71]);
+    assert_eq!(seen, [true; 73]);
 }
 
 #[test]
@@ -784,6 +787,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let retention = crate::retention::policy_changes::state();
     let protected = crate::retention::safety::state();
     let auto_approve = crate::access::reusable_tokens::state();
+    let sso = crate::access::sso::state();
     let tasks = crate::clusters::tasks::state();
     let (access, limits) = (crate::access::grants::state(), crate::access::cluster_limits::state());
     let samples = [
@@ -806,6 +810,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
         ("state-protected", &protected),
         ("state-auto-approve", &auto_approve),
         ("state-tasks", &tasks),
+        ("state-sso", &sso),
         ("state-access", &access),
         ("state-cluster-limits", &limits),
     ];
@@ -831,6 +836,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     assert!(codec::read_state(&mut &frozen["state-protected"][..]).unwrap() == protected);
     assert!(codec::read_state(&mut &frozen["state-auto-approve"][..]).unwrap() == auto_approve);
     assert!(codec::read_state(&mut &frozen["state-tasks"][..]).unwrap() == tasks);
+    assert!(codec::read_state(&mut &frozen["state-sso"][..]).unwrap() == sso);
     assert!(codec::read_state(&mut &frozen["state-access"][..]).unwrap() == access);
     assert!(codec::read_state(&mut &frozen["state-cluster-limits"][..]).unwrap() == limits);
     assert!(state.uploads().count() > 0 && state.reads().count() > 0);

@@ -77,7 +77,7 @@ const SAMPLE_LEVELS: [(u16, &str); 6] = [
          append_access_entry-signers append_access_entry-grant append_access_entry-revoke \
          publish_read_keys publish_read_keys-acknowledgement share_read_keys set_cluster_limit \
          set_cluster_limit-none"),
-    (9, "set_receivers record_verdicts record_delivery \
+    (9, "set_receivers record_verdicts record_delivery sso_login reset_sso_user \
          record_readability record_cluster_uids finish_restore-claimed"),
 ];
 

@@ -10,6 +10,7 @@ use coordinator_core::{
 };
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, SigningPublicKey};
 
+use crate::access::sso;
 use crate::retention::pruning::{
     activate_policies, admin, approve_and_perform, everywhere, keep, numbers, prune, run_as, set,
     zone,
@@ -278,6 +279,19 @@ fn retention_sole_admin_needs_only_the_delay() {
     let what = PendingChange::DeleteCluster { cluster: cluster(1) };
     admin(&mut world, "ann", Command::RequestChange(RequestChange { what }));
     assert_eq!(world.state.changes_due(LogTime::from_millis(u64::MAX >> 1)), []);
+}
+
+#[test]
+fn sso_admin_is_neither_sole_nor_another_admin() {
+    let mut world = with_authority();
+    let login = sso::login(&world, 1, Admin);
+    sso::accept(&mut world, login);
+    assert_eq!(delays_until_performed(&world, sso::BOB), None);
+    enroll(&mut world, "ann", Admin, 1, 1);
+    assert_eq!(delays_until_performed(&world, "ann"), Some(1));
+    let demotion = sso::login(&world, 2, Viewer);
+    sso::accept(&mut world, demotion);
+    assert_eq!(delays_until_performed(&world, "ann"), Some(1));
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! The allowlist of admin actions for SSO users.
+//!
+//! An SSO user may do whatever the viewer and operator roles allow. An action that requires the admin
+//! role is refused unless it is listed here, because the provider's administrators can make anyone
+//! an SSO admin.
+
+use coordinator_core::{EnrollGrant, State};
+use proto::identity::Role;
+use proto::{ApiError, v1};
+use proto_types::is_sso_user_name;
+
+use super::Caller;
+
+/// An admin action that is open to SSO admins, at least for some requests.
+#[derive(Clone, Copy)]
+pub(crate) enum AdminAction<'a> {
+    CreateToken(&'a v1::CreateEnrolTokenRequest),
+    /// Only new clusters wait for approval.
+    DecideEnrollment,
+    Revoke(&'a v1::RevokeRequest, &'a State),
+    RequestChange,
+    DecideChange {
+        approve: bool,
+    },
+    ApplyPolicies,
+    LabelCluster,
+}
+
+impl AdminAction<'_> {
+    fn is_open_to_sso(self) -> bool {
+        match self {
+            // Enrolling a cluster again would replace its agent.
+            Self::CreateToken(request) => request.operator.is_empty() && !request.again,
+            Self::Revoke(request, _) if request.token_hash.is_empty() => {
+                request.cluster.is_empty() && is_sso_user_name(&request.operator)
+            }
+            Self::Revoke(request, state) => state.enroll_tokens().all(|(hash, token)| {
+                !hash.starts_with(&request.token_hash) || is_for_new_clusters(&token.grant)
+            }),
+            Self::DecideChange { approve } => !approve,
+            Self::DecideEnrollment
+            | Self::RequestChange
+            | Self::ApplyPolicies
+            | Self::LabelCluster => true,
+        }
+    }
+}
+
+const fn is_for_new_clusters(grant: &EnrollGrant) -> bool {
+    matches!(grant, EnrollGrant::Clusters { .. } | EnrollGrant::Cluster { again: false, .. })
+}
+
+impl Caller {
+    /// Requires an admin, who may be an SSO user if the allowlist permits the action.
+    pub(crate) fn admin(&self, what: &str, action: AdminAction<'_>) -> Result<(), ApiError> {
+        match action.is_open_to_sso() {
+            true => self.require_role(what, Role::Admin),
+            false => self.operator(what, Role::Admin),
+        }
+    }
+
+    /// Refuses an SSO user, who would otherwise keep access after being removed at the provider.
+    pub(crate) fn require_renewable(&self) -> Result<(), ApiError> {
+        match self.party.is_sso() {
+            true => Err(self.refuse("renew an SSO certificate", "a new login")),
+            false => Ok(()),
+        }
+    }
+}
