@@ -79,6 +79,18 @@ heartbeat: {}
   # url: {secretName: webhooks, key: heartbeat}
   # interval_seconds: 60
 
+# Single sign-on through an OIDC provider. See docs/sso.md.
+# Also accepts client_secret, scopes, groups_claim, redirect_port, device_flow and lifetime.
+sso: {}
+  # issuer: https://id.example.com
+  # client_id: strongroom
+  # groups:    # the first entry that matches applies
+  #   - {group: platform, role: admin}
+  #   - {group: shop-oncall, role: operator, clusters: team=shop}
+  #
+  # An existing Secret with the CA certificates of the provider, if the system's CAs do not apply.
+  # ca: {secretName: sso-ca, key: ca.crt}
+
 upgrade:
   # Caps the feature level. Set it to the current level before an upgrade, so that `helm rollback` remains possible,
   # and remove it afterward. See docs/operations/upgrade.md.
@@ -203,7 +215,7 @@ networkPolicy:
   # Peers that may scrape metrics. The default is every pod in the cluster. Empty allows none.
   metricsFrom:
     - namespaceSelector: {}
-  # Egress rules. The default allows all. Narrower rules must allow the Kubernetes API server, your buckets and your webhooks.
+  # Egress rules. The default allows all. Narrower rules must allow the Kubernetes API server, your buckets, your webhooks and the SSO provider.
   egress:
     - {}
 

@@ -29,7 +29,7 @@ fn is_refused(service: &str, method: &str) -> bool {
             "RegisterCluster AddNode PromoteNode RemoveNode AbandonChange TransferLeader MoveNode
              CreateJoinToken ConfirmTime PreviewTime SetBundleHome SetActDelay SetClusterLimit
              SucceedAuthority EndAuthority RotateRecovery ReplaceWraps OrderKeys ApproveLineage
-             AppendAccessEntry RenewCertificate Revoke",
+             AppendAccessEntry RenewCertificate Revoke TestNotifications",
         ) =>
         {
             true

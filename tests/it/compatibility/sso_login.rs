@@ -2,17 +2,17 @@
 
 use client::access::tokens::enroll::EnrollToken;
 use client::access::tokens::profile::SsoProfile;
+use proto::identity::{Principal, Role};
+use proto::v1;
 use proto_types::{Code, Level};
 use tests::host::released;
-use tests::{BootstrappedFleet, Cli, text};
+use tests::{BootstrappedFleet, Cli, GrpcResultExt, TestPrincipal, text};
 
 use crate::access::enroll::loopback;
 
-#[tokio::test]
-async fn compatibility_sso_asks_to_upgrade_old_coordinators() {
-    let releases =
-        released::below("compatibility_sso_asks_to_upgrade_old_coordinators", Level::new(9));
-    let Some(release) = releases.last() else { return };
+/// Starts a coordinator of the last release without SSO, if it is available.
+async fn released_fleet(test: &str) -> Option<BootstrappedFleet> {
+    let release = released::below(test, Level::new(9)).last()?;
     let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
     let old = Cli::without_operator().with_program(&release.program);
     let (host, key) = (&fleet.hosts[0], fleet.directory().join("keys/recovery.pub"));
@@ -23,7 +23,28 @@ async fn compatibility_sso_asks_to_upgrade_old_coordinators() {
     let run = old.command(&["coordinator", "run", "--stop-with-stdin", "--config", text(&config)]);
     fleet.hosts[0].start_with_command(run);
     fleet.wait_until_serving().await;
+    Some(fleet)
+}
 
+/// It would otherwise renew the certificate for 90 days.
+#[tokio::test]
+async fn released_coordinator_rejects_sso_certificate() {
+    let Some(fleet) = released_fleet("released_coordinator_rejects_sso_certificate").await else {
+        return;
+    };
+    for (name, expected) in [("ann", None), ("sso-ann-0123456789ab", Some(Code::Unauthenticated))] {
+        let party = Principal::Operator { name: name.to_owned(), role: Role::Admin };
+        let user = TestPrincipal::from_files(&fleet.certify(name, party));
+        let mut client = user.fleet(fleet.hosts[0].address());
+        let result = client.get_status(v1::GetStatusRequest::default()).await.answer();
+        assert_eq!(result.err().map(|error| error.code()), expected, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn compatibility_sso_asks_to_upgrade_old_coordinators() {
+    let test = "compatibility_sso_asks_to_upgrade_old_coordinators";
+    let Some(fleet) = released_fleet(test).await else { return };
     let invited = fleet.json(0, &["user", "add", "ann", "--role", "viewer"]).await;
     let token = EnrollToken::from_text(invited["token"].as_str().unwrap()).unwrap();
     let profile = SsoProfile {

@@ -368,7 +368,9 @@ async fn join_is_the_only_unauthenticated_service() {
         let codec = tonic_prost::ProstCodec::<(), ()>::default();
         let answer = client.unary(tonic::Request::new(()), path, codec).await;
         let refused = answer.answer().expect_err(&method);
-        if method.starts_with("/strongroom.v1.Join/") {
+        if method.starts_with("/strongroom.v1.Join/") && method.contains("Sso") {
+            assert_eq!(refused.code(), Code::SsoNotConfigured, "{method}: {refused}");
+        } else if method.starts_with("/strongroom.v1.Join/") {
             // This fleet uses an external CA, so joining is unavailable.
             assert_eq!(refused.code(), Code::Unavailable, "{method}: {refused}");
         } else {

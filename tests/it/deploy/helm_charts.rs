@@ -136,7 +136,7 @@ fn helm_schemas_have_every_documented_setting() {
     for (chart, sections) in [
         (AGENT, "[backups] [upload] [loss_detection] [[sources"),
         (COORDINATOR, "[raft] [limits] [scrub] [certificates] [retention] [findings]"),
-        (COORDINATOR, "[bucket] [snapshots]"),
+        (COORDINATOR, "[sso] [[sso.groups]] [bucket] [snapshots]"),
     ] {
         let schema = read(&chart_path(chart).join("values.schema.json"));
         for section in sections.split(' ') {

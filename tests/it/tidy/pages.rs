@@ -67,7 +67,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
                     format!("{AGENT}{heading}\nkind = {kind}\n")
                 }
                 // A nested table belongs to the preceding source.
-                true if table.contains('.') => {
+                true if table.starts_with("sources.") => {
                     format!("{AGENT}[[sources]]\nkind = \"kubernetes\"\n{heading}\n")
                 }
                 true => format!("{heading}\n"),

@@ -36,6 +36,12 @@ notify:
   - {name: ops, format: slack, url: "https://hooks.example.com/s3cr3t"}
   - {name: pager, url: {secretName: pager}, secret: {secretName: pager, key: signing}, selector: env=prod}
 heartbeat: {url: "https://ping.example.com/s3cr3t", interval_seconds: 300}
+sso:
+  issuer: https://id.example.com
+  client_id: strongroom
+  redirect_port: 8250
+  ca: {secretName: sso-ca}
+  groups: [{group: platform, role: admin}, {group: shop-oncall, role: operator, clusters: team=shop}]
 upgrade: {levelMax: 7}
 settings:
   limits: {cluster_bytes_max: 10737418240}

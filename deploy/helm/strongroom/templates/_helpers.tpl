@@ -115,7 +115,7 @@ ipFamilies: {{ toJson . }}
 {{- define "strongroom.podConfig" -}}
 {{- $name := include "strongroom.fullname" . -}}
 {{- $settings := .Values.settings | default dict | deepCopy -}}
-{{- range $section := list "bucket" "snapshots" -}}
+{{- range $section := list "bucket" "snapshots" "sso" -}}
   {{- with get $.Values $section -}}
     {{- $keys := deepCopy . -}}
     {{- range $file, $defaultKey := dict "credentials" "credentials" "ca" "ca.crt" -}}
@@ -144,7 +144,7 @@ ipFamilies: {{ toJson . }}
 {{/* The Secrets that the values refer to, as a JSON map from volume name to Secret name. */}}
 {{- define "strongroom.secretVolumes" -}}
 {{- $volumes := (include "strongroom.notifications" . | fromJson).volumes -}}
-{{- range $section := list "bucket" "snapshots" -}}
+{{- range $section := list "bucket" "snapshots" "sso" -}}
   {{- range $file, $reference := pick (get $.Values $section | default dict) "credentials" "ca" -}}
     {{- $_ := set $volumes (printf "%s-%s" $section $file) $reference.secretName -}}
   {{- end -}}

@@ -24,6 +24,9 @@
   {{- end }}
 {{- end }}
 
+{{- if and .Values.sso (not (and .Values.sso.issuer .Values.sso.client_id .Values.sso.groups)) }}
+  {{- fail "sso.issuer, sso.client_id and sso.groups are required when other sso values are set" }}
+{{- end }}
 {{- if and .Values.bucket (not .Values.bucket.url) }}
   {{- fail "bucket.url is required when other bucket values are set. Set it to a URL such as s3://BUCKET/PREFIX" }}
 {{- end }}
