@@ -39,7 +39,8 @@ pub(crate) fn revoked_error(party: &Principal) -> ApiError {
             Code::Unauthenticated,
             "the SSO session has ended: it expired, the user was revoked or reset, another login \
              changed the role or cluster limit, or the fleet was restored",
-        );
+        )
+        .with_metadata(proto::detail::SSO_SESSION_ENDED, true);
     }
     let refusal = Refusal::CertificateVoid;
     ApiError::new(refusal.code(), refusal.to_string())
