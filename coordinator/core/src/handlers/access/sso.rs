@@ -32,11 +32,11 @@ pub(crate) fn login(
     require_fleet(state)?;
     validate(command)?;
     let name = state.sso_name(&command.subject, &command.identity);
-    let new_user = || SsoUser { subject: command.subject, ..SsoUser::default() };
-    let mut user = state.sso_user(&name).cloned().unwrap_or_else(new_user);
-    if user.subject != command.subject {
+    let mut user = state.sso_user(&name).cloned().unwrap_or_default();
+    if ![command.subject, [0; 32]].contains(&user.subject) {
         return Err(AccessProblem::SsoNameTaken.into());
     }
+    user.subject = command.subject;
     if is_blocked(state, &name) {
         return Err(AccessProblem::SsoUserRevoked.into());
     }
@@ -141,11 +141,15 @@ pub(crate) fn reset(
     let party = PrincipalId::Operator(user.clone());
     let row = state.principal(&party).filter(|_| state.is_sso_user(user));
     let row = without_sessions(state, row.ok_or(AccessProblem::SsoUserManaged)?, context.now);
+    if state.sso_user(user).is_none() {
+        check_limit(Limit::SsoUsers, state.sso.users.len() + 1, SSO_USERS_MAX)?;
+    }
+    // The count distinguishes a reset from a lost revocation, even if no login is recorded.
+    let mut account = state.sso_user(user).cloned().unwrap_or_default();
+    account.resets = account.resets.saturating_add(1);
+    state.sso.users.insert(user.clone(), Arc::new(account));
     state.principals.insert(party, Arc::new(row));
     state.personal_keys.remove(user);
-    if let Some(user) = state.sso.users.get_mut(user).map(Arc::make_mut) {
-        user.resets = user.resets.saturating_add(1);
-    }
     Ok(Outcome::AccessRecorded { is_changed: true })
 }
 

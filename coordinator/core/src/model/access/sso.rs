@@ -20,7 +20,7 @@ pub struct SsoState {
 /// An account at the provider that has logged in.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SsoUser {
-    /// SHA-256 of the issuer and the subject.
+    /// SHA-256 of the issuer and the subject, or zero if the user was reset without a recorded login.
     pub subject: [u8; 32],
     /// The email address or user name at the last login. It is only displayed.
     pub identity: String,

@@ -275,6 +275,19 @@ fn sso_revocation_survives_snapshots_and_bucket_recovery() {
 }
 
 #[test]
+fn sso_reset_without_a_login_is_no_rollback() {
+    let mut world = world();
+    world.ok(revoke(bob()));
+    let record = fleet_record(&world.state);
+    assert!(admin(&mut world, "ann", reset()).refusal().is_none());
+    assert!(record.changes_missing_from(&world.state).is_empty());
+    assert_round_trip(&world.state);
+    let generation = log_in(&mut world, 1, Admin);
+    assert!(is_valid(&world.state, generation));
+    assert!(record.changes_missing_from(&world.state).is_empty());
+}
+
+#[test]
 fn snapshot_with_sso_user_is_not_downgraded() {
     let without_users = restored(&world().state, 2_000_000).state;
     assert_round_trip(&without_users.downgraded_for(8).unwrap());
