@@ -115,6 +115,11 @@ fn set_back(state: &mut State, now: LogTime, by_ms: u64) {
         past(&mut finding.since);
         past(&mut finding.last_seen);
     });
+    // Otherwise, new ID tokens would be refused as outdated.
+    past(&mut state.sso.tokens_from);
+    update(&mut state.sso.users, |user| {
+        Arc::make_mut(user).logins.iter_mut().for_each(|login| past(&mut login.issued));
+    });
     for snapshot in state.last_snapshot.iter_mut().chain(&mut state.last_good_snapshot) {
         past(&mut snapshot.due);
         past(&mut snapshot.ended);

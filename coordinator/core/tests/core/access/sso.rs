@@ -2,8 +2,8 @@
 
 use coordinator_core::limits::{SSO_RECENT_LOGINS_MAX, SSO_TOKEN_AGE_MS_MAX};
 use coordinator_core::{
-    AccessProblem, ClusterLimit, Command, DecideChange, EnrollGrant, FleetRecord, Limit,
-    OperatorRole, Outcome, PendingChange, PolicySelectorTerm, PrincipalId, RaiseLevel,
+    AccessProblem, ClusterLimit, Command, ConfirmTime, DecideChange, EnrollGrant, FleetRecord,
+    Limit, OperatorRole, Outcome, PendingChange, PolicySelectorTerm, PrincipalId, RaiseLevel,
     RecoverByForce, Refusal, RequestChange, ResetSsoUser, SSO_LEVEL, SetClusterLimit, SsoLogin,
     SsoLoginRecord, State,
 };
@@ -285,6 +285,16 @@ fn sso_reset_without_a_login_is_no_rollback() {
     let generation = log_in(&mut world, 1, Admin);
     assert!(is_valid(&world.state, generation));
     assert!(record.changes_missing_from(&world.state).is_empty());
+}
+
+#[test]
+fn sso_logins_work_after_time_is_set_back() {
+    let before = world();
+    let mut world = restored(&before.state, before.now_ms + 1000 * HOUR_MS);
+    log_in(&mut world, 1, Admin);
+    world.now_ms = before.now_ms;
+    world.ok(Command::ConfirmTime(ConfirmTime));
+    log_in(&mut world, 2, Admin);
 }
 
 #[test]
