@@ -278,6 +278,12 @@ pub(crate) fn restore(state: &mut State, mut theirs: AccessState, keys: Personal
         let readers = theirs.log.grants.values().map(|grant| grant.key.fingerprint());
         drop_envelopes(&mut state.access, &readers.collect());
     }
+    // A login to the empty fleet must not replace an SSO user's key.
+    for user in keys.keys() {
+        if state.is_sso_user(user) {
+            state.personal_keys.remove(user);
+        }
+    }
     let all = keys.into_iter().chain(std::mem::take(&mut state.personal_keys));
     let kept = all.filter(|(user, _)| {
         state.principal(&PrincipalId::Operator(user.clone())).is_none_or(|row| !row.is_revoked())

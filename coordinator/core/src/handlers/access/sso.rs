@@ -162,12 +162,15 @@ pub(crate) fn restore(
 ) {
     state.sso.users = users;
     for (party, theirs) in principals {
-        let is_ours_kept = state.principal(party).is_some_and(|ours| {
-            ours.is_revoked() || (!theirs.is_revoked() && ours.issued > theirs.issued)
-        });
-        if state.is_sso_principal(party) && !is_ours_kept {
-            state.principals.insert(party.clone(), theirs.clone());
+        let ours = state.principal(party).cloned().unwrap_or_default();
+        if !state.is_sso_principal(party) || ours.is_revoked() {
+            continue;
         }
+        // The user may have logged in to the empty fleet.
+        let issued = ours.issued.max(theirs.issued);
+        let least = if theirs.is_revoked() { issued.saturating_add(1) } else { issued };
+        let row = PrincipalRow { least, issued, ..theirs.as_ref().clone() };
+        state.principals.insert(party.clone(), Arc::new(row));
     }
     end_sessions(state, now);
 }

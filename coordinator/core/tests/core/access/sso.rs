@@ -70,10 +70,15 @@ fn world() -> CoreTestWorld {
     world
 }
 
-fn restored(snapshot: &State, now_ms: u64) -> CoreTestWorld {
+fn empty_fleet(now_ms: u64) -> CoreTestWorld {
     let mut world = CoreTestWorld { now_ms, ..CoreTestWorld::empty() };
     world.ok(init_fleet());
     world.ok(Command::RaiseLevel(RaiseLevel { to: SSO_LEVEL }));
+    world
+}
+
+fn restored(snapshot: &State, now_ms: u64) -> CoreTestWorld {
+    let mut world = empty_fleet(now_ms);
     restore(&mut world, snapshot);
     world
 }
@@ -295,6 +300,26 @@ fn sso_logins_work_after_time_is_set_back() {
     world.now_ms = before.now_ms;
     world.ok(Command::ConfirmTime(ConfirmTime));
     log_in(&mut world, 2, Admin);
+}
+
+#[test]
+fn sso_login_before_a_restore_gains_nothing() {
+    let mut old = world();
+    log_in(&mut old, 1, Admin);
+    admin(&mut old, BOB, register_key(1));
+    let log_in_and_restore = |snapshot: &State| {
+        let mut world = empty_fleet(100 * HOUR_MS);
+        let generation = log_in(&mut world, 2, Admin);
+        admin(&mut world, BOB, register_key(2));
+        restore(&mut world, snapshot);
+        // This also ends open streams.
+        assert!(world.state.is_certificate_revoked(&bob(), generation));
+        world
+    };
+    let outcome = admin(&mut log_in_and_restore(&old.state), BOB, register_key(2));
+    assert_eq!(outcome, refused(AccessProblem::SsoKeyRegistered));
+    old.ok(revoke(bob()));
+    assert!(log_in_and_restore(&old.state).state.principal(&bob()).unwrap().is_revoked());
 }
 
 #[test]
