@@ -17,8 +17,10 @@ use crate::telemetry;
 
 /// The feature level from which log entries record their sender.
 const AUDIT_LOG_LEVEL: Level = Level::new(2);
-/// Maximum size of a log entry, except for those with grants or key packages.
+/// Maximum size of a log entry, except for those with grants, key packages or verdicts.
 const ENTRY_BYTES_MAX: usize = 16 << 10;
+/// Maximum size of a log entry with the verdicts of many clusters.
+const VERDICTS_ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// Builds a state machine request for a client session or, without one, for the coordinators
 /// themselves.
@@ -249,6 +251,7 @@ fn encode_checked_entry(request: &Request) -> Result<Vec<u8>, ApiError> {
         Command::AppendAccessEntry(_) | Command::PublishReadKeys(_) | Command::ShareReadKeys(_) => {
             coordinator_core::limits::ACCESS_COMMAND_BYTES_MAX
         }
+        Command::SetReceivers(_) | Command::RecordVerdicts(_) => VERDICTS_ENTRY_BYTES_MAX,
         _ => ENTRY_BYTES_MAX,
     };
     if bytes.len() > max {
@@ -294,5 +297,26 @@ mod tests {
         assert!(encode_checked_entry(&finding("x".repeat(1024))).is_ok());
         let error = encode_checked_entry(&finding("x".repeat(3 << 20))).unwrap_err();
         assert_eq!(error.code(), Code::TooLarge);
+    }
+
+    #[test]
+    fn verdicts_of_many_clusters_fit_into_an_entry() {
+        use coordinator_core::{ObservedVerdict, RecordVerdicts, SetReceivers, limits};
+
+        let cluster = proto_types::ClusterId::from_bytes([7; 16]);
+        let verdict = ObservedVerdict {
+            cluster,
+            reason: "x".repeat(limits::FINDING_KIND_BYTES_MAX),
+            message: "x".repeat(limits::FINDING_TEXT_BYTES_MAX),
+            remedy: "x".repeat(limits::FINDING_TEXT_BYTES_MAX),
+        };
+        let verdicts = vec![verdict; limits::VERDICTS_PER_COMMAND_MAX];
+        let (names, unprotected) = (vec!["a".to_owned()], vec![cluster; 10_000]);
+        for command in [
+            Command::RecordVerdicts(RecordVerdicts { verdicts }),
+            Command::SetReceivers(SetReceivers { names, unprotected }),
+        ] {
+            super::encode_checked_entry(&super::core_request(None, command)).unwrap();
+        }
     }
 }
