@@ -141,3 +141,16 @@ pub(super) fn message_end(
     }
     queue.last()
 }
+
+/// Returns the first part of the message that is being sent, with at most `events_max` events.
+pub(super) fn first_part(
+    receiver: &ReceiverConfig,
+    queue: &NotificationQueue,
+    progress: ReceiverProgress,
+    events_max: usize,
+) -> ReceiverProgress {
+    let events = queue.events_after(progress.delivered);
+    let excess = events.filter(|(_, event)| is_wanted(receiver, event)).nth(events_max);
+    let end = excess.map_or(u64::MAX, |(number, _)| number - 1);
+    ReceiverProgress { sending: progress.sending.min(end), ..progress }
+}

@@ -32,6 +32,7 @@ pub(super) async fn deliver(notifier: Notifier<'_>, receiver: &ReceiverConfig) {
         webhook: Webhook::new(notifier.env, &receiver.endpoint),
         schedule: DeliverySchedule::default(),
         health: ReceiverHealth::Unknown,
+        events_max: usize::MAX,
     };
     telemetry::notification_receiver_configured(name);
     loop {
@@ -59,6 +60,8 @@ struct ReceiverDelivery<'a> {
     webhook: Webhook<'a>,
     schedule: DeliverySchedule,
     health: ReceiverHealth,
+    /// Halved whenever the receiver rejects a message as too large, until the backlog is delivered.
+    events_max: usize,
 }
 
 impl ReceiverDelivery<'_> {
@@ -78,6 +81,7 @@ impl ReceiverDelivery<'_> {
         let Some(progress) = queue.progress(&receiver.name) else { return Ok(()) };
         if !batch::has_news(receiver, queue, progress.delivered) {
             self.schedule.idle();
+            self.events_max = usize::MAX;
             self.health = ReceiverHealth::Working;
             if progress.delivered < queue.last() {
                 self.record(queue.last(), queue.last()).await?;
@@ -106,16 +110,20 @@ impl ReceiverDelivery<'_> {
         let Some(progress) = queue.progress(&receiver.name).filter(is_sending) else {
             return Ok(());
         };
+        let progress = batch::first_part(receiver, queue, progress, self.events_max);
         let message =
             NotificationMessage::sending(&notifier.config.fleet, receiver, queue, progress);
         // An outdated state would keep its memory for as long as the receiver takes.
         drop(state);
-        let dropped = message.dropped;
+        let (dropped, events) = (message.dropped, message.events.len());
         // The filters may have changed since the message was recorded.
-        if dropped > 0 || !message.events.is_empty() {
+        if dropped > 0 || events > 0 {
             let sent = self.webhook.post(receiver, message).await;
             let now = observe(notifier, &receiver.name, &mut self.health, &sent);
             if let Err(failure) = sent {
+                if failure.is_too_large {
+                    self.events_max = (events / 2).max(1);
+                }
                 self.schedule.failed(now, failure.retry_after_ms, notifier.env.random.next_u64());
                 return Ok(());
             }

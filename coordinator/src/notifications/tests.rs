@@ -168,6 +168,30 @@ fn two_thousand_failing_clusters_give_few_messages() {
 }
 
 #[test]
+fn parts_of_a_split_message_have_each_event_once() {
+    let mut leader = TestLeader::new(0);
+    leader.round();
+    for kind in ["a", "b", "c", "d"] {
+        leader.raise(key(FindingScope::Fleet, kind), Severity::Warning, "open");
+    }
+    let record = |delivered, sending| {
+        Command::RecordDelivery(RecordDelivery { receiver: "json".to_owned(), delivered, sending })
+    };
+    leader.run(record(0, 3));
+    let mut ids = Vec::new();
+    for expected in [vec![1, 2], vec![3]] {
+        let (config, queue) = (&leader.config, leader.state.notifications());
+        let receiver = &config.notifications.receivers[0];
+        let part = batch::first_part(receiver, queue, queue.progress("json").unwrap(), 2);
+        let message = NotificationMessage::sending(&config.fleet, receiver, queue, part);
+        assert_eq!(message.events.iter().map(|it| it.0).collect::<Vec<u64>>(), expected);
+        ids.push(message.id);
+        leader.run(record(part.sending, part.sending));
+    }
+    assert_ne!(ids[0], ids[1]);
+}
+
+#[test]
 fn enabling_notifications_replays_nothing() {
     let mut leader = TestLeader::new(2);
     leader.raise(key(FindingScope::Fleet, "old"), Severity::Critical, "old");

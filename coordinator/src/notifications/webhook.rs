@@ -7,7 +7,7 @@ use coordinator_config::notifications::{
     MessageFormat, ReceiverConfig, WebhookEndpoint, signing_keys,
 };
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
-use http::{Method, Request};
+use http::{Method, Request, StatusCode};
 use proto::env::Env;
 use proto::input_file::InputLimit;
 use proto::web_client::{WebClient, parse_url};
@@ -21,11 +21,13 @@ pub(super) struct WebhookFailure {
     pub(super) reason: String,
     /// The delay that the receiver asked for, or 0.
     pub(super) retry_after_ms: u64,
+    /// Whether the receiver rejected the message for its size.
+    pub(super) is_too_large: bool,
 }
 
 impl WebhookFailure {
     fn of(error: impl ToString) -> Self {
-        Self { reason: error.to_string(), retry_after_ms: 0 }
+        Self { reason: error.to_string(), retry_after_ms: 0, is_too_large: false }
     }
 }
 
@@ -85,6 +87,7 @@ impl<'a> Webhook<'a> {
         Err(WebhookFailure {
             reason: format!("the server responded with HTTP {}", response.status()),
             retry_after_ms: schedule::retry_after_ms(header.unwrap_or(""), self.env.clock.now()),
+            is_too_large: response.status() == StatusCode::PAYLOAD_TOO_LARGE,
         })
     }
 }
