@@ -18,6 +18,8 @@ use crate::telemetry;
 
 /// Interval between checks for due work.
 const TICK: Duration = Duration::from_secs(1);
+/// The longest interval after a failed heartbeat. A single failure must not look like an outage.
+const HEARTBEAT_RETRY_MS: u64 = 60_000;
 
 fn is_leading(notifier: Notifier<'_>) -> bool {
     notifier.raft.status().is_leader && notifier.raft.local().state.fleet().is_some()
@@ -157,8 +159,10 @@ pub(super) async fn send_heartbeats(notifier: Notifier<'_>, heartbeat: &Heartbea
         if is_due && notifier.raft.confirm_leadership().await.is_ok() {
             let sent = webhook.get().await;
             let now = observe(notifier, HEARTBEAT_NAME, &mut health, &sent);
+            let limit_ms = if sent.is_ok() { u64::MAX } else { HEARTBEAT_RETRY_MS };
+            let interval_ms = (heartbeat.interval_seconds * 1000).min(limit_ms);
             let retry_after_ms = sent.err().map_or(0, |failure| failure.retry_after_ms);
-            due = (started + heartbeat.interval_seconds * 1000).max(now + retry_after_ms);
+            due = (started + interval_ms).max(now + retry_after_ms);
         }
         update_finding(notifier, HEARTBEAT_NAME, &health).await;
     }
