@@ -7,7 +7,8 @@ use proto_types::ClusterId;
 pub struct SetReceivers {
     /// All receivers. A new one gets only later events.
     pub names: Vec<String>,
-    /// The clusters that are already unprotected. Used only if the fleet had no receiver.
+    /// The clusters that are already unprotected. Used only if the fleet had no receiver, and has
+    /// no open finding `restored`.
     pub unprotected: Vec<ClusterId>,
 }
 

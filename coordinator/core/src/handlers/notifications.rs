@@ -12,6 +12,7 @@ use proto_types::{ClusterId, LogTime, Severity};
 
 use super::context::ApplyContext;
 use crate::command::{ObservedVerdict, RecordDelivery, RecordVerdicts, SetReceivers};
+use crate::finding_kinds::RESTORED;
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_TEXT_BYTES_MAX, NOTIFICATION_EVENTS_MAX,
     RECEIVER_NAME_BYTES_MAX, RECEIVERS_MAX, VERDICTS_PER_COMMAND_MAX,
@@ -40,7 +41,18 @@ pub(crate) fn set_receivers(
         *queue = NotificationQueue::default();
         return Ok(Outcome::NotificationsRecorded);
     }
+    // A restore can finish before the new fleet has recorded its receivers. They still learn of it,
+    // and of the clusters that it leaves unprotected.
+    let mut restored = Vec::new();
     if !queue.is_enabled() {
+        let is_restore =
+            |key: &FindingKey| key.scope == FindingScope::Fleet && key.kind == RESTORED.name;
+        for (key, finding) in state.findings.iter().filter(|(key, _)| is_restore(key)) {
+            let change = NotificationType::FindingOpened;
+            restored.push(finding_event(change, key, finding, None, context.now));
+        }
+    }
+    if !queue.is_enabled() && restored.is_empty() {
         let known = unprotected.iter().filter(|id| state.clusters.contains_key(*id));
         queue.unprotected = known.copied().collect();
     }
@@ -48,6 +60,9 @@ pub(crate) fn set_receivers(
     let new = ReceiverProgress { delivered: last, sending: last, since: context.now };
     let receivers = names.iter().map(|name| (name.clone(), queue.progress(name).unwrap_or(new)));
     queue.receivers = receivers.collect();
+    for event in restored {
+        push(queue, event);
+    }
     remove_delivered(queue);
     Ok(Outcome::NotificationsRecorded)
 }
@@ -142,19 +157,8 @@ impl NotificationBaseline {
                 FindingScope::Cluster(id) => state.clusters.get(id).or(self.clusters.get(id)),
                 FindingScope::Fleet | FindingScope::Node(_) => None,
             };
-            let is_open = change != NotificationType::FindingCleared;
-            let event = NotificationEvent {
-                change,
-                time: context.now,
-                key: key.clone(),
-                severity: finding.severity,
-                previous_severity,
-                cluster_name: cluster.map(|it| it.name.clone()).unwrap_or_default(),
-                labels: cluster.map(|it| it.labels.clone()).unwrap_or_default(),
-                message: finding.message.clone(),
-                remedy: if is_open { finding.remedy.clone() } else { String::new() },
-            };
-            push(queue, event);
+            let event = finding_event(change, key, finding, cluster.map(|it| &**it), context.now);
+            push(queue, NotificationEvent { previous_severity, ..event });
         }
         if state.clusters.len() < self.clusters.len() {
             for (id, cluster) in &self.clusters {
@@ -164,6 +168,27 @@ impl NotificationBaseline {
                 }
             }
         }
+    }
+}
+
+fn finding_event(
+    change: NotificationType,
+    key: &FindingKey,
+    finding: &Finding,
+    cluster: Option<&Cluster>,
+    time: LogTime,
+) -> NotificationEvent {
+    let is_open = change != NotificationType::FindingCleared;
+    NotificationEvent {
+        change,
+        time,
+        key: key.clone(),
+        severity: finding.severity,
+        previous_severity: None,
+        cluster_name: cluster.map(|it| it.name.clone()).unwrap_or_default(),
+        labels: cluster.map(|it| it.labels.clone()).unwrap_or_default(),
+        message: finding.message.clone(),
+        remedy: if is_open { finding.remedy.clone() } else { String::new() },
     }
 }
 

@@ -8,7 +8,7 @@ use coordinator_core::{
 use proto_types::Severity;
 
 use crate::encoding::fixtures::{round_trip, state_bytes};
-use crate::recovery::restore::{begin, finish, send};
+use crate::recovery::restore::{begin, finish, restored, send};
 use crate::scenario::{CoreTestWorld, cluster, init_fleet, lease, nodes};
 
 pub(crate) fn set_receivers(names: &[&str]) -> Command {
@@ -112,4 +112,17 @@ fn restore_notifies_of_itself_but_replays_nothing() {
     let kinds: Vec<&str> = queue.events_after(0).map(|(_, it)| it.key.kind.as_str()).collect();
     assert!(kinds.contains(&"restored") && !kinds.contains(&"a"), "{kinds:?}");
     assert!(queue.receivers().eq(["new"]));
+}
+
+#[test]
+fn receivers_recorded_after_a_restore_learn_of_it() {
+    let mut world = restored(&CoreTestWorld::new().state, &[1, 2, 3]);
+    world.ok(Command::RaiseLevel(RaiseLevel { to: NOTIFICATIONS_LEVEL }));
+    let (names, unprotected) = (vec!["a".to_owned()], vec![cluster(1)]);
+    world.ok(Command::SetReceivers(SetReceivers { names, unprotected }));
+    world.ok(set_receivers(&["a", "b"]));
+    world.ok(record_verdict("no-backup"));
+    let events = world.state.notifications().events_after(0);
+    let kinds: Vec<&str> = events.map(|(_, it)| it.key.kind.as_str()).collect();
+    assert_eq!(kinds, ["restored", "no-backup"]);
 }
