@@ -44,7 +44,7 @@ pub(super) async fn record(notifier: Notifier<'_>) {
 async fn round(notifier: Notifier<'_>, tracker: &mut ChangeTracker) -> Result<(), ApiError> {
     let (config, raft) = (&notifier.config.notifications, notifier.raft);
     let state = raft.local().state;
-    let mut commands = outdated_findings(config, &state);
+    let mut commands = Vec::new();
     let is_used = !config.receivers.is_empty() || state.notifications().is_enabled();
     if is_used && state.fleet().is_some() && state.level() >= NOTIFICATIONS_LEVEL {
         let state = raft.confirm_leadership().await?.1.state;
@@ -59,6 +59,8 @@ async fn round(notifier: Notifier<'_>, tracker: &mut ChangeTracker) -> Result<()
             notifier.env.clock.elapsed_millis(),
         ));
     }
+    // Last, so that a receiver that has returned learns of its removal.
+    commands.extend(outdated_findings(config, &state));
     for command in commands {
         raft.propose_here(core_request(None, command)).await?;
     }
