@@ -210,7 +210,7 @@ impl RaftNode {
 
     /// Waits briefly for a feature level that every member supports. A new fleet activates it
     /// shortly after starting.
-    async fn require_level(&self, needed: Level) -> Result<(), ApiError> {
+    pub(crate) async fn require_level(&self, needed: Level) -> Result<(), ApiError> {
         let mut published = self.published.clone();
         let active = published.borrow().state.level();
         if needed <= active {
