@@ -76,6 +76,8 @@ fn refused(what: impl Into<String>) -> ApiError {
 /// Returns the sections of a config that apply to the whole fleet.
 pub(super) fn sections_of(table: &toml::Table) -> toml::Table {
     let sections = table.iter().filter(|(name, _)| SECTIONS.contains(&name.as_str()));
+    // An empty list has no header, and would become part of the table that it is written after.
+    let sections = sections.filter(|(_, section)| !section.as_array().is_some_and(Vec::is_empty));
     sections.map(|(name, section)| (name.clone(), section.clone())).collect()
 }
 
