@@ -1,7 +1,7 @@
 //! Asks for confirmations and passphrases on the terminal.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
+use std::io::{BufRead, BufReader, IsTerminal, Write};
 
 use client::{Error, Result};
 use proto_types::Code;
