@@ -93,6 +93,10 @@ pub async fn verify_with_key(
     .await;
     let report = verified?;
     decrypted?;
+    // The manifest omits lost items, and an unlisted bundle has not been read.
+    if let Some(first) = point.lost().first() {
+        return Err(PointError::Lost { items: point.lost().len() as u64, first: first.clone() });
+    }
     Ok(VerifyReport {
         origin_proven: point.origin() == BundleOrigin::Proven,
         freshness_proven: point.freshness().map(|freshness| freshness == Freshness::Proven),

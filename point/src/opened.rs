@@ -97,6 +97,17 @@ pub enum PointError {
          signed: {what}"
     )]
     Contradiction { what: &'static str },
+    /// Items are [lost](OpenedPoint::lost).
+    #[error(
+        "the backup is damaged: the data of {} is missing, including {}",
+        proto_types::count(*items, "item"),
+        crate::text::escape::plain(first)
+    )]
+    Lost {
+        items: u64,
+        /// Path of the first lost item.
+        first: String,
+    },
     /// The backup was not signed with the signing key in its keyring.
     #[error(
         "cannot trust the backup: it should be signed by key {keyring}, which is stored with it, \
@@ -122,7 +133,7 @@ impl PointError {
         match self {
             Self::Store(error) => error.code(),
             Self::Open { source, .. } => source.code(),
-            Self::Merge(_) | Self::Contradiction { .. } => Code::Damaged,
+            Self::Merge(_) | Self::Contradiction { .. } | Self::Lost { .. } => Code::Damaged,
             Self::StrangeSigner { .. } => Code::BadSignature,
             Self::Heads(error) => error.code(),
             Self::Panicked(_) => Code::Internal,

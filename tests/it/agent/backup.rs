@@ -517,6 +517,11 @@ async fn backup_lists_the_bundle_of_a_reappearing_file() {
     let exported =
         OpenedPoint::open(Arc::new(store), &story.kek(), &mut heads, &story.env).await.unwrap();
     assert_eq!(exported.lost(), ["f0"]);
+    // Every listed bundle is intact, but the backup is not.
+    let verified = point::inspect::verify_with_key(&exported, &heads, Arc::new(NoProgress)).await;
+    let error = verified.unwrap_err();
+    assert_eq!(error.code(), Code::Damaged, "{error}");
+    assert!(error.to_string().contains("1 item is missing, including f0"), "{error}");
     story.start_agent();
     tree::write(&source, "f2", b"changed");
     story.backup().await;
