@@ -40,8 +40,13 @@ pub struct AgentKeysView {
 pub struct RepeatedArgs {
     /// The flags that select the fleet.
     pub fleet: Vec<String>,
-    /// The flags that pass the cluster key or the recovery key. Empty for a personal key.
+    /// The flags that pass the key. A personal key has none, or only `--identity`.
     pub key: Vec<String>,
+}
+
+/// Returns whether this is a flag that passes the cluster key or the recovery key.
+pub(super) fn is_key_flag(word: &str) -> bool {
+    ["--kek", "--recovery-key", "--share", "--shares"].contains(&word)
 }
 
 /// The commands that protect a restored cluster again.
@@ -132,7 +137,9 @@ impl AgentInstallView {
             .extend(target.signer.iter().flat_map(|it| words(&["--fingerprint", &it.to_string()])));
         let mut enroll = words(&["strongroom", "cluster", "enroll", cluster, "--again", "--quiet"]);
         enroll.extend_from_slice(&args.fleet);
-        if !args.key.is_empty() {
+        // A personal key cannot restore the agent's keys.
+        let restores_keys = args.key.iter().any(|word| is_key_flag(word));
+        if restores_keys {
             enroll.extend(args.key.iter().chain(&target_args).cloned());
         }
         let (enroll, connection) = (command_line(&enroll), &target.connection);
@@ -147,7 +154,7 @@ impl AgentInstallView {
         Self {
             install_command,
             needs_manifests,
-            approve_command: args.key.is_empty().then(approve),
+            approve_command: (!restores_keys).then(approve),
             old_keys_flags: command_line(&[words(&["--shares"]), target_args].concat()),
         }
     }
@@ -313,6 +320,15 @@ mod tests {
              --kubeconfig /k --context 'my new' --into-cluster new || echo failed)\""
         );
         assert_eq!(view.approve_command, None);
+    }
+
+    #[test]
+    fn identity_of_a_personal_key_still_needs_approval() {
+        let installer =
+            AgentInstaller::Helm { release: "a".into(), values: serde_json::Map::new() };
+        let view = view(installer, "/k", &["--identity", "key.txt"]);
+        assert!(view.install_command.contains("--quiet ||"), "{}", view.install_command);
+        assert!(view.approve_command.is_some());
     }
 
     #[test]

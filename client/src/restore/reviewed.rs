@@ -13,7 +13,7 @@ use source_kubernetes::restore::readiness_summary;
 use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest, UndoCommand};
 use crate::backup::items::targets::escaped;
 use crate::backup::{BackupLocation, PointKey, status_word};
-use crate::restore::agent_reinstall::RepeatedArgs;
+use crate::restore::agent_reinstall::{RepeatedArgs, is_key_flag};
 use crate::{Error, Result, Session, shell};
 
 /// The plan and the result of a preview or a restore, as far as it got.
@@ -206,10 +206,9 @@ impl RestoreObserver for SummaryRecorder<'_> {
     }
 
     fn repeated_args(&self) -> RepeatedArgs {
-        let is_key_flag =
-            |word: &String| ["--kek", "--recovery-key", "--share", "--shares"].contains(&&word[..]);
+        let passes_key = |word: &str| is_key_flag(word) || word == "--identity";
         // The key's flags come last.
-        let key = self.args.iter().skip_while(|word| !is_key_flag(word)).cloned().collect();
+        let key = self.args.iter().skip_while(|word| !passes_key(word)).cloned().collect();
         RepeatedArgs { key, ..RepeatedArgs::default() }
     }
 
