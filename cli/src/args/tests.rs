@@ -178,3 +178,26 @@ fn a_command_without_the_separator_gets_a_tip() {
         assert_eq!(remedy.contains("put `--` before"), has_tip, "{line}: {remedy}");
     }
 }
+
+#[test]
+fn a_cluster_is_an_argument_or_a_flag() {
+    for command in [
+        "backup export --out file",
+        "backup list",
+        "backup now",
+        "backup show",
+        "drill",
+        "finding clear --kind kind",
+        "finding list",
+        "open",
+        "task list",
+    ] {
+        for (cluster, is_valid) in
+            [("harbour", true), ("--cluster harbour", true), ("harbour --cluster quay", false)]
+        {
+            let line = format!("strongroom {command} {cluster}");
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            assert_eq!(try_parse_cli(&words).is_ok(), is_valid, "{line}");
+        }
+    }
+}

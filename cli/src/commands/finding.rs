@@ -18,7 +18,7 @@ pub enum FindingCommand {
     List(ListArgs),
     /// Clear a finding that you have dealt with
     ///
-    /// The finding is raised again if its cause persists, unless clearing it accepts the condition. Without --cluster or --node, this clears a fleet-wide finding.
+    /// The finding is raised again if its cause persists, unless clearing it accepts the condition. Without a cluster or --node, this clears a fleet-wide finding.
     Clear(ClearArgs),
 }
 
@@ -39,7 +39,7 @@ pub struct ListArgs {
     pub stale: bool,
 }
 
-/// Arguments of `finding clear`. Without --cluster and --node, it clears a fleet-wide finding.
+/// Arguments of `finding clear`. Without a cluster or --node, it clears a fleet-wide finding.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   # Confirm that a source was emptied on purpose
@@ -49,6 +49,9 @@ pub struct ClearArgs {
     #[arg(long, value_name = "KIND")]
     pub kind: String,
     /// Cluster that the finding belongs to
+    #[arg(value_name = "CLUSTER", conflicts_with_all = ["cluster", "node"])]
+    pub cluster_name: Option<String>,
+    /// The same as the CLUSTER argument
     #[arg(long, value_name = "NAME", conflicts_with = "node")]
     pub cluster: Option<String>,
     /// Node ID or name of the coordinator that the finding belongs to
@@ -90,7 +93,8 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
 
 async fn clear(arguments: ClearArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let ClearArgs { kind, cluster, node, subject } = arguments;
+    let ClearArgs { kind, cluster_name, cluster, node, subject } = arguments;
+    let cluster = cluster_name.or(cluster);
     let cleared = client.clear_finding(&FindingKey { kind, cluster, node, subject }).await?;
     let view = ClearView { cleared };
     context.screen.show(&view, |ClearView { cleared }| {

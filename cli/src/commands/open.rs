@@ -48,6 +48,9 @@ pub struct OpenArgs {
     /// A cluster name for its newest backup, or a backup ID such as harbour@12
     #[arg(value_name = "CLUSTER|BACKUP", value_parser = BackupRef::parse)]
     point: Option<BackupRef>,
+    /// The same as the CLUSTER argument
+    #[arg(long, value_name = "NAME", value_parser = BackupRef::parse, conflicts_with = "point")]
+    cluster: Option<BackupRef>,
     /// Use the newest backup at or before this time: 14:05, "yesterday 14:05", "2h ago".
     /// `before-deletion` uses the last backup before the namespace in -n was deleted
     #[arg(long, value_name = "TIME")]
@@ -75,10 +78,14 @@ pub struct OpenArgs {
 }
 
 impl OpenArgs {
+    fn backup(&self) -> Option<&BackupRef> {
+        self.point.as_ref().or(self.cluster.as_ref())
+    }
+
     /// Returns the selected backup. `--at before-deletion` is resolved later, because it needs a key.
     fn location(&self, context: &Context) -> Result<BackupLocation> {
         if let Some(path) = self.from.as_ref().filter(|from| bucket_url(from).is_none()) {
-            return match (&self.point, &self.at) {
+            return match (self.backup(), &self.at) {
                 (Some(_), _) => Err(conflicts_with_file("a cluster name or backup ID")),
                 (_, Some(_)) => Err(conflicts_with_file("--at")),
                 _ => Ok(BackupLocation::File { path: path.clone(), partial: self.partial }),
@@ -87,7 +94,8 @@ impl OpenArgs {
         if self.partial {
             return Err(Error::usage("--partial requires --from FILE"));
         }
-        let backup = self.point.clone().ok_or_else(|| no_backup_selected(self.from.is_some()))?;
+        let backup =
+            self.backup().cloned().ok_or_else(|| no_backup_selected(self.from.is_some()))?;
         match &self.at {
             Some(_) if backup.sequence.is_some() => {
                 Err(Error::usage("a backup ID cannot be used with --at")
@@ -146,7 +154,7 @@ async fn start(
     context: &Context,
 ) -> Result<BackupApiServer> {
     let OpenArgs { source, namespace, include_secrets, .. } = arguments;
-    if let Some(backup) = arguments.point.as_ref().filter(|_| arguments.is_before_deletion()) {
+    if let Some(backup) = arguments.backup().filter(|_| arguments.is_before_deletion()) {
         let namespaces = namespace.iter().cloned().collect();
         let objects = ObjectQuery { namespaces, ..ObjectQuery::default() };
         // The search needs a target, and writes nothing to it.

@@ -95,10 +95,13 @@ pub struct ExportArgs {
         visible_alias = "backup",
         value_name = "CLUSTER@NUMBER",
         value_parser = point_name,
-        required_unless_present_any = ["offline", "cluster"],
-        conflicts_with = "cluster"
+        required_unless_present_any = ["offline", "cluster", "cluster_name"],
+        conflicts_with_all = ["cluster", "cluster_name"]
     )]
     pub point: Option<PointName>,
+    /// The same as the CLUSTER argument
+    #[arg(long = "cluster", value_name = "NAME", conflicts_with = "cluster")]
+    cluster_name: Option<String>,
     /// The file to create. With --offline, this can be a directory, which gets one file per backup
     #[arg(long, value_name = "PATH")]
     pub out: PathBuf,
@@ -158,6 +161,9 @@ async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
 }
 
 async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
+    if let Some(name) = arguments.cluster_name.take() {
+        arguments.choice.cluster = Some(name);
+    }
     if let Some(point) = arguments.choice.cluster.take_if(|name| name.contains('@')) {
         if arguments.choice.at.is_some() || arguments.choice.all {
             return Err(Error::usage(format!(

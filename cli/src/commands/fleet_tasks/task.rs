@@ -21,7 +21,7 @@ pub enum TaskCommand {
     /// List the recent backup and drill tasks, newest first
     #[command(after_help = "Examples:
   # List the tasks for one cluster
-  strongroom task list --cluster harbour")]
+  strongroom task list harbour")]
     List(ListArgs),
     /// Show the result of a task for each cluster
     #[command(after_help = "Examples:
@@ -42,6 +42,9 @@ pub enum TaskCommand {
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// List only the tasks for this cluster
+    #[arg(value_name = "CLUSTER", conflicts_with = "cluster", value_parser = NonEmptyStringValueParser::new())]
+    cluster_name: Option<String>,
+    /// The same as the CLUSTER argument
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     cluster: Option<String>,
 }
@@ -130,7 +133,8 @@ impl TaskArgs {
 pub(crate) async fn run(command: TaskCommand, context: &Context) -> Result<()> {
     let client = context.connect()?;
     match command {
-        TaskCommand::List(ListArgs { cluster }) => {
+        TaskCommand::List(ListArgs { cluster_name, cluster }) => {
+            let cluster = cluster_name.or(cluster);
             let tasks = client.list_tasks(cluster.as_deref()).await?;
             context.screen.show(&TaskList { tasks }, |list| describe_list(&list.tasks, context))
         }
