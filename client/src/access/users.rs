@@ -78,7 +78,7 @@ impl OperatorView {
 }
 
 /// Returns whether a user of this name appears in the audit log. This identifies users whose certificate
-/// was never recorded, such as the first admin of a fleet that release 47aa29c initialized.
+/// was never recorded, such as the first admin of a fleet that the first 0.1 build initialized.
 async fn is_in_audit_log(client: &Client, name: &str) -> Result<bool> {
     let request = v1::ListActsRequest { actor: format!("operator {name}"), ..Default::default() };
     Ok(!client.audit_pages(request, 1).await?.is_empty())
@@ -101,7 +101,7 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
         .map(|suggestion| format!("did you mean {}? ", plain(suggestion)));
     let message = format!("user {name:?} not found; nothing was revoked");
     Err(Error::new(Code::NothingMatches, message).with_remedy(format!(
-        "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
+        "{}`strongroom user list` shows the known users; to revoke a certificate that is neither listed nor \
          in the audit log, pass --unlisted",
         suggestion.unwrap_or_default()
     )))

@@ -150,9 +150,9 @@ proto_types::finding_kinds! {
          three voters (`strongroom node token NAME --address HOST:PORT`); back up every cluster, \
          then clear this finding; see docs/operations/majority-lost.md";
     /// Someone gained admin access with the recovery key and a coordinator's files. This is
-    /// expected only if one of your admins ran `strongroom operator recover`.
+    /// expected only if one of your admins ran `strongroom user recover`.
     ADMIN_RECOVERED = "admin-recovered", Critical, ByPerson,
-        "if this was not authorized, run `strongroom operator revoke NAME`, then rotate the CA \
+        "if this was not authorized, run `strongroom user revoke NAME`, then rotate the CA \
          and the recovery key (`strongroom fleet authority rotate`, `strongroom key rotate`); \
          otherwise, clear this finding";
     /// A cluster's agent is using a new signing key and reports that the previous key was lost. Its

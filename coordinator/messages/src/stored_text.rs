@@ -24,7 +24,7 @@ const PENDING_CHANGE: Phrases = &[
     (", and it waits", ", after which the delay applies"),
     (
         "where there is no other, the wait alone does it",
-        "if there is no other admin, only the delay applies",
+        "if there is no other admin, only the delay applies, except to a policy from Helm values",
     ),
     ("; if not, ", "; to reject it, run "),
 ];

@@ -116,7 +116,7 @@ impl SnapshotFileMeta {
             program: env!("CARGO_PKG_VERSION").to_owned(),
             nodes,
         };
-        // Release 06320ed reads states up to this level, but not version 5.
+        // The second 0.1 build reads states up to this level, but not version 5.
         Some(if state.level() > RETENTION_LEVEL { meta.with_level(state.level()) } else { meta })
     }
 

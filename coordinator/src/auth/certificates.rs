@@ -171,8 +171,8 @@ fn finding(
         }
         PrincipalId::Operator(_) => {
             "run any command as that user to renew the certificate. If it has expired, run \
-             `strongroom operator add NAME --again`; if the user is no longer needed, run \
-             `strongroom operator revoke NAME`"
+             `strongroom user add NAME --again`; if the user is no longer needed, run \
+             `strongroom user revoke NAME`"
         }
     };
     Some(finding.raise_as(severity, message).with_remedy(remedy).into())

@@ -89,7 +89,7 @@ impl SignedRecord {
         let identity = Identity::from_certificate(&self.certificate)?;
         if identity.fleet != fleet || !matches!(identity.party, Principal::Coordinator(_)) {
             let Identity { fleet, party } = identity;
-            return Err(untrusted(&format!("the signer is {party} of fleet {fleet}")));
+            return Err(untrusted(&format!("it was signed by {party} of fleet {fleet}")));
         }
         let authority = CertificateMetadata::of(&self.certificate)?.authority;
         if authority < least_authority {

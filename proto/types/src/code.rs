@@ -84,11 +84,11 @@ codes! {
     Unauthenticated = "UNAUTHENTICATED", retry false, exit 4,
         "check the clocks of this host and the coordinator (`date`). If they are correct, get a \
          new certificate. For an agent, have an admin run `strongroom cluster enroll NAME \
-         --again`. For a user, have an admin run `strongroom operator add NAME --again`. For a \
+         --again`. For a user, have an admin run `strongroom user add NAME --again`. For a \
          coordinator, run `strongroom fleet renew` on its host";
     /// The certificate, token or account lacks the required permission.
     PermissionDenied = "PERMISSION_DENIED", retry false, exit 4,
-        "ask a user who has the required role (`strongroom operator list`); if a token was \
+        "ask a user who has the required role (`strongroom user list`); if a token was \
          rejected, ask an admin for a new one";
     /// The coordinator's configuration has no `[sso]` section.
     SsoNotConfigured = "SSO_NOT_CONFIGURED", retry false, exit 2,

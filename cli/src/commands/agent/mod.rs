@@ -92,7 +92,7 @@ pub struct InitArgs {
 #[derive(Args)]
 pub struct TokenText {
     /// Enrollment token. An agent needs a token from `strongroom cluster enroll`. A user needs
-    /// one from `strongroom operator add`
+    /// one from `strongroom user add`
     #[arg(
         value_name = "TOKEN",
         env = "STRONGROOM_ENROLL_TOKEN",
@@ -230,7 +230,7 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
     let token = EnrollToken::from_text(&arguments.token.read()?)?;
     if token.kind == TokenKind::Operator {
         return Err(Error::usage("this token is for a user, not an agent")
-            .with_remedy("use it with `strongroom operator enroll`"));
+            .with_remedy("use it with `strongroom user enroll`"));
     }
     let again = arguments.dir.join(agent_enrollment::CONFIG).exists();
     if token.kind == TokenKind::Agents && arguments.name.is_none() && !again {

@@ -46,7 +46,7 @@ fn describe(view: &KeyVerifyView) -> String {
         "{with} {what}\n\
          keys         {}, {}\n\
          fingerprint  {}\n\
-         signer       {} (compare with `strongroom agent keys`)\n",
+         signing key  {} (compare with `strongroom agent keys`)\n",
         count(view.keks as u64, "cluster key"),
         count(view.deks as u64, "data key"),
         view.fingerprint,

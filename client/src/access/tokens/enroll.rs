@@ -24,7 +24,7 @@ const CODEC: TokenCodec = TokenCodec {
     name: "token",
     missing: || {
         Error::usage("not an enrollment token").with_remedy(format!(
-            "pass the token from `strongroom cluster enroll` or `strongroom operator add`; it \
+            "pass the token from `strongroom cluster enroll` or `strongroom user add`; it \
                  starts with {PREFIX}"
         ))
     },

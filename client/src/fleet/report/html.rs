@@ -31,7 +31,7 @@ const NOTES: [&str; 5] = [
      item was also validated. At \"restore\", the Kubernetes objects were restored into a scratch \
      cluster and compared.",
     "A \"verified\" drill is signed with the cluster's key, as pinned on the machine that generated \
-     this report. For a \"valid\" signature, the signer's identity rests on the coordinators' records.",
+     this report. For a \"valid\" signature, only the coordinators' records show whose key it is.",
     "All other data comes from the coordinators. This file itself is not signed.",
 ];
 

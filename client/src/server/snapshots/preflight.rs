@@ -38,8 +38,8 @@ pub(super) fn require_admin_stays_valid(
         ),
     )
     .with_remedy(
-        "restore as an admin who is not in the snapshot: run `strongroom operator add NAME --role \
-         admin`, then `strongroom operator enroll`; with an external CA, use a certificate with a \
+        "restore as an admin who is not in the snapshot: run `strongroom user add NAME --role \
+         admin`, then `strongroom user enroll`; with an external CA, use a certificate with a \
          different name",
     ))
 }

@@ -60,7 +60,7 @@ impl ServiceContext {
              {node}, not by another admin"
         );
         let remedy = format!(
-            "if this was not authorized, run `strongroom operator revoke {name}`, then rotate the \
+            "if this was not authorized, run `strongroom user revoke {name}`, then rotate the \
              CA and the recovery key (`strongroom fleet authority rotate`, `strongroom key \
              rotate`); otherwise, clear this finding"
         );

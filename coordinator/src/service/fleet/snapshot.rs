@@ -161,7 +161,7 @@ impl ServiceContext {
         // Protect the bundles before capturing the state, which determines the bundles to read.
         let _all_stay = if include_bundles { Some(self.raft.pause_gc().await?) } else { None };
         let (leadership, view) = self.raft.confirm_leadership().await?;
-        // Releases 47aa29c and 06320ed do not send their level and cannot be told apart.
+        // The two 0.1 builds do not send their level and cannot be told apart.
         let readable = request.level_max.max(FIRST_RELEASE_LEVEL.get().into());
         let is_readable = |state: &State| u32::from(state.level().get()) <= readable;
         let state = match is_readable(&view.state) {

@@ -25,16 +25,16 @@ pub enum OperatorCommand {
     /// Create a one-time enrollment token for a user (requires the admin role)
     #[command(after_help = "Examples:
   # Invite a second admin
-  strongroom operator add alice --role admin
+  strongroom user add alice --role admin
 
   # Invite a user who sees only the production clusters
-  strongroom operator add carol --role operator -l env=prod
+  strongroom user add carol --role operator -l env=prod
 
   # Replace a user's lost certificate
-  strongroom operator add bob --role viewer --again
+  strongroom user add bob --role viewer --again
 
   # Unblock a revoked SSO user, or let one register a new personal key
-  strongroom operator add sso-ann-5f2c81d09a3e --again")]
+  strongroom user add sso-ann-5f2c81d09a3e --again")]
     Add(AddArgs),
     /// Print the profile with which colleagues log in through SSO
     ///
@@ -42,12 +42,12 @@ pub enum OperatorCommand {
     /// is not a secret, but publish it where only trusted people can change it.
     #[command(after_help = "Examples:
   # Print the profile for `strongroom login --sso PROFILE`
-  strongroom operator profile")]
+  strongroom user profile")]
     Profile(ProfileArgs),
     /// Enroll as a user with a one-time token, and write your credentials
     #[command(after_help = "Examples:
-  # Enroll with a token from `strongroom operator add`
-  strongroom operator enroll --token-file alice.token")]
+  # Enroll with a token from `strongroom user add`
+  strongroom user enroll --token-file alice.token")]
     Enroll(EnrollArgs),
     /// Regain admin access with the recovery key
     ///
@@ -55,7 +55,7 @@ pub enum OperatorCommand {
     /// host.
     #[command(after_help = "Examples:
   # Issue new admin credentials, prompting for the shares
-  strongroom operator recover --config coordinator.toml --shares --dir admin")]
+  strongroom user recover --config coordinator.toml --shares --dir admin")]
     Recover(recover::RecoverArgs),
     /// Limit a user to the clusters that a label selector matches (requires the admin role)
     ///
@@ -63,10 +63,10 @@ pub enum OperatorCommand {
     /// user enrolls again.
     #[command(after_help = "Examples:
   # Let a user see and affect only the production clusters
-  strongroom operator limit bob -l env=prod
+  strongroom user limit bob -l env=prod
 
   # Remove the limit
-  strongroom operator limit bob --none")]
+  strongroom user limit bob --none")]
     Limit(LimitArgs),
     /// Revoke a user's login, even if they are connected (requires the admin role)
     ///
@@ -74,13 +74,13 @@ pub enum OperatorCommand {
     /// their personal key, and those reads are not audited. Only `strongroom access revoke` ends them.
     #[command(after_help = "Examples:
   # Revoke a user's login, and then their grant
-  strongroom operator revoke bob
+  strongroom user revoke bob
   strongroom access revoke bob")]
     Revoke(RevokeArgs),
     /// List users, including those who have not enrolled yet
     #[command(after_help = "Examples:
   # List users and their roles
-  strongroom operator list")]
+  strongroom user list")]
     List(ListArgs),
 }
 
@@ -152,7 +152,7 @@ pub struct LimitArgs {
     /// Remove the limit
     #[arg(long, conflicts_with = "selector")]
     pub none: bool,
-    /// Limit the user even if `operator list` does not show them, as with an external CA
+    /// Limit the user even if `user list` does not show them, as with an external CA
     #[arg(long, conflicts_with = "none")]
     pub unlisted: bool,
 }
@@ -162,7 +162,7 @@ pub struct LimitArgs {
 pub struct RevokeArgs {
     /// Name of the user
     pub name: String,
-    /// Revoke the user even if `operator list` does not show them. Early releases did not record
+    /// Revoke the user even if `user list` does not show them. Early releases did not record
     /// the first admin
     #[arg(long)]
     pub unlisted: bool,
