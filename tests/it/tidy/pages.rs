@@ -97,7 +97,7 @@ fn pages() -> Vec<PathBuf> {
     let root = workspace();
     let docs = walkdir::WalkDir::new(root.join("docs")).into_iter();
     let docs = docs.map(|entry| entry.expect("the pages are readable").into_path());
-    let more = ["README.md", "benches/README.md", "deploy/examples/README.md"];
+    let more = ["README.md", "CHANGELOG.md", "benches/README.md", "deploy/examples/README.md"];
     docs.filter(|path| path.extension().is_some_and(|end| end == "md"))
         .chain(more.map(|name| root.join(name)))
         .collect()
