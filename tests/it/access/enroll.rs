@@ -1,10 +1,8 @@
-//! Tests of token enrollment for agents and users, automatic certificate renewal, and revocation,
-//! which takes effect immediately, including on open connections.
+//! Tests of token enrollment for agents and users, and the helpers with which other tests enroll.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use prost::Message;
 use proto::authority::{PrivateKey, certificate_digest, certificates_of};
@@ -13,8 +11,8 @@ use proto::tls::{ClientTls, TlsFiles};
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::join_client::JoinClient;
 use proto::{ApiError, v1};
-use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
-use proto_types::{ClusterId, Code, FleetId, NodeId, enroll_token_hash};
+use proto_types::env::{Random, SystemRandom};
+use proto_types::{Code, FleetId, NodeId, enroll_token_hash};
 use serde_json::Value;
 use tests::cli::{Cli, CliOutput, clear_inherited_env};
 use tests::faults::malicious_coordinator::MaliciousCoordinator;
@@ -23,9 +21,7 @@ use tests::host::binary::strongroom;
 use tests::host::process::Process;
 use tests::protocol::client::assert_refused;
 use tests::wait::{until, until_true};
-use tests::{BootstrappedFleet, CoordinatorHost, GrpcResultExt, Runbook, TestPrincipal, text};
-use tonic::Status;
-use tonic_prost::ProstCodec;
+use tests::{BootstrappedFleet, CoordinatorHost, GrpcResultExt, TestPrincipal, text};
 
 const REFUSED: &str = "the token is not valid: ask an admin for a new one";
 
@@ -311,7 +307,7 @@ pub(crate) async fn enroll_operator(
     directory
 }
 
-fn operator_tls(directory: &Path) -> TlsFiles {
+pub(super) fn operator_tls(directory: &Path) -> TlsFiles {
     let at = |name: &str| directory.join(name);
     TlsFiles { ca: at("ca.pem"), certificate: at("operator.pem"), key: at("operator.key") }
 }
@@ -320,162 +316,6 @@ pub(crate) async fn operate(directory: &Path, arguments: &[&str]) -> CliOutput {
     let mut all = vec!["--operator-dir", text(directory)];
     all.extend(arguments);
     Cli::without_operator().run(&all).await
-}
-
-/// Opens a health watch stream, which never ends on its own.
-async fn watch(party: &TestPrincipal, address: &str) -> tonic::Streaming<()> {
-    let mut client = tonic::client::Grpc::new(party.channel(address));
-    client.ready().await.expect("it connects");
-    let path = "/grpc.health.v1.Health/Watch".parse().expect("a path");
-    let codec = ProstCodec::<(), ()>::default();
-    let watching = client.server_streaming(tonic::Request::new(()), path, codec).await;
-    let mut stream = watching.expect("watches").into_inner();
-    assert!(stream.message().await.expect("a message").is_some());
-    stream
-}
-
-async fn wait_for_stream_error(mut stream: tonic::Streaming<()>) -> Status {
-    let waiting = tokio::time::timeout(Duration::from_secs(10), stream.message()).await;
-    waiting.expect("it ends within seconds").expect_err("it is cut off")
-}
-
-/// Checks an agent whose cluster is unknown, as after restoring a snapshot that predates the
-/// cluster.
-async fn agent_of_an_unknown_cluster(fleet: &BootstrappedFleet, address: &str) {
-    let late = Who::Agent(ClusterId::random(&SystemRandom));
-    let process = v1::AgentProcess {
-        directory_id: vec![7; 16].into(),
-        place_id: vec![8; 16].into(),
-        host: "late-host".to_owned(),
-        ..Default::default()
-    };
-    let request = v1::AttendRequest { process: Some(process), ..Default::default() };
-    let agent = TestPrincipal::from_files(&fleet.certify("late", late));
-    let refused = agent.backup(address).attend(request).await.answer();
-    assert_refused("an unknown cluster", refused, Code::ClusterNotFound, &[]);
-    let found = fleet.json(0, &["finding", "list"]).await;
-    let found = found.as_array().expect("a list").iter();
-    let mut found = found.filter(|finding| finding["kind"] == "cluster-unknown");
-    let message = found.next().expect("people are told").to_string();
-    assert!(
-        message.contains("late-host (127.0.0.1") && message.contains("cluster enroll"),
-        "{message}"
-    );
-}
-
-#[tests::simulated]
-async fn revoke_ends_open_streams_and_every_new_request() {
-    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
-    let address = fleet.hosts[0].address().to_owned();
-    let bob = enroll_operator(&fleet, "bob", "admin", &[]).await;
-    let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
-    let (of_bob, of_ann) = (
-        TestPrincipal::from_files(&operator_tls(&bob)),
-        TestPrincipal::from_files(&operator_tls(&ann)),
-    );
-    let (cut, stays) = (watch(&of_bob, &address).await, watch(&of_ann, &address).await);
-    let own = operate(&bob, &["operator", "revoke", "bob"]).await;
-    own.assert_refused("oneself", Code::Conflict, &["your own"]);
-    let refused = operate(&ann, &["operator", "revoke", "bob"]).await;
-    refused.assert_refused("a viewer", Code::PermissionDenied, &["role admin"]);
-    let typo = operate(&bob, &["operator", "revoke", "annn"]).await;
-    typo.assert_refused("a typo", Code::NothingMatches, &["\"annn\"", " ann?"]);
-    let done = fleet.json(0, &["operator", "revoke", "bob"]).await;
-    assert_eq!((&done["revoked"], &done["was_known"]), (&true.into(), &true.into()));
-    let status = wait_for_stream_error(cut).await;
-    assert_eq!(ApiError::from(status).code(), Code::Unauthenticated);
-    let refused = operate(&bob, &["status"]).await;
-    refused.assert_refused("after it", Code::Unauthenticated, &["revoked"]);
-    // Requests on the existing connection are also rejected.
-    let refused =
-        of_bob.fleet(&address).get_status(v1::GetStatusRequest { stale: true, brief: false }).await;
-    assert_refused("stale too", refused.answer(), Code::Unauthenticated, &["revoked"]);
-    let _ = operate(&ann, &["status"]).await.success();
-    drop(stays);
-
-    // Revoke an agent in the middle of an upload.
-    let token = cluster_token(&fleet, &["harbour"]).await;
-    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
-    let _ = agent.enroll(&token, &[]).await.success();
-    agent_of_an_unknown_cluster(&fleet, &address).await;
-    agent.start().await;
-    let _ = agent.backup().await.success();
-    let of_agent = TestPrincipal::from_files(&agent.tls());
-    let uploading = upload_and_hold(&of_agent, &address);
-    tokio::pin!(uploading);
-    let held = tokio::time::timeout(Duration::from_millis(300), &mut uploading).await;
-    assert!(held.is_err(), "it waits for more: {held:?}");
-    let is_revoked = async || {
-        let listed = fleet.json(0, &["cluster", "list"]).await[0]["revoked"].clone();
-        let status = fleet.json(0, &["status"]).await;
-        assert_eq!(status["clusters"][0]["cluster"]["revoked"], listed, "{status}");
-        listed
-    };
-    assert_eq!(is_revoked().await, false);
-    let _ = fleet.json(0, &["cluster", "revoke", "harbour"]).await;
-    assert_eq!(is_revoked().await, true);
-    let ended = tokio::time::timeout(Duration::from_secs(10), &mut uploading).await;
-    assert_eq!(ended.expect("within seconds").expect_err("cut off").code(), Code::Unauthenticated);
-    let refused = agent.backup().await;
-    assert_ne!(refused.exit, 0, "{refused:?}");
-    let listed = fleet.json(0, &["audit", "list"]).await;
-    let events = listed.as_array().expect("a list");
-    assert_eq!(
-        events.iter().filter(|e| e["act"] == "revoke" && e["outcome"] == "accepted").count(),
-        2
-    );
-    // A new token re-enrolls the running agent with its existing ID and backups.
-    let token = cluster_token(&fleet, &["harbour", "--again"]).await;
-    let again = agent.enroll(&token, &[]).await.success().json();
-    assert_eq!(again["again"], true);
-    let _ = agent.log().wait_for("certificate_taken_over", |_| true).await;
-    let point = agent.backup().await.success().json();
-    assert_eq!(point["sequence"], 2, "{point}");
-    assert_eq!(is_revoked().await, false);
-    // A revocation is part of the replicated state, so it survives a coordinator restart.
-    assert!(fleet.hosts[0].stop().await.success());
-    fleet.start_first_host().await;
-    let refused = operate(&bob, &["status"]).await;
-    refused.assert_refused("after a restart", Code::Unauthenticated, &["revoked"]);
-}
-
-#[tests::simulated]
-async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
-    let mut fleet = BootstrappedFleet::bootstrap(loopback(3)).await;
-    for host in [1, 2] {
-        fleet.join_and_promote(host).await;
-    }
-    let bob = TestPrincipal::from_files(&operator_tls(
-        &enroll_operator(&fleet, "bob", "viewer", &[]).await,
-    ));
-    let addresses: Vec<String> = fleet.hosts.iter().map(|host| host.address().to_owned()).collect();
-    let mut open = Vec::new();
-    for address in &addresses {
-        open.push(watch(&bob, address).await);
-    }
-    let admin = TestPrincipal::from_files(&fleet.admin());
-    let request = v1::GetStatusRequest { stale: false, brief: false };
-    let status = admin.fleet(&addresses[0]).get_status(request).await.answer().expect("a status");
-    let follower = status.nodes.iter().find(|node| node.node_id != status.leader_id);
-    let asked = &follower.expect("three nodes").address;
-    let directory = fleet.directory().join("asks-a-follower");
-    let cli = Cli::for_fleet(&directory, std::slice::from_ref(asked), &fleet.admin());
-    assert_eq!(cli.json(&["operator", "revoke", "bob"]).await["revoked"], true);
-    for stream in open {
-        assert_eq!(
-            ApiError::from(wait_for_stream_error(stream).await).code(),
-            Code::Unauthenticated
-        );
-    }
-}
-
-/// Opens an upload and never sends its first message.
-async fn upload_and_hold(agent: &TestPrincipal, address: &str) -> Result<(), ApiError> {
-    let (sender, receiver) = tokio::sync::mpsc::channel::<v1::UploadBundleRequest>(1);
-    let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    let done = agent.backup(address).upload_bundle(stream).await.answer().map(drop);
-    drop(sender);
-    done
 }
 
 #[tests::simulated]
@@ -554,196 +394,4 @@ async fn auto_approved_token_enrolls_new_clusters_until_revoked() {
     std::fs::set_permissions(fleet.admin().key, exposed).expect("the admin's key");
     let status = fleet.json(0, &["node", "list"]).await;
     assert!(status["warnings"].to_string().contains("chmod 600"), "{status}");
-}
-
-/// Certificates last only seconds here, so any client that still works must have renewed.
-#[tokio::test]
-async fn renewal_of_all_certificates_needs_no_restart() {
-    let mut fleet = BootstrappedFleet::bootstrap(loopback(2)).await;
-    assert!(fleet.hosts[0].stop().await.success());
-    let config = fleet.hosts[0].directory().join("coordinator.toml");
-    let config_text = std::fs::read_to_string(&config).expect("coordinator.toml");
-    let lives = "\n[certificates]\nagent_seconds = 36\noperator_seconds = 36\n\
-                 coordinator_seconds = 36\n";
-    std::fs::write(&config, config_text + lives).expect("coordinator.toml");
-    fleet.start_first_host().await;
-    let token = cluster_token(&fleet, &["harbour"]).await;
-    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
-    let _ = agent.enroll(&token, &[]).await.success();
-    agent.start().await;
-    let token = fleet.token(1, &[]).await;
-    let _ = fleet.join(1, &token).await.success();
-    fleet.hosts[1].start();
-    let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
-    let node = fleet.hosts[1].directory().join("tls/node.pem");
-    let files = [agent.tls().certificate, node, operator_tls(&ann).certificate];
-    let first = files.clone().map(|path| std::fs::read(path).expect("a certificate"));
-    let ends = first.clone().map(|pem| {
-        let leaf = certificates_of(&pem).expect("certificates").remove(0);
-        proto::authority::CertificateMetadata::of(&leaf).expect("facts").ends
-    });
-    let last = *ends.iter().max().expect("three");
-    until_true("all first certificates have ended", async || {
-        // A user's certificate is renewed when it is used.
-        let _ = operate(&ann, &["status"]).await.success();
-        SystemClock.now() > last
-    })
-    .await;
-    for (path, first) in files.iter().zip(&first) {
-        assert_ne!(&std::fs::read(path).expect("a certificate"), first, "{}", path.display());
-    }
-    let _ = agent.log().wait_for("certificate_renewed", |_| true).await;
-    let _ = fleet.hosts[1].log().wait_for("certificate_renewed", |_| true).await;
-    let _ = agent.backup().await.success();
-    until_true("the second coordinator is reached", async || {
-        let nodes = fleet.json(0, &["node", "list"]).await;
-        nodes["nodes"].as_array().expect("nodes").iter().all(|node| node["reachable"] == true)
-    })
-    .await;
-    let listed = fleet.json(0, &["operator", "list"]).await;
-    let names = listed.as_array().expect("a list").iter().map(|operator| &operator["name"]);
-    assert_eq!(names.collect::<Vec<_>>(), ["admin", "ann"], "{listed}");
-    let renewed = fleet.json(0, &["audit", "list"]).await;
-    let renewed =
-        renewed.as_array().expect("a list").iter().filter(|e| e["act"] == "renew-certificate");
-    let actors: std::collections::BTreeSet<String> =
-        renewed.map(|entry| entry["actor"]["kind"].to_string()).collect();
-    assert_eq!(actors.len(), 3, "{actors:?}");
-}
-
-/// Reissues a certificate with a lifetime of one second.
-fn reissue_short_lived(fleet: &BootstrappedFleet, files: &TlsFiles) {
-    use proto::authority::{CertificateTerms, IntermediateCa};
-    let host = &fleet.hosts[0];
-    let authority = IntermediateCa::from_pem(
-        host.text("tls/authority.pem").as_bytes(),
-        &host.text("tls/authority.key"),
-    );
-    let present = files.load().expect("certificates");
-    let identity = present.identity().clone();
-    let key = PrivateKey::generate().expect("a key");
-    let term =
-        CertificateTerms { generation: present.certificate_metadata().generation, life_ms: 1000 };
-    let now = SystemClock.now();
-    let certified = authority.and_then(|a| a.certify(&identity, &key, &term, now, &SystemRandom));
-    std::fs::write(&files.certificate, certified.expect("certified").chain).expect("written");
-    std::fs::write(&files.key, key.to_pem().as_bytes()).expect("written");
-}
-
-#[tokio::test]
-async fn certificates_expired_are_recovered_by_runbook() {
-    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
-    let token = cluster_token(&fleet, &["harbour"]).await;
-    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
-    let _ = agent.enroll(&token, &[]).await.success();
-    agent.start().await;
-    let _ = agent.backup().await.success();
-    drop(agent.process.take());
-    let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
-    assert!(fleet.hosts[0].stop().await.success());
-
-    let directory = fleet.hosts[0].directory().to_owned();
-    let at = |name: &str| directory.join("tls").join(name);
-    let node = TlsFiles { ca: at("ca.pem"), certificate: at("node.pem"), key: at("node.key") };
-    let all = [node, fleet.admin(), agent.tls(), operator_tls(&ann)];
-    for files in &all {
-        reissue_short_lived(&fleet, files);
-    }
-    let ends = |files: &TlsFiles| files.load().expect("certificates").certificate_metadata().ends;
-    let last = all.iter().map(ends).max().expect("four");
-    until_true("they have ended", async || SystemClock.now() > last).await;
-
-    let host = fleet.directory().join("runbook");
-    std::fs::create_dir_all(&host).expect("a directory");
-    Runbook::link_coordinator_dir(&host, &directory);
-    let mut page = Runbook::for_new_hosts(&host, "certificates-ended.md");
-    let operator = fleet.operator();
-    let variables = [("OPERATOR", text(&operator)), ("NAME", "ann"), ("CLUSTER", "harbour")];
-    page.run_in(&host, &variables).await;
-    until_true("the fleet serves", async || operate(&operator, &["status"]).await.exit == 0).await;
-    let seen = page.run_in(&host, &variables).await;
-    assert!(seen.contains("coordinator-1"), "{seen}");
-    let token_of = |printed: &str| {
-        let word = printed.split_whitespace().find(|word| word.starts_with("strongroom-enroll-"));
-        word.expect("a token").to_owned()
-    };
-    let token = token_of(&page.run_in(&host, &variables).await);
-    let enrolled = ["operator", "enroll", &token, "--dir", text(&ann)];
-    assert_eq!(Cli::without_operator().run(&enrolled).await.success().json()["again"], true);
-    let _ = operate(&ann, &["status"]).await.success();
-    let token = token_of(&page.run_in(&host, &variables).await);
-    page.finish();
-    let again = agent.enroll(&token, &[]).await.success().json();
-    assert_eq!(again["again"], true);
-    agent.start().await;
-    assert_eq!(agent.backup().await.success().json()["sequence"], 2);
-
-    // The recovery key also renews the CA, using the replicated state if the first coordinator's
-    // key file is missing.
-    let stopped = Cli::without_operator();
-    let seed = fleet.directory().join("keys/recovery.key");
-    let config = directory.join("coordinator.toml");
-    let renew = ["fleet", "renew", "--config", text(&config), "--recovery-key", text(&seed)];
-    let before = fleet.hosts[0].text("tls/authority.pem");
-    let renewed = stopped.run(&renew).await.success().json();
-    assert_eq!(renewed["authority_renewed"], true);
-    assert_ne!(fleet.hosts[0].text("tls/authority.pem"), before);
-    std::fs::remove_file(at("authority.sealed")).expect("removed");
-    stopped.run(&renew).await.assert_refused("while it runs", Code::Busy, &["in use"]);
-    drop(page);
-    let _ = stopped.run(&renew).await.success();
-    fleet.start_first_host().await;
-    let done = until("the agent is let in again", async || {
-        let done = agent.backup().await;
-        (done.exit == 0).then_some(done)
-    })
-    .await;
-    assert_eq!(done.json()["sequence"], 3);
-}
-
-#[tests::simulated]
-async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
-    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
-    let token = cluster_token(&fleet, &["harbour"]).await;
-    let agent = EnrolledAgent::in_directory(&fleet, "harbour");
-    let _ = agent.enroll(&token, &[]).await.success();
-    let bob = enroll_operator(&fleet, "bob", "admin", &[]).await;
-    let ann = enroll_operator(&fleet, "ann", "operator", &[]).await;
-    let refused = operate(&ann, &["cluster", "delete", "harbour"]).await;
-    refused.assert_refused("no admin", Code::PermissionDenied, &["role admin"]);
-    let asked = fleet.json(0, &["cluster", "delete", "harbour"]).await;
-    let act = asked["act"].as_u64().expect("a number").to_string();
-    let own = fleet.run_as_admin(0, &["pending", "approve", &act]).await;
-    own.assert_refused("the same admin", Code::PermissionDenied, &["another admin"]);
-    let approved = operate(&bob, &["pending", "approve", &act]).await.success().json();
-    assert!(approved["due"].is_string(), "{approved}");
-    let listed = operate(&ann, &["pending", "list"]).await.success().json();
-    assert_eq!(listed["delay_ms"], 72 * 3_600_000);
-    let waits = &listed["acts"][0];
-    let actual = [&waits["what"], &waits["cluster"], &waits["requested_by"], &waits["approved_by"]];
-    assert_eq!(actual, ["delete-cluster", "harbour", "admin", "bob"]);
-    let findings = fleet.json(0, &["finding", "list"]).await;
-    let findings = findings.as_array().expect("a list").clone();
-    assert!(findings.iter().any(|f| f["kind"] == "act-waits" && f["cluster"] == "harbour"));
-    let cancelled = fleet.json(0, &["pending", "cancel", &act]).await;
-    assert_eq!(cancelled["approved"], false);
-    let listed = fleet.json(0, &["pending", "list"]).await;
-    assert_eq!(listed["acts"].as_array().map(Vec::len), Some(0));
-    assert_eq!(fleet.json(0, &["cluster", "list"]).await[0]["name"], "harbour");
-    // Shortening the delay is itself a pending change. Lengthening it takes effect immediately.
-    let shorter = fleet.json(0, &["pending", "delay", "1h"]).await;
-    assert!(shorter["act"].is_u64(), "{shorter}");
-    let _ = fleet.json(0, &["pending", "delay", "4d", "--floor"]).await;
-    let listed = fleet.json(0, &["pending", "list"]).await;
-    assert_eq!((&listed["delay_ms"], &listed["floor"]), (&345_600_000.into(), &true.into()));
-    let events = fleet.json(0, &["audit", "list"]).await;
-    let events: std::collections::BTreeSet<String> = events
-        .as_array()
-        .expect("a list")
-        .iter()
-        .filter_map(|entry| entry["act"].as_str().map(str::to_owned))
-        .collect();
-    for act in ["request-act", "approve-act", "cancel-act", "set-act-delay"] {
-        assert!(events.contains(act), "{act} in {events:?}");
-    }
 }

@@ -610,7 +610,7 @@ fn operations_every_runbook_has_a_test() {
         "recovery/all_lost.rs",
         "access/ca_rotation.rs",
         "keys/validation.rs",
-        "access/enroll.rs",
+        "access/renewal.rs",
         "kubernetes/lost_cluster.rs",
         "recovery/loss.rs",
         "neuvector/lost.rs",
