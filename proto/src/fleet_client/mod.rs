@@ -11,7 +11,7 @@ pub(crate) mod proxy_tunnel;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -147,9 +147,7 @@ impl FleetClient {
         let mut client = Self::build(env, addresses, &tls.client(), tls.identity().fleet, policy)?;
         client.adopt_certificate(tls);
         let met = address_cache::read(&memory);
-        let generation_file = memory.with_file_name(GENERATION_FILE);
-        client.newest = Mutex::new(Generation::read(&generation_file));
-        client.generation_file = Some(generation_file);
+        client.load_generation(&memory);
         client.memory = Some(memory);
         client.set_discovered(&met);
         Ok(Arc::new(client))
@@ -165,6 +163,27 @@ impl FleetClient {
         policy: RetryPolicy,
     ) -> Result<Arc<Self>, ApiError> {
         Self::build(env, addresses, tls, fleet, policy).map(Arc::new)
+    }
+
+    /// Like [`Self::of_fleet`], but also rejects a fleet older than the generation that is saved
+    /// next to the address cache `memory`.
+    pub fn of_known_fleet(
+        env: Env,
+        addresses: Vec<String>,
+        tls: &ClientTls,
+        fleet: FleetId,
+        policy: RetryPolicy,
+        memory: &Path,
+    ) -> Result<Arc<Self>, ApiError> {
+        let mut client = Self::build(env, addresses, tls, fleet, policy)?;
+        client.load_generation(memory);
+        Ok(Arc::new(client))
+    }
+
+    fn load_generation(&mut self, memory: &Path) {
+        let file = memory.with_file_name(GENERATION_FILE);
+        self.newest = Mutex::new(Generation::read(&file));
+        self.generation_file = Some(file);
     }
 
     fn build(

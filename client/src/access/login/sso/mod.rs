@@ -211,7 +211,7 @@ impl Login<'_> {
     }
 
     /// Returns a client that authenticates the coordinators and presents no certificate, because the
-    /// previous one may have expired.
+    /// previous one may have expired. It rejects a fleet that the directory knows to be superseded.
     async fn anonymous_client(
         &self,
         profile: Option<&SsoProfile>,
@@ -240,7 +240,11 @@ impl Login<'_> {
             }
         };
         let env = self.network_for(&addresses).await?;
-        Ok(FleetClient::of_fleet(env, addresses, &tls, fleet, RetryPolicy::default())?)
+        let policy = RetryPolicy::default();
+        Ok(match existing.map(|existing| &existing.config.met) {
+            Some(met) => FleetClient::of_known_fleet(env, addresses, &tls, fleet, policy, met)?,
+            None => FleetClient::of_fleet(env, addresses, &tls, fleet, policy)?,
+        })
     }
 
     /// Warns if the user has registered a personal key that this machine does not have.
