@@ -6,10 +6,15 @@
 //! The tests run a short fuzzing pass over each parser, with a fixed seed.
 
 use std::io::Write;
-use std::sync::LazyLock;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
 
 use client::access::tokens::enroll::EnrollToken;
 use client::access::tokens::join::JoinToken;
+use client::access::tokens::profile::SsoProfile;
+use client::files::age_file::is_age_file;
+use client::files::identities::Identities;
+use client::files::keys::decrypt_share;
 use coordinator::snapshot_file;
 use coordinator_core::codec;
 use point::export::ExportPointStore;
@@ -21,15 +26,39 @@ mod grpc;
 pub mod pki;
 pub mod raw_codec;
 
-/// Parses enrollment and join tokens as users paste them.
+/// Parses enrollment tokens, join tokens and SSO profiles as users paste them, alone or within a
+/// command.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
+    let assert_is_word = |token: &str| assert!(text.split_whitespace().any(|word| word == token));
     if let Ok(token) = EnrollToken::from_text(text) {
-        assert_eq!(token.to_text().as_str(), text.trim());
+        assert_is_word(&token.to_text());
     }
     if let Ok(token) = JoinToken::from_text(text) {
-        assert_eq!(token.to_text().as_str(), text.trim());
+        assert_is_word(&token.to_text());
     }
+    if let Ok(profile) = SsoProfile::from_text(text) {
+        assert_is_word(&profile.to_text());
+    }
+}
+
+/// Reads a share file. An age file that the test key decrypts must contain the fixtures' share.
+pub fn share_file(bytes: &[u8]) {
+    const SHARE: &str = include_str!("../../bundle/tests/fixtures/shares-v1/share-1-of-5.txt");
+    if let Some(share) = read_share(bytes).filter(|_| is_age_file(bytes)) {
+        let expected = bundle::RecoveryShare::from_text(SHARE).expect("a share");
+        assert_eq!(share.digest(), expected.digest());
+    }
+}
+
+fn read_share(bytes: &[u8]) -> Option<bundle::RecoveryShare> {
+    static IDENTITIES: LazyLock<Identities> = LazyLock::new(|| {
+        let key = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/age/identity.txt");
+        Identities::from_files(vec![key], Arc::new(()))
+    });
+    let mut file = tempfile::NamedTempFile::new_in(grpc::scratch_dir()).expect("a file");
+    file.write_all(bytes).expect("a file in memory");
+    decrypt_share(file.path(), &IDENTITIES).ok()
 }
 
 /// Parses a file in the format of `snapshot save`.
@@ -49,7 +78,7 @@ pub fn export_file(bytes: &[u8]) {
 /// Parses a Vault or Consul snapshot. An accepted snapshot's chunks must reassemble into an
 /// equivalent one.
 pub fn archive_file(bytes: &[u8]) {
-    let check = |bytes: Vec<u8>| vault_format::Snapshot::check(std::sync::Arc::new(bytes));
+    let check = |bytes: Vec<u8>| vault_format::Snapshot::check(Arc::new(bytes));
     let Ok(snapshot) = check(bytes.to_vec()) else { return };
     let _ = (snapshot.consul(&mut drop), snapshot.vault(None));
     let mut pieces = snapshot.chunks().expect("it was read once");
@@ -193,6 +222,13 @@ mod tests {
         let rows = hex_lines(&[file]);
         assert_eq!(rows.len(), 7);
         fuzz_with_mutations(super::access_data, &rows);
+    }
+
+    #[test]
+    fn fuzz_encrypted_shares_and_their_mutations() {
+        let shares = files("tests/fixtures/age/shares");
+        assert_eq!(shares.iter().filter_map(|file| super::read_share(file)).count(), 2);
+        fuzz_with_mutations(super::share_file, &shares);
     }
 
     #[test]

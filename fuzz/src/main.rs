@@ -17,6 +17,7 @@ fn select_target() -> fn(&[u8]) {
         "neuvector_file" => parsers::neuvector_file,
         "plaintext" => bundle::fuzz::plaintext,
         "policy_file" => parsers::policy_file,
+        "share_file" => parsers::share_file,
         "snapshot_file" => parsers::snapshot_file,
         "state_codec" => parsers::state_codec,
         "token" => parsers::token,

@@ -302,6 +302,25 @@ fn retry_after_takes_seconds_or_a_date_up_to_an_hour() {
     }
 }
 
+#[test]
+fn random_retry_after_never_exceeds_an_hour() {
+    let now = LogTime::from_millis(784_111_747_000);
+    for seed in 0..2000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let seconds = random.u64(..7200);
+        let mut header = seconds.to_string();
+        assert_eq!(retry_after_ms(&header, now), (seconds * 1000).min(HOUR_MS), "seed {seed}");
+        if random.bool() {
+            header = "Sun, 06 Nov 1994 08:49:37 GMT".to_owned();
+        }
+        let start = random.usize(..header.len());
+        let end = (start + random.usize(..5)).min(header.len());
+        let pieces = ["", " ", "-", "+2359", "(", ":", "0", "9999", "99999999999999999", "\u{e9}"];
+        header.replace_range(start..end, random.choice(pieces).unwrap());
+        assert!(retry_after_ms(&header, now) <= HOUR_MS, "seed {seed}: {header}");
+    }
+}
+
 /// The test vector of the Standard Webhooks libraries.
 #[test]
 fn signature_matches_the_standard_webhooks_vector() {

@@ -66,6 +66,9 @@ impl SsoProfile {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
 
     /// A frozen profile that all later versions must parse.
@@ -87,5 +90,27 @@ mod tests {
                 proto_types::Code::InvalidArgument
             );
         }
+    }
+
+    /// The checksum is recomputed, so that the changes reach the parser.
+    #[test]
+    fn changed_profile_is_rejected_or_encodes_identically() {
+        let original = URL_SAFE_NO_PAD.decode(&FROZEN[PREFIX.len()..]).unwrap();
+        let mut accepted = 0;
+        for seed in 0..2000 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut bytes = original[..original.len() - 4].to_vec();
+            let start = random.usize(..bytes.len());
+            let end = (start + random.usize(..3)).min(bytes.len());
+            let inserted: Vec<u8> = (0..random.usize(..3)).map(|_| random.u8(..)).collect();
+            bytes.splice(start..end, inserted);
+            bytes.extend(CODEC.checksum(&bytes));
+            let text = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes));
+            if let Ok(profile) = SsoProfile::from_text(&text) {
+                assert_eq!(profile.to_text(), text, "seed {seed}");
+                accepted += 1;
+            }
+        }
+        assert!((100..1900).contains(&accepted), "{accepted}");
     }
 }

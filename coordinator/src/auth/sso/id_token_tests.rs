@@ -206,3 +206,25 @@ fn id_token_with_random_changes_is_rejected() {
         assert_eq!(result.is_ok(), changed == *original, "seed {seed}: {changed}");
     }
 }
+
+#[test]
+fn malformed_published_keys_neither_verify_nor_hide_others() {
+    let (config, now) = (config(), LogTime::from_millis(NOW * 1000));
+    let message = unsigned(json!({"alg": "EdDSA"}), json!({}));
+    let (valid, forged) = (signed_by(1, &message), signed_by(9, &message));
+    let names = ["kty", "crv", "x", "y", "n", "e", "k", "kid", "alg", "use"];
+    let values =
+        json!([null, 7, [], {}, "", "!", "AA", "RSA", "EC", "oct", "P-256", "EdDSA", RSA_MODULUS]);
+    for seed in 0..200 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut changed = jwk(2);
+        for _ in 0..random.usize(1..6) {
+            let value = random.choice(values.as_array().unwrap()).unwrap();
+            changed[random.choice(names).unwrap()] = value.clone();
+        }
+        let keys = KeySet::parse(&json!({"keys": [changed, jwk(1)]}));
+        let error = |token: &str| verify(&config, &keys, token, "n", now).err();
+        let errors = (error(&valid), error(&forged));
+        assert_eq!(errors, (None, Some(TokenError::Signature)), "seed {seed}: {changed}");
+    }
+}
