@@ -1,18 +1,25 @@
-// Usage: node server.mjs PACKAGE_DIRECTORY PORT
+// Usage: node server.mjs PACKAGE_DIRECTORY PORT [ADDRESS]
 // Runs npm's oidc-provider on loopback, with the public client `strongroom`. Tests control it by posting JSON:
 //
 //   /test/user     {name, groups}   adds or changes a user, or removes one if `groups` is null
 //   /test/rotate   {}               replaces the signing key
 //   /test/tamper   {claims, replay} changes claims of the next ID token, or replaces it with the previous one
 //   /test/browse   {url, user}      signs in at `url` as a browser would, and returns the last page
+//   /test/webhook  any              records a notification, and returns all recorded ones
+//
+// With ADDRESS, it serves HTTPS on that address instead, with tls.crt and tls.key from the current directory.
 import { generateKeyPairSync, randomUUID, sign } from 'node:crypto';
-import { createServer } from 'node:http';
+import { readFileSync } from 'node:fs';
+import http from 'node:http';
+import https from 'node:https';
 import { json } from 'node:stream/consumers';
 import { pathToFileURL } from 'node:url';
 
-const [directory, port] = process.argv.slice(2);
+const [directory, port, address] = process.argv.slice(2);
 const { default: Provider } = await import(pathToFileURL(`${directory}/lib/index.js`).href);
-const issuer = `http://127.0.0.1:${port}`;
+const issuer = address ? `https://${address}:${port}` : `http://127.0.0.1:${port}`;
+const tls = address ? { cert: readFileSync('tls.crt'), key: readFileSync('tls.key') } : {};
+const notifications = [];
 const users = new Map();
 let tampering = {};
 let previousToken;
@@ -99,9 +106,10 @@ const controls = {
   '/test/rotate': () => void (provider = createProvider()),
   '/test/tamper': (wanted) => void (tampering = wanted),
   '/test/browse': browse,
+  '/test/webhook': (message) => (notifications.push(message), notifications),
 };
 
-createServer(async (request, response) => {
+(address ? https : http).createServer(tls, async (request, response) => {
   try {
     const control = controls[request.url];
     if (control) response.end(JSON.stringify((await control(await json(request))) ?? {}));
@@ -110,4 +118,4 @@ createServer(async (request, response) => {
   } catch (error) {
     response.writeHead(500).end(error.stack);
   }
-}).listen(Number(port), '127.0.0.1');
+}).listen(Number(port), address ?? '127.0.0.1');
