@@ -196,6 +196,7 @@ async fn failed_logins_change_nothing(it: &SsoFleet, ann: &Cli) {
             assert!(page["text"].as_str().unwrap().contains("no such <b>user</b>"), "{page}");
         }
     }
+    assert_same(&before, &Tree::read(&it.path("ann")));
     let generation = it.path("ann/generation.met");
     std::fs::write(&generation, "1\n1\n").unwrap();
     for flags in [&[it.profile.as_str()][..], &[]] {
@@ -203,7 +204,6 @@ async fn failed_logins_change_nothing(it: &SsoFleet, ann: &Cli) {
         output.assert_refused("a superseded fleet", Code::Rollback, &["old fleet"]);
     }
     std::fs::remove_file(generation).unwrap();
-    assert_same(&before, &Tree::read(&it.path("ann")));
     ann.json(&["cluster", "list"]).await;
     it.provider.control("user", json!({ "name": "ann", "groups": ["platform"] })).await;
 

@@ -226,7 +226,8 @@ impl Login<'_> {
                 let path = &config.tls.ca;
                 let ca = InputLimit::PEM.read(path).map_err(|it| Error::io("read", path, &it))?;
                 let mut addresses = config.coordinators.clone();
-                addresses.extend(address_cache::read(&config.met));
+                let cached = address_cache::read(&config.met).into_iter();
+                addresses.extend(cached.filter(|it| !config.coordinators.contains(it)));
                 (identity.fleet, ClientTls::new(&ca, None, identity.fleet)?, addresses)
             }
             (None, None) => {
