@@ -1,6 +1,7 @@
 //! Describes the replicated state in the messages of the gRPC API. Coordinators use it to answer
 //! requests, and clients use it to read a bucket's catalog without a coordinator.
 
+mod remedy;
 mod stored_text;
 
 use bytes::Bytes;
@@ -10,6 +11,8 @@ use coordinator_core::{
 };
 use proto::v1;
 use proto_types::{BundleId, Sequence};
+
+pub use remedy::{clear_command, completed_remedy};
 
 /// Returns all clusters, sorted by name.
 pub fn clusters(state: &State) -> Vec<v1::Cluster> {

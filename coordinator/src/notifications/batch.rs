@@ -84,9 +84,14 @@ fn displayed(event: &NotificationEvent) -> NotificationEvent {
         last_seen: event.time,
         message: event.message.clone(),
         remedy: event.remedy.clone(),
-        held: Vec::new(),
+        held: event.held.clone(),
     };
-    let shown = coordinator_messages::finding(&event.key, &stored, None);
+    let mut shown = coordinator_messages::finding(&event.key, &stored, None);
+    // A verdict's key does not identify a finding.
+    if !is_verdict(event.change) {
+        shown.cluster_name.clone_from(&event.cluster_name);
+        shown.remedy = coordinator_messages::completed_remedy(&shown);
+    }
     NotificationEvent { message: shown.message, remedy: shown.remedy, ..event.clone() }
 }
 

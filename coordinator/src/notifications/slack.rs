@@ -39,6 +39,10 @@ pub(super) fn render(message: &NotificationMessage) -> Value {
     blocks.extend(groups.iter().map(|group| section(&escape(group, bytes_max))));
     let footer = json!({"type": "context", "elements": [plain_text(&message.id)]});
     blocks.push(footer);
+    // Push notifications show only `text`. A title contains no free text.
+    if let Some(title) = groups.first().and_then(|group| group.lines().next()) {
+        headline.push_str(&format!(". {title}"));
+    }
     json!({"text": escape(&headline, BLOCK_BYTES_MAX), "mrkdwn": false, "blocks": blocks})
 }
 

@@ -9,7 +9,7 @@ use coordinator_core::{
     RaiseFinding, RaiseLevel, RecordDelivery, RecoveryPublicKey, RegisterCluster, Request, State,
     Voters, apply,
 };
-use proto_types::{ClusterId, LogIndex, LogTime, Severity, SigningPublicKey};
+use proto_types::{ClusterId, LogIndex, LogTime, Sequence, Severity, SigningPublicKey};
 use serde_json::{Value, json};
 
 use super::batch::{self, NotificationMessage};
@@ -235,6 +235,27 @@ fn slack_shows_hostile_text_as_text_and_omits_no_kind() {
     let groups: Vec<usize> =
         leader.deliver(1).iter().map(|it| section_texts(it).len() - 1).collect();
     assert_eq!(groups, [12, 12, 6]);
+}
+
+#[test]
+fn remedy_has_complete_commands_and_preview_names_the_problem() {
+    let mut leader = TestLeader::new(1);
+    leader.round();
+    let raise = RaiseFinding {
+        key: key(FindingScope::Cluster(cluster(0)), "a"),
+        severity: Severity::Warning,
+        message: "lost".to_owned(),
+        remedy: "`strongroom restore --point ID` `strongroom finding clear`".to_owned(),
+        held: vec![Sequence::new(2)],
+    };
+    leader.run(raise.into());
+    let messages = leader.deliver(1);
+    assert_eq!(
+        messages[0].events[0].1.remedy,
+        "`strongroom restore --point c0@2` `strongroom finding clear --kind a --cluster c0`"
+    );
+    let preview = slack::render(&messages[0])["text"].to_string();
+    assert!(preview.contains("1 event. Finding opened: a (warning)"), "{preview}");
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod mutex;
 mod point;
 mod sha256;
 pub mod shared_finding_kinds;
+pub mod shell;
 mod sso_name;
 mod statements;
 mod token_hash;

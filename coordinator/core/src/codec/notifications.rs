@@ -45,5 +45,6 @@ wire_messages! {
         map<string, string> labels = 8;
         string message = 9;
         string remedy = 10;
+        repeated<uint64> held = 11;
     }
 }

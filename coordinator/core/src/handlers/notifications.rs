@@ -189,6 +189,7 @@ fn finding_event(
         labels: cluster.map(|it| it.labels.clone()).unwrap_or_default(),
         message: finding.message.clone(),
         remedy: if is_open { finding.remedy.clone() } else { String::new() },
+        held: finding.held.clone(),
     }
 }
 
@@ -204,6 +205,7 @@ fn cluster_event(change: NotificationType, cluster: &Cluster, time: LogTime) -> 
         labels: cluster.labels.clone(),
         message: String::new(),
         remedy: String::new(),
+        held: Vec::new(),
     }
 }
 

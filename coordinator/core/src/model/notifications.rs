@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use proto_types::{ClusterId, LogTime, Severity};
+use proto_types::{ClusterId, LogTime, Sequence, Severity};
 
 use crate::model::findings::FindingKey;
 use crate::model::policy::Labels;
@@ -40,6 +40,8 @@ pub struct NotificationEvent {
     pub labels: Labels,
     pub message: String,
     pub remedy: String,
+    /// The backups that the finding holds.
+    pub held: Vec<Sequence>,
 }
 
 /// The position of one receiver in the queue.
