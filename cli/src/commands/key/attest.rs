@@ -68,8 +68,11 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
             attested.fingerprint,
             if attested.told {
                 "The attestation was recorded with the coordinators."
-            } else {
+            } else if arguments.offline {
                 "The attestation was not recorded with the coordinators."
+            } else {
+                "The attestation was not recorded with the coordinators, because you are not \
+                 logged in."
             }
         )
     })

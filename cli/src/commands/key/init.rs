@@ -165,8 +165,8 @@ impl InitView<'_> {
             }
         });
         text.push_str(&format!(
-            "You need {} shares to decrypt a lost cluster's backups. Coordinators and agents need \
-             only {RECOVERY_PUB}.\n",
+            "You need {} shares to decrypt a lost cluster's backups.\n\
+             Coordinators and agents need only {RECOVERY_PUB}.\n",
             self.threshold
         ));
         if let Some(path) = &self.recovery_key {

@@ -124,10 +124,11 @@ fn describe(view: &KeyRotatedView, holders: &ShareHolders) -> String {
         "\n\
          Give each share file to its holder and keep no copies. Any {} of the {} reconstruct \
          the key.\n\
+         Copy the new recovery.pub next to each admin's operator.toml, or creating tokens fails.\n\
          Still encrypted with the previous key: {}. Each agent re-encrypts its keys during\n\
          its next backup. For a cluster without an agent, run this with the previous \
          shares:\n  \
-         strongroom key rotate --finish-for CLUSTER\n\
+         strongroom key rotate --finish-for CLUSTER --shares\n\
          Keep the previous shares until `strongroom key status` shows that their key is no \
          longer in use.\n\
          That also takes a coordinator snapshot from after the last re-encryption. A snapshot\n\

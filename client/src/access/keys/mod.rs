@@ -319,8 +319,16 @@ impl Client {
             threshold: set.threshold().into(),
             total: set.total().into(),
         };
-        rpc!(self, "recording the attestation", KeysClient::attest_share, request).await?;
-        Ok(())
+        let recorded =
+            rpc!(self, "recording the attestation", KeysClient::attest_share, request).await;
+        match recorded {
+            Ok(_) => Ok(()),
+            Err(error) if error.code() == Code::WrongKey => Err(error.with_remedy(
+                "compare the fingerprint in recovery.pub with `strongroom key status`; to check a \
+                 share of a previous key, add --offline",
+            )),
+            Err(error) => Err(error),
+        }
     }
 
     /// Replaces the recovery key with a new one, signed by the previous key, and writes its shares.

@@ -115,7 +115,7 @@ fn describe(view: &JoinedView) -> String {
         "{name} {done} as node {node_id} of fleet {fleet}.{settings}\n\
          Start the coordinator:\n  \
          {start}\n\
-         Then promote it to a voter:\n  \
+         Then promote it to a voter, unless the fleet does so automatically (--auto-promote):\n  \
          strongroom node promote {name}\n"
     )
 }
