@@ -19,6 +19,11 @@ const COORDINATORS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const AGENT: &str = "10.0.1.1";
 /// The guide's source, which directory incidents replace.
 const SOURCE: &str = "kind = \"kubernetes\"\nkubeconfig = \"/etc/kubernetes/admin.conf\"";
+/// Creates the keys of the guide's share holders, as default identities.
+const HOLDERS: &str = "mkdir -p .config/age
+for holder in alice bob carol dave erin; do
+    age-keygen | tee -a .config/age/keys.txt | age-keygen -y > $holder.pub
+done";
 /// Longer than the default policy keeps every backup.
 const OUTAGE_HOURS: u64 = 4 * 24;
 /// The number of newest backups that the default policy keeps.
@@ -39,6 +44,7 @@ impl Installation {
     /// Prepares empty machines. Returns `None` if the test is skipped.
     pub(crate) fn prepare(test: &str) -> Option<Self> {
         skip::faketime().map_err(|reason| skip::skip(test, &reason)).ok()?;
+        skip::programs(&["age-keygen"]).map_err(|reason| skip::skip(test, &reason)).ok()?;
         let directory = TestDirectory::new("sri-");
         let mut page =
             SimulatedMachines::for_page("start-machines.md", &directory.path().join("machines"));
@@ -79,6 +85,7 @@ impl Installation {
 
     /// Follows the guide up to its restore, and waits until `status` is green.
     pub(crate) async fn install(&mut self) {
+        self.run(HOLDERS).await;
         let page = &mut self.page;
         page.run_on_workstation().await;
         page.on(COORDINATORS[0]).await;
