@@ -396,7 +396,6 @@ const fn default_remedy(code: Code) -> Option<&'static str> {
             | Code::Rollback
             | Code::NoSpace
             | Code::SsoNotConfigured
-            | Code::SsoLoginRefused
             | Code::SsoProviderUnavailable
     );
     if has_remedy { Some(code.remedy()) } else { None }

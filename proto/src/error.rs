@@ -296,7 +296,7 @@ fn describe_tls(error: &rustls::Error) -> ApiError {
             ApiError::new(
                 Code::WrongFleet,
                 "the coordinator does not trust the CA of this client's certificate: the \
-                 certificate belongs to another fleet",
+                 certificate belongs to another fleet, or its CA was retired after a rotation",
             )
         }
         // TLS uses the same alert for an expired and a not yet valid certificate.

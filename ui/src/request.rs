@@ -68,7 +68,7 @@ impl PageRequest {
     pub(crate) fn keys(&self) -> Result<&[PointKey]> {
         Some(&self.state.options.keys[..]).filter(|keys| !keys.is_empty()).ok_or_else(|| {
             Error::new(Code::WrongKey, "backups are encrypted, and the UI was started without a key").with_remedy(format!(
-                "create your personal key with `strongroom access fingerprint`, ask an admin to run \
+                "create your personal key with `strongroom access fingerprint`, ask a signer to run \
                  `strongroom access grant {} --cluster NAME`, and restart the UI",
                 self.user.name
             ))

@@ -29,15 +29,22 @@ pub(crate) async fn refine_error(
         return error.found_in_bucket(url);
     }
     let client = context.session.last_connection();
-    // If an SSO session expired while the command ran, the next handshake failed without a remedy.
-    if error.code() == Code::Unauthenticated
+    // A failed handshake has no remedy. An SSO session may have expired while the command ran, or
+    // have outlived its CA, because it is never renewed.
+    if matches!(error.code(), Code::Unauthenticated | Code::WrongFleet)
         && client.is_some()
         && error.cli_remedy().is_none()
         && let Ok(user) = context.session.operator_dir().and_then(|it| Config::load(&it)?.user())
         && user.is_sso()
-        && let Err(expired) = user.require_unexpired(context.log_now(), context.now.time_zone())
     {
-        return error.with_remedy(expired.cli_remedy().unwrap_or_default());
+        if error.code() == Code::WrongFleet {
+            return error.with_remedy(
+                "if the fleet's CA was rotated, log in again with `strongroom login --sso`",
+            );
+        }
+        if let Err(expired) = user.require_unexpired(context.log_now(), context.now.time_zone()) {
+            return error.with_remedy(expired.cli_remedy().unwrap_or_default());
+        }
     }
     if error.code() == Code::ClusterNotFound
         && let Some(client) = &client

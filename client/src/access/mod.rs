@@ -151,10 +151,16 @@ impl Client {
         let registered = users.iter().find(|it| it.user == user);
         let key = registered.and_then(|it| PersonalPublicKey::from_slice(&it.public_key).ok());
         let key = key.ok_or_else(|| {
+            // An SSO user's name is derived from the name or email address that colleagues know.
+            let prefix = format!("sso-{}-", user.split('@').next().unwrap_or_default());
+            let similar = users.iter().find(|it| it.user.starts_with(&prefix));
+            let suggestion =
+                similar.map(|it| format!("did you mean {}? If not, ", plain(&it.user)));
             let user = plain(user);
             Error::new(Code::NothingMatches, format!("no personal key is registered for {user}"))
                 .with_remedy(format!(
-                    "ask {user} to log in and run `strongroom access fingerprint`"
+                    "{}ask {user} to log in and run `strongroom access fingerprint`",
+                    suggestion.unwrap_or_default()
                 ))
         })?;
         let grants = log.state.grants.iter().map(|(name, grant)| (name, &grant.key));

@@ -171,7 +171,16 @@ impl Client {
             ..Default::default()
         };
         let answer = rpc!(self, "resetting the user", EnrolmentClient::create_enrol_token, request);
-        if !answer.await?.sso_user_reset {
+        let answer = answer.await;
+        // The coordinators refuse an unknown name as one that is reserved for SSO.
+        if answer.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument)
+            && !self.enrollments(false).await?.parties.iter().any(|party| party.name == name)
+        {
+            let message = format!("user {name:?} not found; nothing was changed");
+            return Err(Error::new(Code::NothingMatches, message)
+                .with_remedy("run `strongroom user list` to list the users"));
+        }
+        if !answer?.sso_user_reset {
             return Err(outdated_coordinator_error("reset an SSO user"));
         }
         self.warn_if_unrecorded().await;

@@ -161,6 +161,10 @@ async fn sso_users_log_in_restore_and_lose_access() {
     assert_eq!(ann.json(&["cluster", "list"]).await.as_array().unwrap().len(), 2);
     let key = bob.json(&["access", "fingerprint"]).await;
     it.restore(&bob, &[]).await.assert_refused("without a grant", Code::WrongKey, &[]);
+    let by_identity = ["access", "grant", "bob", "--cluster", "harbour", "--fingerprint"];
+    let by_identity = [&by_identity[..], &[key["fingerprint"].as_str().unwrap()]].concat();
+    let refused = it.fleet.run_as_admin(0, &by_identity).await;
+    refused.assert_refused("the name at the provider", Code::NothingMatches, &[name]);
     it.grant(name, &key).await;
     let _ = it.log_in(&bob, "bob", &[]).await.output.success();
     let _ = it.restore(&bob, &[]).await.success();
@@ -225,6 +229,7 @@ async fn revocation_blocks_the_user(it: &SsoFleet, bob: &Cli, name: &str) {
     assert!(status == 403 && page.contains("strongroom login --sso"), "{status} {page}");
     let attempt = it.log_in(bob, "bob", &[]).await;
     attempt.output.assert_refused("a revoked user", Code::SsoLoginRefused, &["revoked"]);
+    assert!(!attempt.output.stderr.contains("login --sso"), "{}", attempt.output.stderr);
     let users = it.fleet.json(0, &["user", "list"]).await;
     let listed = users.as_array().unwrap().iter().find(|user| user["name"] == name).unwrap();
     assert!(listed["state"] == "revoked" && listed["sso_identity"] == "bob", "{users}");
@@ -232,6 +237,9 @@ async fn revocation_blocks_the_user(it: &SsoFleet, bob: &Cli, name: &str) {
     let refused =
         it.fleet.run_as_admin(0, &["user", "add", name, "--again", "--role", "admin"]).await;
     refused.assert_refused("a role", Code::InvalidArgument, &["groups"]);
+    let mistyped = ["user", "add", "sso-bob-000000000000", "--again"];
+    let refused = it.fleet.run_as_admin(0, &mistyped).await;
+    refused.assert_refused("a mistyped name", Code::NothingMatches, &["not found"]);
     let reset = it.fleet.json(0, &["user", "add", name, "--again"]).await;
     assert_eq!(reset, json!({ "operator": name, "reset": true }));
     let _ = it.log_in(bob, "bob", &[]).await.output.success();

@@ -124,8 +124,9 @@ impl EnrollTokenIssuer {
                         ),
                     )
                     .with_remedy(
-                        "if the recovery key was rotated, pass the new recovery.pub with \
-                         --recovery-key; otherwise, do not trust these coordinators",
+                        "do not trust these coordinators unless the recovery key was rotated. If it \
+                         was, replace that file with the new recovery.pub, or pass the new one with \
+                         --recovery-key",
                     ));
                 }
             }

@@ -54,7 +54,7 @@ impl PointKey {
         )
         .with_flags()
         .with_remedy(
-            "to use a personal key instead, run `strongroom access fingerprint`, and have an admin \
+            "to use a personal key instead, run `strongroom access fingerprint`, and have a signer \
              run `strongroom access grant USER --cluster NAME`",
         )
     }
@@ -440,7 +440,7 @@ impl LocatedPoint {
         let (user, fingerprint) =
             (plain(&client.user_name()?), access.key().public().fingerprint());
         let remedy = format!(
-            "ask an admin to run `strongroom access grant {user} --cluster {cluster} --fingerprint \
+            "ask a signer to run `strongroom access grant {user} --cluster {cluster} --fingerprint \
              {fingerprint}`, or pass the cluster key with --kek"
         );
         Ok(loaded(NO_GRANT, &remedy))

@@ -20,19 +20,34 @@ const SUBJECT_DOMAIN: &[u8] = b"strongroom sso subject v1\0";
 /// The reason why an ID token is rejected. No message repeats a value from the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TokenError {
-    #[error("the ID token is malformed, or uses an unknown signature algorithm")]
+    #[error(
+        "the ID token is malformed, or uses an unknown signature algorithm; \
+         ask an admin to check the provider's client settings"
+    )]
     Malformed,
     #[error("the ID token is not signed with a public key; configure the provider to use RS256")]
     Algorithm,
-    #[error("the token is not an ID token")]
+    #[error("the token is not an ID token; ask an admin to check the provider's client settings")]
     WrongType,
-    #[error("the ID token is not signed by any of the provider's keys")]
+    #[error(
+        "the ID token is not signed by any of the provider's keys; \
+         ask an admin to check the provider's client settings"
+    )]
     Signature,
-    #[error("the ID token has no valid `{0}` claim")]
+    #[error(
+        "the ID token has no valid `{0}` claim; \
+         ask an admin to check the provider's client settings"
+    )]
     MissingClaim(&'static str),
-    #[error("the ID token has another issuer than sso.issuer")]
+    #[error(
+        "the ID token has another issuer than sso.issuer; \
+         ask an admin to check the provider's client settings"
+    )]
     Issuer,
-    #[error("the ID token has another audience than sso.client_id")]
+    #[error(
+        "the ID token has another audience than sso.client_id; \
+         ask an admin to check the provider's client settings"
+    )]
     Audience,
     #[error("the ID token has expired, or is more than ten minutes old; log in again")]
     Expired,
@@ -43,8 +58,9 @@ pub(super) enum TokenError {
     #[error("the ID token has no nonce, and sso.device_flow is false; log in with a browser")]
     NonceMissing,
     #[error(
-        "the ID token has no `{0}` claim; configure the provider to include it, or change \
-         sso.scopes or sso.groups_claim. Entra ID omits it for users in more than 200 groups"
+        "the ID token has no `{0}` claim. Keycloak omits it for users in no group, and Entra ID \
+         for users in more than 200; ask to be added to a group in sso.groups. If nobody can log \
+         in, configure the provider to include the claim, or change sso.scopes or sso.groups_claim"
     )]
     GroupsMissing(String),
     #[error("the user is in none of the groups in sso.groups; ask to be added to one")]

@@ -15,7 +15,7 @@ use client::server::fleet_recovery::{
 use client::{Error, Result, datetime, shell};
 use point::source::KubeConnection;
 use point::text::escape::{self, plain};
-use proto_types::Code;
+use proto_types::{Code, is_sso_user_name};
 use serde::Serialize;
 
 use crate::commands::flags::bucket_args::bucket_url;
@@ -126,7 +126,9 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
         connection: KubeConnection { kubeconfig, context: arguments.context },
         wait: !arguments.no_wait,
     };
-    let prompt = TerminalPrompt { recovery: &arguments.recovery, yes: arguments.yes, context };
+    let has_settings = arguments.namespace.is_some() || arguments.settings.is_some();
+    let prompt =
+        TerminalPrompt { recovery: &arguments.recovery, yes: arguments.yes, has_settings, context };
     let output = match (arguments.namespace, arguments.dir, arguments.listen, from) {
         (Some(namespace), ..) => {
             let cluster = PortForwardConfig::resolve(&options.connection)?;
@@ -181,6 +183,8 @@ fn select_url(from: Option<&str>, release: Option<String>) -> Result<String> {
 struct TerminalPrompt<'a> {
     recovery: &'a RecoveryArgs,
     yes: bool,
+    /// Whether Helm values or a file supply the settings that the bucket does not store.
+    has_settings: bool,
     context: &'a Context,
 }
 
@@ -216,6 +220,11 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
             format!("users     {}", plan.users.join(", ")),
             format!("clusters  {}", first_names(&plan.clusters)),
         ];
+        let mut names = plan.users.iter().filter_map(|user| user.split(' ').next());
+        if !self.has_settings && names.any(is_sso_user_name) {
+            let sso = "off: the bucket does not store [sso]; to keep SSO, pass --settings FILE";
+            lines.push(format!("SSO       {sso}"));
+        }
         lines.extend(plan.agent.iter().map(|(cluster, into)| {
             format!("agent     the keys of {cluster} are written to Kubernetes cluster {into}")
         }));

@@ -137,6 +137,12 @@ fn review(view: &AccessReviewView, is_confirming: bool) -> Vec<Row> {
 /// Returns the advice for a grant whose key is not the user's current one.
 fn old_key(grant: &GrantView) -> String {
     let user = plain(&grant.user);
+    if !grant.has_new_key && proto_types::is_sso_user_name(&grant.user) {
+        return format!(
+            "{user} was revoked or reset, but this grant is in effect; run `strongroom access revoke \
+             {user}`, or have the user log in and run `strongroom access fingerprint`"
+        );
+    }
     if !grant.has_new_key {
         return format!(
             "{user} was revoked, but this grant is in effect; run `strongroom access revoke {user}`"

@@ -196,8 +196,12 @@ async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
         return reset_sso_user(&arguments, context).await;
     }
     let role = arguments.role.ok_or_else(|| {
+        let sso = match arguments.again {
+            true => "; for an SSO user, instead pass the NAME from `strongroom user list`",
+            false => "",
+        };
         Error::usage("the user's role is missing")
-            .with_remedy("pass --role viewer, --role operator or --role admin")
+            .with_remedy(format!("pass --role viewer, --role operator or --role admin{sso}"))
     })?;
     let limit = parse_limit(&arguments.selector)?;
     let maker =
@@ -244,7 +248,8 @@ async fn reset_sso_user(arguments: &AddArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         format!(
             "User {} can log in with `strongroom login --sso`, and register a personal key with \
-             `strongroom access fingerprint`. A new key needs a new grant.\n",
+             `strongroom access fingerprint`. The previous key keeps its grant, and a new key needs \
+             a new one.\n",
             plain(&view.operator)
         )
     })
@@ -310,14 +315,15 @@ async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
     let view = client.revoke_user(&arguments.name, arguments.unlisted).await?;
     context.screen.show(&view, |view| {
+        let user = plain(&view.operator);
         let note = match view.was_known {
-            true if is_sso_user_name(&view.operator) => {
-                "note         SSO logins are blocked until `strongroom user add NAME --again`\n"
-            }
-            true => "",
-            false => "note         no certificate was recorded for this name\n",
+            true if is_sso_user_name(&view.operator) => format!(
+                "note         SSO logins are blocked until `strongroom user add {user} --again`\n"
+            ),
+            true => String::new(),
+            false => "note         no certificate was recorded for this name\n".to_owned(),
         };
-        format!("revoked      all certificates of user {}\n{note}", plain(&view.operator))
+        format!("revoked      all certificates of user {user}\n{note}")
     })
 }
 

@@ -293,6 +293,7 @@ fn refused(reason: &str) -> Error {
         Code::SsoLoginRefused,
         format!("the sign-in at the identity provider failed: {reason}"),
     )
+    .with_remedy(Code::SsoLoginRefused.remedy())
 }
 
 #[cfg(test)]
