@@ -396,7 +396,7 @@ const fn default_remedy(code: Code) -> Option<&'static str> {
             | Code::Rollback
             | Code::NoSpace
             | Code::SsoNotConfigured
-            | Code::SsoProviderUnavailable
+            | Code::SsoUnavailable
     );
     if has_remedy { Some(code.remedy()) } else { None }
 }

@@ -173,7 +173,7 @@ const fn grpc_code(code: Code) -> tonic::Code {
         | Code::TimeFrozen
         | Code::UploadFirst
         | Code::SsoNotConfigured
-        | Code::SsoProviderUnavailable
+        | Code::SsoUnavailable
         | Code::NotReady
         | Code::Rollback => tonic::Code::FailedPrecondition,
         Code::DigestMismatch | Code::BadSignature | Code::WrongCluster => {

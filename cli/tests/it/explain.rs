@@ -99,6 +99,7 @@ fn findings_are_raised_only_through_table_entries() {
         "point/src/source/findings.rs",
         "coordinator/core/src/codec/commands.rs",
         "coordinator/core/src/command/findings.rs",
+        "coordinator/core/src/handlers/notifications.rs",
         "coordinator/core/src/state/query.rs",
         "coordinator/core/src/model/findings.rs",
         "coordinator/core/src/command/finding_handle.rs",

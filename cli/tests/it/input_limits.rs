@@ -34,7 +34,7 @@ backup {show,verify} --from point.srx {--kek,--recovery-key,--share} @
 backup diff a@1 a@2 {--kek,--recovery-key,--share} @
 backup history x {--kek,--recovery-key,--share} @
 backup history x --recovery-key recovery.key --from @streamed
-{backup diff a@1 a@2,backup history x,backup verify a,changes,ui --no-browser} {--seal-config,--seal-key} @
+{backup diff a@1 a@2,backup history x,backup verify a,changes,find x,ui --no-browser} {--seal-config,--seal-key} @
 {changes,find x} {--kek,--recovery-key,--share} @
 cluster enroll --file @
 cluster enroll a --recovery-key @

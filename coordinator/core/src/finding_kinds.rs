@@ -297,7 +297,7 @@ proto_types::finding_kinds! {
     NOTIFICATION_FAILING = "notification-failing", Warning, ByItself,
         "check the receiver, its URL and the coordinators' network access, then run `strongroom \
          fleet test-notifications`; see docs/notifications.md";
-    /// A notification receiver was missing from the leader's config for ten minutes, so it gets no
+    /// A notification receiver was missing from the leader's config for ten minutes. It gets no
     /// more events, and its undelivered events were discarded.
     NOTIFICATION_RECEIVER_REMOVED = "notification-receiver-removed", Warning, Either,
         "if you removed the receiver on purpose, clear this finding. Otherwise, give all \

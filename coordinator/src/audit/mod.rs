@@ -88,7 +88,7 @@ pub(crate) const fn is_refusal(code: Code) -> bool {
         | Code::NoSpace
         | Code::UpdatesGone
         | Code::SsoNotConfigured
-        | Code::SsoProviderUnavailable
+        | Code::SsoUnavailable
         | Code::UploadFirst => false,
         Code::InvalidArgument
         | Code::InvalidConfig

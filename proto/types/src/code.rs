@@ -100,7 +100,7 @@ codes! {
         "run `strongroom login --sso` again; if the error persists, ask an admin to compare it \
          with the coordinators' `[sso]` section";
     /// The OIDC provider is unreachable, or its response is invalid.
-    SsoProviderUnavailable = "SSO_PROVIDER_UNAVAILABLE", retry false, exit 3,
+    SsoUnavailable = "SSO_UNAVAILABLE", retry false, exit 3,
         "check that the issuer is reachable from the coordinators and from this host, then log in \
          again; existing certificates keep working";
     /// The peer belongs to another fleet.

@@ -98,7 +98,7 @@ async fn sso_certificate_expires_and_provider_outage_affects_only_logins() {
     fleet.hosts[0].kill();
     fleet.start_first_host().await;
     let result = issuer.log_in(&fleet, "bob", "admins").await;
-    assert_refused("an outage", result, Code::SsoProviderUnavailable, &["signing keys"]);
+    assert_refused("an outage", result, Code::SsoUnavailable, &["signing keys"]);
     let stream = watch(&fleet, &ann).await;
     let mut client = EnrolmentClient::new(ann.principal.channel(fleet.hosts[0].address()));
     let request = PrivateKey::generate().unwrap().request().unwrap().into();

@@ -367,7 +367,8 @@ mod tests {
         // It reads backups only from the coordinators.
         "from fingerprint partial",
         // The browser must not name a key or a program,
-        "kek recovery-key share shares seal-config seal-key seal-command vault-keys keys-to socket",
+        "kek recovery-key share shares identity seal-config seal-key seal-command vault-keys \
+         keys-to socket",
         // or a file to read, whose content an error could quote,
         "transform rules vault-ca vault-token-file consul-ca consul-token-file neuvector-ca \
          neuvector-key-file neuvector-password-file",

@@ -110,7 +110,7 @@ impl OidcProvider {
                 let issuer = &config.issuer;
                 let message =
                     format!("the coordinator cannot fetch the signing keys of {issuer}: {cause}");
-                let error = ApiError::new(Code::SsoProviderUnavailable, message);
+                let error = ApiError::new(Code::SsoUnavailable, message);
                 history.failure = Some((now_ms() + FETCH_INTERVAL_MS, error.clone()));
                 Err(error)
             }

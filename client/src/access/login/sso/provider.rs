@@ -285,7 +285,7 @@ impl ProviderMetadata {
 
 fn unavailable(issuer: &str, cause: &str) -> Error {
     let message = format!("cannot use the identity provider {issuer}: {cause}");
-    Error::new(Code::SsoProviderUnavailable, message)
+    Error::new(Code::SsoUnavailable, message)
 }
 
 fn refused(reason: &str) -> Error {
