@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use proto_types::Code;
 use reqwest::Method;
 use serde_json::{Value, json};
-use tests::cli::{Cli, CliOutput};
+use tests::cli::{Cli, CliOutput, terminal};
 use tests::host::tree::{Tree, assert_same};
 use tests::servers::oidc_provider::{OidcProvider, SsoAttempt};
 use tests::servers::peers;
@@ -233,6 +233,9 @@ async fn revocation_blocks_the_user(it: &SsoFleet, bob: &Cli, name: &str) {
     let users = it.fleet.json(0, &["user", "list"]).await;
     let listed = users.as_array().unwrap().iter().find(|user| user["name"] == name).unwrap();
     assert!(listed["state"] == "revoked" && listed["sso_identity"] == "bob", "{users}");
+    let admin = Cli::with_operator_dir(&it.fleet.operator());
+    let list = async |width| terminal::output(&admin, &["user", "list"], width).await;
+    assert!(terminal::same_rows(list).await.unwrap().contains("SSO IDENTITY"));
 
     let refused =
         it.fleet.run_as_admin(0, &["user", "add", name, "--again", "--role", "admin"]).await;

@@ -234,13 +234,14 @@ async fn age_protects_personal_keys_and_rotated_shares() {
         .await;
     assert_eq!(log.matches("identity-v1").count(), 1, "{log}");
 
+    for (share, holder) in fleet.recovery_shares().iter().zip(["alice", "bob", "carol"]) {
+        it.run(&format!("age -R {holder}.pub -o {holder}.age {}", text(share))).await;
+    }
     it.run(&format!(
-        "strongroom key rotate --out keys {shares} {RECIPIENTS}
-         cp keys/recovery.pub \"$STRONGROOM_OPERATOR_DIR\"
-         strongroom key rotate --out newer {RECIPIENTS} \
-             --share=keys/share-{{1,2,3}}-of-5.age --identity={{alice,bob,carol}}.key
-         age -d -i bob.key newer/share-2-of-5.age |
-             strongroom key attest --recovery-pub newer/recovery.pub"
+        "strongroom key rotate --out keys {RECIPIENTS} \
+             --share={{alice,bob,carol}}.age --identity={{alice,bob,carol}}.key
+         age -d -i bob.key keys/share-2-of-5.age |
+             strongroom key attest --recovery-pub keys/recovery.pub"
     ))
     .await;
     it.assert_no_plaintext().await;

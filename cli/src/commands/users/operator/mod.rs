@@ -331,10 +331,11 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
     let views = client.list_users(arguments.stale).await?;
     context.screen.show(&views, |views| {
-        let header = ["NAME", "ROLE", "STATE", "SINCE", "EXPIRES", "CLUSTERS", "SSO IDENTITY"];
-        let has_sso = views.iter().any(|view| !view.sso_identity.is_empty());
-        let columns = header.len() - usize::from(!has_sso);
-        let mut rows = TextTable::new(&header[..columns]);
+        let mut header = vec!["NAME", "ROLE", "STATE", "SINCE", "EXPIRES", "CLUSTERS"];
+        if views.iter().any(|view| !view.sso_identity.is_empty()) {
+            header.push("SSO IDENTITY");
+        }
+        let mut rows = TextTable::new(&header);
         for view in views {
             let or_dash = |time: &Option<String>| {
                 views::local(time.as_deref().unwrap_or("-"), context.now.time_zone())
@@ -348,7 +349,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
                 if view.cluster_limit.is_empty() { "all" } else { &view.cluster_limit }.to_owned(),
                 if view.sso_identity.is_empty() { "-" } else { &view.sso_identity }.to_owned(),
             ];
-            rows.push(cells.into_iter().take(columns));
+            rows.push(cells.into_iter().take(header.len()));
         }
         rows.render()
     })
