@@ -127,10 +127,15 @@ impl Identities {
             true => (Code::KeyMissing, "it is an age file, and no identity was found".to_owned()),
             false => (Code::WrongKey, format!("no identity worked ({})", failures.join("; "))),
         };
-        Err(Error::new(code, format!("cannot decrypt {place}: {cause}")).with_remedy(
+        let error = Error::new(code, format!("cannot decrypt {place}: {cause}")).with_remedy(
             "pass the recipient's private key with --identity, in a terminal if it needs a \
              passphrase or PIN",
-        ))
+        );
+        if self.are_defaults || self.files.is_empty() {
+            return Err(error);
+        }
+        Err(error
+            .and_remedy("default keys, such as ~/.ssh/id_ed25519, are not tried if you name any"))
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) fn silent(
         "coordinator {} (ID {node}, {}) has not responded to the leader for at least {}",
         member.name,
         member.address,
-        count(away_ms.div_ceil(60_000), "minute")
+        count((away_ms / 60_000).max(1), "minute")
     );
     topic.raise(message).with_remedy(format!(
         "check that the coordinator is running and reachable from the others, and read its log. \
