@@ -109,7 +109,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     );
     restore(&agent, point, &secret).await.success();
     assert_eq!(vault.get("secret/first").await["is"], "there");
-    let find = ["find", "secret/first", secret[3], secret[4]];
+    let find = ["find", "secret/first", "--cluster", &agent.cluster, secret[3], secret[4]];
     let found = run_with_kek(&agent, &find).await.success().json();
     let command = found["items"][0]["command"].as_str().expect("a restore command");
     assert!(command.ends_with(&format!(" --seal-config {}", text(&config))), "{command}");
