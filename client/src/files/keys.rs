@@ -61,7 +61,7 @@ pub fn decrypt_share(path: &Path, identities: &Identities) -> Result<RecoverySha
         bytes = identities.decrypt(&bytes, &place).map_err(|error| match error.code() {
             Code::KeyMissing | Code::WrongKey => error.and_remedy(
                 "a holder on another machine can run `age -d` there, and type or pipe the \
-                 share into --shares",
+                 share into --shares, or into `strongroom key attest`",
             ),
             _ => error,
         })?;
