@@ -157,7 +157,7 @@ impl Client {
         if !proto_types::is_sso_user_name(name) {
             return Err(Error::usage(format!("{} is not an SSO user", plain(name))));
         }
-        // The request has the form of one for a token, whose secret nobody knows.
+        // The request has the form of one for a token, whose secret is discarded.
         let mut token_hash = vec![0; 32];
         self.env().random.fill(&mut token_hash);
         let request = v1::CreateEnrolTokenRequest {

@@ -190,7 +190,7 @@ impl NotificationsConfig {
     }
 }
 
-/// Deserializes `[[notify]]`. serde's own error would quote a URL that stands in place of a table.
+/// Deserializes `[[notify]]`. serde's own error would quote a URL given instead of a table.
 pub(super) fn receiver_files<'de, D: Deserializer<'de>>(
     input: D,
 ) -> Result<Vec<ReceiverFile>, D::Error> {

@@ -209,7 +209,7 @@ fn cluster_event(change: NotificationType, cluster: &Cluster, time: LogTime) -> 
     }
 }
 
-/// Appends an event. A full queue drops its oldest, which leaves a gap that receivers are told of.
+/// Appends an event. A full queue drops its oldest, and the next message reports the gap.
 fn push(queue: &mut NotificationQueue, event: NotificationEvent) {
     let number = queue.last() + 1;
     queue.events.insert(number, Arc::new(event));

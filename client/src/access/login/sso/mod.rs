@@ -69,7 +69,7 @@ impl EnrollTokenIssuer {
     /// Returns the fleet's SSO profile, which has the same pins as a token.
     ///
     /// # Errors
-    /// Returns `SSO_NOT_CONFIGURED` if nobody could log in with it.
+    /// Returns `SSO_NOT_CONFIGURED` if no user could log in with it.
     pub async fn sso_profile(&self) -> Result<SsoProfileView> {
         let issuer = fetch_settings(self.client()).await?.issuer;
         Ok(SsoProfileView { profile: self.public_part()?.to_text(), issuer })
