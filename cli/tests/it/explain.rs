@@ -111,8 +111,8 @@ fn findings_are_raised_only_through_table_entries() {
     let sources = sources();
     for (path, text) in &sources {
         let makes = [" FindingKey {", " RaiseFinding {", "(RaiseFinding {", "v1::Finding {"];
-        // A return type is not a struct literal.
-        let mut lines = text.lines().filter(|line| !line.contains("-> "));
+        // A return type or a pattern is not a struct literal.
+        let mut lines = text.lines().filter(|it| !it.contains("-> ") && !it.contains(".. } = "));
         let made = lines.find(|line| makes.iter().any(|make| line.contains(make)));
         let is_known = by_hand.contains(&path.as_str());
         assert!(

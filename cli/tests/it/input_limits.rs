@@ -34,7 +34,7 @@ backup {show,verify} --from point.srx {--kek,--recovery-key,--share} @
 backup diff a@1 a@2 {--kek,--recovery-key,--share} @
 backup history x {--kek,--recovery-key,--share} @
 backup history x --recovery-key recovery.key --from @streamed
-{backup diff a@1 a@2,backup history x,backup verify a,changes,find x,ui --no-browser} {--seal-config,--seal-key} @
+{backup diff a@1 a@2,backup history x,backup verify a,changes,ui --no-browser} {--seal-config,--seal-key} @
 {changes,find x} {--kek,--recovery-key,--share} @
 cluster enroll --file @
 cluster enroll a --recovery-key @
@@ -135,8 +135,15 @@ const NOT_INPUT_FILES: [&str; 16] = [
     "source",
     "to",
 ];
-const NOT_INPUT_FILES_OF: [&str; 4] =
-    ["agent enroll: keys", "audit export: file", "snapshot fetch: file", "snapshot save: file"];
+const NOT_INPUT_FILES_OF: [&str; 6] = [
+    "agent enroll: keys",
+    "audit export: file",
+    // `find` only copies these paths into the commands that it prints.
+    "find: seal_config",
+    "find: seal_key",
+    "snapshot fetch: file",
+    "snapshot save: file",
+];
 
 const KUBECONFIG: &str = "current-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\n\
     clusters: [{name: c, cluster: {server: 'https://ADDRESS', CLUSTER}}]\nusers: [{name: u, user: {USER}}]\n";

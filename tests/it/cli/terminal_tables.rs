@@ -78,7 +78,7 @@ fn tables_in_source() -> Vec<(String, Vec<String>)> {
             let argument = &source[at + call.len()..];
             // An array literal, or a variable that is defined as one.
             let (variable, list) = argument.split_once(['[', ')']).expect("an array");
-            let defined = || source[..at].rsplit_once(&format!("let {variable} = "));
+            let defined = || source[..at].rsplit_once(&format!(" {variable} = "));
             let list = if variable.is_empty() { list } else { defined().expect(variable).1 };
             let list = list.split(']').next().unwrap_or_default();
             let names: Vec<String> =
