@@ -12,7 +12,6 @@ fn enroll_again(scenario: &Scenario) {
     let token = scenario.run(&format!("strongroom cluster enroll {CLUSTER} --again --quiet"));
     scenario.install_agent(&format!("--wait --set token={token}"));
     scenario.back_up_a_change();
-    scenario.assert_no_findings();
 }
 
 #[test]
@@ -98,6 +97,7 @@ fn new_token_recovers_a_revoked_or_lost_identity() {
         "kubectl -n strongroom-agent wait --for condition=Ready=false pod --all --timeout 120s",
     );
     enroll_again(&scenario);
+    scenario.assert_no_findings();
 
     // A running agent would recreate the Secret.
     scenario.run(
@@ -108,6 +108,7 @@ fn new_token_recovers_a_revoked_or_lost_identity() {
     );
     scenario.until_output(AGENT_LOG, "--again");
     enroll_again(&scenario);
+    scenario.assert_no_findings();
     assert_eq!(scenario.save_cluster_key(), key);
 }
 
@@ -126,5 +127,7 @@ fn restored_agent_namespace_keeps_the_cluster_key() {
     ));
     assert_eq!(scenario.save_cluster_key(), key);
     enroll_again(&scenario);
+    // The agent reports the deletion of its namespace if it backs up once more before it stops.
+    scenario.assert_no_findings_except(&["source-mass-deletion"]);
     assert_eq!(scenario.save_cluster_key(), key);
 }

@@ -86,8 +86,17 @@ impl Scenario {
     /// Asserts that there is no finding, except the warning that every fleet without a bucket has.
     #[track_caller]
     pub(crate) fn assert_no_findings(&self) {
+        self.assert_no_findings_except(&[]);
+    }
+
+    /// Like [`Self::assert_no_findings`], and also allows these kinds.
+    #[track_caller]
+    pub(crate) fn assert_no_findings_except(&self, kinds: &[&str]) {
         let findings = self.json("strongroom finding list");
-        let is_expected = |finding: &Value| finding["kind"] == "backups-inside-cluster";
+        let is_expected = |finding: &Value| {
+            let kind = text(&finding["kind"]);
+            kind == "backups-inside-cluster" || kinds.contains(&kind.as_str())
+        };
         assert!(items(&findings).iter().all(is_expected), "{findings}");
     }
 
