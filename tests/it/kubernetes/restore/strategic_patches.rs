@@ -154,6 +154,15 @@ fn generate(random: &mut Rng, kind: &str) -> Value {
     patch
 }
 
+/// Returns patches that only a few seeds generate.
+fn rare_patches(kind: &str) -> Vec<Value> {
+    // The server keeps a null in a new list that has an order, and reads it as a limit of zero.
+    let container = json!({"name": "i", "image": "i", "resources": {"limits": {"memory": null}}});
+    let pod =
+        json!({"$setElementOrder/initContainers": [{"name": "i"}], "initContainers": [container]});
+    Vec::from_iter((kind == "Deployment").then(|| json!({"spec": {"template": {"spec": pod}}})))
+}
+
 /// Returns the objects to patch, each with its API path, resource and number of patches.
 fn objects(random: &mut Rng) -> [(&'static str, &'static str, usize, Value); 4] {
     let mut list = |element: Element| Vec::from_iter((0..EXISTING).map(|it| element(random, it)));
@@ -213,8 +222,8 @@ async fn kubernetes_strategic_patches_agree_with_the_server() {
         let object = without_managers(server.create(&collection, &object).await);
         let openapi = server.get(&format!("/openapi/v3/{api}")).await;
         let url = format!("{collection}/a?{DRY_RUN}");
-        for _ in 0..count {
-            let patch = generate(&mut random, object["kind"].as_str().unwrap());
+        let kind = object["kind"].as_str().unwrap();
+        for patch in (0..count).map(|_| generate(&mut random, kind)).chain(rare_patches(kind)) {
             let request = http::Request::patch(&url)
                 .header("content-type", "application/strategic-merge-patch+json")
                 .body(patch.to_string().into_bytes());

@@ -88,22 +88,31 @@ fn merge_field(
         (Some(Value::Array(list)), Value::Array(patch)) => {
             Some(Value::Array(merge_list(&list, patch, schema)?.0))
         }
-        _ => as_new_value(patch),
+        _ => as_new_value(patch, Nulls::Discard),
     };
     fields.extend(merged.map(|value| (key.to_owned(), value)));
     Ok(())
 }
 
-/// Returns a patch value that has nothing to merge with, without nulls and without the objects
-/// that have a `$patch` directive.
-fn as_new_value(patch: &Value) -> Option<Value> {
+/// What happens to the null fields of a new value. The server keeps them only in a list that has a
+/// `$setElementOrder` directive.
+#[derive(Clone, Copy, PartialEq)]
+enum Nulls {
+    Discard,
+    Keep,
+}
+
+/// Returns a patch value that has nothing to merge with, without the objects that have a `$patch`
+/// directive.
+fn as_new_value(patch: &Value, nulls: Nulls) -> Option<Value> {
+    let convert = |value: &Value| as_new_value(value, nulls);
     match patch {
         Value::Object(fields) if fields.contains_key(PATCH) => None,
         Value::Object(fields) => {
-            let fields = fields.iter().filter(|(_, value)| !value.is_null());
-            Some(fields.filter_map(|(key, it)| Some((key.clone(), as_new_value(it)?))).collect())
+            let fields = fields.iter().filter(|(_, it)| nulls == Nulls::Keep || !it.is_null());
+            Some(fields.filter_map(|(key, it)| Some((key.clone(), convert(it)?))).collect())
         }
-        Value::Array(list) => Some(list.iter().filter_map(as_new_value).collect()),
+        Value::Array(list) => Some(list.iter().filter_map(convert).collect()),
         _ => Some(patch.clone()),
     }
 }
@@ -173,7 +182,9 @@ fn merge_in_order(
     let (merged, previous) = match (original, changes) {
         (None, None) => return Ok(()),
         (Some(original), None) => (original.to_vec(), original.to_vec()),
-        (None, Some(changes)) => (changes.iter().filter_map(as_new_value).collect(), Vec::new()),
+        (None, Some(changes)) => {
+            (changes.iter().filter_map(|it| as_new_value(it, Nulls::Keep)).collect(), Vec::new())
+        }
         (Some(original), Some(changes)) => merge_list(original, changes, schema)?,
     };
     if original.into_iter().chain(changes).all(<[Value]>::is_empty) {
