@@ -6,6 +6,8 @@ tools=${STRONGROOM_TOOLS:-$HOME/.cache/strongroom-tools}
 system_path=$PATH:/usr/sbin:/sbin:/usr/lib/cni
 # shellcheck disable=SC2034 # used by both scripts
 zig_environment=$tools/zig-0.15.2
+# shellcheck disable=SC2034 # used by `install` and `.ci/lint`
+python_linters=$tools/ruff-0.17.8-mypy-2.5.0
 # Each entry is PROGRAM:DEBIAN_PACKAGE.
 # shellcheck disable=SC2034 # used by both scripts
 pods_programs=(containerd:containerd runc:runc host-local:containernetworking-plugins busybox:busybox-static

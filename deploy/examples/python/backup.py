@@ -1,5 +1,11 @@
 """Starts a backup of the selected clusters and waits for it. Exits with code 1 unless every backup is complete."""
-import argparse, itertools, os, pathlib, sys, time
+import argparse
+import itertools
+import os
+import pathlib
+import sys
+import time
+
 import grpc
 
 tasks, tasks_rpc = grpc.protos_and_services("strongroom/v1/tasks.proto")

@@ -2,7 +2,12 @@
 
 Usage: client.py FLEET_ID OPERATOR_DIR HOST:PORT...
 """
-import itertools, pathlib, sys, threading, time
+import itertools
+import pathlib
+import sys
+import threading
+import time
+
 import grpc
 
 fleet, fleet_rpc = grpc.protos_and_services("strongroom/v1/fleet.proto")
