@@ -105,6 +105,20 @@ impl Keyring {
         Self { lineage, owner, deks, blob_id_secret, blob_id_mac, signer }
     }
 
+    /// Returns a copy. Keys do not implement `Clone`, so that every copy is deliberate.
+    #[must_use]
+    pub fn duplicate(&self) -> Self {
+        let copy_dek = |it: &Dek| Dek::new(it.id, it.generation, it.created, it.key.duplicate());
+        let copy_entry = |it: &KekEntry| KekEntry { kek: copy_kek(&it.kek), ..*it };
+        let owner = self.owner.as_ref().map(|owner| OwnerKeys {
+            keks: owner.keks.iter().map(copy_entry).collect(),
+            signing: copy_signing(&owner.signing),
+            read_keys: owner.read_keys.iter().map(ReadKey::duplicate).collect(),
+        });
+        let deks = self.deks.iter().map(copy_dek).collect();
+        Self::from_parts(self.lineage, deks, self.blob_id_secret.duplicate(), self.signer, owner)
+    }
+
     /// Returns the number of times the key chain was restarted.
     pub const fn lineage(&self) -> u32 {
         self.lineage
@@ -240,7 +254,7 @@ impl Keyring {
 }
 
 fn copy_kek(kek: &Kek) -> Kek {
-    Kek::from_secret(Secret32::from_slice(kek.secret().expose()).expect("a KEK is 32 bytes"))
+    Kek::from_secret(kek.secret().duplicate())
 }
 
 fn copy_signing(key: &SigningKey) -> SigningKey {

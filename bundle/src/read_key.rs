@@ -56,8 +56,7 @@ impl ReadKey {
     /// Returns a copy.
     #[must_use]
     pub fn duplicate(&self) -> Self {
-        let secret = Secret32::from_slice(self.secret.expose()).expect("a key is 32 bytes");
-        Self { secret, ..*self }
+        Self { secret: self.secret.duplicate(), ..*self }
     }
 }
 

@@ -21,6 +21,10 @@ impl Secret32 {
         secret
     }
 
+    pub(crate) fn duplicate(&self) -> Self {
+        Self::from_slice(self.expose()).expect("a secret is 32 bytes")
+    }
+
     /// Copies a slice. Returns `None` unless it has exactly 32 bytes.
     pub(crate) fn from_slice(bytes: &[u8]) -> Option<Self> {
         let mut secret = Self(Box::default());

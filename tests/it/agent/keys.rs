@@ -186,6 +186,23 @@ async fn data_key_rotates_after_thirty_days() {
     assert_every_point_decrypts(&story).await;
 }
 
+/// A drill or an automatic restore holds the keyring for as long as it runs.
+#[tests::simulated]
+async fn keys_rotate_while_a_drill_uses_them() {
+    let mut story = with_first_backup().await;
+    let held = story.engine.as_ref().unwrap().access().unwrap().keyring;
+    request_rotation(&story, true).await;
+    assert!(story.engine.as_mut().unwrap().poll_key_requests().await.unwrap());
+    let second = story.backup().await;
+    let rotated = story.open(second.sequence).await.keyring().clone();
+    assert_ne!(rotated.current_dek(), held.current_dek());
+    assert_ne!(rotated.kek_generation(), held.kek_generation());
+    assert_every_point_decrypts(&story).await;
+    let first = story.store(PointSelector::Sequence(proto_types::Sequence::new(1))).await;
+    let (key, mut heads) = (DecryptionKey::Keyring(held), KnownHeads::in_memory());
+    OpenedPoint::open(first, &key, &mut heads, &story.env).await.unwrap();
+}
+
 /// Another agent becomes active just before this one commits a rotated KEK. The rotation has no
 /// effect, and the stored KEK still decrypts the newest backup (E1).
 #[tests::simulated]

@@ -241,15 +241,15 @@ impl BackupRun<'_> {
         }
         let mut needed = previous.current.key_needs().deks;
         needed.extend(&previous.base.deks);
-        // There is no other reference to the keyring between backups.
-        let keyring = Arc::get_mut(&mut previous.keyring).ok_or(EncryptError::Lost)?;
+        // A drill or an automatic restore may be using the current keyring.
+        let mut keyring = previous.keyring.duplicate();
         let before = keyring.kek_generation();
         let generation = keyring.add_kek(&wrapping_kek);
         // Anyone who has a replaced KEK or recovery key can decrypt the current read key.
         let is_exposed =
             ordered || generation != before || previous.recovery != engine.recovery.fingerprint();
         if is_read_key_due || is_exposed && !keyring.read_keys().is_empty() {
-            self.add_read_key(keyring)?;
+            self.add_read_key(&mut keyring)?;
         }
         if new_dek {
             keyring.retain_deks(&needed);
@@ -260,6 +260,7 @@ impl BackupRun<'_> {
             kek_generation = generation.get(),
             "writing a new key bundle for this backup"
         );
+        previous.keyring = Arc::new(keyring);
         Ok((previous.keyring.clone(), true))
     }
 

@@ -276,7 +276,7 @@ impl Engine {
 
     /// Returns the credentials for decrypting the agent's own backups, or `None` until there is a
     /// session and a backup.
-    pub(crate) fn access(&self) -> Option<AgentBackupAccess> {
+    pub fn access(&self) -> Option<AgentBackupAccess> {
         Some(AgentBackupAccess {
             client: self.client.clone(),
             cluster_name: self.config.cluster.clone(),
