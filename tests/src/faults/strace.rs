@@ -167,7 +167,9 @@ fn process_of(thread: Pid) -> Option<Pid> {
 
 /// Parses a line of strace output, or the partial line that strace writes before the call proceeds.
 fn parse(line: &str) -> Option<TracedStep> {
-    let (thread, rest) = line.trim_start().split_once(' ')?;
+    // strace appends this marker when another thread's call interrupts the line. It is not a path.
+    let line = line.trim().trim_end_matches("<unfinished ...>");
+    let (thread, rest) = line.split_once(' ')?;
     let (call, arguments) = rest.trim_start().split_once('(')?;
     let action = match call {
         "fsync" | "fdatasync" => FileAction::Sync,
@@ -231,6 +233,10 @@ mod tests {
             step("rename next segment to segment.tmp")
         );
         assert_eq!(read("17 unlink(\"/d/HOME.tmp\""), step("remove HOME.tmp"));
+        assert_eq!(
+            read("17  fsync(34</d/log/NEXT.tmp> <unfinished ...>\n"),
+            step("sync next segment")
+        );
         assert_eq!(read("17 <... fsync resumed>) = 0\n"), None);
         assert_eq!(read("17 +++ killed by SIGKILL +++\n"), None);
         assert_eq!(read("17 fsy"), None);
