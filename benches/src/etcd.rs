@@ -7,8 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use proto::identity::coordinator_server_name;
+use proto::identity::{Identity, Principal};
 use proto::tls::TlsFiles;
+use proto_types::NodeId;
 use serde_json::Value;
 use tests::host::ports::Port;
 use tests::pki::Pki;
@@ -46,13 +47,10 @@ impl EtcdBinaries {
 
     /// Starts a cluster with its data in `directory` and waits until it has a leader.
     pub(crate) fn start(&self, directory: &Path) -> Result<EtcdCluster> {
-        // With a coordinator's name, the same client code connects to both systems.
-        let names = vec![coordinator_server_name(FLEET_ID), "127.0.0.1".to_owned()];
         let mut cluster = EtcdCluster {
             etcd: self.clone(),
             directory: directory.to_owned(),
-            tls: Pki::create(&directory.join("pki"), FLEET_ID)
-                .issue_names("etcd", "etcd", names, 4096),
+            tls: issue_certificate(&directory.join("pki")),
             client_ports: std::array::from_fn(|_| Port::reserve()),
             peer_ports: std::array::from_fn(|_| Port::reserve()),
             servers: std::array::from_fn(|_| None),
@@ -63,6 +61,15 @@ impl EtcdBinaries {
         cluster.wait_healthy()?;
         Ok(cluster)
     }
+}
+
+/// Issues the certificate that the nodes and their clients share. It has a coordinator's identity,
+/// so that the same client code connects to both systems.
+fn issue_certificate(directory: &Path) -> TlsFiles {
+    let identity = Identity { fleet: FLEET_ID, party: Principal::Coordinator(NodeId::new(1)) };
+    let mut names = identity.dns_names();
+    names.push("127.0.0.1".to_owned());
+    Pki::create(directory, FLEET_ID).issue_names("etcd", "etcd", names, 4096)
 }
 
 impl EtcdCluster {
@@ -198,5 +205,14 @@ impl EtcdNodeStatus {
             leader: status.get("leader").and_then(Value::as_u64).unwrap_or(0),
             applied: status.get("raftAppliedIndex")?.as_u64()?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn our_client_loads_the_etcd_certificate() {
+        let directory = tempfile::tempdir().unwrap();
+        super::issue_certificate(directory.path()).load().unwrap();
     }
 }
