@@ -56,7 +56,7 @@ const SAVE: Figure = Figure {
     target: Some(1.0),
     peer_name: "etcd",
     how: etcd::INSTALL_HINT,
-    note: "100,000 backups; wall time of `snapshot save` (leadership confirmed before and after, \
+    note: "wall time of `snapshot save` (leadership confirmed before and after, \
            compressed, checked, fsynced, fully read back), relative to the size of the state and \
            audit log; etcd: wall time of `etcdctl snapshot save` with the same number of keys and \
            total size",
@@ -68,7 +68,7 @@ const PAUSE: Figure = Figure {
     target: Some(1.0),
     peer_name: "limit of 20 ms",
     how: "",
-    note: "100,000 backups; upper bound, from the leader's histogram, on the time to apply and \
+    note: "upper bound, from the leader's histogram, on the time to apply and \
            publish a batch of log entries while a snapshot is saved with one active writer",
 };
 const GAP: Figure = Figure {
@@ -78,7 +78,7 @@ const GAP: Figure = Figure {
     target: None,
     peer_name: "the same writer without a snapshot",
     how: "",
-    note: "100,000 backups; longest gap between acknowledgements for one writer of unchanged \
+    note: "longest gap between acknowledgements for one writer of unchanged \
            backups at the leader while a snapshot is saved, with the CLI sharing the same two \
            cores; compared with the same duration without a snapshot",
 };
@@ -89,7 +89,7 @@ const RESTART: Figure = Figure {
     target: Some(1.0),
     peer_name: "limit of 5 s",
     how: "",
-    note: "100,000 backups; time from starting a follower that was stopped with SIGTERM until it \
+    note: "time from starting a follower that was stopped with SIGTERM until it \
            serves a linearizable read",
 };
 
