@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use ::tests::host::ports::Port;
+use ::tests::pki::Pki;
 use anyhow::{Context, Result};
 use proto::identity::{Identity, Principal};
 use proto::tls::TlsFiles;
 use proto_types::NodeId;
 use serde_json::Value;
-use tests::host::ports::Port;
-use tests::pki::Pki;
 
 use crate::process::{self, ServerProcess};
 use crate::strongroom::{ELECTION_TIMEOUT_MAX_MS, FLEET_ID, HEARTBEAT_MS, NODES};
