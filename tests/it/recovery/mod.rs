@@ -3,9 +3,11 @@
 mod all_lost;
 mod fleet_recover;
 mod fleet_restore;
+mod forced;
 mod key_changes;
 mod loss;
-mod operations;
+mod moves;
+mod offline_export;
 mod schedule;
 mod shared_location;
 pub(crate) mod snapshot;

@@ -3,6 +3,7 @@
 
 mod cycles;
 mod error_flags;
+mod operations;
 mod pages;
 mod platforms;
 mod schema;

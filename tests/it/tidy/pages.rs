@@ -93,7 +93,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
 }
 
 /// Returns the paths of all documentation pages.
-fn pages() -> Vec<PathBuf> {
+pub(super) fn pages() -> Vec<PathBuf> {
     let root = workspace();
     let docs = walkdir::WalkDir::new(root.join("docs")).into_iter();
     let docs = docs.map(|entry| entry.expect("the pages are readable").into_path());
