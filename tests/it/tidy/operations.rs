@@ -53,6 +53,7 @@ fn sources() -> String {
         "coordinator/core/src",
         "coordinator/messages/src",
         "proto/src",
+        "proto/types/src",
         "storage/src",
         "storage/bucket/src",
     ];
