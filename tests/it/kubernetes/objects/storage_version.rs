@@ -2,10 +2,10 @@
 //! version changed.
 
 use serde_json::{Value, json};
-use tests::wait::until;
+use tests::wait::{until, until_true};
 use tests::{Agent, KubeServer, SharedFleet};
 
-use crate::kubernetes::backup::source;
+use crate::kubernetes::backup::{newest_contains, source};
 use crate::kubernetes::restore::{note, outcome, restore};
 
 const TANKS: &str = "/apis/up.example";
@@ -61,6 +61,10 @@ async fn kubernetes_fields_of_an_earlier_stored_version_survive() {
     let tables = tables.replace("on_change = false", "on_change = true");
     let follower =
         Agent::enroll_with(&fleet, &format!("{}-too", fleet.cluster()), &followed, &tables).await;
+    let follower_has = async |name: &str| {
+        newest_contains(&follower, &format!("up.example/Tank/default/{name}")).await
+    };
+    until_true("the follower has a backup", async || follower_has("first").await).await;
     agent.backup().await;
 
     let both = definition(&[("v1", "old"), ("v2", "new")]);
@@ -75,11 +79,8 @@ async fn kubernetes_fields_of_an_earlier_stored_version_survive() {
         assert_eq!(backed_up_spec(&agent, name).await, *spec);
     }
     for (name, spec) in &expected {
-        until("the follower has it", async || {
-            let paths = crate::kubernetes::backup::items(&follower).await;
-            let exists =
-                paths.iter().any(|(path, _)| path.ends_with(&format!("Tank/default/{name}")));
-            (exists && backed_up_spec(&follower, name).await == *spec).then_some(())
+        until_true("the follower has it", async || {
+            follower_has(name).await && backed_up_spec(&follower, name).await == *spec
         })
         .await;
     }
