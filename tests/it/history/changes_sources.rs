@@ -203,10 +203,12 @@ async fn neuvector_changes_show_only_policy_values() {
     let twice =
         neuvector.controller().await.encrypt(&neuvector.controller().await.encrypt("hunter-3"));
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
-    let _ = agent.backup().await;
+    let failed = agent.backup().await;
     let rule = states(&agent, "object/config/policy/default/rule/3").await;
-    let by_second = format!("--point {} ", point(&agent, second));
-    assert!(rule[0]["command"].as_str().is_some_and(|command| command.contains(&by_second)));
+    let command = rule[0]["command"].as_str().expect("a restore command");
+    let names = |number| command.contains(&format!("--point {} ", point(&agent, number)));
+    // The watcher may have added backups in between.
+    assert!((second..failed).any(names), "{command}");
     let registry = states(&agent, "object/config/registry/quay-hub").await;
     assert!(registry[0]["command"].is_null() && registry[0]["caveat"].is_string());
     let output =

@@ -11,7 +11,7 @@ use tests::cli::CliOutput;
 use tests::servers::neuvector::{NeuVector, RULES, SECRETS, STORE_SECRET, rule, secret};
 use tests::{Agent, Cli, SharedFleet, text, until};
 
-use crate::kubernetes::backup::account_with_permissions;
+use crate::kubernetes::backup::{account_with_permissions, newest};
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, restore,
     run_with_kek, show,
@@ -50,6 +50,8 @@ pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (SharedFlee
     )
     .await;
     let (fleet, agent) = enroll_agent(&tables).await;
+    // The watcher starts a backup of its own, which must not fall between the steps of a test.
+    until("the watcher's first backup", async || (newest(&agent).await > 0).then_some(())).await;
     until("the rights count", async || {
         (agent.try_backup().await.exit == 0 && back_up(&agent).await.1 == "proved").then_some(())
     })
