@@ -1,5 +1,5 @@
 //! The state of a demo run: its directory, processes and progress reporter. The modules in `steps`
-//! implement the steps, and `once` and `tour` define their order.
+//! implement the steps, and `interactive`, `tour` and `once` define their order.
 
 use std::path::{Path, PathBuf};
 
@@ -17,6 +17,7 @@ use super::process::ServerProcess;
 use super::progress::{DemoReporter, DemoStepRecord};
 use super::runner::CliRunner;
 use super::state::DemoStateDir;
+use super::steps::INCIDENT_CLUSTER;
 use crate::context::Context;
 
 /// A demo run in progress.
@@ -28,17 +29,17 @@ pub(super) struct Demo<'a> {
     pub(super) runner: CliRunner,
     pub(super) fleet: Option<DemoFleet>,
     pub(super) agent: Option<ServerProcess>,
-    /// The agents of the additional example clusters.
+    /// The agents of the example clusters.
     pub(super) example_agents: Vec<ServerProcess>,
     /// The API servers of those clusters.
     pub(super) example_servers: Vec<AbortOnDropHandle<()>>,
     /// The UI server, and the token that stops it.
     pub(super) ui: Option<(JoinHandle<Result<()>>, CancellationToken)>,
-    /// The cluster that is currently being backed up.
+    /// The cluster of `--tour` or `--once`. It has no name if there is none.
     pub(super) cluster: DemoCluster,
 }
 
-/// The demo's workload cluster.
+/// A cluster and its agent.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DemoCluster {
     pub(super) name: String,
@@ -57,16 +58,16 @@ struct DemoSummary<'s> {
 }
 
 impl<'a> Demo<'a> {
-    /// Opens or creates the state directory. The tour uses the default ports if they are free.
-    pub(super) fn open(data: &Path, is_tour: bool, context: &'a Context) -> Result<Self> {
+    /// Opens or creates the state directory. The interactive demo prefers the default ports.
+    pub(super) fn open(data: &Path, is_interactive: bool, context: &'a Context) -> Result<Self> {
         let exe = std::env::current_exe().map_err(|error| {
             Error::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
                 .caused_by(&error)
         })?;
-        let state = DemoStateDir::open(data, context, is_tour)?;
+        let state = DemoStateDir::open(data, context, is_interactive)?;
         Ok(Self {
             context,
-            reporter: DemoReporter::new(context, is_tour),
+            reporter: DemoReporter::new(context, is_interactive),
             runner: CliRunner::new(exe.clone(), state.path("operator")),
             state,
             exe,
@@ -123,13 +124,16 @@ impl<'a> Demo<'a> {
         if self.context.screen.is_json() {
             return self.context.screen.json(&DemoSummary {
                 state: self.state.root(),
-                cluster: &self.cluster.name,
+                cluster: match self.cluster.name.as_str() {
+                    "" => INCIDENT_CLUSTER,
+                    name => name,
+                },
                 steps: self.reporter.records(),
             });
         }
         match job {
             DemoMode::Once(_) => self.context.screen.line("All checks passed."),
-            DemoMode::Tour => self
+            DemoMode::Interactive { .. } => self
                 .context
                 .screen
                 .line("Stopped. Run the same command to start the demo fleet again."),

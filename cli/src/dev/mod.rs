@@ -1,13 +1,14 @@
-//! `strongroom dev`: runs a demo fleet of three coordinator processes and their agents on loopback,
-//! and demonstrates backup, failover and disaster recovery by killing processes and deleting data.
+//! `strongroom dev`: runs a demo fleet of three coordinator processes and their agents on loopback.
+//! `--tour` and `--once` demonstrate failover and disaster recovery by killing processes and
+//! deleting data.
 //!
-//! The same driver runs the interactive tour and `--once`. It holds every key, so it is only for
-//! evaluation and testing.
+//! The driver holds every key, so it is only for evaluation and testing.
 
 mod demo;
 mod example_cluster;
 mod files;
 mod fleet;
+mod interactive;
 mod once;
 mod ports;
 mod process;
@@ -38,12 +39,17 @@ static PROCESS_TEST_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new
 #[command(after_help = "Examples:
   # Run the demo, then try commands against its fleet
   strongroom dev
+  # Watch a failover and a disaster recovery first
+  strongroom dev --tour
   # Test backup, failover and restore with your own files, then exit
   strongroom dev --once --source ./manifests --restore-to ./restored --clean")]
 pub struct DevArgs {
     /// Directory for all data of the demo fleet; reused on the next start
     #[arg(long, value_name = "STATE", default_value = "state/dev")]
     pub data: PathBuf,
+    /// Demonstrate a failover and a disaster recovery first; runs once per --data directory
+    #[arg(long, conflicts_with_all = ["once", "source", "restore_to", "clean"])]
+    pub tour: bool,
     /// Run the backup, failover and restore checks on --source, then exit
     #[arg(long, requires = "source", requires = "restore_to")]
     pub once: bool,
@@ -63,7 +69,7 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
         (Some(source), Some(out)) => {
             DemoMode::Once(once::OnceJob::check(&source, &out, &arguments.data)?)
         }
-        _ => DemoMode::Tour,
+        _ => DemoMode::Interactive { with_tour: arguments.tour },
     };
     let interrupted = signals::interrupted()?;
     let mut demo = Demo::open(&arguments.data, !arguments.once, context)?;
@@ -90,7 +96,7 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
 /// The demo mode to run.
 enum DemoMode {
     Once(once::OnceJob),
-    Tour,
+    Interactive { with_tour: bool },
 }
 
 async fn run_demo(
@@ -100,6 +106,8 @@ async fn run_demo(
 ) -> Result<()> {
     match job {
         DemoMode::Once(job) => once::run(job, demo).await,
-        DemoMode::Tour => tour::run(demo, interrupted).await,
+        DemoMode::Interactive { with_tour } => {
+            interactive::run(demo, *with_tour, interrupted).await
+        }
     }
 }

@@ -57,7 +57,7 @@ pub(super) struct PersistedDemoState {
     pub(super) fleet: FleetId,
     /// Three gRPC ports, then three metrics ports.
     pub(super) ports: [u16; 6],
-    /// Number of demo runs started. Each run uses its own clusters.
+    /// Number of `--tour` and `--once` runs started. Each run uses its own clusters.
     pub(super) stories: u32,
     /// The cluster whose agent keeps running after the tour.
     pub(super) live_cluster: Option<String>,

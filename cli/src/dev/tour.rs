@@ -1,61 +1,20 @@
-//! The interactive `dev` tour: runs the demo on the example cluster, then keeps the fleet running
-//! for experiments until Ctrl-C. Later runs skip the tour and only start the fleet.
+//! `dev --tour`: backs up example files, kills the leader, destroys the cluster, and restores it.
 
 use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
-use client::shell::quoted;
-use client::{Error, Observer, Result};
+use client::{Error, Result};
 use proto_types::Code;
-use tokio_util::sync::CancellationToken;
 
 use super::demo::Demo;
 use super::files::compare::TreeSnapshot;
 use super::files::{copy, examples};
-use super::state::{COORDINATORS, RECOVERY_KEY};
-use super::steps::{DemoPoint, DemoRestoreKey, INCIDENT_CLUSTER};
-use crate::commands::ui::TerminalMessages;
+use super::steps::{DemoPoint, DemoRestoreKey};
 use crate::output::count;
 
-/// Interval between checks that all processes are still running.
-const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Introduction for first-time users.
-const ABOUT: &str = "\
-strongroom makes encrypted backups of Kubernetes configuration and secrets.
-This tour backs up example files, breaks things, and restores them. Everything
-runs on this machine, and it takes about a minute.
-";
-
-/// Runs the tour once per state directory, then keeps the fleet running until `interrupted`.
-pub(super) async fn run(demo: &mut Demo<'_>, interrupted: &CancellationToken) -> Result<()> {
-    if !demo.context.screen.is_json() {
-        demo.context.screen.line(ABOUT)?;
-    }
-    demo.start_fleet().await?;
-    match demo.state.saved.live_cluster.clone() {
-        None => demo.run_tour_steps().await?,
-        Some(live) => {
-            demo.reporter.report(
-                "Skipped the tour, which has already run here. To see it again, pass a new \
-                 --data directory.",
-            )?;
-            demo.cluster = demo.existing_cluster(&live, demo.state.root())?;
-            demo.reporter.begin("starting the agent");
-            demo.start_agent().await?;
-            demo.reporter.report(&format!("Started the agent of cluster {live}."))?;
-        }
-    }
-    demo.start_example_clusters().await?;
-    let url = demo.start_ui().await?;
-    demo.print_instructions(&url)?;
-    demo.reporter.begin("running the fleet");
-    demo.run_until(interrupted).await
-}
-
 impl Demo<'_> {
-    async fn run_tour_steps(&mut self) -> Result<()> {
+    /// Runs the tour, and leaves the coordinators and the rebuilt cluster's agent running.
+    pub(super) async fn run_tour(&mut self) -> Result<()> {
         self.reporter.begin("making the example cluster");
         self.state.destroy("source")?;
         let source = self.state.path("source");
@@ -192,99 +151,4 @@ impl Demo<'_> {
             point.name
         ))
     }
-
-    /// Prints the listen addresses and suggested commands.
-    fn print_instructions(&self, url: &str) -> Result<()> {
-        let screen = &self.context.screen;
-        if screen.is_json() {
-            TerminalMessages.note(&format!("Open the web UI: {url}"));
-            return Ok(());
-        }
-        let mut text = String::from("\nThe coordinators are running:\n");
-        let places = self.state.addresses();
-        let metrics = self.state.metrics_addresses();
-        for ((name, grpc), metrics) in COORDINATORS.iter().zip(places).zip(metrics) {
-            text.push_str(&format!("  {name}  gRPC {grpc}  http://{metrics}/metrics\n"));
-        }
-        let root = self.state.root().to_string_lossy();
-        text.push_str(&format!("\nTry it in another terminal:\n  cd {}\n", quoted(&root)));
-        let (program, directory) = self.program();
-        text.push_str("  export STRONGROOM_OPERATOR_DIR=$PWD/operator");
-        if let Some(directory) = directory {
-            text.push_str(&format!(" PATH={}:$PATH", quoted(&directory)));
-        }
-        text.push('\n');
-        let has_kubectl = find_in_path(OsStr::new("kubectl")).is_some();
-        for command in self.commands(has_kubectl) {
-            text.push_str(&format!("  {program} {command}\n"));
-        }
-        text.push_str(
-            "The simulated clusters are read-only, so replace --to-kubernetes in a suggested \
-             command with\n--to DIR --format yaml.\n",
-        );
-        if !has_kubectl {
-            text.push_str("Install kubectl to query any backup with `strongroom open`.\n");
-        }
-        text.push_str(&format!("\nOpen the web UI:\n{url}\n"));
-        text.push_str(
-            "\nOnly this demo keeps the recovery key in a file. In production, you split it among \
-             several people.\nCtrl-C stops the demo. That directory holds its data and logs; delete it \
-             to start over.\n",
-        );
-        screen.text(&text)
-    }
-
-    /// Returns the program name, and its directory if `PATH` does not resolve to this binary.
-    fn program(&self) -> (String, Option<String>) {
-        let name = self.exe.file_name().unwrap_or_default();
-        let first = find_in_path(name);
-        let is_found = first.and_then(|at| at.canonicalize().ok()).is_some_and(|at| at == self.exe);
-        let directory = self.exe.parent().filter(|_| !is_found);
-        (quoted(&name.to_string_lossy()), directory.map(|at| at.to_string_lossy().into_owned()))
-    }
-
-    /// Returns the suggested commands, to be run in the state directory.
-    fn commands(&self, has_kubectl: bool) -> Vec<String> {
-        let cluster = INCIDENT_CLUSTER;
-        let mut commands = vec![
-            "status".to_owned(),
-            format!("changes --cluster {cluster} --since 7d"),
-            "find payments --deleted".to_owned(),
-        ];
-        if has_kubectl {
-            commands.push(format!("open {cluster}@1 -- kubectl get deploy,quays -A"));
-        }
-        commands.push(format!(
-            "restore {cluster} -n payments --at before-deletion --to restored/payments --format yaml"
-        ));
-        commands.push("backup now --config agent/agent.toml".to_owned());
-        if let Some((lost, _)) = &self.state.saved.lost_cluster {
-            commands.push(format!("backup history secret.yaml --cluster {lost}"));
-            commands.push(format!(
-                "restore {lost}@1 --to restored/before --recovery-key operator/{RECOVERY_KEY}"
-            ));
-        }
-        commands
-    }
-
-    /// Monitors all processes until `interrupted`.
-    async fn run_until(&mut self, interrupted: &CancellationToken) -> Result<()> {
-        let mut looks = tokio::time::interval(LIVENESS_INTERVAL);
-        loop {
-            tokio::select! {
-                () = interrupted.cancelled() => return Ok(()),
-                _ = looks.tick() => {}
-            }
-            self.fleet()?.require_alive()?;
-            for agent in self.example_agents.iter_mut().chain(&mut self.agent) {
-                agent.require_alive()?;
-            }
-        }
-    }
-}
-
-/// Returns the file that `PATH` resolves a program name to.
-fn find_in_path(name: &OsStr) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).map(|at| at.join(name)).find(|at| at.is_file())
 }

@@ -6,8 +6,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use tests::cli::{clear_inherited_env, runbook};
-use tests::host::binary;
+use tests::host::{binary, released};
 use tests::servers::peers;
 use tests::ui::UiSession;
 use tests::wait::until;
@@ -16,6 +17,9 @@ use tokio::process::{Child, ChildStdout, Command};
 
 /// Long enough for the demo to finish on a heavily loaded machine.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Held by each test of the interactive demo, which prefers the same ports in every directory.
+static DEFAULT_PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Reads lines up to and including the first that starts with `end`.
 async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, end: &str) -> Vec<String> {
@@ -41,11 +45,16 @@ fn path_with_kubectl() -> OsString {
     std::env::join_paths(std::env::split_paths(&inherited).chain(tools)).expect("valid paths")
 }
 
-fn start_dev(directory: &Path) -> (Child, Lines<BufReader<ChildStdout>>) {
+fn start_dev(directory: &Path, flags: &[&str]) -> (Child, Lines<BufReader<ChildStdout>>) {
     let mut command = std::process::Command::new(binary::strongroom());
     clear_inherited_env(&mut command);
     command.env("PATH", path_with_kubectl());
-    command.arg("dev").current_dir(directory).stdin(Stdio::null()).stdout(Stdio::piped());
+    command
+        .arg("dev")
+        .args(flags)
+        .current_dir(directory)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped());
     let mut dev = Command::from(command).kill_on_drop(true).spawn().expect("it starts");
     let lines = BufReader::new(dev.stdout.take().expect("a pipe")).lines();
     (dev, lines)
@@ -67,6 +76,28 @@ async fn run_in_shell(commands: &[&str]) -> String {
     let done = tests::Cli::finish(shell).await;
     assert_eq!(done.exit, 0, "{commands:#?}\n{}{}", done.stdout, done.stderr);
     done.stdout
+}
+
+/// Returns the suggested commands. The first two set up the shell.
+fn suggested_commands(printed: &[String]) -> Vec<&str> {
+    let begin = printed.iter().position(|line| line.starts_with("Try it")).expect("things to try");
+    printed[begin + 1..].iter().filter_map(|line| line.strip_prefix("  ")).collect()
+}
+
+/// Asserts that the fleet has `clusters` clusters, and no problem except the deleted namespace.
+async fn assert_only_problem_is_the_deletion(typed: &[&str], clusters: usize) {
+    let status = run_in_shell(&[typed[0], typed[1], "strongroom status -o json"]).await;
+    let status: Value = serde_json::from_str(&status).expect("JSON");
+    assert_eq!(status["clusters"].as_array().map(Vec::len), Some(clusters), "{status}");
+    assert_eq!(status["clusters_with_loss"], json!(["prod-eu"]), "{status}");
+    // Findings about coordinators, such as a slow disk, depend on the test machine.
+    let needs = status["needs"].as_array().expect("a list").iter();
+    let problems: Vec<&str> =
+        needs.filter_map(|it| it["what"].as_str()).filter(|it| it.contains("cluster")).collect();
+    assert!(
+        matches!(problems[..], [only] if only.contains("held from before the loss: prod-eu@5")),
+        "{status}"
+    );
 }
 
 /// Follows the Restore button of the demo's problem, and accepts the form's default directory.
@@ -95,20 +126,20 @@ async fn restore_payments_in_ui(ui: &UiSession) {
 
 #[tokio::test]
 async fn dev_prints_commands_that_work_verbatim() {
+    let _ports = DEFAULT_PORTS.lock().await;
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let (dev, mut lines) = start_dev(directory.path());
+    let (dev, mut lines) = start_dev(directory.path(), &[]);
     let printed = read_until(&mut lines, "Ctrl-C ").await;
     assert!(
         printed[0].starts_with("strongroom makes encrypted backups "),
         "it says what it is: {}",
         printed[0]
     );
-    let begin = printed.iter().position(|line| line.starts_with("Try it")).expect("things to try");
-    let typed: Vec<&str> =
-        printed[begin + 1..].iter().filter_map(|line| line.strip_prefix("  ")).collect();
+    let typed = suggested_commands(&printed);
+    assert_only_problem_is_the_deletion(&typed, 4).await;
     // Skip the first two lines, whose length depends on the test directory's path.
     let long: Vec<_> = typed.iter().skip(2).filter(|line| line.len() > 100).collect();
-    assert!(typed.len() >= 8 && long.is_empty(), "{long:?} of {typed:#?}");
+    assert!(typed.len() >= 7 && long.is_empty(), "{long:?} of {typed:#?}");
     let output = run_in_shell(&typed).await;
     for expected in ["source-mass-deletion", "by kubectl-edit", "by external-secrets"] {
         assert!(output.contains(expected), "{expected}: {output}");
@@ -120,8 +151,6 @@ async fn dev_prints_commands_that_work_verbatim() {
         warnings,
         ["warning: -n tarifs matches nothing", "warning: --kind deploymnet matches nothing"]
     );
-    let restored = directory.path().join("state/dev/restored");
-    assert!(restored.join("before/apps/berths/secret.yaml").is_file());
     assert!(output.contains("6 items compared, all equal"), "{output}");
     let has_kubectl = typed.iter().any(|line| line.contains("kubectl"));
     assert!(has_kubectl || peers::program("kubectl").is_err(), "{typed:#?}");
@@ -133,34 +162,73 @@ async fn dev_prints_commands_that_work_verbatim() {
     }
 
     let ui = UiSession::sign_in(&printed.join("\n")).await;
-    assert_eq!(ui.page("/").await.matches("card tile").count(), 6);
+    assert_eq!(ui.page("/").await.matches("card tile").count(), 4);
     let history = "/clusters/prod-eu/history?item=kubernetes/apps/Deployment/berths/api";
     assert!(ui.page(history).await.contains("3 versions"));
     restore_payments_in_ui(&ui).await;
     stop_dev(dev, lines).await;
 
-    // After a restart in another place, the agents find the same files, and the same objects at
-    // the API server's new address.
-    let moved = tempfile::tempdir().expect("a directory can be made");
-    std::fs::rename(directory.path().join("state"), moved.path().join("state")).expect("moved");
-    let (dev, mut lines) = start_dev(moved.path());
+    // A deleted login must not make the demo replace its fleet.
+    let login = directory.path().join("state/dev/operator/operator.toml");
+    std::fs::remove_file(login).expect("it exists");
+    restart_elsewhere(
+        directory.path(),
+        &[],
+        4,
+        "examples/prod-eu/agent",
+        "nothing changed, complete",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn dev_tour_runs_once_and_adds_no_problem() {
+    let _ports = DEFAULT_PORTS.lock().await;
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let (dev, mut lines) = start_dev(directory.path(), &[]);
+    read_until(&mut lines, "Ctrl-C ").await;
+    stop_dev(dev, lines).await;
+
+    let (dev, mut lines) = start_dev(directory.path(), &["--tour"]);
     let printed = read_until(&mut lines, "Ctrl-C ").await;
-    let cd = printed.iter().find(|line| line.starts_with("  cd ")).expect("a directory");
-    for (agent, expected) in
-        [("agent", ", complete"), ("examples/prod-eu/agent", "nothing changed, complete")]
-    {
-        let back_up = format!("strongroom backup now --config {agent}/agent.toml");
-        let output = run_in_shell(&[cd.as_str(), typed[1], back_up.as_str()]).await;
-        assert!(output.contains(expected), "{output}");
-    }
+    assert!(printed.iter().any(|line| line.contains("Killed the leader")), "{printed:#?}");
+    let typed = suggested_commands(&printed);
+    run_in_shell(&typed).await;
+    assert!(directory.path().join("state/dev/restored/before/apps/berths/secret.yaml").is_file());
+    assert_only_problem_is_the_deletion(&typed, 6).await;
+    stop_dev(dev, lines).await;
+
+    restart_elsewhere(directory.path(), &["--tour"], 6, "agent", ", complete").await;
+}
+
+/// Moves a stopped demo and starts it again. The agent in the directory `agent` must still find its
+/// source, and report `expected` for a backup.
+async fn restart_elsewhere(
+    directory: &Path,
+    flags: &[&str],
+    clusters: usize,
+    agent: &str,
+    expected: &str,
+) {
+    let moved = tempfile::tempdir().expect("a directory can be made");
+    std::fs::rename(directory.join("state"), moved.path().join("state")).expect("moved");
+    let (dev, mut lines) = start_dev(moved.path(), flags);
+    let printed = read_until(&mut lines, "Ctrl-C ").await;
+    let typed = suggested_commands(&printed);
+    let back_up = format!("strongroom backup now --config {agent}/agent.toml");
+    let output = run_in_shell(&[typed[0], typed[1], back_up.as_str()]).await;
+    assert!(output.contains(expected), "{output}");
+    assert_only_problem_is_the_deletion(&typed, clusters).await;
     stop_dev(dev, lines).await;
 }
 
 #[tokio::test]
 async fn dev_reuses_a_moved_directory_of_a_release() {
-    let releases = tests::host::released::all("dev_reuses_a_moved_directory_of_a_release");
-    let Some(release) = releases.last() else { return };
-    move_and_resume(release.program.clone()).await;
+    let releases = released::all("dev_reuses_a_moved_directory_of_a_release");
+    // Release 0.2.0 is the last one that keeps its certificates in `pki`.
+    for release in releases.iter().filter(|it| it.level >= released::LEVEL_0_2_0) {
+        move_and_resume(release.program.clone()).await;
+    }
 }
 
 #[tokio::test]

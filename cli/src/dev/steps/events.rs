@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use serde_json::Value;
 
+/// An agent has started.
+pub(crate) const AGENT_READY: &str = "agent_ready";
 /// The first data of an upload reached a coordinator's disk.
 pub(crate) const UPLOAD_PROGRESS: &str = "upload_progress";
 /// A coordinator started receiving a bundle.

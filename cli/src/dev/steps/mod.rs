@@ -61,6 +61,7 @@ impl Demo<'_> {
         let verb = if self.state.is_used_again { "Reusing the" } else { "Creating a" };
         self.reporter.detail(&format!("{verb} fleet in {}.", self.state.root().display()))?;
         if self.state.saved.stories == 0
+            && !self.state.path(&format!("examples/{INCIDENT_CLUSTER}/agent")).exists()
             && !operator.join(client::connection::config::FILE).exists()
         {
             // An interrupted start may have left some of the files, but no data.
@@ -90,8 +91,11 @@ impl Demo<'_> {
         ))
     }
 
-    /// Returns a cluster name that this fleet has not used yet.
+    /// Records the start of a `--tour` or `--once` run, and returns an unused name for its cluster.
     pub(super) fn next_cluster_name(&mut self, base: &str) -> Result<String> {
+        // The run replaces the agent of an earlier tour, and adds clusters that need a grant.
+        self.state.destroy(example_fleet::COMPLETE)?;
+        self.state.saved.live_cluster = None;
         self.state.saved.stories += 1;
         self.state.save()?;
         Ok(match self.state.saved.stories {
@@ -108,18 +112,23 @@ impl Demo<'_> {
         let root = self.state.root().to_owned();
         let path = root.join("source").to_string_lossy().into_owned();
         let source = json!({"kind": "directory", "path": path, "keys": keys});
-        self.cluster = self.register(name, &root, source, &[]).await?;
+        // List the leader first, to exercise the hardest case: killing the coordinator that
+        // receives the upload.
+        let (leader, _) = self.fleet()?.leader().await?;
+        self.cluster = self.register(name, &root, source, &[], leader).await?;
         self.reporter
             .detail(&format!("Registered cluster {name} with the signing key of its agent."))
     }
 
-    /// Sets up a cluster with one source. Its `agent` directory is in `root`.
+    /// Sets up a cluster with one source. Its `agent` directory is in `root`, and its agent
+    /// prefers the coordinator at index `leader`.
     pub(super) async fn register(
-        &mut self,
+        &self,
         name: &str,
         root: &Path,
         source: Value,
         labels: &[&str],
+        leader: usize,
     ) -> Result<DemoCluster> {
         let directory = root.join("agent");
         let arguments =
@@ -144,9 +153,6 @@ impl Demo<'_> {
         })?;
         setup::certify_agent(&self.state, cluster, root, &self.context.env)?;
         let socket = self.socket_path(root)?;
-        // List the leader first, to exercise the hardest case: killing the coordinator that
-        // receives the upload.
-        let (leader, _) = self.fleet()?.leader().await?;
         let agent_config =
             setup::write_agent_config(&self.state, leader, name, &socket, root, source)?;
         Ok(DemoCluster { name: name.to_owned(), id, agent_config, socket })
@@ -174,7 +180,7 @@ impl Demo<'_> {
     /// Starts the agent process and waits until it has a session.
     pub(super) async fn start_agent(&mut self) -> Result<()> {
         let agent = self.spawn_agent(&self.cluster, "agent")?;
-        wait_for_session(self.agent.insert(agent), &self.cluster.socket).await
+        wait_for_agent(self.agent.insert(agent), &self.cluster.socket, 0).await
     }
 
     /// Starts a cluster's agent as the process `name`.
@@ -262,8 +268,8 @@ impl Demo<'_> {
     }
 }
 
-/// Waits until an agent has opened its session with the coordinators.
-pub(super) async fn wait_for_session(agent: &mut ServerProcess, socket: &Path) -> Result<()> {
+/// Waits until an agent has opened its session, and its cluster has had at least `backups` backups.
+async fn wait_for_agent(agent: &mut ServerProcess, socket: &Path, backups: u64) -> Result<()> {
     wait::until("the agent to start", AGENT_DEADLINE, async || {
         agent.require_alive()?;
         let Ok(channel) = proto::fleet_client::channel::unix_channel(socket).await else {
@@ -271,8 +277,9 @@ pub(super) async fn wait_for_session(agent: &mut ServerProcess, socket: &Path) -
         };
         let mut client = proto::v1::local_agent_client::LocalAgentClient::new(channel);
         let answer = client.get_agent_status(proto::v1::GetAgentStatusRequest {}).await;
+        let status = answer.map(|answer| answer.into_inner()).unwrap_or_default();
         // Epoch 0 means that the agent has no session yet.
-        Ok(answer.ok().filter(|answer| answer.get_ref().epoch > 0).map(|_| ()))
+        Ok((status.epoch > 0 && status.head_sequence >= backups).then_some(()))
     })
     .await
 }
