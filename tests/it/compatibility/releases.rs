@@ -144,6 +144,7 @@ async fn upgrade_from(release: &ReleasedVersion) {
 }
 
 /// Opens the data directories, exports and snapshots of a released fleet, with its agent and keys.
+/// From release 0.3.0, it also restores from a bucket whose fleet is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_released_data_stays_intact_and_usable() {
     let all = released::all("compatibility_released_data_stays_intact_and_usable");

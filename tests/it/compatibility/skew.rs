@@ -58,7 +58,8 @@ async fn save_at_level(level: u16, releases: &[ReleasedVersion]) {
         // Releases before 0.2.0 do not send their level, so they count as level 6.
         if release.level >= LEVEL_0_2_0 {
             let _ = done.success();
-            saved.push(file);
+            // Only a release with a lower level receives a converted snapshot.
+            saved.extend((!supports_level).then_some(file));
         } else {
             done.assert_refused("a policy", Code::UnsupportedVersion, &["newer strongroom"]);
             assert!(!file.exists());

@@ -9,7 +9,7 @@ use coordinator_core::FleetRecordName;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::host::released::{self, LEVEL_0_2_0};
+use tests::host::released::{self, LEVEL_0_2_0, ReleasedVersion};
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Cli, CoordinatorHost, text};
 
@@ -55,9 +55,9 @@ impl BucketFleet {
     }
 
     /// Starts a fleet whose only coordinator is initialized and run by a released binary.
-    async fn of_release(program: &Path) -> Self {
+    async fn of_release(release: &ReleasedVersion) -> Self {
         let (mut fleet, settings) = Self::prepare(1, "").await;
-        let old = Cli::without_operator().with_program(program);
+        let old = Cli::without_operator().with_program(&release.program);
         let directory = text(fleet.hosts[0].directory()).to_owned();
         let init = format!(
             "fleet init --name home --listen {} --dir {directory} --recovery-key {} --settings {}",
@@ -71,10 +71,13 @@ impl BucketFleet {
         fleet.hosts[0].start_with_command(old.command(&words(&run)));
         fleet.wait_until_serving().await;
         until_true("the fleet has the release's feature level", async || {
-            fleet.json(0, &["status"]).await["level"] == LEVEL_0_2_0.get()
+            fleet.json(0, &["status"]).await["level"] == release.level.get()
         })
         .await;
-        fleet.json(0, &["fleet", "bundles", "--to", "bucket"]).await;
+        // Later releases start in the bucket.
+        if release.level <= LEVEL_0_2_0 {
+            fleet.json(0, &["fleet", "bundles", "--to", "bucket"]).await;
+        }
         until_true("the fleet uses the bucket", async || {
             is_settled(&fleet.json(0, &["fleet", "bundles", "status"]).await, "bucket")
         })
@@ -357,7 +360,7 @@ async fn bucket_without_a_fleet_record_needs_a_snapshot() {
 async fn fleet_of_a_release_is_recovered_once_confirmed_off() {
     let releases = released::all("fleet_of_a_release_is_recovered_once_confirmed_off");
     let Some(release) = releases.iter().find(|it| it.level == LEVEL_0_2_0) else { return };
-    let mut it = BucketFleet::of_release(&release.program).await;
+    let mut it = BucketFleet::of_release(release).await;
     let (admin, file) = (it.admin.clone(), it.fleet.directory().join("fleet.snapshot"));
     admin.with_program(&release.program).json(&["snapshot", "save", text(&file)]).await;
     let newest = it.back_up("after the snapshot").await;
@@ -377,6 +380,20 @@ async fn fleet_of_a_release_is_recovered_once_confirmed_off() {
     let next = it.back_up("reconnected").await;
     assert_eq!(it.restore(&admin, &next, &it.shares()).await, "reconnected");
     until_true("the bucket has a fleet record", async || !it.records().is_empty()).await;
+}
+
+#[tokio::test]
+async fn fleet_of_a_release_is_recovered_from_its_bucket() {
+    let releases = released::all("fleet_of_a_release_is_recovered_from_its_bucket");
+    // Earlier releases write no fleet record.
+    for release in releases.iter().filter(|it| it.level > LEVEL_0_2_0) {
+        let mut it = BucketFleet::of_release(release).await;
+        it.lose_coordinators();
+        let _ = it.recover(OFF).await.success();
+        assert_eq!(it.restore(&it.admin, "harbour@1", &it.shares()).await, "first");
+        let next = it.back_up("reconnected").await;
+        assert_eq!(it.restore(&it.admin, &next, &it.shares()).await, "reconnected");
+    }
 }
 
 #[tokio::test]

@@ -52,13 +52,14 @@ pub fn below(test: &str, level: Level) -> &'static [ReleasedVersion] {
     &all[..all.partition_point(|release| release.level < level)]
 }
 
-/// Returns the releases whose coordinators run in mixed-version fleets: the newest one, or every
-/// one if `STRONGROOM_RELEASES=all` is set. Call it only from `tests/it/compatibility`, because the
-/// long proofs set the variable for those tests.
+/// Returns the releases whose coordinators run in mixed-version fleets: the last one with a lower
+/// feature level than this build and all later ones, or every one if `STRONGROOM_RELEASES=all` is
+/// set. Call it only from `tests/it/compatibility`, because the long proofs set the variable for
+/// those tests.
 pub fn for_mixed_fleets(test: &str) -> &'static [ReleasedVersion] {
     let all = all(test);
     match std::env::var("STRONGROOM_RELEASES").unwrap_or_default().as_str() {
-        "" | "newest" => &all[all.len().saturating_sub(1)..],
+        "" | "newest" => &all[all.iter().rposition(|it| it.level < Level::NEWEST).unwrap_or(0)..],
         "all" => all,
         other => panic!("STRONGROOM_RELEASES must be `newest` or `all`, not `{other}`"),
     }
