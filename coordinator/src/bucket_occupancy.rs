@@ -41,6 +41,7 @@ pub(crate) struct Occupant {
 ///
 /// # Errors
 /// Returns `WRONG_FLEET` if one has a fleet's data, and another code if one cannot be read.
+#[proto::boxed]
 pub async fn require_vacant(
     locations: &BackupLocations,
     installation: Installation<'_>,

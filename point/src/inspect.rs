@@ -59,6 +59,7 @@ pub struct VerifyReport {
 
 /// Reads every bundle of a backup and checks its hash, signature, fleet and cluster. Needs no key,
 /// and fails at the first missing or invalid bundle.
+#[proto::boxed]
 pub async fn verify_without_key(
     store: &SharedStore,
     heads: &KnownHeads,
@@ -71,6 +72,7 @@ pub async fn verify_without_key(
 
 /// Runs the checks of [`verify_without_key`], and decrypts every blob and secret from the same
 /// download. An invalid bundle is reported before a blob that cannot be decrypted.
+#[proto::boxed]
 pub async fn verify_with_key(
     point: &OpenedPoint,
     heads: &KnownHeads,
@@ -216,6 +218,7 @@ fn blob_ranges(point: &OpenedPoint) -> Result<(Vec<BlobRange>, u64), PointError>
 }
 
 /// Downloads and decrypts every blob and secret of a backup, and returns their number.
+#[proto::boxed]
 pub async fn decrypt_all(
     point: &OpenedPoint,
     progress: Arc<dyn Progress>,

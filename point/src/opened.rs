@@ -179,6 +179,7 @@ impl OpenedPoint {
     ///
     /// Fails with `WRONG_KEY` before anything is decrypted, with `BAD_SIGNATURE`, `WRONG_CLUSTER`,
     /// `ROLLBACK` or `DAMAGED`, or with a store error.
+    #[proto::boxed]
     pub async fn open(
         store: SharedStore,
         opener: &DecryptionKey,

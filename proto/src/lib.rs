@@ -4,8 +4,12 @@
 //! `build.rs` generates the gRPC code from `strongroom/v1/*.proto`. The generated code is not
 //! committed.
 
+// Lets `#[proto::boxed]` work in this package too.
+extern crate self as proto;
+
 pub mod atomic_file;
 pub mod authority;
+pub mod boxed_future;
 pub mod ca_rotation;
 pub mod certificate_time;
 pub mod cli_flags;
@@ -23,9 +27,11 @@ pub mod renewal;
 pub mod schedule;
 pub mod serving;
 pub mod tls;
+mod unary;
 pub mod web_client;
 
 pub use error::{ApiError, detail, os_error_number};
+pub use proto_macros::boxed;
 
 /// Generated messages, clients and servers of `strongroom.v1`.
 pub mod v1 {

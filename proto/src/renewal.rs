@@ -120,6 +120,7 @@ async fn pause(tls: &TlsMaterial, time: Duration) {
 /// # Errors
 /// Fails with `UNAUTHENTICATED` if no trusted root leads to the newest one, or if the file cannot
 /// be written. Nothing changes on failure.
+#[proto::boxed]
 pub async fn follow_authority(
     env: &Env,
     files: &TlsFiles,
@@ -147,6 +148,7 @@ pub async fn follow_authority(
 }
 
 /// Fetches the fleet's CAs. Returns `None` if the fleet uses an external CA.
+#[proto::boxed]
 pub async fn fetch_authorities(client: &FleetClient) -> Result<Option<CaHistory>, ApiError> {
     let response = client
         .call("fetching the CA", |channel| async move {
@@ -159,6 +161,7 @@ pub async fn fetch_authorities(client: &FleetClient) -> Result<Option<CaHistory>
 }
 
 /// Requests a certificate for a new key under the client's current identity.
+#[proto::boxed]
 pub async fn request_certificate(
     client: &FleetClient,
     request: Vec<u8>,

@@ -89,6 +89,7 @@ impl WebClient {
 
     /// Sends a request with an absolute URL, and returns the response, whatever its status.
     /// Credentials in the URL are sent with basic authentication.
+    #[proto::boxed]
     pub async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, WebError> {
         let attempt = Box::pin(self.attempt(request));
         tokio::time::timeout(REQUEST_TIMEOUT, attempt).await.unwrap_or(Err(WebError::Timeout))

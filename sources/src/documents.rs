@@ -41,6 +41,7 @@ fn file(stored: &DecryptedItem, context: &DiffContext, secrets: SecretDisplay) -
 
 /// Returns the document of each item. The items belong to one source, and must fit in memory.
 /// An item that another backup stores as a key is treated as one here too.
+#[proto::boxed]
 pub async fn read(
     backup: &OpenedPoint,
     items: &[&Item],

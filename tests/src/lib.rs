@@ -33,5 +33,5 @@ pub use servers::kube::KubeServer;
 pub use servers::kube::proxy::{KubeProxy, KubeProxyFault};
 pub use servers::s3::S3;
 pub use sim::scenario::{env, round_trips};
-pub use test_macros::simulated;
+pub use test_macros::{second_tier, simulated};
 pub use wait::until;

@@ -70,6 +70,7 @@ fn require_loopback(address: SocketAddr) -> std::result::Result<(), String> {
 impl UiServer {
     /// Listens on a loopback address. The default port is random, because an earlier listener on a
     /// predictable one could have left a service worker in the browser.
+    #[proto::boxed]
     pub async fn bind(listen: Option<SocketAddr>, options: UiOptions) -> Result<Self> {
         let wanted = listen.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
         require_loopback(wanted).map_err(Error::usage)?;

@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodFilter, MethodRouter, get, on, post};
 use client::{Error, Result};
+use futures::future::LocalBoxFuture;
 use proto_types::Code;
 
 use crate::layout::{self, Reply};
@@ -86,6 +87,13 @@ fn handle(
     methods: MethodFilter,
     handler: impl AsyncFn(&PageRequest) -> Result<Reply> + Copy + Send + Sync + 'static,
 ) -> MethodRouter<Arc<UiState>> {
+    handle_boxed(methods, Arc::new(move |request| Box::pin(async move { handler(request).await })))
+}
+
+type Handler = dyn Fn(&PageRequest) -> LocalBoxFuture<'_, Result<Reply>> + Send + Sync;
+
+/// The part of [`handle`] that is compiled once instead of for each page.
+fn handle_boxed(methods: MethodFilter, handler: Arc<Handler>) -> MethodRouter<Arc<UiState>> {
     on(methods, move |State(state), path: RawPathParams, head: Parts, body: Bytes| async move {
         let id = path.iter().next().map(|(_, id)| id.to_owned()).unwrap_or_default();
         let response = run_detached(async move || {

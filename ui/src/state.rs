@@ -7,6 +7,7 @@ use client::backup::{ChangesView, DeletedNamespace, FindView, PointKey};
 use client::fleet::timeline::ClusterTimeline;
 use client::restore::RestoreRequest;
 use client::{Error, Result, Session};
+use futures::FutureExt;
 use proto_types::Code;
 use tokio::runtime::Handle;
 
@@ -72,7 +73,10 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) async fn run_detached<T: Send + 'static>(
     workflow: impl AsyncFnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    let thread = tokio::task::spawn_blocking(|| Handle::current().block_on(workflow()));
+    // Tokio's task code is compiled for each type of closure and future.
+    let work: Box<dyn FnOnce() -> T + Send> =
+        Box::new(|| Handle::current().block_on(workflow().boxed_local()));
+    let thread = tokio::task::spawn_blocking(work);
     thread.await.map_err(|_| {
         Error::new(Code::Internal, "the operation crashed because of a bug; see the terminal")
     })

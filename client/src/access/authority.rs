@@ -61,6 +61,7 @@ fn digest(der: &[u8]) -> String {
 
 impl Client {
     /// Returns the current CA and the clients that still depend on the previous one.
+    #[proto::boxed]
     pub async fn authority_status(&self) -> Result<AuthorityStatusView> {
         let ca_history = get_authority(self).await?;
         let last = ca_history.former.last();
@@ -90,6 +91,7 @@ impl Client {
     }
 
     /// Replaces the CA, or only the intermediate CA if `keep_root` is set.
+    #[proto::boxed]
     pub async fn rotate_authority(
         &self,
         recovery: &LoadedRecoveryKey,
@@ -157,6 +159,7 @@ impl Client {
 
     /// Retires the previous CA, and returns whether there was one. With `leave_behind`, does so
     /// even if clients still depend on it.
+    #[proto::boxed]
     pub async fn retire_authority(&self, leave_behind: bool) -> Result<bool> {
         // Switch to the new CA first, so that this user is not locked out.
         self.session.sync_authority().await?;

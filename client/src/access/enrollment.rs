@@ -47,6 +47,7 @@ pub struct EnrolledOperator {
 /// # Errors
 /// Returns `UNAUTHENTICATED` if the server does not match the token's pins, and `ALREADY_EXISTS` if
 /// the directory has other content.
+#[proto::boxed]
 pub async fn operator(
     token: &EnrollToken,
     directory: &Path,

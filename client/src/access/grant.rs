@@ -156,6 +156,7 @@ impl Client {
     }
 
     /// Plans to add clusters to a user's grant.
+    #[proto::boxed]
     pub async fn plan_grant(
         &self,
         user: &str,
@@ -198,6 +199,7 @@ impl Client {
 
     /// Plans to remove clusters from a user's grant. Without a choice, it removes all of them and
     /// the signer role, with which the user could restore their own access.
+    #[proto::boxed]
     pub async fn plan_revocation(
         &self,
         user: &str,
@@ -255,6 +257,7 @@ impl Client {
 
     /// Plans to sign the clusters that match each grant's selectors, and to pass on missing keys. A
     /// user who cannot sign only does the latter.
+    #[proto::boxed]
     pub async fn plan_sync(&self, keys: &AccessKeys) -> Result<AccessPlan> {
         let log = self.log_for_granting().await?;
         let (users, clusters) = self.cluster_statuses("").await?;
@@ -352,6 +355,7 @@ impl Client {
 
     /// Signs a plan. With `wait`, also waits for the agents, and passes on the keys of clusters that
     /// have none.
+    #[proto::boxed]
     pub async fn apply_access_plan(
         &self,
         plan: AccessPlan,

@@ -72,6 +72,7 @@ pub(super) fn unsigned<'a>(
 
 impl Client {
     /// Lists the grants for one cluster, or for those that match `selector`.
+    #[proto::boxed]
     pub async fn list_access(
         &self,
         cluster: Option<&str>,
@@ -83,6 +84,7 @@ impl Client {
 
     /// Like [`Self::list_access`], but also lists a log that lacks entries which this machine has
     /// verified, and returns that error with the list.
+    #[proto::boxed]
     pub async fn inspect_access(
         &self,
         cluster: Option<&str>,
@@ -140,6 +142,7 @@ impl Client {
     }
 
     /// Returns whether a user has a grant or is a signer.
+    #[proto::boxed]
     pub async fn has_access(&self, user: &str) -> Result<bool> {
         let log = self.access_log_if_any().await?;
         Ok(log.is_some_and(|it| {

@@ -124,6 +124,7 @@ impl UserKey {
 
 impl Client {
     /// Creates the personal key if there is none, and registers its public half.
+    #[proto::boxed]
     pub async fn register_personal_key(&self) -> Result<UserKeyView> {
         let (user, key) = self.own_key().await?;
         Ok(UserKeyView { user, fingerprint: key.fingerprint() })

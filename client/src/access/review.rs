@@ -57,6 +57,7 @@ impl Client {
 
     /// Records that the calling admin has reviewed the result of [`Self::list_access`], which allows
     /// new grants again.
+    #[proto::boxed]
     pub async fn confirm_access_review(&self) -> Result<()> {
         let request = v1::ClearFindingRequest {
             write_id: Some(self.next_write_id()),

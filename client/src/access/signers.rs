@@ -48,6 +48,7 @@ fn require_eligible_signer(user: &str) -> Result<()> {
 impl Client {
     /// Certifies the calling user as a signer. Existing signers and grants stay, unless `reset`
     /// starts a new log.
+    #[proto::boxed]
     pub async fn init_access(
         &self,
         recovery: &LoadedRecoveryKey,
@@ -68,6 +69,7 @@ impl Client {
     /// Like [`Self::init_access`], for a user who has not checked the recovery key that came with their
     /// login. The coordinators could have sent a key of their own as the predecessor of `recovery`,
     /// which would then certify their signers (invariant K4).
+    #[proto::boxed]
     pub async fn init_access_at_login(&self, recovery: &LoadedRecoveryKey) -> Result<SignersView> {
         let enrolled = self.session.enrolled_recovery_key()?.fingerprint();
         recovery.check(enrolled, "this login").map_err(|error| {
@@ -83,6 +85,7 @@ impl Client {
     }
 
     /// Looks up the key of a new signer.
+    #[proto::boxed]
     pub async fn plan_signer(&self, user: &str, keys: &AccessKeys) -> Result<SignerPlan> {
         require_eligible_signer(user)?;
         let log = self.log_for_granting().await?;
@@ -90,6 +93,7 @@ impl Client {
     }
 
     /// Adds a signer, or replaces their key.
+    #[proto::boxed]
     pub async fn add_signer(&self, mut plan: SignerPlan) -> Result<SignersView> {
         plan.key.require_confirmed()?;
         let mut signers = plan.log.state.signers.clone();
@@ -98,6 +102,7 @@ impl Client {
     }
 
     /// Removes a signer. The grants that they signed stay.
+    #[proto::boxed]
     pub async fn remove_signer(&self, user: &str, keys: &AccessKeys) -> Result<SignersView> {
         let mut log = self.log_for_revoking().await?;
         let (author, mut signers) = (keys.author(&log)?, log.state.signers.clone());

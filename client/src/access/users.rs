@@ -125,6 +125,7 @@ impl Client {
 
     /// Revokes all certificates of a user, and warns if the user still has a grant or is a signer.
     /// An unknown name is an error unless `unlisted` is set.
+    #[proto::boxed]
     pub async fn revoke_user(&self, name: &str, unlisted: bool) -> Result<UserRevokedView> {
         if !unlisted
             && let Err(unknown) = require_known(&self.enrollments(false).await?, name)
@@ -153,6 +154,7 @@ impl Client {
 
     /// Lets a revoked SSO user log in again, and deletes the user's registered personal key, so that
     /// a new one can be registered. Grants are not changed.
+    #[proto::boxed]
     pub async fn reset_sso_user(&self, name: &str) -> Result<SsoUserResetView> {
         if !proto_types::is_sso_user_name(name) {
             return Err(Error::usage(format!("{} is not an SSO user", plain(name))));
@@ -189,6 +191,7 @@ impl Client {
 
     /// Limits a user to the clusters that `limit` matches, or removes the limit if it is `None`. An
     /// unknown name is an error unless `unlisted` is set.
+    #[proto::boxed]
     pub async fn limit_user(
         &self,
         name: &str,
@@ -223,6 +226,7 @@ impl Client {
     }
 
     /// Lists the users, including those who have not enrolled yet.
+    #[proto::boxed]
     pub async fn list_users(&self, stale: bool) -> Result<Vec<OperatorView>> {
         let listed = self.enrollments(stale).await?;
         let parties = listed.parties.iter().filter(|party| party.kind == "operator");

@@ -58,6 +58,7 @@ pub struct BackupApiServer {
 
 impl BackupApiServer {
     /// Decrypts a backup's manifest and listens on a random port. All warnings are reported now.
+    #[proto::boxed]
     pub async fn start(
         session: &Session,
         location: &BackupLocation,
@@ -135,6 +136,7 @@ impl BackupApiServer {
 
     /// Answers requests until the future is dropped. Failures go to the client that asked, and not
     /// to the observer. The future is not `Send`.
+    #[proto::boxed]
     pub async fn serve(&mut self) {
         let (reader, requests) = (&self.reader, &mut self.requests);
         // The server's connection limit bounds the number of waiting requests.

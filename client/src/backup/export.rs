@@ -23,6 +23,7 @@ pub struct ExportView {
 
 impl Client {
     /// Exports a backup to the new file `out`. `at` is the user's point in time, for error messages.
+    #[proto::boxed]
     pub async fn export_backup(
         &self,
         cluster: &str,
@@ -36,6 +37,7 @@ impl Client {
 
 impl Repository {
     /// Exports a backup to the new file `out`. `at` is the user's point in time, for error messages.
+    #[proto::boxed]
     pub async fn export_backup(
         &self,
         cluster: &str,

@@ -24,6 +24,7 @@ pub struct HoldView {
 
 impl Client {
     /// Protects a backup from deletion until a time. A hold cannot be shortened or removed.
+    #[proto::boxed]
     pub async fn hold_backup(&self, backup: &PointName, until: LogTime) -> Result<HoldView> {
         let PointName { cluster, sequence } = backup;
         let request = v1::HoldPointRequest {
@@ -42,6 +43,7 @@ impl Client {
     }
 
     /// Returns the holds of the named clusters, or of all clusters, sorted by cluster.
+    #[proto::boxed]
     pub async fn list_holds(
         &self,
         names: Option<&BTreeSet<String>>,

@@ -37,6 +37,7 @@ pub struct BackupList {
 
 impl Client {
     /// Lists backups, newest first. Fails if a selector matches no cluster.
+    #[proto::boxed]
     pub async fn list_backups(&self, options: &ListOptions) -> Result<BackupList> {
         let ListOptions { cluster, selector, limit, stale } = options;
         let request = v1::ListPointsRequest {

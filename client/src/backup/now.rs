@@ -31,6 +31,7 @@ pub struct BackupReport {
 }
 
 /// Asks the agent at `socket` to take a backup, and waits until it is committed.
+#[proto::boxed]
 pub async fn request_backup(
     session: &Session,
     socket: &Path,

@@ -97,6 +97,7 @@ pub struct MissingBundleView {
 type OfflineExportSelection = Vec<(String, OfflinePointSelector)>;
 
 /// Exports backups from the data directory of a stopped coordinator, without modifying it.
+#[proto::boxed]
 pub async fn export_offline(
     session: &Session,
     directory: &Path,

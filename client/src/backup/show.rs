@@ -37,6 +37,7 @@ pub struct ShowView {
 }
 
 /// Returns the details of a backup, and its items if `options` has a key.
+#[proto::boxed]
 pub async fn show(
     session: &Session,
     backup: &BackupLocation,
@@ -76,6 +77,7 @@ pub async fn show(
 impl Client {
     /// Returns the backup that `selector` chooses, and the index of the key that decrypts it. Decrypts
     /// the backup, so that the coordinators cannot substitute an older one unnoticed (invariant K3).
+    #[proto::boxed]
     pub async fn resolve_backup(
         &self,
         cluster: &str,
@@ -89,6 +91,7 @@ impl Client {
     }
 
     /// Fetches the backup's catalog entry, including the coordinators that store each bundle.
+    #[proto::boxed]
     pub async fn get_backup(&self, cluster: &str, selector: PointSelector) -> Result<PointView> {
         let which = Some(match selector {
             PointSelector::Newest => Which::Newest(true),

@@ -84,6 +84,7 @@ impl VerifySummary {
 }
 
 /// Checks the checksums and signatures of a backup. With a key, also decrypts it.
+#[proto::boxed]
 pub async fn verify(
     session: &Session,
     backup: &BackupLocation,
@@ -103,6 +104,7 @@ pub async fn verify(
 
 impl Client {
     /// Verifies the newest backup of each cluster, and continues after a failure.
+    #[proto::boxed]
     pub async fn verify_clusters(
         &self,
         clusters: &[v1::Cluster],
@@ -114,6 +116,7 @@ impl Client {
 
 impl Repository {
     /// Verifies the newest backup of each cluster, and continues after a failure.
+    #[proto::boxed]
     pub async fn verify_clusters(
         &self,
         clusters: &[v1::Cluster],

@@ -48,6 +48,7 @@ pub struct BucketReader {
 impl BucketReader {
     /// Reads the catalog at `url`, such as `s3://BUCKET/PREFIX`. The credentials, region and endpoint
     /// come from the environment variables of the provider's tools.
+    #[proto::boxed]
     pub async fn open(url: &str, env: &Env, observer: &dyn Observer) -> Result<Self> {
         let objects = ObjectClient::open(url, env)?;
         let (records, unreadable) = objects.read_records().await?;
@@ -120,11 +121,13 @@ impl BucketReader {
     }
 
     /// Returns the names of the objects below `directory`, relative to the prefix.
+    #[proto::boxed]
     pub async fn list_objects(&self, directory: &str) -> Result<Vec<String>> {
         self.objects.list(directory).await
     }
 
     /// Reads a small object, or returns `None` if it does not exist. `name` is relative to the prefix.
+    #[proto::boxed]
     pub async fn read_object(&self, name: &str) -> Result<Option<Vec<u8>>> {
         self.objects.read(name).await
     }

@@ -68,6 +68,7 @@ impl Client {
     /// Returns the SHA-256 of the trusted root certificate, for a token to pin. During a CA
     /// rotation, this is the newest root. Fails if the fleet reports a root that the trusted root
     /// did not designate.
+    #[proto::boxed]
     pub async fn root_pin(&self) -> Result<[u8; 32]> {
         self.session.sync_authority().await?;
         let ca = InputLimit::PEM
@@ -77,6 +78,7 @@ impl Client {
     }
 
     /// Returns `WRONG_FLEET` unless `root` (DER) is the root certificate that this user trusts.
+    #[proto::boxed]
     pub async fn require_trusted(&self, root: &[u8]) -> Result<()> {
         if self.root_pin().await? == certificate_digest(root) {
             return Ok(());
@@ -90,6 +92,7 @@ impl Client {
 
     /// Caches the coordinator addresses from `status`, in case those in `operator.toml` are
     /// removed. Ignores stale reads, which may be outdated.
+    #[proto::boxed]
     pub async fn remember_coordinators(&self, status: &v1::GetStatusResponse) {
         if status.read.is_none_or(|read| read.stale) {
             return;

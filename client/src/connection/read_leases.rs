@@ -22,6 +22,7 @@ impl ReadLeases {
 
     /// Releases all leases, and waits for the coordinators. A lease that is not released expires
     /// within minutes.
+    #[proto::boxed]
     pub async fn release_all(&self) {
         let leases = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         join_all(leases.iter().map(LeaseHandle::release_and_wait)).await;

@@ -271,6 +271,7 @@ impl Session {
     /// # Errors
     /// Fails if the fleet does not respond, or reports a root that the trusted root did not
     /// designate.
+    #[proto::boxed]
     pub async fn sync_authority(&self) -> Result<bool> {
         self.sync_authority_with(None).await
     }
@@ -309,6 +310,7 @@ impl Session {
     /// certificate is never renewed, but its trusted roots are updated.
     ///
     /// Call it after the last request. `has_answered` is whether the fleet responded to that.
+    #[proto::boxed]
     pub async fn renew_if_due(&self, has_answered: bool) {
         let now_ms = self.env.clock.elapsed_millis();
         let prefetched = lock(&self.used).as_mut().and_then(|used| used.prefetched_ca.take());

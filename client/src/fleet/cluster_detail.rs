@@ -64,6 +64,7 @@ async fn policy(client: &Client, name: &str, stale: bool) -> Result<Option<Clust
 
 impl Client {
     /// Returns everything about one cluster. Problems are described with times in `zone`.
+    #[proto::boxed]
     pub async fn show_cluster(
         &self,
         name: &str,

@@ -265,6 +265,7 @@ pub struct ClusterLabelView {
 
 impl Client {
     /// Registers a cluster by its signing key, and pins that key on this machine.
+    #[proto::boxed]
     pub async fn register_cluster(
         &self,
         name: &str,
@@ -296,6 +297,7 @@ impl Client {
     }
 
     /// Lists the clusters that match `selector`.
+    #[proto::boxed]
     pub async fn list_clusters(
         &self,
         selector: &Selector,
@@ -315,12 +317,14 @@ impl Client {
     }
 
     /// Revokes all certificates of a cluster's agents.
+    #[proto::boxed]
     pub async fn revoke_cluster(&self, name: &str) -> Result<ClusterRevokedView> {
         self.revoke(name, "").await?;
         Ok(ClusterRevokedView { cluster: name.to_owned(), revoked: true })
     }
 
     /// Lists the agents that are waiting for approval. With `all`, includes rejected ones.
+    #[proto::boxed]
     pub async fn pending_agents(&self, all: bool) -> Result<Vec<PendingAgentView>> {
         let listed = self.enrollments(false).await?;
         let shown = listed.waiting.iter().filter(|waiting| all || !waiting.rejected);
@@ -328,6 +332,7 @@ impl Client {
     }
 
     /// Approves or rejects a waiting agent, given its cluster's name or ID.
+    #[proto::boxed]
     pub async fn decide_enrollment(
         &self,
         name: &str,
@@ -359,6 +364,7 @@ impl Client {
     }
 
     /// Requests a key rotation, which the agent performs with its next backup.
+    #[proto::boxed]
     pub async fn rotate_cluster_key(
         &self,
         name: &str,
@@ -381,6 +387,7 @@ impl Client {
     }
 
     /// Pins a cluster's signing key on this machine, if it has this fingerprint.
+    #[proto::boxed]
     pub async fn pin_signing_key(&self, name: &str, fingerprint: &str) -> Result<PinnedView> {
         let mut heads = KnownHeads::load(&self.config().pins)?;
         let (cluster, id, key) = verify_fingerprint(self, name, fingerprint).await?;
@@ -392,6 +399,7 @@ impl Client {
     }
 
     /// Approves and pins a cluster's new signing key, if it has this fingerprint.
+    #[proto::boxed]
     pub async fn approve_lineage(&self, name: &str, fingerprint: &str) -> Result<ApprovedView> {
         let mut heads = KnownHeads::load(&self.config().pins)?;
         let (cluster, id, key) = verify_fingerprint(self, name, fingerprint).await?;
@@ -440,6 +448,7 @@ impl Client {
     }
 
     /// Sets and removes labels. A change that keeps fewer backups becomes a pending change.
+    #[proto::boxed]
     pub async fn label_cluster(
         &self,
         name: &str,

@@ -13,6 +13,7 @@ pub struct SourceDiscoveryView {
 }
 
 /// Lists a cluster's AppBindings, each with a source for `agent.toml` if it can be backed up.
+#[proto::boxed]
 pub async fn discover_sources(connection: &KubeConnection) -> Result<SourceDiscoveryView> {
     let api = KubeApi::connect(connection).await?;
     Ok(SourceDiscoveryView { applications: app_bindings(&api).await? })

@@ -110,6 +110,7 @@ fn copy(what: &'static str, entry: &EntryView) -> Option<KeyCopyView> {
 
 impl Client {
     /// Lists the erasures of all deleted clusters, or of those with this name.
+    #[proto::boxed]
     pub async fn list_erasures(&self, name: Option<&str>, stale: bool) -> Result<Vec<ErasedView>> {
         let listed = rpc!(
             self,
@@ -144,6 +145,7 @@ impl Client {
     }
 
     /// Requests the deletion of a cluster, and lists the copies of its keys that cannot be erased.
+    #[proto::boxed]
     pub async fn delete_cluster(&self, name: &str) -> Result<ChangeRequestedView> {
         let clusters = self.clusters(false).await?;
         let cluster = clusters.iter().find(|cluster| cluster.name == name).ok_or_else(|| {

@@ -168,6 +168,7 @@ fn scope(status: &v1::GetStatusResponse, key: &FindingKey) -> Result<(bytes::Byt
 
 impl Client {
     /// Lists all findings, or those of the clusters in `names`.
+    #[proto::boxed]
     pub async fn list_findings(
         &self,
         names: Option<&BTreeSet<String>>,
@@ -181,6 +182,7 @@ impl Client {
     }
 
     /// Clears a finding and returns it. It is raised again if its cause persists.
+    #[proto::boxed]
     pub async fn clear_finding(&self, key: &FindingKey) -> Result<FindingView> {
         // The clear request succeeds even if there is no such finding. Do a linearizable read first to
         // catch a mistyped kind.

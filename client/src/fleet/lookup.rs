@@ -13,6 +13,7 @@ pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the clusters, sorted by name. Invalid names are dropped, because the names end up on
 /// command lines.
+#[proto::boxed]
 pub async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError> {
     let request = v1::ListClustersRequest { stale: true, ..Default::default() };
     let answer = client.all_pages("listing the clusters", request, |channel, request| async move {
@@ -25,6 +26,7 @@ pub async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError
 }
 
 /// Returns the first page of a cluster's backups, newest first.
+#[proto::boxed]
 pub async fn points(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
     let answer = client.call("listing the backups", |channel| async move {
         let cluster_name = of.to_owned();

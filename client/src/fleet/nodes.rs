@@ -96,6 +96,7 @@ pub struct JoinTokenView {
 
 impl Client {
     /// Returns the ID of the coordinator with this name or ID, or the IDs of all coordinators.
+    #[proto::boxed]
     pub async fn select_nodes(&self, wanted: Option<&str>) -> Result<Vec<u64>> {
         let status = self.node_status(false).await?;
         match wanted {
@@ -105,6 +106,7 @@ impl Client {
     }
 
     /// Verifies and repairs every bundle that a coordinator stores.
+    #[proto::boxed]
     pub async fn scrub_node(&self, node_id: u64) -> Result<ScrubView> {
         let mut stream = rpc!(
             self,
@@ -149,11 +151,13 @@ impl Client {
     }
 
     /// Returns the status of the coordinators. Clusters and findings may be omitted.
+    #[proto::boxed]
     pub async fn list_nodes(&self, stale: bool) -> Result<StatusView> {
         Ok(StatusView::from(&self.node_status(stale).await?))
     }
 
     /// Registers a coordinator that is configured manually.
+    #[proto::boxed]
     pub async fn add_node(&self, name: &str, address: &str) -> Result<NodeAddedView> {
         let request = v1::AddNodeRequest {
             write_id: Some(self.next_write_id()),
@@ -169,6 +173,7 @@ impl Client {
     }
 
     /// Promotes a coordinator to a voter, and waits up to `wait_seconds` for the change to finish.
+    #[proto::boxed]
     pub async fn promote_node(
         &self,
         node: &str,
@@ -190,6 +195,7 @@ impl Client {
     }
 
     /// Removes a coordinator, and waits up to `wait_seconds` for the change to finish.
+    #[proto::boxed]
     pub async fn remove_node(
         &self,
         node: &str,
@@ -243,6 +249,7 @@ impl Client {
     }
 
     /// Cancels the membership change in progress. Returns `false` if it had already finished.
+    #[proto::boxed]
     pub async fn abandon_membership_change(&self) -> Result<bool> {
         let request = v1::AbandonChangeRequest { write_id: Some(self.next_write_id()) };
         let answer =
@@ -252,6 +259,7 @@ impl Client {
     }
 
     /// Changes a coordinator's address, and waits until the change takes effect.
+    #[proto::boxed]
     pub async fn move_node(&self, node: &str, address: &str) -> Result<MovedView> {
         let (node_id, name) = resolve_node(&self.node_status(false).await?, node)?;
         let request = v1::MoveNodeRequest {
@@ -282,6 +290,7 @@ impl Client {
     }
 
     /// Transfers leadership to a coordinator, and returns its ID and name.
+    #[proto::boxed]
     pub async fn transfer_leader(&self, node: &str) -> Result<(u64, String)> {
         let (node_id, name) = resolve_node(&self.node_status(false).await?, node)?;
         let request = v1::TransferLeaderRequest { node_id, ..Default::default() };
@@ -290,6 +299,7 @@ impl Client {
     }
 
     /// Issues a one-time token with which a coordinator joins the fleet.
+    #[proto::boxed]
     pub async fn create_join_token(
         &self,
         name: &str,

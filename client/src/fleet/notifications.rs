@@ -27,6 +27,7 @@ pub struct ReceiverTestView {
 impl Client {
     /// Has one coordinator send a test message to each of its receivers, and request its heartbeat
     /// URL. A receiver that fails is part of the result, not an error.
+    #[proto::boxed]
     pub async fn test_notifications(&self) -> Result<NotificationTestView> {
         let request = v1::TestNotificationsRequest {};
         let answer =

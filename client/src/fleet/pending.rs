@@ -98,6 +98,7 @@ pub enum DelayChange {
 
 impl Client {
     /// Evaluates which backups are kept and pruned once the pending change `act` takes effect.
+    #[proto::boxed]
     pub async fn preview_change(&self, act: u64, scope: &RetentionScope) -> Result<VerdictsView> {
         self.evaluate_retention(Some(Change::Act(act)), scope, false).await
     }
@@ -119,6 +120,7 @@ impl Client {
     }
 
     /// Lists the pending changes.
+    #[proto::boxed]
     pub async fn pending_changes(&self, stale: bool) -> Result<PendingChangesView> {
         let listed = list_pending(self, stale).await?;
         Ok(PendingChangesView {
@@ -130,6 +132,7 @@ impl Client {
     }
 
     /// Approves or cancels a pending change.
+    #[proto::boxed]
     pub async fn decide_change(&self, act: u64, approve: bool) -> Result<ChangeDecisionView> {
         let acts = if approve { list_pending(self, false).await?.acts } else { Vec::new() };
         let change = Some(Change::Act(act));
@@ -145,6 +148,7 @@ impl Client {
 
     /// Sets the delay before approved changes take effect. `floor` permanently forbids delays under
     /// one day.
+    #[proto::boxed]
     pub async fn set_change_delay(&self, delay_ms: u64, floor: bool) -> Result<DelayChange> {
         let now = list_pending(self, false).await?;
         if delay_ms < now.delay_ms {

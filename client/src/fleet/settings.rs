@@ -86,6 +86,7 @@ impl From<v1::BundleHomeStatus> for BundleLocationView {
 impl Client {
     /// Returns the effects of [`Self::confirm_time`], or `None` if the coordinator is too old to
     /// report them.
+    #[proto::boxed]
     pub async fn preview_time(&self) -> Result<Option<TimePreview>> {
         let request = v1::PreviewTimeRequest {};
         match rpc!(self, "confirming the time", FleetClient::preview_time, request).await {
@@ -102,6 +103,7 @@ impl Client {
 
     /// Confirms that the coordinators' clocks are correct, which resumes frozen log time, or sets
     /// it back if it is ahead of them.
+    #[proto::boxed]
     pub async fn confirm_time(&self) -> Result<ConfirmedView> {
         let request = v1::ConfirmTimeRequest { write_id: Some(self.next_write_id()) };
         let answer = rpc!(self, "confirming the time", FleetClient::confirm_time, request).await?;
@@ -113,6 +115,7 @@ impl Client {
     }
 
     /// Stores new bundles in `home`, and starts moving the existing ones there.
+    #[proto::boxed]
     pub async fn set_bundle_location(&self, home: v1::BundleHome) -> Result<BundleLocationView> {
         let request =
             v1::SetBundleHomeRequest { write_id: Some(self.next_write_id()), home: home.into() };
@@ -123,6 +126,7 @@ impl Client {
     }
 
     /// Returns where bundles are stored.
+    #[proto::boxed]
     pub async fn bundle_location(&self) -> Result<BundleLocationView> {
         let request = v1::GetBundleHomeRequest { stale: false };
         let answer =

@@ -143,6 +143,7 @@ pub(crate) fn explain_unsupported(error: impl Into<Error>) -> Error {
 
 impl Client {
     /// Creates a task and returns without waiting for it.
+    #[proto::boxed]
     pub async fn create_task(&self, request: &TaskRequest) -> Result<TaskView> {
         let request = v1::CreateTaskRequest {
             write_id: Some(self.next_write_id()),
@@ -157,12 +158,14 @@ impl Client {
     }
 
     /// Returns a task with its runs.
+    #[proto::boxed]
     pub async fn task(&self, id: u64) -> Result<TaskView> {
         let task = rpc!(self, "reading the task", TasksClient::get_task, v1::GetTaskRequest { id });
         task.await.map(TaskView::from).map_err(explain_unsupported)
     }
 
     /// Reports a task's progress until every run has ended, and returns the result.
+    #[proto::boxed]
     pub async fn wait_for_task(&self, mut task: TaskView) -> Result<TaskView> {
         let bar = self.session.observer().start_progress(ProgressUnit::Items);
         let mut has_noted_offline = false;
@@ -191,6 +194,7 @@ impl Client {
 
     /// Fails with `PARTIAL` if a cluster of a backup task that has just ended has an emptied source.
     /// Its backup is complete, but does not restore the lost data.
+    #[proto::boxed]
     pub async fn require_no_emptied_source(&self, task: &TaskView) -> Result<()> {
         let names: BTreeSet<&str> = task.runs.iter().map(|run| &*run.cluster).collect();
         let mut emptied = Vec::new();
@@ -219,6 +223,7 @@ impl Client {
     }
 
     /// Returns the recent tasks of one cluster or of all, newest first.
+    #[proto::boxed]
     pub async fn list_tasks(&self, cluster: Option<&str>) -> Result<Vec<TaskView>> {
         let request = v1::ListTasksRequest { cluster: cluster.unwrap_or_default().to_owned() };
         let listed = rpc!(self, "listing tasks", TasksClient::list_tasks, request).await;
@@ -226,6 +231,7 @@ impl Client {
     }
 
     /// Cancels the runs of a task that have not started.
+    #[proto::boxed]
     pub async fn cancel_task(&self, id: u64) -> Result<TaskView> {
         let request = v1::CancelTaskRequest { write_id: Some(self.next_write_id()), id };
         let canceled = rpc!(self, "canceling the task", TasksClient::cancel_task, request).await;

@@ -147,6 +147,7 @@ impl ClusterTimeline {
 impl Client {
     /// Reads a cluster's history from `since` on. `limit_ms` is its
     /// [gap limit](ClusterStatusView::gap_limit_ms).
+    #[proto::boxed]
     pub async fn cluster_timeline(
         &self,
         cluster: &str,

@@ -169,6 +169,7 @@ impl Client {
     /// Returns `BAD_SIGNATURE` if the backup's origin is not verified, `WRONG_CLUSTER`
     /// if `target` does not confirm a rebuilt cluster, and `ALREADY_EXISTS` if the Secret holds
     /// unknown keys.
+    #[proto::boxed]
     pub async fn restore_agent_keys(
         &self,
         cluster: &str,

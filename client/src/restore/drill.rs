@@ -115,6 +115,7 @@ struct RestoreDrillOutcome {
 impl Client {
     /// Returns the record of the agent's drill of the backup `point` that was recorded at `time`
     /// (RFC 3339), if the coordinators still have it.
+    #[proto::boxed]
     pub async fn find_agent_drill(
         &self,
         point: &str,
@@ -129,6 +130,7 @@ impl Client {
     }
 
     /// Returns the drills of a cluster that the coordinators still have, oldest first.
+    #[proto::boxed]
     pub async fn list_drills(&self, cluster: &str) -> Result<Vec<DrillRecordView>> {
         let drills = self.recent_drills(cluster).await?.into_iter();
         let results = drills.filter_map(|drill| DrillResult::try_from(&drill.result?).ok());
@@ -147,6 +149,7 @@ impl Client {
     ///
     /// A failed drill is returned as a result. An error means that nothing was recorded. The future
     /// is not `Send`.
+    #[proto::boxed]
     pub async fn run_restore_drill(
         &self,
         request: &RestoreDrillRequest,

@@ -128,6 +128,7 @@ impl RestoreObserver for () {}
 
 impl Client {
     /// Restores a backup without an observer. See [`restore`].
+    #[proto::boxed]
     pub async fn restore(
         &self,
         backup: &BackupLocation,
@@ -144,6 +145,7 @@ impl Client {
 /// sources also fails if one of them is incomplete in the backup, and even a preview fails if it skips
 /// terminating objects. A restore from the coordinators is recorded in their audit log. The future is
 /// not `Send`.
+#[proto::boxed]
 pub async fn restore(
     session: &Session,
     backup: &BackupLocation,

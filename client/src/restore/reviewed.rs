@@ -82,6 +82,7 @@ impl TargetSummary {
 }
 
 /// Plans and validates a restore, and changes nothing.
+#[proto::boxed]
 pub async fn preview(
     session: &Session,
     backup: &BackupLocation,
@@ -93,6 +94,7 @@ pub async fn preview(
 
 /// Restores a backup, unless that would make a write that `preview` did not list, or would overwrite
 /// or delete an item that has changed since.
+#[proto::boxed]
 pub async fn restore_as_previewed(
     session: &Session,
     backup: &BackupLocation,
@@ -105,6 +107,7 @@ pub async fn restore_as_previewed(
 
 /// Runs [`preview`] or, given its result, [`restore_as_previewed`]. `args` are the arguments of the
 /// equivalent `strongroom restore` without the backup, for the commands that messages recommend.
+#[proto::boxed]
 pub async fn summarize(
     session: &Session,
     backup: &BackupLocation,

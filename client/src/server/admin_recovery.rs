@@ -31,6 +31,7 @@ fn own_address(listen: &str) -> String {
 
 /// Issues new admin credentials into `directory` when those of all admins are lost. Requires
 /// both a coordinator's config and the recovery key.
+#[proto::boxed]
 pub async fn recover_admin(
     name: &str,
     config: &Config,

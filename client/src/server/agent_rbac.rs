@@ -27,6 +27,7 @@ pub struct RbacOptions {
 }
 
 /// Returns the ServiceAccount, roles and bindings for the sources in the agent config file `config`.
+#[proto::boxed]
 pub async fn objects(
     config: &Path,
     options: RbacOptions,

@@ -68,6 +68,7 @@ pub(crate) fn former_roots(state: &State) -> Vec<FormerRoot> {
 
 /// Fails if a quorum of the snapshot's coordinators is still running. A second fleet would take
 /// over its agents and lose the backups made since the snapshot.
+#[proto::boxed]
 pub async fn require_lost(seed: &FleetSeed, found: &RestorableSnapshot, env: &Env) -> Result<()> {
     let addresses = found.addresses();
     if addresses.is_empty() {

@@ -61,6 +61,7 @@ pub struct JoinedView {
 /// # Errors
 /// Returns `WRONG_FLEET` if the server or the directory does not belong to the token's fleet, and
 /// `ALREADY_EXISTS` if the directory has other content.
+#[proto::boxed]
 pub async fn join(
     token: Option<&JoinToken>,
     options: &JoinOptions,

@@ -18,6 +18,7 @@ pub struct RelocatedView {
 }
 
 /// Announces `address` for the coordinator with the config file `config`. The file is not changed.
+#[proto::boxed]
 pub async fn announce_address(config: &Path, address: &str, env: &Env) -> Result<RelocatedView> {
     let config = Config::load(config)?;
     announce(&config, env, address).await?;

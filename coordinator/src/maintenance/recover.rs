@@ -188,6 +188,7 @@ async fn blocking<T: Send + 'static>(
 ///
 /// Fails with `BUSY` while the coordinator runs. It also fails if the directory is damaged, belongs
 /// to another node, or never joined the fleet.
+#[proto::boxed]
 pub async fn examine(config: &Config, env: &Env) -> Result<ForcedRecoveryPlan, ApiError> {
     let config = config.clone();
     blocking(env, move || {
@@ -209,6 +210,7 @@ fn connect_peers(config: &Config, env: &Env) -> Result<Peers, ApiError> {
 
 /// Fails with `PERMISSION_DENIED` and instructions for rejoining if a peer reports that this
 /// coordinator was removed from the fleet.
+#[proto::boxed]
 pub async fn require_member(config: &Config, env: &Env) -> Result<(), ApiError> {
     let answers = startup_checks::query_peers(&connect_peers(config, env)?).await;
     match answers.iter().any(|(_, answer)| answer.removed_caller) {
@@ -218,6 +220,7 @@ pub async fn require_member(config: &Config, env: &Env) -> Result<(), ApiError> 
 }
 
 /// Contacts the coordinators from the config and the plan, and returns those that still respond.
+#[proto::boxed]
 pub async fn responsive_peers(
     config: &Config,
     env: &Env,
@@ -247,6 +250,7 @@ pub fn is_unneeded(plan: &ForcedRecoveryPlan, answering: &[ResponsivePeer]) -> b
 /// the recovery entry.
 ///
 /// Fails if the directory is damaged or has changed since it was examined.
+#[proto::boxed]
 pub async fn force(
     config: &Config,
     env: &Env,

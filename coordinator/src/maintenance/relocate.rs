@@ -23,6 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Asks the leader to record this coordinator's new address. Fails if the fleet refuses or no
 /// leader is found within 30 seconds.
+#[proto::boxed]
 pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), ApiError> {
     let tls = load_tls(config)?;
     let connect = Duration::from_millis(config.raft.election_timeout_min_ms);

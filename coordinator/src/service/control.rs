@@ -86,6 +86,7 @@ impl LocalControl {
     }
 
     /// Reads the fleet's current facts. Fails with `UNAVAILABLE` until the fleet has recorded its CA.
+    #[proto::boxed]
     pub async fn facts(&self) -> Result<FleetFacts, ApiError> {
         let view = self.0.view(false).await?;
         let (Some(fleet), Some(authority)) = (view.state.fleet(), view.state.authority()) else {
@@ -103,6 +104,7 @@ impl LocalControl {
     }
 
     /// Returns whether the enrollment token with this hash can still be used.
+    #[proto::boxed]
     pub async fn is_enroll_token_open(&self, hash: &[u8; 32]) -> bool {
         let now = self.0.raft.log_time_now().await;
         let state = self.0.raft.local().state;
@@ -110,6 +112,7 @@ impl LocalControl {
     }
 
     /// Registers a join token for a coordinator.
+    #[proto::boxed]
     pub async fn create_join_token(
         &self,
         hash: [u8; 32],
@@ -130,6 +133,7 @@ impl LocalControl {
     /// Registers a single-use token that enrolls its holder as the first admin, and replaces any
     /// earlier one. Returns `false` if somebody has enrolled, in which case the caller must discard
     /// the token's secret.
+    #[proto::boxed]
     pub async fn create_first_admin_token(
         &self,
         hash: [u8; 32],
@@ -147,6 +151,7 @@ impl LocalControl {
 
     /// Applies a policy file on behalf of `requester`, after running its tests. If it keeps fewer
     /// backups, returns the ID of the pending change, which an admin has to approve.
+    #[proto::boxed]
     pub async fn apply_policies(
         &self,
         file: PolicyFile,

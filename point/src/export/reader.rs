@@ -361,6 +361,7 @@ impl ExportPointStore {
     ///
     /// Fails if the file is truncated, damaged, not an export, from a newer version, or has another
     /// cluster's bundles.
+    #[proto::boxed]
     pub async fn open(path: &Path, env: &Env) -> Result<Self, ExportError> {
         let path = path.to_owned();
         let contents = env
@@ -377,6 +378,7 @@ impl ExportPointStore {
     /// the store reports which bundles are damaged.
     ///
     /// Fails if the description, a manifest or the keys are damaged.
+    #[proto::boxed]
     pub async fn open_partial(path: &Path, env: &Env) -> Result<Self, ExportError> {
         let path = path.to_owned();
         let salvaged = env.blocking("salvage a damaged export", move || salvage::salvage(&path));

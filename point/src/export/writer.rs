@@ -35,6 +35,7 @@ pub struct ExportReport {
 ///
 /// Fails if the file already exists or a bundle is unreadable or invalid. The partial file is
 /// removed on failure.
+#[proto::boxed]
 pub async fn write_export(
     store: &SharedStore,
     out: &Path,

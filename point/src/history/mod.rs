@@ -93,6 +93,7 @@ pub enum SearchDepth {
 ///
 /// Fails if the coordinators are unreachable. A backup that is damaged, pruned or needs another key
 /// is listed as unread instead.
+#[proto::boxed]
 pub async fn search(
     reader: &HistoryReader<'_>,
     points: &[PointInfo],

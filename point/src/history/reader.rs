@@ -181,6 +181,7 @@ impl<'a> HistoryReader<'a> {
     /// Each blob is fetched once.
     ///
     /// Fails if the coordinators are unreachable.
+    #[proto::boxed]
     pub async fn contents(
         &self,
         items: &[(&PointInfo, &Item)],

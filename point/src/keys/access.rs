@@ -37,6 +37,7 @@ pub struct FetchedLog {
 
 impl FetchedLog {
     /// Fetches the log to its end. An agent passes an empty `cluster`, and gets its own proofs.
+    #[proto::boxed]
     pub async fn fetch(
         client: &FleetClient,
         mut after: Option<LogPosition>,

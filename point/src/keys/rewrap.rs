@@ -25,6 +25,7 @@ pub struct StoredKeys {
 impl StoredKeys {
     /// Downloads both files and releases the read lease, because a file that is being read cannot
     /// be replaced.
+    #[proto::boxed]
     pub async fn download(store: &dyn PointStore) -> Result<Self, StoreError> {
         let info = store.point().clone();
         let wraps = read_small(store, info.wraps, BundleKind::Wraps).await?;
@@ -67,6 +68,7 @@ impl OpenedKeys {
 
     /// Uploads new wrapped keys for `recovery`. With `read_key`, they get a new reader record.
     /// Otherwise they keep the existing one. An agent passes an empty `cluster`.
+    #[proto::boxed]
     pub async fn replace_wraps(
         &self,
         (client, cluster): (&FleetClient, &str),

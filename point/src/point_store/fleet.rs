@@ -41,6 +41,7 @@ impl FleetPointStore {
     /// Finds a backup with a linearizable read and takes a read lease on its bundles.
     ///
     /// Fails with `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND` or an RPC error.
+    #[proto::boxed]
     pub async fn open(
         client: Arc<FleetClient>,
         cluster: &str,
@@ -156,6 +157,7 @@ async fn get_point(
 }
 
 /// Places a hold on a backup until the given time.
+#[proto::boxed]
 pub async fn hold(
     client: &FleetClient,
     cluster: &str,

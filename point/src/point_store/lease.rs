@@ -47,6 +47,7 @@ impl LeaseHandle {
 
     /// Releases the lease, and waits for the coordinators. Use this only if the next step depends
     /// on the release, such as exiting the process. Otherwise, drop the store.
+    #[proto::boxed]
     pub async fn release_and_wait(&self) {
         self.release_requested.cancel();
         self.task_finished.cancelled().await;

@@ -389,6 +389,7 @@ pub(crate) async fn read_unlisted(
 }
 
 /// Reads a small bundle into memory.
+#[proto::boxed]
 pub async fn read_small(
     store: &dyn PointStore,
     id: BundleId,

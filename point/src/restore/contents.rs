@@ -13,6 +13,7 @@ use crate::point_store::coalesce;
 pub(crate) type ItemContents = HashMap<usize, Zeroizing<Vec<u8>>>;
 
 /// Reads the content of the items at the given manifest indexes.
+#[proto::boxed]
 pub async fn contents(point: &OpenedPoint, places: &[usize]) -> Result<ItemContents, PointError> {
     let items = &point.manifest().items;
     read_item_pieces(
@@ -23,6 +24,7 @@ pub async fn contents(point: &OpenedPoint, places: &[usize]) -> Result<ItemConte
 }
 
 /// Reads consecutive pieces of an item that is too large to hold in memory.
+#[proto::boxed]
 pub async fn read_pieces(
     point: &OpenedPoint,
     pieces: &[Piece],

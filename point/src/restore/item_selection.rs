@@ -94,6 +94,7 @@ impl RestoreItemSelection {
     /// Returns the flag values that select nothing, given the other flags.
     ///
     /// Fails if the filter needs item content that cannot be read.
+    #[proto::boxed]
     pub async fn unmatched_flags(&self, point: &OpenedPoint) -> Result<Vec<String>, PointError> {
         if self.selects_everything() {
             return Ok(Vec::new());
@@ -153,6 +154,7 @@ impl RestoreItemSelection {
     /// Returns the manifest indexes of the items that pass the source and the filter, or `None` if
     /// neither is set. Patterns are ignored. Items are decrypted only if the filter needs their
     /// content.
+    #[proto::boxed]
     pub async fn selected_indexes(
         &self,
         point: &OpenedPoint,

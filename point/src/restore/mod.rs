@@ -70,6 +70,7 @@ impl<'p> RestorePlan<'p> {
     ///
     /// Fails if nothing matches for one of the targets, or if a target does not support the
     /// conflict policy or cannot be inspected. Conflicts are part of the plan, not errors.
+    #[proto::boxed]
     pub async fn make(
         point: &'p OpenedPoint,
         request: &RestoreOptions,
@@ -139,6 +140,7 @@ impl<'p> RestorePlan<'p> {
     }
 
     /// Asks each target to predict the result of its part. Changes nothing.
+    #[proto::boxed]
     pub async fn validate(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
         for (part, validation) in self.parts.iter_mut().zip(&mut self.validations) {
             let report = part.dry_run(run).await?;
@@ -149,6 +151,7 @@ impl<'p> RestorePlan<'p> {
 
     /// Performs a dry run on each target that supports one, and returns the reports. Unlike
     /// [`Self::validate`], it does not keep the results. It is part of the released SDK.
+    #[proto::boxed]
     pub async fn dry_run(
         &mut self,
         run: &RestoreRun<'_>,
@@ -189,6 +192,7 @@ impl<'p> RestorePlan<'p> {
     /// Returns [`RestoreError::Conflicts`] before any target is modified, and fails before
     /// overwriting anything if the existing data cannot be saved. A failure to write a target is an
     /// error, but failures of individual items are in the reports.
+    #[proto::boxed]
     pub async fn execute(
         &mut self,
         run: &RestoreRun<'_>,

@@ -40,6 +40,7 @@ pub struct TargetReview {
 
 impl PlanReview {
     /// Records a validated plan and the state of its targets.
+    #[proto::boxed]
     pub async fn of(plan: &RestorePlan<'_>) -> Result<Self, RestoreError> {
         let mut targets = Vec::new();
         for (part, validation) in plan.validated_parts() {

@@ -39,6 +39,7 @@ pub struct RestoreOutcome<'p> {
 impl<'p> RestorePlan<'p> {
     /// Ends a restore without changing anything. The outputs have either the differences or the
     /// reports of the dry runs.
+    #[proto::boxed]
     pub async fn preview(self, with_differences: bool) -> Result<RestoreOutcome<'p>, RestoreError> {
         let mut outputs = Vec::new();
         for (part, validation) in self.validated_parts() {
@@ -57,6 +58,7 @@ impl<'p> RestorePlan<'p> {
     ///
     /// An error means that the restore did not run to its end. Problems with individual items are in
     /// the outcome's verdict.
+    #[proto::boxed]
     pub async fn apply(
         mut self,
         point: &OpenedPoint,

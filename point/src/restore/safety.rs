@@ -33,6 +33,7 @@ const HOLD_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// Places a hold on a backup that contains the data about to be overwritten. Returns `false` on
 /// failure, in which case the caller writes a safety file.
+#[proto::boxed]
 pub async fn hold(point: &OpenedPoint) -> bool {
     let until = point.env().clock.now().as_millis() + HOLD_MILLIS;
     match point.store().hold(LogTime::from_millis(until)).await {
@@ -59,6 +60,7 @@ impl SafetyFile {
 
     /// Starts a safety file named after the target and the backup. Creates `directory` if it is
     /// missing.
+    #[proto::boxed]
     pub async fn begin(
         point: &OpenedPoint,
         directory: &Path,
@@ -119,6 +121,7 @@ impl SafetyFile {
     }
 
     /// Writes a safety file with the items of `record`, and returns its path.
+    #[proto::boxed]
     pub async fn of_record(
         point: &OpenedPoint,
         directory: &Path,

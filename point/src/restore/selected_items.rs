@@ -29,6 +29,7 @@ pub struct SelectionSurvey {
 
 impl SelectionSurvey {
     /// Applies a selection to a backup.
+    #[proto::boxed]
     pub async fn of(
         point: &OpenedPoint,
         choice: &RestoreItemSelection,

@@ -218,6 +218,7 @@ impl RestoreRun<'_> {
     }
 
     /// Fails if another instance has taken over.
+    #[proto::boxed]
     pub async fn check_fence(&self) -> Result<(), RestoreError> {
         match self.fence {
             Some(fence) => fence.check().await.map_err(RestoreError::Fenced),

@@ -47,6 +47,7 @@ pub fn clear(kind: impl Into<String>, subject: impl Into<String>) -> v1::Finding
 
 /// Raises and clears findings in one request, as the agent of `epoch`. With no findings, this only
 /// checks that the agent is still the active one (invariant E1).
+#[proto::boxed]
 pub async fn send_batch(
     client: &FleetClient,
     epoch: Epoch,

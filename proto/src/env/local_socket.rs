@@ -48,6 +48,7 @@ impl Listener for UnixListener {
 }
 
 /// Connects to a socket path of any length.
+#[proto::boxed]
 pub async fn connect(path: &Path) -> std::io::Result<UnixStream> {
     let (short, _directory) = shorten(path)?;
     UnixStream::connect(short).await

@@ -135,6 +135,7 @@ async fn connect(
 ///
 /// An open connection does not show that a coordinator is running, because a service mesh's sidecar
 /// accepts every connection.
+#[proto::boxed]
 pub async fn presents_certificate(connection: Connection, address: &str) -> bool {
     // No certificate matches this pin, so the handshake ends as soon as one arrives.
     let Ok(tls) = ClientTls::pinned([0; 32], FleetId::from_bytes([0; 16])) else { return false };
@@ -167,11 +168,13 @@ pub(crate) async fn tls_handshake(
 }
 
 /// Connects to an agent's local socket. Fails with `UNAVAILABLE` if no agent is listening.
+#[proto::boxed]
 pub async fn unix_channel(path: &std::path::Path) -> Result<Channel, ApiError> {
     local_channel(Arc::new(TcpNet), path).await
 }
 
 /// Like [`unix_channel`], over the injected network.
+#[proto::boxed]
 pub async fn local_channel(net: Arc<dyn Net>, path: &std::path::Path) -> Result<Channel, ApiError> {
     let path = path.to_owned();
     let shown = path.display().to_string();

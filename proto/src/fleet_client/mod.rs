@@ -5,6 +5,7 @@
 
 pub mod address_cache;
 pub mod channel;
+mod failover;
 pub mod generation;
 pub mod pagination;
 pub(crate) mod proxy_tunnel;
@@ -16,7 +17,6 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use proto_types::{Code, FleetId, SessionId, lock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -24,8 +24,9 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::env::Env;
-use crate::error::{ApiError, tls_error};
+use crate::error::ApiError;
 use crate::fleet_client::channel::{ChannelTimeouts, lazy_channel};
+use crate::fleet_client::failover::{AttemptOutcome, Failover};
 use crate::fleet_client::generation::Generation;
 use crate::identity::Principal;
 use crate::tls::{ClientTls, TlsMaterial};
@@ -257,6 +258,7 @@ impl FleetClient {
     /// Updates the discovered coordinators from the fleet's current members. They are tried when
     /// the configured ones do not respond, and stay cached until the fleet reports different
     /// members.
+    #[proto::boxed]
     pub async fn update_members(&self, members: Vec<String>) {
         if !self.set_discovered(&members) {
             return;
@@ -274,6 +276,7 @@ impl FleetClient {
 
     /// Like [`Self::update_members`], but for a list that may be incomplete or outdated. Known
     /// addresses are kept, except for the oldest ones if the cache is full.
+    #[proto::boxed]
     pub async fn add_members(&self, members: Vec<String>) {
         let (configured, mut all) = (self.configured_addresses(), self.discovered_addresses());
         for address in members.into_iter().take(address_cache::MAX) {
@@ -345,6 +348,7 @@ impl FleetClient {
 
     /// Waits until another bundle read fits in the coordinators' request limit. Keep the permit until
     /// the read ends.
+    #[proto::boxed]
     pub async fn bundle_read_permit(&self) -> SemaphorePermit<'_> {
         self.bundle_reads.acquire().await.expect("the semaphore is never closed")
     }
@@ -493,74 +497,24 @@ impl FleetClient {
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let started = self.env.clock.elapsed_millis();
-        let total = u64::try_from(self.policy.total_timeout.as_millis()).unwrap_or(u64::MAX);
-        let mut delays = ExponentialBuilder::default()
-            .with_min_delay(self.policy.delay_min)
-            .with_max_delay(self.policy.delay_max)
-            .with_factor(1.5)
-            .without_max_times()
-            .build();
-        let mut strangers: Vec<Arc<str>> = Vec::new();
-        let (mut unreachable_error, mut stranger) = (None, None);
+        let mut failover = Failover::new(self, what);
         loop {
             let (channel, address) = self.channel();
-            let tried = tokio::time::timeout(self.policy.call_timeout, call(channel)).await;
-            let (error, is_stranger) = match tried {
+            let mut answer = None;
+            let outcome = match tokio::time::timeout(self.policy.call_timeout, call(channel)).await
+            {
                 Ok(Ok(response)) => {
                     let reported = Generation::of(response.metadata());
-                    match self.require_newest(reported, &address).await {
-                        Ok(()) => {
-                            self.set_current_error(what, None);
-                            return Ok((response.into_inner(), address));
-                        }
-                        Err(error) => (error, true),
-                    }
+                    answer = Some(response.into_inner());
+                    AttemptOutcome::Response(reported)
                 }
-                Ok(Err(status)) => {
-                    let reported = Generation::of(status.metadata());
-                    let is_of_tls = tls_error(&status).is_some();
-                    let error = convert_status(status);
-                    match self.require_newest(reported, &address).await {
-                        Ok(()) if is_of_tls || error.code() == Code::WrongFleet => (error, true),
-                        Ok(()) => (error, false),
-                        Err(error) => (error, true),
-                    }
-                }
-                Err(_) => (
-                    ApiError::new(
-                        Code::DeadlineExceeded,
-                        format!("{address} did not respond within {:?}", self.policy.call_timeout),
-                    ),
-                    false,
-                ),
+                Ok(Err(status)) => AttemptOutcome::Error(status),
+                Err(_) => AttemptOutcome::Timeout,
             };
-            let is_new = is_stranger && !strangers.contains(&address);
-            if is_new {
-                strangers.push(address.clone());
-            }
-            let others = self.count().saturating_sub(strangers.len());
-            let elapsed = self.env.clock.elapsed_millis().saturating_sub(started);
-            let should_continue = if is_stranger { others > 0 } else { error.is_retryable() };
-            match is_stranger {
-                true => stranger = Some(error.clone()),
-                false => unreachable_error = Some(error.clone()),
-            }
-            let error = match (&unreachable_error, &stranger) {
-                (Some(other), Some(stranger)) if should_continue => combine_errors(other, stranger),
-                _ => error,
-            };
-            if !should_continue || elapsed >= total {
-                self.set_current_error(what, None);
-                return Err(error.during(what));
-            }
-            tracing::debug!(what, %address, code = %error.code(), %error, "retrying");
-            self.set_current_error(what, Some(error));
-            self.move_on_from(&address);
-            // Skip the backoff after first finding a misconfigured address, because the next one
-            // may work.
-            if let Some(delay) = delays.next().filter(|_| !is_new) {
-                tokio::time::sleep(delay).await;
+            if failover.accepts(outcome, &address).await?
+                && let Some(answer) = answer
+            {
+                return Ok((answer, address));
             }
         }
     }
@@ -598,13 +552,6 @@ impl FleetClient {
     fn count(&self) -> usize {
         self.known.read().unwrap_or_else(PoisonError::into_inner).len()
     }
-}
-
-/// Combines two errors. The unreachable coordinator's error sets the code, because the call is
-/// waiting for it, and the other error is appended.
-fn combine_errors(unreachable_error: &ApiError, stranger: &ApiError) -> ApiError {
-    let message = format!("{unreachable_error}; in addition, {stranger}");
-    unreachable_error.wrapped(unreachable_error.code(), message)
 }
 
 /// Converts a coordinator's status to an error. A local disk error becomes `Unavailable`, because

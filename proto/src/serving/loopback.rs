@@ -78,6 +78,7 @@ pub struct LoopbackServer {
 
 impl LoopbackServer {
     /// Listens on a random port. Returns the server and the requests that it receives.
+    #[proto::boxed]
     pub async fn start(env: &Env) -> io::Result<(Self, mpsc::Receiver<HttpExchange>)> {
         let signed =
             rcgen::generate_simple_self_signed([HOST.to_owned()]).map_err(io::Error::other)?;

@@ -52,6 +52,7 @@ impl StatusServer {
     ///
     /// # Errors
     /// Fails if the address is unavailable or a recorder is already installed.
+    #[proto::boxed]
     pub async fn start(env: &Env, address: SocketAddr) -> io::Result<Self> {
         let listener = env.net.listen(&address.to_string()).await?;
         let builder = PrometheusBuilder::new().set_buckets(&SECONDS).map_err(io::Error::other)?;

@@ -19,6 +19,7 @@ pub fn request() {
 }
 
 /// Reloads the certificate files on each request. Runs until dropped.
+#[proto::boxed]
 pub async fn run(env: &Env, files: &TlsFiles, tls: &TlsMaterial) {
     let mut asked = RELOAD_REQUESTS.subscribe();
     // The sender is never dropped.

@@ -6,6 +6,7 @@
 pub mod access;
 mod address;
 mod code;
+mod documents;
 pub mod env;
 mod file_text;
 mod finding;
@@ -28,6 +29,7 @@ pub const INLINE_BYTES_MAX: u64 = 11 << 10;
 
 pub use address::{AddressError, check_address, check_advertised, split_address};
 pub use code::Code;
+pub use documents::json_or_yaml_documents;
 pub use file_text::file_text;
 pub use finding::{FindingEnd, FindingKind, Severity};
 pub use header::{

@@ -77,6 +77,7 @@ impl<'p> BackedUpSource<'p> {
     }
 
     /// Downloads the snapshot for a drill, and checks that a server would accept its format.
+    #[proto::boxed]
     pub async fn drill_snapshot(&self, spool: &Path) -> Result<Snapshot, ValidationError> {
         let product = if self.origin.consul.is_empty() { Product::Vault } else { Product::Consul };
         if self.item(file_of(product)).is_none() {
@@ -129,17 +130,20 @@ impl<'p> BackedUpSource<'p> {
     }
 
     /// Reads one of the source's small files.
+    #[proto::boxed]
     pub async fn file(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, RestoreError> {
         let Some((place, _)) = self.item(name) else { return Ok(None) };
         Ok(contents(self.point, &[place]).await?.remove(&place))
     }
 
     /// Returns the token with which the snapshot was taken.
+    #[proto::boxed]
     pub async fn token(&self) -> Result<Option<Token>, RestoreError> {
         Ok(self.file(TOKEN).await?.and_then(|bytes| token_of(&String::from_utf8_lossy(&bytes))))
     }
 
     /// Downloads the snapshot into a spool and validates it.
+    #[proto::boxed]
     pub async fn snapshot(&self) -> Result<Snapshot, RestoreError> {
         self.snapshot_in(&std::env::temp_dir()).await
     }

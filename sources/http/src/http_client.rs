@@ -287,6 +287,7 @@ impl ServerClient {
         }
     }
 
+    #[proto::boxed]
     pub async fn get(
         &self,
         path: &str,
@@ -305,6 +306,7 @@ impl ServerClient {
     }
 
     /// Sends an unauthenticated GET with a short timeout.
+    #[proto::boxed]
     pub async fn probe(&self, path: &str) -> Result<ServerResponse, ServerError> {
         self.request(Method::GET, path, None).short_timeout().send().await
     }
@@ -446,6 +448,7 @@ impl ServerRequest<'_> {
         request.send().await
     }
 
+    #[proto::boxed]
     pub async fn send(self) -> Result<ServerResponse, ServerError> {
         let (server, wait_limit) = (self.server, self.wait_limit);
         let response = self.dispatch(Some(wait_limit)).await;
@@ -457,6 +460,7 @@ impl ServerRequest<'_> {
     /// Closes the connection if the network or the local disk makes no progress for `stall`. A
     /// leader cannot step down while it is sending a snapshot, and a pending step-down blocks all
     /// later requests.
+    #[proto::boxed]
     pub async fn download(
         self,
         directory: &Path,
@@ -505,6 +509,7 @@ impl ServerRequest<'_> {
 
     /// Uploads a snapshot, provided that it is packaged exactly as this product writes it. Vault
     /// exits if an archive member is missing.
+    #[proto::boxed]
     pub async fn upload(self, snapshot: &Snapshot) -> Result<ServerResponse, ServerError> {
         let exact = snapshot.require_exact(self.server.product.unwrap_or(snapshot.product));
         exact.map_err(|flaw| {

@@ -33,6 +33,8 @@ pub use tls::{Addresses, TlsFiles, read_token, token_of};
 
 /// Runs long synchronous work on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // Tokio's task code is compiled for each type of closure.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),

@@ -45,6 +45,7 @@ pub struct PointDiff {
 ///
 /// Between two clusters, or across a key loss, this fetches the contents of all items with equal
 /// sizes. If two clusters have one source each, the source names are ignored.
+#[proto::boxed]
 pub async fn diff(
     points: [&OpenedPoint; 2],
     wanted: &HistoryItemFilter,

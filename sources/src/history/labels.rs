@@ -14,6 +14,7 @@ const OBJECTS_AT_ONCE: usize = 500;
 /// Returns the objects among `items` that match, and the unreadable ones, each with the reason.
 ///
 /// Fails if the coordinators are unreachable.
+#[proto::boxed]
 pub async fn matching_labels<'i>(
     reader: &HistoryReader<'_>,
     mut items: Vec<(&PointInfo, &'i Item)>,

@@ -31,6 +31,7 @@ pub use timeline::{
 
 /// Computes the changes between consecutive backups, given newest first, back to the first one
 /// older than `since`. Fails in the same cases as [`point::history::search`].
+#[proto::boxed]
 pub async fn timeline(
     reader: &HistoryReader<'_>,
     points: &[PointInfo],

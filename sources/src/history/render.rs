@@ -129,6 +129,7 @@ impl DiffJob<'_> {
 ///
 /// Fails if the coordinators are unreachable. Damaged or pruned content is reported in the result
 /// instead.
+#[proto::boxed]
 pub async fn render_changes(
     all: &[BackupComparison<'_>],
     detail: DiffDetail,

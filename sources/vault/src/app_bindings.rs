@@ -33,6 +33,7 @@ pub struct AppBinding {
 }
 
 /// Lists all AppBindings in a cluster. The list is empty if the CRD is not installed.
+#[proto::boxed]
 pub async fn app_bindings(api: &KubeApi) -> Result<Vec<AppBinding>, ApiFailure> {
     let kinds = ServedKinds::discover(api).await?;
     let name = KindName::new("appcatalog.appscode.com", "AppBinding");

@@ -12,6 +12,7 @@ use super::cluster::{BINDINGS, SERVERS, VaultKubernetesAccess};
 
 /// Returns a Role and RoleBinding for the named source, or nothing if it has no AppBinding. Fails
 /// if the AppBinding or its VaultServer cannot be read.
+#[proto::boxed]
 pub async fn rbac_objects(
     source: &str,
     config: &VaultConfig,

@@ -29,6 +29,7 @@ async fn read_source(
 
 /// Decrypts the snapshots of auto-unsealed Vaults in a backup with the seal key that the user
 /// supplied. Returns their number, or `None` if there is no seal key.
+#[proto::boxed]
 pub async fn verify_with_seal(point: &OpenedPoint) -> Result<Option<u64>, ValidationError> {
     let Some(seal) = point.external_keys().get::<Arc<dyn SealKey>>().cloned() else {
         return Ok(None);

@@ -92,6 +92,8 @@ enum BlockingMode {
 
 impl BlockingMode {
     fn block_on<F: Future>(&self, request: F) -> F::Output {
+        // Tokio's code is compiled for each type of future.
+        let request = request.boxed_local();
         match self {
             Self::On(runtime) => runtime.block_on(request),
             Self::Never => request.now_or_never().expect("a store in memory answers at once"),

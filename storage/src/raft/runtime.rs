@@ -51,6 +51,8 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        // Tokio's task code is compiled for each type of future.
+        let future: std::pin::Pin<Box<dyn Future<Output = T::Output> + Send>> = Box::pin(future);
         TokioRuntime::spawn(future)
     }
 

@@ -97,6 +97,7 @@ pub enum AccessWork {
 impl Engine {
     /// Takes the next step towards applying the log that ends with `head`. Sends no request if there
     /// is nothing to do.
+    #[proto::boxed]
     pub async fn apply_access_log(&mut self, head: AccessHash) -> Result<AccessWork, BackupError> {
         let is_new = self.access.follower().head().is_none_or(|known| known.hash != head);
         self.ensure_session().await?;

@@ -35,6 +35,7 @@ impl Engine {
     }
 
     /// Waits until the local cache has been updated with the last backup.
+    #[proto::boxed]
     pub async fn wait_for_caching(&mut self) {
         if let Some(kept) = &mut self.keeping {
             // An error means that the task ended without signaling.

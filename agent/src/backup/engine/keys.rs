@@ -93,6 +93,7 @@ impl Engine {
 
     /// Polls the coordinators for key change requests and checks the cluster key. Returns whether a
     /// backup is needed to apply a change, which is always `false` before the first session.
+    #[proto::boxed]
     pub async fn poll_key_requests(&mut self) -> Result<bool, BackupError> {
         let Some(session) = &self.session else { return Ok(false) };
         let cluster = session.cluster;

@@ -302,6 +302,7 @@ impl Engine {
     }
 
     /// Shuts down gracefully, flushing deferred writes.
+    #[proto::boxed]
     pub async fn close(&mut self) {
         self.wait_for_caching().await;
         self.ack_journal.close().await;

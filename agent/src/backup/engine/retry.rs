@@ -17,6 +17,7 @@ impl Engine {
     /// Runs one backup and returns it once it is acknowledged.
     ///
     /// `STALE_EPOCH` is permanent: a newer agent of the cluster is active.
+    #[proto::boxed]
     pub async fn run(
         &mut self,
         request: BackupRequest,

@@ -76,6 +76,7 @@ impl Engine {
     ///
     /// Fails if the coordinators are unreachable or refuse, or if their keys differ from the pinned
     /// ones.
+    #[proto::boxed]
     pub async fn ensure_session(&mut self) -> Result<(), BackupError> {
         self.wait_for_caching().await;
         if self.synced {

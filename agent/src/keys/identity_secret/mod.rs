@@ -56,6 +56,7 @@ impl NamedSecret {
 
 impl IdentitySecret {
     /// Creates the clients for the two Secrets. Sends no request.
+    #[proto::boxed]
     pub async fn connect(
         directory: &Path,
         identity: &SecretLocation,
@@ -80,11 +81,13 @@ impl IdentitySecret {
     }
 
     /// Returns the UID of the cluster's `kube-system` namespace.
+    #[proto::boxed]
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {
         self.identity.secret.cluster_uid().await
     }
 
     /// Replaces the mirrored files with the Secret's content.
+    #[proto::boxed]
     pub async fn load(&self) -> Result<(), HomeError> {
         let data = self.identity.secret.read().await.map_err(|error| self.identity_error(error))?;
         files::write_all(&self.directory, &data)?;
@@ -98,6 +101,7 @@ impl IdentitySecret {
     }
 
     /// Writes files to the Secret atomically, and then to the directory. `None` deletes a file.
+    #[proto::boxed]
     pub async fn write(
         self: &Arc<Self>,
         changes: Vec<(&'static str, Option<Vec<u8>>)>,
@@ -171,6 +175,7 @@ impl IdentitySecret {
     }
 
     /// Returns the signing key that is stored with the cluster key, if any.
+    #[proto::boxed]
     pub async fn signing_key_copy(&self) -> Result<Option<Vec<u8>>, HomeError> {
         let data = self.cluster_key.secret.read().await;
         let data = data.map_err(|error| self.cluster_key_error(error))?;
@@ -179,6 +184,7 @@ impl IdentitySecret {
 
     /// Stores an enrolled signing key with the cluster key, and generates the cluster key unless
     /// there is one.
+    #[proto::boxed]
     pub async fn create_cluster_key(
         &self,
         signing_key: &[u8],

@@ -293,6 +293,7 @@ impl AuditFilter {
 }
 
 /// Returns the file's matching entries, newest first.
+#[proto::boxed]
 pub async fn list(
     path: &Path,
     filter: &AuditFilter,

@@ -143,6 +143,7 @@ fn bad_node(node: &NodeAuditView, head: &AuditPositionView) -> Error {
 }
 
 /// Verifies an audit export or a snapshot, and that it contains the entry `before`.
+#[proto::boxed]
 pub async fn verify_file(
     path: &Path,
     before: Option<&AuditPositionView>,
@@ -191,6 +192,7 @@ fn list_request(filter: &AuditFilter, stale: bool) -> v1::ListActsRequest {
 
 impl Client {
     /// Lists up to `limit` matching audit events, newest first.
+    #[proto::boxed]
     pub async fn audit_events(
         &self,
         filter: &AuditFilter,
@@ -202,6 +204,7 @@ impl Client {
 
     /// Like [`Self::audit_events`], but skips accepted bundle reads, and the leases for browsing and
     /// searching. Also returns whether it stopped early because there were too many of those.
+    #[proto::boxed]
     pub async fn audit_events_without_reads(
         &self,
         filter: &AuditFilter,
@@ -250,6 +253,7 @@ impl Client {
     }
 
     /// Verifies the audit log on one or all coordinators, and that it contains the entry `before`.
+    #[proto::boxed]
     pub async fn verify_audit(
         &self,
         node: Option<u64>,
@@ -304,6 +308,7 @@ impl Client {
     }
 
     /// Exports the audit log to a new file, verifying its hash chain on the way.
+    #[proto::boxed]
     pub async fn export_audit(&self, out: &Path) -> Result<AuditExportView> {
         let mut stream = rpc!(
             self,

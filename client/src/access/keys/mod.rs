@@ -300,11 +300,13 @@ fn reencrypt_root(
 
 impl Client {
     /// Returns the state of the fleet's recovery key and of the clusters' keys.
+    #[proto::boxed]
     pub async fn describe_keys(&self, stale: bool) -> Result<FleetKeyStatusView> {
         FleetKeyStatusView::of(&self.key_status(stale).await?)
     }
 
     /// Records which share was attested, without sending the share itself.
+    #[proto::boxed]
     pub async fn record_attestation(
         &self,
         share: &RecoveryShare,
@@ -332,6 +334,7 @@ impl Client {
     }
 
     /// Replaces the recovery key with a new one, signed by the previous key, and writes its shares.
+    #[proto::boxed]
     pub async fn rotate_recovery_key(
         &self,
         recovery: &LoadedRecoveryKey,
@@ -341,6 +344,7 @@ impl Client {
     }
 
     /// Like [`Self::rotate_recovery_key`], but encrypts each new share to its holder.
+    #[proto::boxed]
     pub async fn rotate_recovery_key_for(
         &self,
         recovery: &LoadedRecoveryKey,
@@ -408,6 +412,7 @@ impl Client {
 
     /// Re-encrypts the remaining key bundles of clusters without an agent, using a previous
     /// recovery key.
+    #[proto::boxed]
     pub async fn finish_recovery_rotation(
         &self,
         clusters: &[String],

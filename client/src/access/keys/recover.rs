@@ -50,6 +50,7 @@ struct RecoveredKeyFiles {
 
 /// Writes the keys of each export in `from` to a subdirectory of `out`. Unless `clusters` is
 /// empty, uses only the backups of those clusters.
+#[proto::boxed]
 pub async fn recover_keys(
     from: &[PathBuf],
     clusters: &[String],

@@ -37,6 +37,7 @@ pub struct KeyVerifyView {
 
 /// Decrypts the keys in `file`, which is an export or a key bundle. A key bundle needs the file
 /// with its wrapped keys in `wraps`.
+#[proto::boxed]
 pub async fn verify_key(
     file: &Path,
     wraps: Option<&Path>,

@@ -84,6 +84,7 @@ pub struct LoginView {
 /// # Errors
 /// Returns `WRONG_FLEET` if the directory belongs to another fleet, and `PERMISSION_DENIED` if the
 /// token was already used or a Kubernetes permission is missing.
+#[proto::boxed]
 pub async fn login(session: &Session, options: &LoginOptions) -> Result<LoginView> {
     let directory = session.operator_dir()?;
     StagingDir::recover(&directory, config::FILE)?;

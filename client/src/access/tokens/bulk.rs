@@ -38,6 +38,7 @@ pub struct BulkEnrollView {
 
 /// Issues a token for each cluster that is not registered. With `out`, writes each to
 /// NAME.token in that directory, and keeps tokens there that are still valid.
+#[proto::boxed]
 pub async fn enroll_clusters(
     issuer: &EnrollTokenIssuer,
     entries: Vec<ClusterListEntry>,

@@ -70,6 +70,7 @@ pub(crate) fn outdated_coordinator_error(action: &str) -> Error {
 
 impl Client {
     /// Lists the valid tokens for clusters, in the order in which they expire.
+    #[proto::boxed]
     pub async fn list_cluster_tokens(&self) -> Result<Vec<ClusterTokenView>> {
         let mut tokens = self.enrollments(false).await?.tokens;
         tokens.retain(|token| token.operator.is_empty());
@@ -78,6 +79,7 @@ impl Client {
     }
 
     /// Revokes an enrollment token. Clusters that have already used it keep their access.
+    #[proto::boxed]
     pub async fn revoke_token(&self, id: [u8; 8]) -> Result<TokenRevokedView> {
         let request = v1::RevokeRequest {
             write_id: Some(self.next_write_id()),

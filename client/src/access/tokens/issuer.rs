@@ -85,6 +85,7 @@ pub struct EnrollTokenIssuer {
 impl EnrollTokenIssuer {
     /// Connects as the current user, to issue tokens that pin `recovery_key` or else the recovery.pub
     /// in the operator directory.
+    #[proto::boxed]
     pub async fn connect(session: &Session, recovery_key: Option<&Path>) -> Result<Self> {
         let directory = session.operator_dir()?;
         let config = Config::load(&directory)?;
@@ -101,6 +102,7 @@ impl EnrollTokenIssuer {
     ///
     /// # Errors
     /// Returns `WRONG_KEY` if the fleet's recovery key differs from the one that the user trusts.
+    #[proto::boxed]
     pub async fn new(client: Client, pinned: Option<(&Path, RecoveryPublic)>) -> Result<Self> {
         let status = client.brief_status(false).await?;
         let fleet = FleetId::from_slice(&status.fleet_id)
@@ -142,6 +144,7 @@ impl EnrollTokenIssuer {
 
     /// Issues one token. Returns `WRONG_FLEET` if the fleet's root CA is not the one that the user
     /// trusts.
+    #[proto::boxed]
     pub async fn issue(&self, wanted: &EnrollTokenSpec) -> Result<TokenView> {
         // The coordinators would reset the user instead of storing the token.
         if proto_types::is_sso_user_name(&wanted.operator) {
@@ -208,6 +211,7 @@ impl EnrollTokenIssuer {
     /// Issues a user's token, and limits the user to the clusters that `limit` matches.
     ///
     /// The token is returned only after the limit is set, so the user cannot enroll without it.
+    #[proto::boxed]
     pub async fn issue_limited(
         &self,
         wanted: &EnrollTokenSpec,

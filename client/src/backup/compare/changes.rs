@@ -72,6 +72,7 @@ pub(crate) struct ClusterChanges {
 
 impl Client {
     /// Returns the changes in a time range. The report names clusters that could not be read.
+    #[proto::boxed]
     pub async fn changes(
         &self,
         options: &ChangesRequest,
@@ -107,6 +108,7 @@ impl Client {
 
 impl Repository {
     /// Returns the changes in a time range. The report names clusters that could not be read.
+    #[proto::boxed]
     pub async fn changes(
         &self,
         options: &ChangesRequest,

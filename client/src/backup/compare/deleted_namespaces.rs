@@ -94,6 +94,7 @@ fn deletions(listings: &[NamespaceListing], held: &BTreeSet<u64>) -> Vec<Deleted
 impl Client {
     /// Returns the namespaces of the `held` backups that were deleted, once for each held backup.
     /// Backups that cannot be read are skipped.
+    #[proto::boxed]
     pub async fn deleted_namespaces(
         &self,
         cluster: &str,

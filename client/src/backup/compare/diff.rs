@@ -43,6 +43,7 @@ pub struct DiffView {
 
 impl Client {
     /// Compares two backups. `keys` must include one for each of their clusters.
+    #[proto::boxed]
     pub async fn diff_backups(&self, options: &DiffRequest, keys: &[PointKey]) -> Result<DiffView> {
         self.repository().diff_backups(options, keys).await
     }
@@ -50,6 +51,7 @@ impl Client {
 
 impl Repository {
     /// Compares two backups. `keys` must include one for each of their clusters.
+    #[proto::boxed]
     pub async fn diff_backups(&self, options: &DiffRequest, keys: &[PointKey]) -> Result<DiffView> {
         let (session, labels) = (self.session(), ObjectSelection::new(&options.labels));
         let open = async |name: &BackupRef| {

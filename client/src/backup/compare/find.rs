@@ -151,6 +151,7 @@ impl Client {
 
 impl Repository {
     /// Searches item names in all kept backups. The result names clusters that could not be read.
+    #[proto::boxed]
     pub async fn find(&self, request: &FindRequest, keys: &[PointKey]) -> Result<FindView> {
         self.find_progressively(request, keys, |_| ControlFlow::Continue(())).await
     }

@@ -112,6 +112,7 @@ pub struct UnreadView {
 }
 
 /// Returns every version of the matching items. Fails if no backup has one.
+#[proto::boxed]
 pub async fn history(
     session: &Session,
     options: &HistoryRequest,
@@ -154,6 +155,7 @@ pub async fn history(
 
 impl Client {
     /// Returns every version of exactly one item. Fails if no backup of the cluster has it.
+    #[proto::boxed]
     pub async fn item_history(
         &self,
         cluster: &str,

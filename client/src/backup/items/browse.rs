@@ -85,6 +85,7 @@ pub struct SearchResult<'a> {
 
 impl Client {
     /// Decrypts a backup with whichever key belongs to its cluster.
+    #[proto::boxed]
     pub async fn browse(&self, backup: &BackupRef, keys: &[PointKey]) -> Result<BackupBrowser> {
         let newest_keys = self.repository().newest_keys(backup, keys).await?;
         let opened = self.open_backup((&backup.cluster, backup.selector()), keys).await?;
@@ -174,6 +175,7 @@ impl BackupBrowser {
     }
 
     /// Releases the read lease.
+    #[proto::boxed]
     pub async fn close(&self) {
         if let Some(lease) = self.opened.store().lease() {
             lease.release_and_wait().await;
@@ -181,6 +183,7 @@ impl BackupBrowser {
     }
 
     /// Returns an item's content. `reveal` includes its secret values, and fails unless that is audited.
+    #[proto::boxed]
     pub async fn read(&self, id: &ItemId, reveal: bool) -> Result<ItemText> {
         let secrets = if reveal { SecretDisplay::Revealed } else { SecretDisplay::Masked };
         Ok(ItemText::of(self.document(self.item(id)?, false, secrets).await?, id.key()))
@@ -188,6 +191,7 @@ impl BackupBrowser {
 
     /// Returns an item's content in two backups for a diff. It is empty where the item is absent.
     /// Hidden values have equal placeholders exactly if they are equal.
+    #[proto::boxed]
     pub async fn read_pair(
         backups: [&Self; 2],
         id: &ItemId,
@@ -198,6 +202,7 @@ impl BackupBrowser {
     }
 
     /// Compares an item in two backups. `reveal` is as for [`Self::read`].
+    #[proto::boxed]
     pub async fn diff_pair(backups: [&Self; 2], id: &ItemId, reveal: bool) -> Result<ItemDiff> {
         let documents = Self::document_pair(backups, id, reveal).await?;
         Ok(ItemDiff {
@@ -223,6 +228,7 @@ impl BackupBrowser {
 
     /// Finds the items whose location has all words of `query` or, with `in_contents`, whose content
     /// has the whole query. Case is ignored. Secret values are never searched.
+    #[proto::boxed]
     pub async fn search(&self, query: &str, in_contents: bool) -> Result<SearchResult<'_>> {
         let query = query.to_lowercase();
         let is_named = |entry: &TreeEntry| {

@@ -83,6 +83,7 @@ impl Repository {
     }
 
     /// Returns all clusters.
+    #[proto::boxed]
     pub async fn clusters(&self) -> Result<Vec<v1::Cluster>> {
         match self {
             Self::Fleet(client) => client.clusters(false).await,
@@ -91,6 +92,7 @@ impl Repository {
     }
 
     /// Lists backups, newest first. Fails if a selector matches no cluster.
+    #[proto::boxed]
     pub async fn list_backups(&self, options: &ListOptions) -> Result<BackupList> {
         let (session, bucket) = match self {
             Self::Fleet(client) => return client.list_backups(options).await,

@@ -88,6 +88,7 @@ pub struct PolicyShowView {
 
 /// Validates the policy file at `path`, or the built-in policy if `path` is `default`. Unless
 /// `offline` is set, also runs its tests and warns about selectors that match no cluster.
+#[proto::boxed]
 pub async fn check(path: &Path, offline: bool, session: &Session) -> Result<PolicyCheckView> {
     let (message, file) = file::read(path)?;
     file::warn(&file, session.observer());
@@ -111,6 +112,7 @@ pub async fn check(path: &Path, offline: bool, session: &Session) -> Result<Poli
 }
 
 /// Previews the effect of a policy file on the clusters that `scope` and `selector` select.
+#[proto::boxed]
 pub async fn diff(
     path: &Path,
     scope: &RetentionScope,
@@ -132,6 +134,7 @@ pub async fn diff(
 
 /// Replaces all retention policies with those in a file. A change that keeps fewer backups becomes
 /// a pending change.
+#[proto::boxed]
 pub async fn apply(path: &Path, session: &Session) -> Result<PolicyApplyView> {
     let (message, file) = file::read(path)?;
     file::warn(&file, session.observer());
@@ -277,6 +280,7 @@ impl Client {
 
     /// Returns the active policies, and their effect on the clusters that `detail` or `selector`
     /// selects.
+    #[proto::boxed]
     pub async fn show_policies(
         &self,
         detail: &RetentionScope,

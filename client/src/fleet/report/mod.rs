@@ -287,6 +287,7 @@ impl FleetReport {
 
 impl Client {
     /// Builds the report. Fails if the cluster does not exist, or if the selector matches none.
+    #[proto::boxed]
     pub async fn report(&self, request: &ReportRequest) -> Result<FleetReport> {
         let pins = KnownHeads::load(&self.config().pins)?;
         let message = v1::ListClusterHistoriesRequest {

@@ -408,12 +408,14 @@ pub struct StatusOptions {
 impl Client {
     /// Fails within seconds if the coordinators have no quorum. Other requests wait for one until
     /// their timeout.
+    #[proto::boxed]
     pub async fn require_quorum(&self) -> Result<()> {
         let options = StatusOptions { quiet: true, ..Default::default() };
         status_or_fail_fast(self, options).await.map_err(|failure| failure.error)?.map(drop)
     }
 
     /// Returns the fleet's status with all clusters and findings.
+    #[proto::boxed]
     pub async fn fleet_status(
         &self,
         options: StatusOptions,

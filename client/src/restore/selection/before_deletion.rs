@@ -48,6 +48,7 @@ impl BackupBeforeDeletion {
 /// records a deletion, it is the newest one.
 ///
 /// Fails if the request selects everything, or if there is no such backup. The future is not `Send`.
+#[proto::boxed]
 pub async fn before_deletion(
     session: &Session,
     cluster: &str,

@@ -126,6 +126,7 @@ impl UndoObserver for () {}
 
 impl Client {
     /// Undoes a restore without asking for confirmation. See [`undo`].
+    #[proto::boxed]
     pub async fn undo(&self, key: &PointKey, request: UndoRequest) -> Result<UndoReport> {
         undo(&self.session, key, request, &()).await
     }
@@ -137,6 +138,7 @@ impl Client {
 /// It fails with `CONFLICT` if items have changed since the restore, and with `PARTIAL` if a change
 /// fails or a target is not covered. Items that are never deleted do not make it fail. The future is
 /// not `Send`.
+#[proto::boxed]
 pub async fn undo(
     session: &Session,
     key: &PointKey,

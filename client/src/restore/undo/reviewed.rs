@@ -37,6 +37,7 @@ impl UndoSummary {
 
 /// Previews an undo or, given that preview, runs it unless its plan has changed. `key_args` are the
 /// key's flags, for the commands that messages recommend.
+#[proto::boxed]
 pub async fn summarize_undo(
     session: &Session,
     key: &PointKey,

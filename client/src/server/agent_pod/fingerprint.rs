@@ -19,6 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the fingerprint of the signing key of a cluster's agent. `agent` is `NAMESPACE/NAME` of
 /// its Deployment. Waits for an agent that is still starting.
+#[proto::boxed]
 pub async fn signing_key_fingerprint(
     session: &Session,
     cluster: &str,

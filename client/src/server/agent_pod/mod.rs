@@ -31,6 +31,7 @@ const MARKER: &str = ".agent-up";
 /// # Errors
 /// Fails if the configuration or the token is invalid, or the agent cannot continue. It waits for a
 /// missing token, an unreachable server and approval.
+#[proto::boxed]
 pub async fn run(
     pod: &AgentPodConfig,
     directory: &Path,

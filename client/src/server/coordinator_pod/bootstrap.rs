@@ -113,6 +113,7 @@ impl WaitLog {
 /// its config from the Helm values. Returns the path of the config.
 ///
 /// A pod that is already a coordinator starts even if the Kubernetes API is unreachable.
+#[proto::boxed]
 pub async fn prepare(pod: &Pod, directory: &Path, env: &Env) -> Result<PathBuf> {
     let objects = ReleaseObjects::connect(&pod.config).await?;
     let path = directory.join(CONFIG);
@@ -144,6 +145,7 @@ pub async fn prepare(pod: &Pod, directory: &Path, env: &Env) -> Result<PathBuf> 
 }
 
 /// Identifies the Kubernetes cluster that this pod runs in. Sends no request.
+#[proto::boxed]
 pub async fn host_cluster() -> HostCluster {
     let api = KubeApi::connect_agent(&KubeConnection::default()).await.ok();
     HostCluster { ca_fingerprint: api.and_then(|api| api.ca_fingerprint().map(str::to_owned)) }

@@ -19,6 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: u64 = 4096;
 
 /// Checks every replica, and returns their names.
+#[proto::boxed]
 pub async fn check(config: &PodConfig) -> Result<Vec<String>> {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     for ordinal in 0..config.replicas {

@@ -33,6 +33,7 @@ const POLICY_REQUESTER: &str = "helm-values";
 
 /// Runs the pod's tasks until the future is dropped. Failures are logged and retried, because the
 /// coordinator must keep running without the Kubernetes API.
+#[proto::boxed]
 pub async fn supervise(pod: &Pod, fleet: FleetId, control: LocalControl, env: &Env) -> Infallible {
     let mut problems = ProblemLog::default();
     let objects = loop {

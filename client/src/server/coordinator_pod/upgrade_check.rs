@@ -17,6 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Waits until a rolling update to `config` is safe, and returns the names of the ready pods.
+#[proto::boxed]
 pub async fn check_upgrade(config: &PodConfig) -> Result<Vec<String>> {
     let api = KubeApi::connect_agent(&KubeConnection::default()).await?;
     let objects = NamespaceObjects::new(api, config.namespace.clone());

@@ -69,6 +69,7 @@ impl HelmTarget {
     ///
     /// # Errors
     /// Returns `NOTHING_MATCHES` if the chart is not installed.
+    #[proto::boxed]
     pub async fn connect(
         cluster: Option<PortForwardConfig>,
         namespace: &str,
@@ -86,6 +87,7 @@ impl HelmTarget {
     }
 
     /// Returns the current Helm value `bucket.url`.
+    #[proto::boxed]
     pub async fn bucket_url(&self) -> Result<Option<String>> {
         Ok(self.release.pod_config().await?.bucket_url().map(str::to_owned))
     }

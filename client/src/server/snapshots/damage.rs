@@ -138,6 +138,7 @@ fn diagnose(error: &SnapshotFileError, path: &Path) -> (Error, Option<Restorable
 
 /// Opens a snapshot for a restore. A damaged file is accepted only with `partial`, and yields its
 /// intact part.
+#[proto::boxed]
 pub async fn open(
     path: &Path,
     partial: bool,

@@ -27,6 +27,7 @@ pub struct FetchOptions {
 }
 
 /// Downloads a snapshot to the new file `out` and verifies it. Returns its name and summary.
+#[proto::boxed]
 pub async fn fetch_scheduled(
     out: &Path,
     options: &FetchOptions,

@@ -148,6 +148,7 @@ impl SnapshotView {
 }
 
 /// Verifies a snapshot file and summarizes its contents.
+#[proto::boxed]
 pub async fn inspect_file(path: &Path, env: &Env) -> Result<SnapshotView> {
     let (found, bytes) = inspect(path, env).await?;
     Ok(SnapshotView::of(path, bytes, found.summary, 0))
@@ -318,6 +319,7 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>, env: &Env) -> Result<Veri
 
 impl Client {
     /// Saves a snapshot to the new file `out` and verifies it. Starts again if the leader changes.
+    #[proto::boxed]
     pub async fn save_snapshot(&self, out: &Path, options: SaveOptions) -> Result<SnapshotView> {
         let partial = temp_path_for(out, self.env());
         let mut retries = 0;

@@ -414,6 +414,7 @@ async fn begin_restore(
 
 impl Client {
     /// Cancels the snapshot restore in progress, and leaves the fleet empty.
+    #[proto::boxed]
     pub async fn abandon_snapshot_restore(&self) -> Result<()> {
         let request = v1::AbandonRestoreRequest { write_id: Some(self.next_write_id()) };
         rpc!(self, "canceling the restore", RestoreClient::abandon, request).await?;
@@ -458,6 +459,7 @@ impl Client {
 
     /// Restores a snapshot into an empty fleet, or resumes an interrupted restore. Check the result
     /// with [`SnapshotRestoreView::require_complete`].
+    #[proto::boxed]
     pub async fn restore_snapshot(
         &self,
         file: &Path,

@@ -87,6 +87,7 @@ impl DirectoryTarget {
     /// # Errors
     /// Fails if nothing matches, an item is unsafe, or the directory cannot be read. Conflicts are
     /// recorded in the plan and are not errors.
+    #[proto::boxed]
     pub async fn plan_files<'p>(
         &self,
         point: &'p OpenedPoint,
@@ -223,6 +224,7 @@ impl DirectoryRestore<'_> {
     }
 
     /// Applies the plan. Fails if a write fails or the target changed after planning.
+    #[proto::boxed]
     pub async fn write(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
         if self.plan.totals.changes_nothing() {
             return Ok(());
@@ -240,6 +242,7 @@ impl DirectoryRestore<'_> {
 
     /// Reads back every item that the plan did not skip and compares it with the manifest.
     /// Mismatches are recorded in the report and are not errors.
+    #[proto::boxed]
     pub async fn verify(&mut self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
         let tree = self.written.take();
         let noted = tree.as_ref().map(|tree| (tree.unapplied(), tree.read_back()));

@@ -20,6 +20,7 @@ use super::{DirectoryError, DirectoryRestore, DirectoryTarget, safety};
 use crate::safe_open::split;
 
 /// Inspects the directory and plans the undo of a restore. Changes nothing.
+#[proto::boxed]
 pub async fn plan_undo<'p>(
     inputs: UndoInputs<'p>,
 ) -> Result<Box<dyn TargetUndo + 'p>, RestoreError> {

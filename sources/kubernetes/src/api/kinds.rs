@@ -131,6 +131,7 @@ pub struct ServedKinds {
 
 impl ServedKinds {
     /// Runs API discovery.
+    #[proto::boxed]
     pub async fn discover(api: &KubeApi) -> Result<Self, ApiFailure> {
         let (groups, version) =
             tokio::try_join!(discovery::groups(api), discovery::server_version(api))?;

@@ -186,16 +186,19 @@ impl KubeApi {
     ///
     /// # Errors
     /// Returns [`ApiFailure::Config`] if the configuration is unusable.
+    #[proto::boxed]
     pub async fn connect(connection: &KubeConnection) -> Result<Self, ApiFailure> {
         Self::connect_as(connection, true).await
     }
 
     /// Creates a client for an agent, which does not use the home directory's kubeconfig.
+    #[proto::boxed]
     pub async fn connect_agent(connection: &KubeConnection) -> Result<Self, ApiFailure> {
         Self::connect_as(connection, false).await
     }
 
     /// Calls [`Self::connect`] for a user (`by_hand`), and [`Self::connect_agent`] otherwise.
+    #[proto::boxed]
     pub async fn connect_as(
         connection: &KubeConnection,
         by_hand: bool,
@@ -402,6 +405,7 @@ impl KubeApi {
     }
 
     /// Returns the cluster's identity, which is the UID of its `kube-system` namespace.
+    #[proto::boxed]
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {
         let operation =
             RequestDescription { verb: "get", resource: "namespaces (kube-system)".to_owned() };

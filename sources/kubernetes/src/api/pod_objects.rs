@@ -48,6 +48,7 @@ impl NamespaceObjects {
     }
 
     /// Returns a ConfigMap's data, or `None` if it does not exist.
+    #[proto::boxed]
     pub async fn config_map(
         &self,
         name: &str,
@@ -58,6 +59,7 @@ impl NamespaceObjects {
 
     /// Sets one key of a ConfigMap. If necessary, creates the ConfigMap as a dependent of the Service
     /// `owner`, so that it is deleted with that Service. Fails on a concurrent write.
+    #[proto::boxed]
     pub async fn set_config_map_key(
         &self,
         name: &str,
@@ -100,12 +102,14 @@ impl NamespaceObjects {
     }
 
     /// Returns the number of pods that a StatefulSet should have, or `None` if it does not exist.
+    #[proto::boxed]
     pub async fn stateful_set_replicas(&self, name: &str) -> Result<Option<usize>, ApiFailure> {
         let found: Option<StatefulSet> = self.get("statefulsets", name).await?;
         Ok(found.and_then(|set| usize::try_from(set.spec?.replicas?).ok()))
     }
 
     /// Returns whether a pod exists, is ready, and is not being deleted.
+    #[proto::boxed]
     pub async fn is_pod_ready(&self, name: &str) -> Result<bool, ApiFailure> {
         let found: Option<Pod> = self.get("pods", name).await?;
         let running = found.filter(|pod| pod.metadata.deletion_timestamp.is_none());
@@ -114,6 +118,7 @@ impl NamespaceObjects {
     }
 
     /// Returns the `host:port` of a Service's load balancer, or `None` until it has one.
+    #[proto::boxed]
     pub async fn load_balancer_address(&self, name: &str) -> Result<Option<String>, ApiFailure> {
         Ok(load_balancer_address(self.service(name).await?))
     }

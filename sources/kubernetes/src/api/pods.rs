@@ -8,6 +8,7 @@ use super::{ApiFailure, KubeApi, RequestDescription};
 
 impl KubeApi {
     /// Lists the Pods that match a label selector.
+    #[proto::boxed]
     pub async fn pods(&self, namespace: &str, labels: &str) -> Result<Vec<Value>, ApiFailure> {
         let operation =
             RequestDescription { verb: "list", resource: format!("pods ({namespace})") };
@@ -19,6 +20,7 @@ impl KubeApi {
 
     /// Deletes the matching Pods in one request with no grace period, so that no replacement Pod
     /// can contact an old one.
+    #[proto::boxed]
     pub async fn delete_pods(&self, namespace: &str, labels: &str) -> Result<(), ApiFailure> {
         let operation = RequestDescription {
             verb: "deletecollection",
@@ -32,6 +34,7 @@ impl KubeApi {
     }
 
     /// Deletes one Pod with its usual grace period.
+    #[proto::boxed]
     pub async fn delete_pod(&self, namespace: &str, name: &str) -> Result<(), ApiFailure> {
         let operation =
             RequestDescription { verb: "delete", resource: format!("pods ({namespace})") };
@@ -40,6 +43,7 @@ impl KubeApi {
     }
 
     /// Returns whether any object of any kind in the API group exists.
+    #[proto::boxed]
     pub async fn has_objects_of(&self, group: &str) -> Result<bool, ApiFailure> {
         let kinds = ServedKinds::discover(self).await?;
         for kind in kinds.listable().filter(|kind| kind.name.group == group) {

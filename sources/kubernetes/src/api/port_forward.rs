@@ -110,6 +110,7 @@ impl PortForwarder {
     ///
     /// # Errors
     /// The error kind is `PermissionDenied` if the kubeconfig is unusable or not authorized.
+    #[proto::boxed]
     pub async fn connect(&self, address: PodAddress) -> io::Result<Connection> {
         // A separate task outlives the caller's timeout. Otherwise, the token from a slow
         // credential plugin would be discarded on every attempt.

@@ -44,6 +44,7 @@ pub struct AgentSecret {
 
 impl AgentSecret {
     /// Creates the client. Sends no request.
+    #[proto::boxed]
     pub async fn connect(place: &SecretLocation) -> Result<Self, ApiFailure> {
         Ok(Self::at(KubeApi::connect_agent(&place.connection).await?, place))
     }
@@ -62,6 +63,7 @@ impl AgentSecret {
     }
 
     /// Returns the UID of the `kube-system` namespace in the Secret's cluster.
+    #[proto::boxed]
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {
         self.api().await.cluster_uid().await
     }
@@ -96,6 +98,7 @@ impl AgentSecret {
     }
 
     /// Returns the Secret's data, which is empty if the Secret does not exist.
+    #[proto::boxed]
     pub async fn read(&self) -> Result<Data, ApiFailure> {
         Ok(self.get().await?.and_then(|secret| secret.data).unwrap_or_default())
     }

@@ -44,6 +44,7 @@ impl WorkloadLease {
 
     /// Waits until the Lease is free or has expired, without writing it. Fails if its holder is
     /// still active after `wait`.
+    #[proto::boxed]
     pub async fn observe(
         api: &KubeApi,
         namespace: &str,
@@ -83,6 +84,7 @@ impl WorkloadLease {
     }
 
     /// Acquires or renews the Lease. Does nothing while the namespace does not exist.
+    #[proto::boxed]
     pub async fn hold(&self) -> Result<(), WorkloadLeaseError> {
         let found = self.read().await?;
         let is_untouched = found["metadata"]["resourceVersion"] == self.observed;
@@ -99,6 +101,7 @@ impl WorkloadLease {
     }
 
     /// Releases the Lease if this restore holds it. If that fails, the Lease expires.
+    #[proto::boxed]
     pub async fn release(&self) {
         for _ in 0..2 {
             let Ok(found) = self.read().await else { return };

@@ -19,6 +19,7 @@ pub fn object_sources(items: &[Item]) -> BTreeSet<&str> {
 
 impl BackupApi {
     /// Indexes the objects of one source. `other_keys` are treated as if they were stored as keys.
+    #[proto::boxed]
     pub async fn load(
         point: &OpenedPoint,
         source: &str,

@@ -61,6 +61,7 @@ impl KubeSelectionPolicy {
 
     /// Resolves the kinds that the patterns name. A word that is also the name of an existing
     /// namespace, such as `ingress`, refers only to that namespace.
+    #[proto::boxed]
     pub async fn resolve(&self, api: &KubeApi, kinds: &KindCatalog) -> Result<Self, ApiFailure> {
         let mut literal_words = BTreeSet::new();
         let looked_up_namespaces = self.ambiguous_words(kinds);

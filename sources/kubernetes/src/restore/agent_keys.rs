@@ -33,6 +33,7 @@ fn error(code: Code, message: String) -> RestoreError {
 /// # Errors
 /// Returns `WRONG_CLUSTER` for a cluster that is neither the backed-up one nor named in `target`,
 /// and `ALREADY_EXISTS` if the Secret holds a cluster key that the backup does not contain.
+#[proto::boxed]
 pub async fn write_agent_keys(
     api: &KubeApi,
     point: &OpenedPoint,

@@ -120,6 +120,7 @@ impl RestoreTarget for KubernetesTarget {
 
 impl KubernetesTarget {
     /// Returns the backup's sources that were read from the cluster with this UID.
+    #[proto::boxed]
     pub async fn sources_in(
         point: &OpenedPoint,
         uid: &str,
@@ -135,6 +136,7 @@ impl KubernetesTarget {
     }
 
     /// Inspects the cluster and plans an action for every selected object. Changes nothing.
+    #[proto::boxed]
     pub async fn plan_objects<'p>(
         &self,
         point: &'p OpenedPoint,

@@ -35,6 +35,7 @@ pub struct ScratchCluster {
 
 impl ScratchCluster {
     /// Reads the cluster's identity. Changes nothing.
+    #[proto::boxed]
     pub async fn connect(
         connection: KubeConnection,
         allows_workloads: bool,
@@ -53,12 +54,14 @@ impl ScratchCluster {
     }
 
     /// Fails if the cluster no longer responds.
+    #[proto::boxed]
     pub async fn check_reachable(&self) -> Result<(), ApiFailure> {
         KubeApi::connect(&self.target.connection).await?.cluster_uid().await.map(drop)
     }
 
     /// Returns the namespace and name of a Secret with the identity of an enrolled agent. No restore
     /// creates such a Secret, and a restored agent that cannot enroll has no certificate.
+    #[proto::boxed]
     pub async fn find_agent_identity(&self) -> Result<Option<String>, ApiFailure> {
         let api = KubeApi::connect(&self.target.connection).await?;
         let operation = RequestDescription { verb: "list", resource: "secrets".to_owned() };
@@ -73,6 +76,7 @@ impl ScratchCluster {
     }
 
     /// Returns whether the backup has a source that was read from this cluster.
+    #[proto::boxed]
     pub async fn is_origin_of(&self, point: &OpenedPoint) -> Result<bool, RestoreError> {
         Ok(!KubernetesTarget::sources_in(point, &self.uid).await?.is_empty())
     }

@@ -44,11 +44,8 @@ impl StoreSecret {
         let none = |reason: &str| NeuVectorFileError::NoSecret(reason.to_owned());
         let text = proto_types::file_text(bytes).map(Zeroizing::new);
         let text = text.ok_or_else(|| none("the file is not text"))?;
-        let documents = match serde_json::from_str::<Value>(&text) {
-            Ok(document) => vec![document],
-            Err(_) => serde_saphyr::from_multiple::<Value>(&text)
-                .map_err(|_| none("the file is neither YAML nor JSON"))?,
-        };
+        let documents = proto_types::json_or_yaml_documents(&text)
+            .ok_or_else(|| none("the file is neither YAML nor JSON"))?;
         let within = documents.iter().filter_map(|list| list["items"].as_array()).flatten();
         let mut objects: Vec<&Value> = documents.iter().chain(within).collect();
         objects.sort_by_key(|object| object["metadata"]["name"] != SECRET_NAME);

@@ -70,6 +70,7 @@ impl EnrollTokenIssuer {
     ///
     /// # Errors
     /// Returns `SSO_NOT_CONFIGURED` if no user could log in with it.
+    #[proto::boxed]
     pub async fn sso_profile(&self) -> Result<SsoProfileView> {
         let issuer = fetch_settings(self.client()).await?.issuer;
         Ok(SsoProfileView { profile: self.public_part()?.to_text(), issuer })

@@ -23,6 +23,7 @@ fn crd_name(item: &Item) -> Option<&str> {
 impl KindCatalog {
     /// Adds the kinds of a backup. Fails if CRDs must be read and the coordinators are unreachable.
     /// Damaged CRDs are skipped.
+    #[proto::boxed]
     pub async fn add_backup(&mut self, point: &OpenedPoint) -> Result<(), PointError> {
         let manifest = point.manifest();
         for metadata in manifest.metadata.values() {
@@ -45,6 +46,7 @@ impl KindCatalog {
     }
 
     /// Adds the kinds that only older backups have, for example because their CRD was deleted.
+    #[proto::boxed]
     pub async fn add_history(
         &mut self,
         reader: &HistoryReader<'_>,

@@ -84,6 +84,7 @@ impl<'a> Conversion<'a> {
 
 /// Converts the selected objects of a backup, and the namespaces, CRDs, volumes and ServiceAccounts
 /// that they need.
+#[proto::boxed]
 pub async fn to_manifests(
     point: &OpenedPoint,
     choice: &RestoreItemSelection,

@@ -223,6 +223,7 @@ async fn find(point: &OpenedPoint) -> Result<Vec<OwnRelease>, PointError> {
 }
 
 /// Returns the installation of the agent that made a backup, if the backup contains it.
+#[proto::boxed]
 pub async fn agent_release(point: &OpenedPoint) -> Result<Option<AgentRelease>, PointError> {
     match find(point).await?.iter().find(|release| release.is_author_of(point)) {
         Some(release) => release.to_agent_release(point).await.map(Some),

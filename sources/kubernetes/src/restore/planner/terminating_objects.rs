@@ -57,6 +57,7 @@ impl KubePlan {
 
 /// Returns the objects among the `selected` manifest indexes that were being deleted, directly or
 /// by cascade.
+#[proto::boxed]
 pub async fn terminating_items(
     point: &OpenedPoint,
     selected: &[usize],

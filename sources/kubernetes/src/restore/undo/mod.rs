@@ -30,6 +30,7 @@ use crate::restore::rules::user_changes;
 const MAX_CONCURRENT_REQUESTS: usize = 32;
 
 /// Inspects the cluster and plans the undo of a restore. Changes nothing.
+#[proto::boxed]
 pub async fn plan_undo<'p>(
     inputs: UndoInputs<'p>,
 ) -> Result<Box<dyn TargetUndo + 'p>, RestoreError> {

@@ -74,10 +74,7 @@ impl UnsealKeySet {
     pub fn add_file(&mut self, place: &str, bytes: &[u8]) -> Result<(), UnsealKeyParseError> {
         let before = self.shares.len();
         let text = Zeroizing::new(file_text(bytes).unwrap_or_default());
-        let documents = match serde_json::from_str::<Value>(&text) {
-            Ok(document) => vec![document],
-            Err(_) => serde_saphyr::from_multiple::<Value>(&text).unwrap_or_default(),
-        };
+        let documents = proto_types::json_or_yaml_documents(&text).unwrap_or_default();
         let mut is_known = false;
         for document in &documents {
             is_known |= self.add_document(place, document)?;
