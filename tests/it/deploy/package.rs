@@ -41,6 +41,16 @@ fn assert_kubectl_plugin_runs(directory: &Path) {
     assert!(help.contains("Usage: strongroom key "), "{help}");
 }
 
+/// Asserts that only the symbol file has symbols, and that it belongs to the program.
+fn assert_symbols_are_separate(program: &Path, symbols: &Path) {
+    let [program, symbols] = [program, symbols].map(|file| {
+        run(Command::new("readelf").args(["--section-headers", "--notes"]).arg(file)).0
+    });
+    assert!(!program.contains(".symtab"), "{program}");
+    let build_id = program.lines().find(|line| line.contains("Build ID: ")).expect("a build ID");
+    assert!(symbols.contains(".symtab") && symbols.contains(build_id), "{symbols}");
+}
+
 fn assert_man_pages_render(directory: &Path) {
     for (page, expected) in [
         ("strongroom", ["strongroom-restore(1)", "  7  wrong or missing key"]),
@@ -53,7 +63,7 @@ fn assert_man_pages_render(directory: &Path) {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn package_and_tarball_contain_binary_units_and_user() {
     if let Err(reason) = programs(&["jq"]) {
         return skip("package_*", &reason);
@@ -98,6 +108,9 @@ fn package_and_tarball_contain_binary_units_and_user() {
         Err(reason) => skip("package_*: man pages", &reason),
     }
 
+    let symbols = names.next().expect("a symbol file");
+    assert_symbols_are_separate(&from_tarball.join("strongroom"), &symbols);
+
     let Some(package) = names.next() else {
         skip("package_*: Debian package", "tools: dpkg-dev is missing");
         return;
@@ -121,6 +134,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
         "usr/share/doc/strongroom/docs/operations/upgrade.md",
     ];
     assert_installed(&from_package, "usr/bin/strongroom", &files);
+    assert_symbols_are_separate(&from_package.join("usr/bin/strongroom"), &symbols);
     assert_kubectl_plugin_runs(&from_package.join("usr/bin"));
     for script in ["postinst", "prerm", "postrm"] {
         run(Command::new("sh").arg("-n").arg(from_package.join("DEBIAN").join(script)));
@@ -139,7 +153,7 @@ fn read_json(path: &Path) -> Value {
     serde_json::from_slice(&std::fs::read(path).expect("readable")).expect("JSON")
 }
 
-#[test]
+#[tests::second_tier]
 fn image_is_reproducible_licensed_and_has_no_shell() {
     if let Err(reason) = programs(&["dpkg-query", "jq"]) {
         return skip("image_*", &reason);
