@@ -17,8 +17,10 @@ use super::process::ServerProcess;
 use super::progress::{DemoReporter, DemoStepRecord};
 use super::runner::CliRunner;
 use super::state::DemoStateDir;
-use super::steps::INCIDENT_CLUSTER;
 use crate::context::Context;
+
+/// The cluster whose history ends with the deletion of the namespace `payments`.
+pub(super) const INCIDENT_CLUSTER: &str = "prod-eu";
 
 /// A demo run in progress.
 pub(super) struct Demo<'a> {

@@ -9,9 +9,8 @@ use client::shell::quoted;
 use client::{Observer, Result};
 use tokio_util::sync::CancellationToken;
 
-use super::demo::Demo;
+use super::demo::{Demo, INCIDENT_CLUSTER};
 use super::state::{COORDINATORS, RECOVERY_KEY};
-use super::steps::INCIDENT_CLUSTER;
 use crate::commands::ui::TerminalMessages;
 
 /// Interval between checks that all processes are still running.

@@ -10,12 +10,10 @@ use serde_json::json;
 
 use super::events::{AGENT_READY, ServerLogs};
 use super::{string_field, wait_for_agent};
-use crate::dev::demo::{Demo, DemoCluster};
+use crate::dev::demo::{Demo, DemoCluster, INCIDENT_CLUSTER};
 use crate::dev::example_cluster::{ExampleCluster, KUBECONFIG};
 use crate::dev::state::RECOVERY_KEY;
 
-/// The cluster whose history ends with the deletion of the namespace `payments`.
-pub(crate) const INCIDENT_CLUSTER: &str = "prod-eu";
 /// The name and labels of each cluster, and the number of versions of its objects.
 const CLUSTERS: [(&str, [&str; 2], usize); 4] = [
     (INCIDENT_CLUSTER, ["env=prod", "region=eu"], 6),

@@ -16,14 +16,13 @@ use client::{Error, Result};
 use proto_types::{ByteCount, ClusterId, Code};
 use serde_json::{Value, json};
 
-use super::demo::{Demo, DemoCluster};
+use super::demo::{Demo, DemoCluster, INCIDENT_CLUSTER};
 use super::files::compare::TreeSnapshot;
 use super::fleet::DemoFleet;
 use super::process::ServerProcess;
 use super::state::{COORDINATORS, LEGACY_PKI, RECOVERY_KEY};
 use super::{setup, wait};
 use crate::output::count;
-pub(super) use example_fleet::INCIDENT_CLUSTER;
 
 /// Timeout for the agent to open its session and respond on its socket.
 const AGENT_DEADLINE: Duration = Duration::from_secs(60);
