@@ -1,4 +1,4 @@
-//! Lists the groups of tests that this `cargo test` run skipped because prerequisites are missing.
+//! Lists the groups of tests that `tests/second-tier` skipped because prerequisites are missing.
 //!
 //! Cargo runs test binaries one at a time, ordered by package and name, so this one runs after all
 //! tests that can be skipped.

@@ -211,7 +211,13 @@ fn without_empty_variables(
 
 fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error> {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
-    let mut command = without_empty_variables(command(), &is_empty);
+    try_parse_with(&mut without_empty_variables(command(), &is_empty), arguments)
+}
+
+fn try_parse_with(
+    command: &mut clap::Command,
+    arguments: &[OsString],
+) -> std::result::Result<Cli, clap::Error> {
     let matches = command.try_get_matches_from_mut(arguments)?;
     if let Some(("restore", given)) = matches.subcommand()
         && let Some((one, other)) = restore::targets::conflicting_flags(given)
@@ -226,7 +232,7 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
         return Err(command.error(ErrorKind::InvalidValue, words));
     }
     let mut cli = Cli::from_arg_matches(&matches)?;
-    cli.given_args = arg_kinds::classify_args(&command, &matches);
+    cli.given_args = arg_kinds::classify_args(command, &matches);
     if let Command::Restore(restore) = &mut cli.command {
         restore.words =
             arguments.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();

@@ -1,6 +1,8 @@
 //! Checks across all commands that an option that requires another is rejected without it,
 //! regardless of the remaining options.
 
+use std::cell::RefCell;
+
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, Command};
 
@@ -23,6 +25,11 @@ const VALUES: [&str; 13] = [
     FINGERPRINT,
 ];
 const FINGERPRINT: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+
+thread_local! {
+    /// Building the parser takes much longer than parsing one command line.
+    static PARSER: RefCell<Command> = RefCell::new(without_empty_variables(command(), &|_| true));
+}
 
 /// A leaf command with its path and options.
 struct LeafCommand {
@@ -51,7 +58,7 @@ impl LeafCommand {
         });
         let words: Vec<OsString> =
             self.words.iter().cloned().chain(words).map(OsString::from).collect();
-        try_parse_cli(&words).err()
+        PARSER.with_borrow_mut(|parser| try_parse_with(parser, &words).err())
     }
 
     fn value(&self, option: &Arg) -> String {

@@ -250,9 +250,19 @@ fn problem(what: &str, ran: &CliRunOutput, parts: &[&str]) -> Option<String> {
 
 #[test]
 fn input_limits_apply_to_every_file_flag() {
+    const THREADS: usize = 4;
+    std::thread::scope(|scope| {
+        for first in 0..THREADS {
+            scope.spawn(move || assert_limits_apply(first, THREADS));
+        }
+    });
+}
+
+/// Checks every `step`th command line.
+fn assert_limits_apply(first: usize, step: usize) {
     let files = InputFixtures::new();
     let mut problems = Vec::new();
-    for (number, line) in command_lines().iter().enumerate() {
+    for (number, line) in command_lines().iter().enumerate().skip(first).step_by(step) {
         let is_streamed = line.contains("@streamed");
         let endless = ["/dev/zero", "fifo", "/dev/stdin"];
         // Reading up to the limit of an export takes a while, so each such flag gets one of the three.

@@ -72,7 +72,7 @@ fn single_entry<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a 
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn audit_log_is_replicated_and_survives_node_loss() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 2).await;
@@ -276,7 +276,7 @@ async fn wait_for_finding(fleet: &Fleet, asked: u64, kind: &str, node: u64) {
     .await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn audit_segment_damage_is_detected_and_repaired() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 300,
@@ -398,7 +398,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn audit_aggregates_flood_of_refusals() {
     let fleet = Fleet::start().await;
     let viewer = fleet.operator(Role::Viewer);
@@ -463,7 +463,7 @@ async fn audit_aggregates_flood_of_refusals() {
     .await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn audit_records_forced_recovery() {
     let mut fleet = Fleet::start().await;
     RawCluster::register(&fleet, "harbour").await;

@@ -39,7 +39,7 @@ async fn backed_up_agent(fleet: &Fleet, cluster: &str, files: u32) -> Agent {
     agent
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn audit_log_records_each_restore_without_item_names() {
     let fleet = SharedFleet::fleet().await;
     let agent = backed_up_agent(&fleet, fleet.cluster(), 2).await;
@@ -93,7 +93,7 @@ async fn audit_log_records_each_restore_without_item_names() {
     assert!(is_shown(&format!("{id} to directory: 1 failed"), " failed (CONFLICT)"), "{table}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn audit_log_shows_the_start_of_a_killed_restore() {
     let fleet = SharedFleet::fleet().await;
     let agent = backed_up_agent(&fleet, fleet.cluster(), 3000).await;
@@ -127,7 +127,7 @@ impl RestoreObserver for QuorumLoss<'_> {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn restore_warns_but_succeeds_if_audit_entry_fails() {
     let mut fleet = Fleet::start().await;
     let agent = backed_up_agent(&fleet, "harbour", 1).await;

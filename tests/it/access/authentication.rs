@@ -24,7 +24,7 @@ async fn status(party: &TestPrincipal, address: &str) -> Result<v1::GetStatusRes
         .answer()
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn bad_credentials_are_rejected_with_a_reason() {
     let fleet = Fleet::start().await;
     let address = fleet.address(1);

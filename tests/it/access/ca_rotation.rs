@@ -46,7 +46,7 @@ fn old_ca_users(status: &Value) -> Vec<String> {
     left.map(|party| format!("{} {}", party["kind"], party["name"]).replace('"', "")).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(2)).await;
     // With two-minute certificates, agents check for renewal every ten seconds.

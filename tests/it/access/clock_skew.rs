@@ -19,7 +19,7 @@ fn names_clock(message: &str, hours: i64) -> bool {
     has_date && message.contains("clock") && !message.contains("UNIX")
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn clock_skew_is_named_by_cli_and_agent() {
     if let Err(reason) = faketime() {
         return skip("clock_skew_is_named_by_cli_and_agent", &reason);

@@ -87,7 +87,7 @@ async fn updates_until(
     tokio::time::timeout(WAIT_TIMEOUT, read).await.expect("the update arrives")
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn limited_user_works_with_matching_clusters_only() {
     let limited = LimitedFleet::start().await;
     let (fleet, user) = (&limited.fleet, &*limited.user);

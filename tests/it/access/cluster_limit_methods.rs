@@ -203,7 +203,7 @@ fn shape(result: &Result<Vec<u8>, ApiError>, target: &Target) -> Option<(Code, S
     Some((error.code(), text.replace(|c: char| c.is_ascii_hexdigit(), "")))
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn every_method_hides_and_protects_other_clusters() {
     let mut limited = LimitedFleet::start().await;
     // Without agents, tasks stay pending.

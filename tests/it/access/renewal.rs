@@ -13,7 +13,7 @@ use crate::access::enroll::{
 };
 
 /// Certificates last only seconds here, so any client that still works must have renewed.
-#[tokio::test]
+#[tests::second_tier]
 async fn renewal_of_all_certificates_needs_no_restart() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(2)).await;
     assert!(fleet.hosts[0].stop().await.success());
@@ -86,7 +86,7 @@ fn reissue_short_lived(fleet: &BootstrappedFleet, files: &TlsFiles) {
     std::fs::write(&files.key, key.to_pem().as_bytes()).expect("written");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn certificates_expired_are_recovered_by_runbook() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let token = cluster_token(&fleet, &["harbour"]).await;

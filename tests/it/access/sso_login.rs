@@ -128,7 +128,7 @@ async fn session_end(machine: &Cli) -> CliOutput {
     .await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn sso_users_log_in_restore_and_lose_access() {
     let Some(it) = SsoFleet::start("sso_users_log_in_restore_and_lose_access", 3, "12h").await
     else {
@@ -249,7 +249,7 @@ async fn revocation_blocks_the_user(it: &SsoFleet, bob: &Cli, name: &str) {
     bob.json(&["cluster", "list"]).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn expired_sso_session_still_reads_the_bucket() {
     let Some(it) = SsoFleet::start("expired_sso_session_still_reads_the_bucket", 1, "20s").await
     else {

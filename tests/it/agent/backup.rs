@@ -473,7 +473,7 @@ async fn lists_all(story: &AgentFixture, sequence: u64) -> bool {
     point.manifest().config_bundles().iter().all(|id| listed.contains(id))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn backup_lists_the_bundle_of_a_reappearing_file() {
     let mut story = AgentFixture::begin().await;
     let source = story.source();
@@ -578,7 +578,7 @@ async fn backup_includes_files_renamed_while_it_runs() {
 }
 
 /// In a source with few items, any change affects a quarter of them and triggers a full manifest.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn of_a_single_large_file_only_changes_are_uploaded() {
     const MIB: usize = 1 << 20;
     let mut story = AgentFixture::with_keys(&[]).await;

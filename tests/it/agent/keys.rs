@@ -118,7 +118,7 @@ fn kek_path(story: &AgentFixture) -> PathBuf {
     story.path("state/kek.key")
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b4_manually_replaced_kek_decrypts_next_backup() {
     let mut story = with_first_backup().await;
     let phases =
@@ -226,7 +226,7 @@ async fn invariant_b4_fenced_agent_changes_no_key() {
 
 /// A rotation is committed, but the response is lost or the agent crashes before it promotes the
 /// new KEK.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
     let mut story = with_first_backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();

@@ -175,7 +175,7 @@ async fn mass_deletion_uses_a_timed_hold_below_level_8() {
     assert_eq!(done.json()["held_backups"][0]["point"], "harbour@2");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn mass_loss_in_command_output_is_found() {
     let fleet = SharedFleet::fleet().await;
     let (directory, dump) = (fleet.scratch("dump"), fleet.scratch("dump").join("rows"));
@@ -195,7 +195,7 @@ async fn mass_loss_in_command_output_is_found() {
     assert_loss(&agent, OVERWRITE, small).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
     let test = "mass_loss_in_kubernetes_is_found_but_a_release_is_not";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -232,7 +232,7 @@ async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
     assert_loss(&agent, DELETION, overwritten).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn mass_deletion_in_kubernetes_starts_with_the_deletion_timestamp() {
     let test = "mass_deletion_in_kubernetes_starts_with_the_deletion_timestamp";
     let Some((_fleet, server, mut agent)) = start_cluster(test, "").await else { return };
@@ -299,7 +299,7 @@ async fn mass_truncation_counts_as_missing_data_until_restored() {
     assert!(!is_missing(&agent).await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn mass_loss_in_vault_is_found() {
     let test = "mass_loss_in_vault_is_found";
     let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
@@ -320,7 +320,7 @@ async fn mass_loss_in_vault_is_found() {
     assert_loss(&agent, DELETION, overwritten).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn mass_loss_in_consul_is_found() {
     let Some(consul) = Consul::start("mass_loss_in_consul_is_found", false).await else { return };
     let table = format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address());
@@ -364,7 +364,7 @@ async fn cluster_key_deleted_while_stopped_is_reported_at_start() {
     assert_eq!(finding(&agent, "key-lineage-begun").await["held_points"], json!([1, 2]));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     let policy =
         "version: 1\npolicies:\n  - name: all\n    clusters: {}\n    keep: {last: 3, yearly: 1}\n";

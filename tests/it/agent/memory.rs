@@ -110,14 +110,14 @@ async fn measure() -> MemoryPeaks {
     MemoryPeaks { backup, restore }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn memory_of_a_backup_stays_under_128_mebibytes() {
     let peak = peaks().await.backup;
     assert!(peak < 128, "{peak} MiB resident");
 }
 
 /// The limit is an agent's 128 MiB, plus the 36 MiB by which a user's read-ahead is larger.
-#[tokio::test]
+#[tests::second_tier]
 async fn memory_of_a_restore_stays_under_164_mebibytes() {
     let peak = peaks().await.restore;
     assert!(peak < 164, "{peak} MiB resident");

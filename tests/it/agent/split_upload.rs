@@ -58,7 +58,7 @@ async fn until_disks_hold_only(story: &AgentFixture, points: &[&v1::Point]) {
 }
 
 /// Uses real threads, because the simulation runs encryption to its end in one step.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn split_backup_reaches_the_bucket_before_reading_ends() {
     let bucket = tempfile::tempdir().unwrap();
     let url = format!("file://{}", text(bucket.path()));
@@ -95,7 +95,7 @@ async fn split_backup_reaches_the_bucket_before_reading_ends() {
     assert_restores(&story, 1).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn split_backup_survives_leader_loss_and_is_pruned() {
     let fleet = start_fleet_keeping_last_two("").await;
     fleet.make_leader(2).await;
@@ -127,7 +127,7 @@ async fn split_backup_survives_leader_loss_and_is_pruned() {
     assert_restores(&story, 4).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn split_backup_continues_at_another_coordinator() {
     let fleet = Fleet::start().await;
     fleet.make_leader(2).await;
@@ -162,7 +162,7 @@ async fn split_backup_continues_at_another_coordinator() {
     assert_restores(&story, 1).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn split_backup_renews_its_lease_and_restarts_without_it() {
     let mut story = splitting_agent(Fleet::start_single().await).await;
     // The config bundles take over a second at this rate, and a renewal is due every 100 ms.

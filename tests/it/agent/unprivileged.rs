@@ -26,7 +26,7 @@ const UNREADABLE_FILES: [&str; 5] = ["closed", "closed-too", "empty", "write-onl
 /// Directories with restricted modes. The owner cannot list or traverse the first one.
 const RESTRICTED_DIRECTORIES: [(&str, u32); 3] = [("dark", 0), ("drop", 0o300), ("listed", 0o600)];
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn files_without_read_permission_are_compared_without_root() {
     if !rustix::process::geteuid().is_root() {
         // Only root can back up files with mode 0000 and switch users.
@@ -92,7 +92,7 @@ async fn files_without_read_permission_are_compared_without_root() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn restores_as_somebody_else() {
     // This is the child process of the test above, which runs it as another user.
     let Some(place) = std::env::var_os(WORK_DIR_ENV).map(PathBuf::from) else { return };
@@ -138,7 +138,7 @@ async fn restores_as_somebody_else() {
     assert!(closed(&to.join("write-only")));
 }
 
-#[test]
+#[tests::second_tier]
 fn state_directory_opens_under_another_uid() {
     use proto_types::env::SystemRandom;
     if let Some(state) = std::env::var_os(WORK_DIR_ENV) {

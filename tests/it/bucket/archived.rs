@@ -10,7 +10,7 @@ use tests::{Agent, S3, text, until};
 use crate::bucket::store::{fleet_with_more, is_settled, objects, wait_for_bundle_status};
 use crate::neuvector::backup::find_finding;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn archived_backup_is_unreadable_until_it_is_moved_back() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());

@@ -40,7 +40,7 @@ async fn create_container(endpoint: &str) -> Option<()> {
     Some(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn azure_container_stores_and_restores_backups() {
     let program = match peers::azurite() {
         Ok(program) => program,

@@ -51,7 +51,7 @@ fn assert_advises_recovery(refused: &CliOutput, bucket: &Path) {
     assert!(commands(&message)[0].starts_with(&recover), "{message}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bucket_alone_is_enough_to_recover_the_first_backup() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = new_fleet(section(bucket.path())).await;
@@ -77,7 +77,7 @@ async fn bucket_alone_is_enough_to_recover_the_first_backup() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn unused_bucket_is_reported_until_used_or_accepted() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = Fleet::start_single().await;
@@ -111,7 +111,7 @@ async fn unused_bucket_is_reported_until_used_or_accepted() {
     assert_eq!(unused().await, None);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn new_fleet_waits_for_an_occupied_or_unreachable_bucket() {
     let root = tempfile::tempdir().expect("a directory");
     let [bucket, other, settings] = ["bucket", "other", "settings"].map(|it| root.path().join(it));

@@ -17,7 +17,7 @@ fn with_bucket_in_endpoint(section: &str) -> String {
     section.replace("\"\nregion", "/vault\"\nregion")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -58,7 +58,7 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     assert_eq!(s3.objects(""), Vec::<String>::new(), "nothing was written");
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_of_minio_errors_name_the_wrong_setting() {
     proto::tls::install_crypto_provider();
     let directory = tempfile::tempdir().expect("a directory");
@@ -84,7 +84,7 @@ fn bucket_of_minio_errors_name_the_wrong_setting() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_without_bulk_delete_deletes_objects() {
     proto::tls::install_crypto_provider();
     let directory = tempfile::tempdir().expect("a directory");
@@ -98,7 +98,7 @@ fn bucket_without_bulk_delete_deletes_objects() {
     assert_eq!(s3.objects("fleet"), Vec::<String>::new());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_is_listed_again_after_one_slow_listing() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());

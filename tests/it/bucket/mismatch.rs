@@ -56,7 +56,7 @@ async fn fleet_with(buckets: [&str; 3]) -> Fleet {
     fleet
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_seen_by_one_coordinator_is_rejected() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let [(_s3, right), (alone, wrong)] = directories.each_ref().map(|d| store(d.path()));
@@ -74,7 +74,7 @@ async fn bucket_seen_by_one_coordinator_is_rejected() {
     set_location(1).await.expect("most have it");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let [(s3, right), (copy, wrong)] = directories.each_ref().map(|d| store(d.path()));

@@ -69,7 +69,7 @@ impl GrantedFleet {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn personal_key_reads_the_bucket_until_access_is_revoked() {
     let mut it = GrantedFleet::start().await;
     let bob = User::new(&it.fleet, "bob", Role::Viewer).await;
@@ -102,7 +102,7 @@ async fn personal_key_reads_the_bucket_until_access_is_revoked() {
     assert_eq!(bob.restore(&it.in_bucket("harbour")).await.unwrap(), "third");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn access_records_follow_rotations_and_resist_forgery() {
     let mut it = GrantedFleet::start().await;
     let (old, new) = (share_flags(&it.fleet.recovery_shares()), it.fleet.scratch("new-shares"));
@@ -157,7 +157,7 @@ async fn access_records_follow_rotations_and_resist_forgery() {
     refused.assert_refused("the log of another recovery key", Code::BadSignature, &[]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn deleting_a_cluster_erases_its_keys_in_the_bucket() {
     if let Err(reason) = tests::skip::faketime() {
         return tests::skip::skip("deleting_a_cluster_erases_its_keys_in_the_bucket", &reason);

@@ -80,7 +80,7 @@ fn put(store: &BucketBundleStore, content: &[u8]) -> Result<BundleId, BundleErro
     store.finish(&id, bytes).map(|()| id)
 }
 
-#[test]
+#[tests::second_tier]
 fn digest_reads_later_parts_while_one_is_pending() {
     let store = TestObjectStore::start();
     let content = vec![7; 2 * PART_BYTES + 1];
@@ -160,7 +160,7 @@ async fn assert_documented_permissions_suffice(s3: &S3) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_with_object_lock_needs_only_documented_permissions() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
@@ -168,7 +168,7 @@ async fn bucket_with_object_lock_needs_only_documented_permissions() {
     assert_documented_permissions_suffice(&s3).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_of_minio_object_lock_retains_deleted_objects() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = match S3::minio(directory.path()) {
@@ -206,7 +206,7 @@ async fn bucket_of_minio_object_lock_retains_deleted_objects() {
     verification.await.expect("MinIO agrees");
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_distinguishes_missing_forbidden_and_bad_credentials() {
     let store = TestObjectStore::start();
     store.s3.put("fleet/a/there", b"1");
@@ -236,7 +236,7 @@ fn bucket_distinguishes_missing_forbidden_and_bad_credentials() {
     assert!(error.contains("credentials") && !error.contains("needs"), "{error}");
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_gets_checksums_unless_unsupported_or_disabled() {
     let store = TestObjectStore::start();
     store.s3.rules().wants_checksums = true;
@@ -262,7 +262,7 @@ fn bucket_gets_checksums_unless_unsupported_or_disabled() {
     assert_eq!(store.count(S3Operation::Put) - before, 3, "it is found out once");
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_uploads_and_quarantines_within_provider_limits() {
     let store = TestObjectStore::start();
     store.s3.rules().parts_max = Some(1);
@@ -290,7 +290,7 @@ fn bucket_uploads_and_quarantines_within_provider_limits() {
     assert_eq!(store.count(S3Operation::Copy), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn invariant_b3_failed_quarantine_reports_and_keeps_object() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
@@ -312,7 +312,7 @@ async fn invariant_b3_failed_quarantine_reports_and_keeps_object() {
     assert!(s3.read(&name) == content);
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_request_that_hangs_is_retried() {
     const SILENCE: Duration = Duration::from_secs(1);
     let store = TestObjectStore::start();
@@ -341,7 +341,7 @@ fn bucket_request_that_hangs_is_retried() {
     assert!(error.contains("timed out") && error.contains(" 3 "), "{error}");
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_upload_survives_lost_completion_response() {
     let store = TestObjectStore::start();
     let bucket = store.bucket(|settings| settings.limits.silence = Duration::from_secs(1));
@@ -353,7 +353,7 @@ fn bucket_upload_survives_lost_completion_response() {
     );
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_conflicting_put_is_retried() {
     let store = TestObjectStore::start();
     let bucket = store.bucket(|_| {});
@@ -366,7 +366,7 @@ fn bucket_conflicting_put_is_retried() {
     assert_eq!(bucket.put_new("two", vec![1]).expect_err("for ever").code(), Code::Unavailable);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bucket_without_root_certificates_names_the_package() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
@@ -386,7 +386,7 @@ async fn bucket_without_root_certificates_names_the_package() {
 }
 
 /// Simulates systemd's `ProtectSystem=strict`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_or_snapshots_in_a_read_only_directory_fail() {
     let directory = tempfile::tempdir().expect("a directory");
     let Some(share) = Tmpfs::mount(&directory.path().join("share"), 1) else {
@@ -405,7 +405,7 @@ async fn bucket_or_snapshots_in_a_read_only_directory_fail() {
     assert!(saved.problem.contains("ReadWritePaths="), "{}", saved.problem);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_errors_cause_backoff_and_throttled_logs() {
     const WAITS: &str = "waiting";
     let directory = tempfile::tempdir().expect("a directory");

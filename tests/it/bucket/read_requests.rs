@@ -19,7 +19,7 @@ fn take_gets(s3: &S3) -> usize {
     requests.into_iter().filter(|request| *request == S3Operation::Read).count()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn serving_a_bundle_takes_few_bucket_requests() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());

@@ -82,7 +82,7 @@ fn column(rows: &Value, key: &str) -> Value {
     rows.as_array().expect("a list").iter().map(|row| row[key].clone()).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn read_only_access_is_enough_for_every_command() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
@@ -170,7 +170,7 @@ async fn read_only_access_is_enough_for_every_command() {
     refused.assert_refused("an archived object", Code::Unavailable, &["InvalidObjectState"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn damage_never_selects_an_older_backup_silently() {
     let mut fleet = Fleet::start_single().await;
     let mut agent = agent_of(&fleet).await;
@@ -217,7 +217,7 @@ async fn damage_never_selects_an_older_backup_silently() {
     refused.assert_refused("a lagging catalog", Code::Rollback, &["backup list --from"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn new_shares_decrypt_backups_from_before_the_rotation() {
     let mut fleet = Fleet::start_single().await;
     let agent = agent_of(&fleet).await;
@@ -246,7 +246,7 @@ async fn new_shares_decrypt_backups_from_before_the_rotation() {
     assert_eq!(machine.json(restore, &shares).await["point"], format!("harbour@{before}"));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn unverified_backup_reaches_a_cluster_only_with_its_fingerprint() {
     let test = "unverified_backup_reaches_a_cluster_only_with_its_fingerprint";
     let directory = tempfile::tempdir().expect("a directory");
@@ -290,7 +290,7 @@ async fn unverified_backup_reaches_a_cluster_only_with_its_fingerprint() {
     assert!(server.has(app).await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bucket_of_a_release_is_readable() {
     let releases = released::all("bucket_of_a_release_is_readable").iter();
     for release in releases.filter(|release| release.level >= LEVEL_0_2_0) {

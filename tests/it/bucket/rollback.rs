@@ -81,7 +81,7 @@ async fn assert_backups(fleet: &Fleet, agent: &Agent, expected: &[Tree]) -> Vec<
     numbers
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn rolled_back_fleet_reports_and_recovers_both_histories() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path());
@@ -145,7 +145,7 @@ async fn rolled_back_fleet_reports_and_recovers_both_histories() {
     assert_eq!(assert_backups(&fleet, &agent, &trees).await, [1, 5, 6, 7, 8, 9, 1_000_001]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn skipped_catalog_is_reported_until_it_is_given_up() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path());
@@ -190,7 +190,7 @@ async fn skipped_catalog_is_reported_until_it_is_given_up() {
     until_true("the rotation ends", async || key_status().await["rotating"] == false).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn histories_of_release_0_2_0_are_merged_and_its_agent_continues() {
     let releases = released::all("histories_of_release_0_2_0_are_merged_and_its_agent_continues");
     let Some(release) = releases.iter().find(|it| it.level == LEVEL_0_2_0) else { return };

@@ -91,7 +91,7 @@ fn persistent_objects(s3: &S3) -> Vec<String> {
         .collect()
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_store_conforms_on_a_real_s3_server() {
     proto::tls::install_crypto_provider();
     let directory = tempfile::tempdir().expect("a directory");
@@ -131,7 +131,7 @@ fn bucket_store_conforms_on_a_real_s3_server() {
     assert!(error.contains("s3://vault/c1") && !error.contains("another"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_migration_survives_backups_and_leader_kills() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -210,7 +210,7 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
     assert_readable(&fleet, &points).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn invariant_b2_only_abandoned_objects_are_deleted() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -248,7 +248,7 @@ async fn invariant_b2_only_abandoned_objects_are_deleted() {
     assert_eq!(files_on_disks(&fleet), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_outage_fails_uploads_and_recovers_automatically() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -303,7 +303,7 @@ pub(crate) async fn in_bucket(s3: &S3) -> (Fleet, RawCluster) {
 }
 
 /// Simulates an unmounted share, or an endpoint that has none of the objects.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -334,7 +334,7 @@ async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"after")]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_fleet_detects_voter_with_lost_disk() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -355,7 +355,7 @@ async fn bucket_fleet_detects_voter_with_lost_disk() {
 }
 
 /// Keys are rotated and tokens expire while a coordinator runs for months.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_credentials_that_change_are_used_without_a_restart() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -380,7 +380,7 @@ async fn bucket_credentials_that_change_are_used_without_a_restart() {
     assert_readable(&fleet, &[point]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_corrupted_object_raises_finding() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -428,7 +428,7 @@ async fn bucket_corrupted_object_raises_finding() {
 
 /// Simulates external changes: a manual cleanup, a lifecycle expiration, or the restore of an older
 /// version.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_external_changes_mark_backups_incomplete() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -569,7 +569,7 @@ fn captured_request_head(url: &str, options: &[(&str, &str)]) -> String {
     store.join().expect("it was asked")
 }
 
-#[test]
+#[tests::second_tier]
 fn bucket_supports_gcs_and_azure_credentials() {
     let account = r#"{"private_key": "k", "private_key_id": "i", "client_email": "e", "disable_oauth": true}"#;
     let head =

@@ -181,7 +181,7 @@ async fn dev_prints_commands_that_work_verbatim() {
     .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn dev_tour_runs_once_and_adds_no_problem() {
     let _ports = DEFAULT_PORTS.lock().await;
     let directory = tempfile::tempdir().expect("a directory can be made");
@@ -222,7 +222,7 @@ async fn restart_elsewhere(
     stop_dev(dev, lines).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn dev_reuses_a_moved_directory_of_a_release() {
     let releases = released::all("dev_reuses_a_moved_directory_of_a_release");
     // Release 0.2.0 is the last one that keeps its certificates in `pki`.
@@ -231,7 +231,7 @@ async fn dev_reuses_a_moved_directory_of_a_release() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn dev_reuses_its_own_moved_directory() {
     move_and_resume(binary::strongroom()).await;
 }

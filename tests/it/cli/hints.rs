@@ -52,7 +52,7 @@ async fn advice_on_verification_stops_once_cluster_is_pinned() {
     assert_eq!(unproven(&moments[0]).await, [false, false], "an earlier moment");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn advice_suggests_similar_cluster_name() {
     let fleet = SharedFleet::fleet().await;
     let name = format!("lighthouse-{}", fleet.cluster());
@@ -87,7 +87,7 @@ async fn advice_suggests_similar_cluster_name() {
     assert!(holds.contains("2033-06-30 12:00:00"), "{holds}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn advice_on_interrupted_backup_names_the_agent() {
     let fleet = SharedFleet::fleet().await;
     let place = fleet.scratch("source");

@@ -25,7 +25,7 @@ async fn table(cli: &Cli, arguments: &[&str]) -> String {
     Cli::finish(cli.table_command(arguments)).await.success().stdout
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn lists_select_clusters_by_label_or_name() {
     let fleet = Fleet::start_single().await;
     let cli = fleet.admin_cli();
@@ -112,7 +112,7 @@ async fn lists_select_clusters_by_label_or_name() {
     assert!(table(&cli, &["status", "-o", "wide"]).await.contains("LAG"));
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn lists_verify_all_continues_after_failures() {
     let mut fleet = Fleet::start().await;
     let cli = fleet.admin_cli();
@@ -154,7 +154,7 @@ async fn lists_verify_all_continues_after_failures() {
     assert_eq!(done.json()["clusters"][2]["cluster"], "harbour", "the worst result is last");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn lists_status_watch_survives_an_outage() {
     let mut fleet = Fleet::start().await;
     let mut command = tokio::process::Command::from(fleet.admin_cli().command(&["status", "-w"]));

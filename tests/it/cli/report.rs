@@ -37,7 +37,7 @@ async fn html(cli: &Cli, arguments: &[&str]) -> CliOutput {
     Cli::finish(cli.table_command(&[arguments, &["-o", "html"]].concat())).await
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn report_shows_rpo_drills_retention_and_missing_clusters() {
     let fleet = Fleet::start().await;
     let (cli, files) = (fleet.admin_cli(), fleet.scratch("files"));

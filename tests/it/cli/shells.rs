@@ -41,7 +41,7 @@ async fn completed(shell: &str, home: &Path, lines: &[String]) -> Vec<String> {
     lines.lines().map(str::to_owned).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn shells_complete_commands_flags_paths_clusters_and_backups() {
     if let Err(reason) = shells() {
         return skip("shells_complete_commands_flags_paths_clusters_and_backups", &reason);

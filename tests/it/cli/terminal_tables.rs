@@ -168,7 +168,7 @@ async fn populate(fleet: &BootstrappedFleet) -> (EnrolledAgent, String) {
     (agent, fleet.json(0, &["pending", "list"]).await["acts"][0]["act"].to_string())
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn terminal_tables_show_the_same_rows_at_every_width() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let cli = Cli::with_operator_dir(&fleet.operator());

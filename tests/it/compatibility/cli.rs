@@ -218,7 +218,7 @@ fn compare(release: &str, old: &Step, new: &Step) -> Result<(), String> {
     if lost.is_empty() { Ok(()) } else { Err(format!("lost {lost:?}")) }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_exit_codes_json_fields_and_metrics_are_preserved() {
     let test = "compatibility_exit_codes_json_fields_and_metrics_are_preserved";
     let releases = released::all(test);

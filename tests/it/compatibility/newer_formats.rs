@@ -12,7 +12,7 @@ async fn agent(fleet: &SharedFleet) -> Agent {
     agent
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn newer_agent_files_are_left_unchanged() {
     let fleet = SharedFleet::fleet().await;
     let mut agent = agent(&fleet).await;
@@ -76,7 +76,7 @@ fn export(entries: &[(String, Vec<u8>)], summed: &[(String, Vec<u8>)]) -> Vec<u8
     archive.into_inner().expect("a tar")
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn newer_exports_are_distinguished_from_damaged_ones() {
     let fleet = SharedFleet::fleet().await;
     let agent = agent(&fleet).await;

@@ -29,7 +29,7 @@ async fn restored(agent: &Agent, cli: &Cli, which: [&str; 2], to: &Path) -> Tree
     Tree::read(to)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_upgrades_under_writes() {
     for release in
         released::for_mixed_fleets("compatibility_a_released_fleet_upgrades_under_writes")
@@ -38,7 +38,7 @@ async fn compatibility_a_released_fleet_upgrades_under_writes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
     let test = "compatibility_a_released_fleet_keeps_backups_until_policy_applies";
     if let Err(reason) = faketime() {
@@ -145,7 +145,7 @@ async fn upgrade_from(release: &ReleasedVersion) {
 
 /// Opens the data directories, exports and snapshots of a released fleet, with its agent and keys.
 /// From release 0.3.0, it also restores from a bucket whose fleet is gone.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_released_data_stays_intact_and_usable() {
     let all = released::all("compatibility_released_data_stays_intact_and_usable");
     if all.is_empty() {

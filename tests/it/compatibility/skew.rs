@@ -11,7 +11,7 @@ use tests::{Agent, Fleet, TestFleetSettings, text};
 
 const POLICY: &str = "version: 1\npolicies:\n  - {name: all, clusters: {}, keep: {daily: 7}}\n";
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_old_cli_saves_snapshot_or_reports_version() {
     let releases = released::all("compatibility_old_cli_saves_snapshot_or_reports_version");
     if !releases.is_empty() {

@@ -27,7 +27,7 @@ async fn released_fleet(test: &str) -> Option<BootstrappedFleet> {
 }
 
 /// It would otherwise renew the certificate for 90 days.
-#[tokio::test]
+#[tests::second_tier]
 async fn released_coordinator_rejects_sso_certificate() {
     let Some(fleet) = released_fleet("released_coordinator_rejects_sso_certificate").await else {
         return;
@@ -41,7 +41,7 @@ async fn released_coordinator_rejects_sso_certificate() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn compatibility_sso_asks_to_upgrade_old_coordinators() {
     let test = "compatibility_sso_asks_to_upgrade_old_coordinators";
     let Some(fleet) = released_fleet(test).await else { return };

@@ -97,7 +97,7 @@ async fn write(
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn upgrade_one_node_at_a_time_fails_no_write() {
     for release in released::for_mixed_fleets("upgrade_one_node_at_a_time_fails_no_write") {
         rise_from_the_first_level(&release.program).await;
@@ -219,7 +219,7 @@ fn start_next(fleet: &Fleet, node: u64) -> InProcessCoordinator {
     InProcessCoordinator::start(config, Env::system(), StorageBackends::system())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn upgrade_to_a_simulated_feature_level_prevents_downgrade() {
     let test = "upgrade_to_a_simulated_feature_level_prevents_downgrade";
     for release in released::for_mixed_fleets(test) {

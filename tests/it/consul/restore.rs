@@ -75,7 +75,7 @@ async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, poi
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn consul_restores_partially_fully_and_with_consul_cli() {
     let test = "consul_restores_partially_fully_and_with_consul_cli";
     let Some(consul) = Consul::start(test, true).await else { return };
@@ -166,7 +166,7 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
     assert_eq!(fresh.get("app/binary").await, (json!("AP8="), json!(42)));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn consul_without_acls_needs_only_an_address() {
     let Some(consul) = Consul::start("consul_without_acls_needs_only_an_address", false).await
     else {

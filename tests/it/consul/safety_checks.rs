@@ -18,7 +18,7 @@ async fn enroll(consul: &Consul) -> (SharedFleet, Agent) {
         .await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn consul_restore_into_another_cluster_needs_a_flag() {
     let test = "consul_restore_into_another_cluster_needs_a_flag";
     let Some(consul) = Consul::start(test, false).await else { return };
@@ -43,7 +43,7 @@ async fn consul_restore_into_another_cluster_needs_a_flag() {
     assert_eq!(other.get("first").await.0, "dGhlcmU=");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn consul_restore_under_a_running_vault_needs_a_flag() {
     let test = "consul_restore_under_a_running_vault_needs_a_flag";
     let Some(consul) = Consul::start(test, false).await else { return };
@@ -66,7 +66,7 @@ async fn consul_restore_under_a_running_vault_needs_a_flag() {
     restore(&agent, point, &[&OVERWRITE[..], &allowed].concat()).await.success();
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn consul_rejected_key_name_does_not_stop_other_keys() {
     let test = "consul_rejected_key_name_does_not_stop_other_keys";
     let Some(consul) = Consul::start(test, false).await else { return };

@@ -9,7 +9,7 @@ use tests::{BootstrappedFleet, Cli, CoordinatorHost};
 
 use crate::access::enroll::loopback;
 
-#[tokio::test]
+#[tests::second_tier]
 async fn container_init_from_environment_is_idempotent() {
     let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
     let recovery = fleet.directory().join("keys/recovery.pub");
@@ -45,7 +45,7 @@ async fn container_init_from_environment_is_idempotent() {
     assert!(clusters.contains("harbour"), "{clusters}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn container_configures_coordinator_from_environment_only() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     assert!(fleet.hosts[0].stop().await.success());

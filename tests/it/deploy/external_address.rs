@@ -71,7 +71,7 @@ fn node_fields(status: &Value, field: &str) -> Vec<String> {
     nodes.iter().map(|node| node[field].as_str().unwrap_or_default().to_owned()).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn agents_and_users_get_only_external_addresses() {
     let mut fleet = BootstrappedFleet::prepare(loopback(3)).await;
     let mut proxies = Vec::new();

@@ -7,7 +7,7 @@ use crate::incidents::installation::Installation;
 
 const SECRET: &str = "kubectl get secret db -n shop -o jsonpath={.data}";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_the_start_page_works_verbatim() {
     let test = "operations_the_start_page_works_verbatim";
     let Some(mut site) = Installation::prepare_with_kubernetes(test).await else { return };

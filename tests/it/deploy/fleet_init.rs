@@ -94,7 +94,7 @@ async fn fleet_init_starts_fleet_and_encrypts_root_key() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
     let directory = tempfile::tempdir().expect("a directory");
     let at = |name: &str| directory.path().join(name).display().to_string();
@@ -134,7 +134,7 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
     assert_eq!(files_below(&directory.path().join("there")).len(), 1);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn join_builds_fleet_with_single_use_tokens() {
     let mut fleet = BootstrappedFleet::prepare(loopback(4)).await;
     // The config of a lost coordinator. Its `name` is specific to that host.

@@ -94,7 +94,7 @@ fn token(kind: TokenKind) -> String {
     token.to_text().to_string()
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_output_is_identical_across_runs_and_versions() {
     let helms = Helm::all("helm_output_is_identical_across_runs_and_versions");
     for chart in [COORDINATOR, AGENT] {
@@ -107,7 +107,7 @@ fn helm_output_is_identical_across_runs_and_versions() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_templates_depend_only_on_values() {
     let forbidden = ["lookup ", ".Capabilities", ".IsInstall", ".IsUpgrade", ".Revision"];
     for chart in [COORDINATOR, AGENT] {
@@ -120,7 +120,7 @@ fn helm_templates_depend_only_on_values() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_chart_versions_equal_the_cargo_version() {
     for chart in [COORDINATOR, AGENT] {
         let text = read(&chart_path(chart).join("Chart.yaml"));
@@ -130,7 +130,7 @@ fn helm_chart_versions_equal_the_cargo_version() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_schemas_have_every_documented_setting() {
     let page = read(&workspace().join("docs/configuration.md"));
     for (chart, sections) in [
@@ -154,7 +154,7 @@ fn helm_schemas_have_every_documented_setting() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_errors_name_the_wrong_value() {
     let external = |kind: &str, addresses: &[&str]| json!({"external": {"type": kind, "addresses": addresses}});
     let key = default_value(COORDINATOR, "recoveryKey");
@@ -198,7 +198,7 @@ fn helm_errors_name_the_wrong_value() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_errors_never_print_secrets() {
     let key = default_value(COORDINATOR, "recoveryKey");
     let token = token(TokenKind::Agent);
@@ -228,7 +228,7 @@ fn helm_errors_never_print_secrets() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_accepts_files_from_windows() {
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let key = default_value(COORDINATOR, "recoveryKey");
@@ -244,7 +244,7 @@ fn helm_accepts_files_from_windows() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_coordinator_settings_refer_to_mounted_secrets() {
     for helm in Helm::all("helm_coordinator_settings_refer_to_mounted_secrets") {
         let objects = helm.render(COORDINATOR, "production", &json!({}));
@@ -267,7 +267,7 @@ fn helm_coordinator_settings_refer_to_mounted_secrets() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_notification_urls_are_only_in_a_secret() {
     for helm in Helm::all("helm_notification_urls_are_only_in_a_secret") {
         let objects = helm.render(COORDINATOR, "production", &json!({}));
@@ -290,7 +290,7 @@ fn helm_notification_urls_are_only_in_a_secret() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_config_is_accepted_by_the_pods() {
     let Some(helm) = Helm::all("helm_config_is_accepted_by_the_pods").pop() else { return };
     for chart in [COORDINATOR, AGENT] {
@@ -313,7 +313,7 @@ fn helm_config_is_accepted_by_the_pods() {
 }
 
 /// The hook runs before the release's objects are updated, and with Argo CD before they exist.
-#[test]
+#[tests::second_tier]
 fn helm_upgrade_check_uses_only_its_own_objects() {
     let name = "strongroom-upgrade-check";
     for helm in Helm::all("helm_upgrade_check_uses_only_its_own_objects") {
@@ -351,7 +351,7 @@ fn helm_upgrade_check_uses_only_its_own_objects() {
 }
 
 /// A change to any of these fields makes `helm upgrade` fail for every existing installation.
-#[test]
+#[tests::second_tier]
 fn helm_immutable_fields_never_change() {
     let labels = json!({"commonLabels": {"team": "a"}, "podLabels": {"tier": "b"}});
     let Some(helm) = Helm::all("helm_immutable_fields_never_change").pop() else { return };
@@ -374,7 +374,7 @@ fn helm_immutable_fields_never_change() {
     assert_eq!(find(&objects, "Deployment", AGENT)["spec"]["selector"], selector);
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_agent_role_has_no_wildcard_get() {
     let expected = json!([
         {"apiGroups": ["*"], "resources": ["*"], "verbs": ["list", "watch"]},
@@ -395,7 +395,7 @@ fn helm_agent_role_has_no_wildcard_get() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_plain_agent_manifest_is_current() {
     let directory = workspace().join("deploy/kubernetes");
     for helm in Helm::all("helm_plain_agent_manifest_is_current") {
@@ -409,7 +409,7 @@ fn helm_plain_agent_manifest_is_current() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn helm_accepts_the_argo_cd_example_values() {
     let text = read(&workspace().join("deploy/examples/argocd/applicationset.yaml"));
     let example: Value = serde_saphyr::from_str(&text).expect("the example is YAML");

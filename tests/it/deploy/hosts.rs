@@ -75,7 +75,7 @@ impl NamespacedAgent {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn hosts_three_survive_leader_partition() {
     let Some(net) = NamespaceNetwork::create(AGENT) else {
         skip(
@@ -132,7 +132,7 @@ async fn hosts_three_survive_leader_partition() {
 }
 
 /// A partitioned leader can never complete a snapshot, however long it keeps streaming.
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
     const WHAT: &str = "invariant_s1_partitioned_leader_cannot_finish_snapshot";
     let Some(net) = NamespaceNetwork::create(AGENT) else {

@@ -108,7 +108,7 @@ async fn agent_behind(fleet: &Fleet, address: &str, proxy: &ConnectProxy) -> Age
     agent
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn proxy_is_the_only_route_to_the_coordinators() {
     let fleet = Fleet::start_single().await;
     let (proxy, closed) = (ConnectProxy::start(Behavior::Tunnel, &fleet).await, Port::reserve());
@@ -130,7 +130,7 @@ async fn proxy_is_the_only_route_to_the_coordinators() {
     assert!(agent.log().named("proxy_bypassed").is_empty());
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn proxy_is_skipped_for_loopback_and_no_proxy() {
     let fleet = Fleet::start_single().await;
     let proxy = ConnectProxy::start(Behavior::Tunnel, &fleet).await;
@@ -144,7 +144,7 @@ async fn proxy_is_skipped_for_loopback_and_no_proxy() {
     assert!(proxy.connections() > 0, "the proxy comes first, even if a direct route exists");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn proxy_that_fails_does_not_stop_backups() {
     let fleet = Fleet::start_single().await;
     let (address, closed) = (fleet.address(1).replace("127.0.0.1", HOST), Port::reserve());

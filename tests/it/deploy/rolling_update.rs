@@ -21,7 +21,7 @@ async fn wait_for_status(address: &str, status: u16, text: &str) {
     until_true(&what, async || reports(address, status, text).await).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn rolling_update_under_load_fails_no_write() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     // The other coordinators reach node 3 through a proxy, which stands in for its Service.

@@ -21,7 +21,7 @@ fn send_signal(process: u32, signal: Signal) {
     kill_process(process, signal).expect("an own process gets signals");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn signals_trigger_reloads_without_terminating_the_process() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -87,7 +87,7 @@ async fn signals_trigger_reloads_without_terminating_the_process() {
     assert!(ended.success(), "{ended}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn waiting_command_exits_on_sigterm_as_pid_1() {
     let unshare = || {
         let mut command = Command::new("unshare");

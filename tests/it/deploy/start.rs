@@ -11,7 +11,7 @@ use tests::{Agent, Cli, Fleet, TestFleetSettings};
 /// that the error must contain.
 type InvalidConfigCase = (&'static str, &'static str, &'static str, &'static [&'static str]);
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_coordinator_config_errors_give_location_and_fix() {
     let fleet =
         Fleet::prepare(TestFleetSettings { has_slow_elections: false, ..Default::default() });
@@ -83,7 +83,7 @@ async fn bad_input_coordinator_config_errors_give_location_and_fix() {
     done.assert_refused("no key", Code::Unauthenticated, &["node-1.key"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_agent_config_and_key_errors_are_actionable() {
     let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");
@@ -155,7 +155,7 @@ async fn bad_input_agent_config_and_key_errors_are_actionable() {
     cli.run(&["status"]).await.assert_refused("an unknown key", Code::InvalidConfig, &parts);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn backup_now_waits_while_the_agent_opens_its_session() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");

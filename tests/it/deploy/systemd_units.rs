@@ -14,7 +14,7 @@ fn unit(name: &str) -> PathBuf {
     workspace().join("deploy/systemd").join(format!("{name}.service"))
 }
 
-#[test]
+#[tests::second_tier]
 fn units_are_accepted_by_systemd_and_hardened() {
     if let Err(reason) = systemd_analyze() {
         skip("units_are_accepted_by_systemd_and_hardened", &reason);
@@ -45,7 +45,7 @@ fn units_are_accepted_by_systemd_and_hardened() {
 }
 
 /// Checks the settings that users rely on, independently of `systemd-analyze`.
-#[test]
+#[tests::second_tier]
 fn units_restart_on_transient_failures_and_stop_gracefully() {
     for (name, _) in EXPOSURE {
         let text = std::fs::read_to_string(unit(name)).expect("the unit");

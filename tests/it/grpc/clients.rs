@@ -26,7 +26,7 @@ fn lines(path: &Path) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn grpc_clients_watch_through_restart_and_renewal() {
     if let Err(reason) = clients_available() {
         return tests::skip::skip("grpc_clients_watch_through_restart_and_renewal", &reason);
@@ -108,7 +108,7 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn grpc_python_backup_waits_and_names_failed_clusters() {
     if let Err(reason) = clients_available() {
         return tests::skip::skip("grpc_python_backup_waits_and_names_failed_clusters", &reason);

@@ -30,7 +30,7 @@ async fn restore_of_one_file_takes_few_round_trips() {
     assert!((3.0..8.0).contains(&trips), "{trips}");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn history_round_trips_do_not_grow_with_backups() {
     let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");

@@ -12,7 +12,7 @@ use tests::{Agent, Fleet};
 /// The clients wait 10 seconds. gRPC's own keepalive takes 30 in Go, and 70 in Python.
 const FAILOVER_DEADLINE: Duration = Duration::from_secs(25);
 
-#[tokio::test]
+#[tests::second_tier]
 async fn grpc_clients_leave_a_frozen_coordinator() {
     if let Err(reason) = clients_available() {
         return tests::skip::skip("grpc_clients_leave_a_frozen_coordinator", &reason);

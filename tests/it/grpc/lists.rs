@@ -28,7 +28,7 @@ fn registration(name: &str, labels: HashMap<String, String>) -> v1::RegisterClus
 
 /// With maximum-size labels, a few thousand clusters take as much space as ten thousand typical
 /// ones.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn grpc_lists_handle_fleet_larger_than_one_message() {
     const CLUSTERS: usize = 2200;
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
@@ -76,7 +76,7 @@ async fn grpc_lists_handle_fleet_larger_than_one_message() {
     );
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn grpc_lists_support_filters_ordering_names_and_ids() {
     let fleet = Fleet::start().await;
     let (address, admin, cli) = (fleet.address(1), fleet.operator(Role::Admin), fleet.admin_cli());

@@ -103,7 +103,7 @@ impl RandomMessageGenerator<'_> {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn bad_input_random_requests_cause_no_internal_errors() {
     let fleet = Fleet::start_single().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

@@ -8,7 +8,7 @@ use tests::{BootstrappedFleet, Cli, text};
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, loopback};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn sdk_examples_work_against_a_fleet() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");

@@ -65,7 +65,7 @@ async fn collect_updates(mut answers: WatchStream, index: u64) -> Vec<String> {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn grpc_watch_resumes_from_list_on_any_coordinator() {
     let mut fleet = Fleet::start().await;
     let (address, cli, viewer) =
@@ -207,7 +207,7 @@ impl WatchProgress {
 }
 
 /// At each kill, the watch is connected to the leader and writes are in progress.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
     const KILLS: usize = 30;
     const WRITES: usize = 3;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto_types::Code;
 use tests::{Agent, Fleet};
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn before_deletion_finds_deleted_files() {
     let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");

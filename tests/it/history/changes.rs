@@ -258,7 +258,7 @@ async fn changes_are_reported_across_key_lineages() {
 }
 
 /// Set `STRONGROOM_CHANGES=FILES,POINTS` to run this as a benchmark.
-#[tokio::test]
+#[tests::second_tier]
 async fn changes_in_many_backups_are_reported_once() {
     let size = std::env::var("STRONGROOM_CHANGES").unwrap_or_else(|_| "100,25".to_owned());
     let numbers: Vec<usize> = size.split(',').map(|of| of.parse().expect("a number")).collect();

@@ -29,7 +29,7 @@ async fn combined_output(agent: &Agent, points: [u64; 2]) -> String {
     output
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
     const SHOP: &str = "/api/v1/namespaces/shop";
     let fleet = SharedFleet::fleet().await;
@@ -106,7 +106,7 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_changes_name_fields_and_suggest_working_restore() {
     let test = "vault_changes_name_fields_and_suggest_working_restore";
     let Some((vault, fleet, agent)) = start_vault(test).await else { return };
@@ -143,7 +143,7 @@ async fn vault_changes_name_fields_and_suggest_working_restore() {
     assert_eq!(vault.get("secret/shop/db").await["password"], "hunter-2");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn consul_changes_name_the_key_and_never_its_value() {
     let Some(consul) =
         Consul::start("consul_changes_name_the_key_and_never_its_value", false).await
@@ -169,7 +169,7 @@ async fn consul_changes_name_the_key_and_never_its_value() {
     assert_eq!(consul.get("app/password").await.0, "aHVudGVyLTE=");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_changes_show_only_policy_values() {
     let test = "neuvector_changes_show_only_policy_values";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };

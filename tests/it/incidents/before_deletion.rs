@@ -20,7 +20,7 @@ async fn delete_shop(site: &Installation) -> u64 {
     before
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_namespace_restored_from_before_deletion() {
     let test = "incident_namespace_restored_from_before_deletion";
     let Some((site, before)) = deploy_shop(test).await else { return };

@@ -194,7 +194,7 @@ fn last_line(output: &str) -> &str {
     output.lines().last().unwrap_or_default()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_lost_cluster_gets_its_old_keys() {
     let Some(mut site) = Site::install("incident_lost_cluster_gets_its_old_keys").await else {
         return;
@@ -236,7 +236,7 @@ async fn incident_lost_cluster_gets_its_old_keys() {
     assert_eq!(plan["totals"]["skip"], 0, "{plan}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_lost_cluster_starts_a_new_lineage() {
     let Some(mut site) = Site::install("incident_lost_cluster_starts_a_new_lineage").await else {
         return;

@@ -57,7 +57,7 @@ kubectl -n other create configmap elsewhere
 const ADDED: &str = "backdoor loot miner tunnel";
 const PROTECTED: &str = "disguised hidden holder stash sticky";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_intruder_objects_are_named_and_pruned() {
     let test = "incident_intruder_objects_are_named_and_pruned";
     let Some(shell) = KubeShell::start(test, &[]).await else { return };
@@ -154,7 +154,7 @@ async fn incident_intruder_objects_are_named_and_pruned() {
     assert!(exists("secret/loot").await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_prune_respects_the_agent_and_later_changes() {
     let test = "incident_prune_respects_the_agent_and_later_changes";
     let selection = "exclude = [\"secrets\"]\n";

@@ -55,7 +55,7 @@ async fn recommended_restore(site: &Installation, remedy: &str) -> String {
     format!("{restore} --to-kubernetes")
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_deleted_namespace() {
     let Some((mut site, before)) = deploy_shop("incident_deleted_namespace").await else { return };
     site.run("kubectl delete namespace shop").await;
@@ -84,7 +84,7 @@ async fn incident_deleted_namespace() {
     site.expect_green().await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_bad_kubectl_apply() {
     let Some((mut site, before)) = deploy_shop("incident_bad_kubectl_apply").await else { return };
     // The agent backs up in the middle of a slow apply. Until then, it has changed only a ConfigMap.

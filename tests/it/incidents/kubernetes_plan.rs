@@ -81,7 +81,7 @@ async fn namespace_user(shell: &KubeShell, name: &str, roles: &str) -> PathBuf {
     shell.server.kubeconfig_with(name, &shell.run(&script).await)
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     let test = "kubernetes_restore_writes_only_what_the_preview_listed";
     let Some(mut shell) = KubeShell::start(test, &[]).await else { return };
@@ -222,7 +222,7 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     assert_eq!(shell.get("cm/parent").await["data"], json!({"a": "old"}));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_namespace_users_and_helm_releases_recover() {
     let test = "kubernetes_namespace_users_and_helm_releases_recover";
     let Some(mut shell) = KubeShell::start(test, &[]).await else { return };

@@ -48,7 +48,7 @@ const OBJECTS: &str = "
 - {apiVersion: kafka.strimzi.io/v1, kind: KafkaNodePool, metadata: {name: a}, spec: {storage: {class: gp2}}}
 ";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_migration_to_another_registry_and_driver() {
     let test = "incident_migration_to_another_registry_and_driver";
     let Some(old) = KubeShell::start(test, &[]).await else { return };

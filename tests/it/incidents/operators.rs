@@ -114,7 +114,7 @@ const OTHERS: &str = r"
 - {apiVersion: volsync.backube/v1, kind: ReplicationDestination, metadata: {name: db}, spec: {trigger: {manual: once}}}
 ";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_operators_keep_their_secrets() {
     let Some(shell) = KubeShell::start("incident_operators_keep_their_secrets", &[]).await else {
         return;

@@ -2,7 +2,7 @@
 
 use super::installation::Installation;
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_long_coordinator_outage() {
     let Some(mut site) = Installation::prepare("incident_long_coordinator_outage") else { return };
     site.use_directory(&site.home().join("data"));

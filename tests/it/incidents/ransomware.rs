@@ -4,7 +4,7 @@ use tests::host::tree::{Tree, assert_same};
 
 use super::installation::{Installation, recommended};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_ransomware_on_a_directory() {
     let Some(mut site) = Installation::prepare("incident_ransomware_on_a_directory") else {
         return;

@@ -69,7 +69,7 @@ fn last_json_line(output: &str) -> Value {
     value.unwrap_or_else(|| panic!("no JSON: {output}"))
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn a_restore_does_only_what_its_preview_showed() {
     let test = "a_restore_does_only_what_its_preview_showed";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

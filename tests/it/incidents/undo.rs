@@ -55,7 +55,7 @@ fn assert_exit(done: &CliOutput, exit: i32) {
     assert_eq!(done.exit, exit, "{}{}", done.stdout, done.stderr);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn incident_wrong_restore_is_undone() {
     let test = "incident_wrong_restore_is_undone";
     let Some(mut site) = Installation::prepare_with_kubernetes(test).await else { return };

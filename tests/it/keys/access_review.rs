@@ -32,7 +32,7 @@ async fn lose_and_restore(fleet: &mut Fleet, snapshot: &str) {
     assert!(restored["warnings"].to_string().contains("strongroom user list"), "{restored}");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn snapshot_restore_blocks_grants_until_access_is_reviewed() {
     let mut fleet = Fleet::start_single().await;
     let (harbour, root, alice, bob) = tokio::join!(

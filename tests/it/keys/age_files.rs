@@ -98,7 +98,7 @@ fn page_blocks() -> [String; 6] {
     all.try_into().expect("the page has the blocks that the tests run")
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn age_shares_work_with_the_real_age() {
     let Some(it) = Workstation::new("age_shares_work_with_the_real_age").await else { return };
     let [init, attest, verify, ..] = page_blocks();
@@ -146,7 +146,7 @@ async fn age_shares_work_with_the_real_age() {
     it.assert_no_plaintext().await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn age_passphrases_and_pins_need_a_terminal() {
     let Some(it) = Workstation::new("age_passphrases_and_pins_need_a_terminal").await else {
         return;
@@ -168,7 +168,7 @@ async fn age_passphrases_and_pins_need_a_terminal() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn age_recipients_are_checked_before_writing() {
     let Some(it) = Workstation::new("age_recipients_are_checked_before_writing").await else {
         return;
@@ -198,7 +198,7 @@ async fn age_recipients_are_checked_before_writing() {
     assert!(warned.contains("alone can reconstruct the recovery key"), "{warned}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn age_protects_personal_keys_and_rotated_shares() {
     let Some(mut it) = Workstation::new("age_protects_personal_keys_and_rotated_shares").await
     else {
@@ -247,7 +247,7 @@ async fn age_protects_personal_keys_and_rotated_shares() {
     it.assert_no_plaintext().await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn age_recipes_work_with_vault_and_kms() {
     let test = "age_recipes_work_with_vault_and_kms";
     let moto = peers::server("moto_server", "5.2.7");

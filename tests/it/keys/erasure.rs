@@ -33,7 +33,7 @@ fn middle(bytes: &[u8]) -> Vec<u8> {
     bytes[at..at + 32].to_vec()
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn erasure_removes_keys_from_every_node_and_confirms() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -154,7 +154,7 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
 }
 
 /// Checks with real process clocks that a deletion waits the full 72 hours.
-#[tokio::test]
+#[tests::second_tier]
 async fn erasure_waits_three_days_on_real_clocks() {
     if let Err(reason) = tests::skip::faketime() {
         return tests::skip::skip("erasure_waits_three_days_on_real_clocks", &reason);

@@ -91,7 +91,7 @@ pub(crate) async fn insert_proxy(fleet: &Fleet, agent: &Agent) -> MaliciousCoord
     liar
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_k3_clients_detect_tampered_responses() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -292,7 +292,7 @@ async fn dispute(agent: &Agent) -> Option<String> {
     found.find(|finding| finding["kind"] == "point-disputed").map(|it| text(it, "message"))
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");

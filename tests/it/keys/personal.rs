@@ -133,7 +133,7 @@ async fn grant_of(admin: &User, user: &str) -> Value {
     grants.iter().find(|grant| grant["user"] == user).cloned().unwrap_or_default()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn enrolled_user_restores_without_key_flags() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
@@ -253,7 +253,7 @@ async fn selector_adds_no_cluster_until_it_is_signed() {
     assert_eq!(alice.restore("harbour").await.unwrap(), "harbour");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn login_with_shares_makes_only_an_admin_a_signer() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let shares = shares_in(&fleet.directory().join("keys"));
@@ -327,7 +327,7 @@ async fn grant_to_replacement_key_reports_all_clusters() {
     assert_eq!(ann.restore("quay@1").await.unwrap(), "quay");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn readers_and_shares_grant_a_cluster_that_is_gone() {
     let fleet = Fleet::start_single().await;
     let (mut harbour, mut quay, admin, alice, bob) = tokio::join!(
@@ -418,7 +418,7 @@ async fn signers_change_and_survive_a_recovery_key_rotation() {
     revoked.assert_refused("an offline agent", Code::Partial, &["harbour"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn compatibility_old_agents_keys_are_shared_only_by_name() {
     let test = "compatibility_old_agents_keys_are_shared_only_by_name";
     let Some(release) = released::below(test, released::LEVEL_0_2_0).last() else { return };

@@ -62,7 +62,7 @@ async fn uploaded(agent: &Agent, sequence: u64) -> u64 {
     point["added_bytes"].as_u64().unwrap_or_else(|| panic!("no added_bytes in {point}"))
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn kek_changes_keep_backups_readable_and_raise_findings() {
     let fleet = Fleet::start_single().await;
     let source = source(&fleet, "source");
@@ -317,7 +317,7 @@ async fn restore_with(agent: &Agent, key: &[String], point: &str, to: &Path) -> 
     agent.cli.run(&arguments).await
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn key_rotate_rewraps_online_and_offline_clusters() {
     let fleet = Fleet::start().await;
     let first_source = source(&fleet, "first");

@@ -41,7 +41,7 @@ fn shares(directory: &Path) -> Vec<PathBuf> {
     (1..=5).map(|n| directory.join(format!("share-{n}-of-5.txt"))).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_k1_coordinators_hold_no_secrets() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(3)).await;
     for host in [1, 2] {

@@ -55,7 +55,7 @@ fn without(files: &PointFiles, changed: &v1::ChangedPoint, kinds: &[&str]) -> v1
     changed
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -177,7 +177,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_e1_overtaken_commit_gets_stale_epoch() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -208,7 +208,7 @@ async fn invariant_e1_overtaken_commit_gets_stale_epoch() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_recovery_key_runbook_works() {
     let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");

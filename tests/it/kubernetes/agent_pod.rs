@@ -78,7 +78,7 @@ async fn chart_account(server: &KubeServer) -> PathBuf {
     kubeconfig
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_agent_pod_survives_losing_its_directory_and_secrets() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let at = |name: &str| fleet.directory().join(name);

@@ -45,7 +45,7 @@ fn secret(key: &str) -> Value {
         "data": {"key": key}})
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_e1_a_controller_is_restored_once() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "invariant_e1_a_controller_is_restored_once";
@@ -211,7 +211,7 @@ async fn has_finding(agent: &Agent, kind: &str, controller: &str) -> bool {
     listed.as_array().expect("a list").iter().any(is_it)
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_controllers_at_risk_are_reported_unlike_maintenance() {
     let test = "kubernetes_controllers_at_risk_are_reported_unlike_maintenance";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
@@ -313,7 +313,7 @@ async fn lose_everything(server: &KubeServer, agent: &Agent) {
     .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_failed_auto_restore_is_retried() {
     let test = "kubernetes_a_failed_auto_restore_is_retried";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
@@ -356,7 +356,7 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
     .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
     let test = "invariant_e1_superseded_agent_stops_restore_between_phases";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
@@ -385,7 +385,7 @@ async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
 }
 
 /// Any agent raises a finding when its last backup is older than the configured limit.
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_points_too_old_finding_raises_and_clears() {
     if let Err(reason) = tests::skip::faketime() {
         return tests::skip::skip("kubernetes_points_too_old_finding_raises_and_clears", &reason);
@@ -431,7 +431,7 @@ async fn lose_the_volume(agent: &mut Agent) {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_an_agent_without_state_restores_only_outages() {
     let test = "kubernetes_an_agent_without_state_restores_only_outages";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {

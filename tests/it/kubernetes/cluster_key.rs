@@ -58,7 +58,7 @@ async fn grant(server: &KubeServer, config: &str, kubeconfig: &Path, directory: 
     .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_store_secret_survives_volume_loss_and_is_recreated() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_store_secret_survives_volume_loss_and_is_recreated";
@@ -117,7 +117,7 @@ async fn kubernetes_store_secret_survives_volume_loss_and_is_recreated() {
     assert_eq!(items(&agent, &fleet, &server, 1).await, taken);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_cluster_key_of_a_terminating_namespace_is_reported() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_cluster_key_of_a_terminating_namespace_is_reported";

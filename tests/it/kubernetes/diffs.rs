@@ -7,7 +7,7 @@ use tests::ui::UiSession;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::arguments_by;
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_large_values_are_collapsed_in_every_diff() {
     let test = "kubernetes_large_values_are_collapsed_in_every_diff";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

@@ -60,7 +60,7 @@ pub(crate) async fn create_rich(server: &KubeServer) {
     server.create(&format!("{SHOP}/secrets"), &secret).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     let test = "kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
@@ -202,7 +202,7 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     assert_eq!(newest(&agent).await, before);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
     let test = "kubernetes_a_kind_that_vanishes_during_backup_is_reported";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
@@ -274,7 +274,7 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
     assert_eq!(proxy.seen(&["GET", "/boats/boat-"]).len(), 1, "the others were asked for");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_list_resumes_where_the_cache_filled_up() {
     let test = "kubernetes_list_resumes_where_the_cache_filled_up";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
@@ -300,7 +300,7 @@ async fn kubernetes_list_resumes_where_the_cache_filled_up() {
     assert_eq!(maps.count(), 120);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_watches_resume_or_relist_when_expired() {
     let test = "kubernetes_watches_resume_or_relist_when_expired";
     let labels = "labels = \"keep=yes\"\n";
@@ -390,7 +390,7 @@ fn unavailable_api_service() -> Value {
             "service": {"name": "nobody", "namespace": "shop"}}})
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_lost_connection_is_reported_and_reestablished() {
     let test = "kubernetes_a_lost_connection_is_reported_and_reestablished";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "").await else { return };
@@ -429,7 +429,7 @@ async fn kubernetes_a_lost_connection_is_reported_and_reestablished() {
     .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_rejected_objects_do_not_stop_restore() {
     let test = "kubernetes_rejected_objects_do_not_stop_restore";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
@@ -509,7 +509,7 @@ async fn kubernetes_rejected_objects_do_not_stop_restore() {
     assert_eq!(newest(&agent).await, before);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
     let test = "kubernetes_a_restore_reports_unreadable_and_differing_objects";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
@@ -580,7 +580,7 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
 
 /// The status of a failing workload changes constantly. That is not a conflict as long as the spec
 /// is the one that the restore planned against.
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_status_change_does_not_block_restore() {
     let test = "kubernetes_a_status_change_does_not_block_restore";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await

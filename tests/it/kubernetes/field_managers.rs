@@ -71,7 +71,7 @@ async fn newest_changes(agent: &Agent) -> Vec<String> {
     changes
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_changes_name_only_managers_that_made_them() {
     let test = "kubernetes_changes_name_only_managers_that_made_them";
     let Some((fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -149,7 +149,7 @@ async fn kubernetes_changes_name_only_managers_that_made_them() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_field_managers_are_compatible_with_releases() {
     let test = "kubernetes_field_managers_are_compatible_with_releases";
     let fleet = SharedFleet::fleet().await;
@@ -207,7 +207,7 @@ async fn kubernetes_field_managers_are_compatible_with_releases() {
     assert!(restored.contains(r#""a":"2""#) && !restored.contains("alice"), "{restored}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_applied_objects_are_restored_with_one_request() {
     let test = "kubernetes_applied_objects_are_restored_with_one_request";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

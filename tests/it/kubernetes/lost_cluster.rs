@@ -6,7 +6,7 @@ use tests::{KubeServer, Runbook};
 
 use crate::kubernetes::backup::start_cluster;
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_cluster_lost_runbook_works() {
     let test = "operations_cluster_lost_runbook_works";
     let Some((fleet, mut server, agent)) = start_cluster(test, "").await else { return };

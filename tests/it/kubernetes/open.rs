@@ -109,7 +109,7 @@ impl OpenTest {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_open_answers_like_the_api_server() {
     let name = "kubernetes_open_answers_like_the_api_server";
     let k9s = peers::server("k9s", "0.50.18").inspect_err(|it| tests::skip::skip(name, it));

@@ -40,7 +40,7 @@ pub(crate) async fn recorded_drills(fleet: &Fleet, agent: &Agent) -> Vec<v1::Dri
     drills
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn drill_is_recorded_and_detects_damage_despite_cache() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -151,7 +151,7 @@ async fn drill_of_incomplete_backup_fails_and_names_source() {
     assert_eq!(drill(&agent, complete).await, passed("validate"));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn drill_opens_vault_snapshot_with_keys_from_backup() {
     let test = "drill_opens_vault_snapshot_with_keys_from_backup";
     let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
@@ -165,7 +165,7 @@ async fn drill_opens_vault_snapshot_with_keys_from_backup() {
     assert_eq!(drill(&agent, good).await, passed("validate"));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn drill_depth_of_auto_unseal_depends_on_seal_access() {
     let test = "drill_depth_of_auto_unseal_depends_on_seal_access";
     let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
@@ -196,7 +196,7 @@ async fn drill_depth_of_auto_unseal_depends_on_seal_access() {
     assert_eq!(drill(&agent, point).await.1, "WRONG_KEY: vault");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn drill_validates_consul_snapshot() {
     let Some(consul) = Consul::start("drill_validates_consul_snapshot", false).await else {
         return;
@@ -207,7 +207,7 @@ async fn drill_validates_consul_snapshot() {
     assert_eq!(drill(&agent, back_up_complete(&agent).await).await, passed("validate"));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn drill_decrypts_neuvector_export_with_secret_from_backup() {
     let test = "drill_decrypts_neuvector_export_with_secret_from_backup";
     let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };

@@ -66,7 +66,7 @@ async fn create_custom_resource(server: &KubeServer) -> String {
     format!("{collection}/db")
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn drill_restores_without_workloads_and_refuses_protected_clusters() {
     let test = "drill_restores_without_workloads_and_refuses_protected_clusters";
     let fleet = Fleet::start_single().await;
@@ -179,7 +179,7 @@ async fn drill_restores_without_workloads_and_refuses_protected_clusters() {
     assert_eq!(recorded_drills(&fleet, &agent).await.len(), 4);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn drill_refuses_hidden_and_rebuilt_clusters() {
     let test = "drill_refuses_hidden_and_rebuilt_clusters";
     let fleet = Fleet::start_single().await;
@@ -237,7 +237,7 @@ async fn drill_refuses_hidden_and_rebuilt_clusters() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn drill_with_nodes_waits_for_readiness() {
     let test = "drill_with_nodes_waits_for_readiness";
     let Some((_fleet, server, agent)) = crate::kubernetes::backup::start_cluster(test, "").await

@@ -43,7 +43,7 @@ async fn protection(fleet: &Fleet, cluster: &str) -> v1::ClusterProtection {
     clusters.find(|row| row.name == cluster).and_then(|row| row.protection).unwrap_or_default()
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn task_backs_up_selected_clusters_once_and_names_failures() {
     let mut fleet = Fleet::start().await;
     let (harbour, mut quay, lab) = tokio::join!(
@@ -112,7 +112,7 @@ async fn task_backs_up_selected_clusters_once_and_names_failures() {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_m1_policy_only_adds_to_the_agents_schedule() {
     use v1::PolicyStatus;
     let mut fleet = Fleet::start_single().await;
@@ -172,7 +172,7 @@ async fn invariant_m1_agent_limits_the_rate_of_requests() {
     assert_eq!(agent.cli.json(&["task", "show", &tasks[5]]).await["state"], "running");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn task_and_policy_show_released_agents_as_unsupported() {
     let test = "task_and_policy_show_released_agents_as_unsupported";
     let releases = tests::host::released::below(test, tests::host::released::LEVEL_0_2_0);
@@ -242,7 +242,7 @@ async fn task_ends_with_a_backup_through_a_coordinator_that_is_catching_up() {
     assert_eq!(states(&cli.json(&["task", "show", &task]).await), json!({"harbour": "succeeded"}));
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn task_runs_after_the_coordinators_are_restored() {
     let mut fleet = Fleet::start().await;
     let _agent = enroll(&fleet, "harbour", "env=prod").await;

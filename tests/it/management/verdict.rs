@@ -102,7 +102,7 @@ async fn back_up_for_two_minutes(agent: &Agent) {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn backups_of_an_emptied_source_miss_the_rpo() {
     let fleet = Fleet::start_single().await;
     let (cli, agent) = (fleet.admin_cli(), protected_cluster(&fleet, &["data", "other"]).await);
@@ -143,7 +143,7 @@ async fn a_loss_can_be_accepted_unless_nothing_is_left() {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn clearing_a_finding_never_protects_a_failing_source() {
     // If its only source fails, an agent commits nothing.
     for sources in [&["data"][..], &["data", "other"]] {
@@ -163,7 +163,7 @@ async fn clearing_a_finding_never_protects_a_failing_source() {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn damaged_backups_protect_nothing_until_replaced_and_accepted() {
     let fleet = Fleet::start_single().await;
     let (cli, agent) = (fleet.admin_cli(), protected_cluster(&fleet, &["data"]).await);

@@ -211,7 +211,7 @@ async fn start_mill_agent(fleet: &Fleet, metrics: &Port) -> Agent {
     agent
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn alerts_and_panels_reflect_live_fleet() {
     if let Err(reason) = prometheus::available().and_then(|()| faketime().map(drop)) {
         return skip("alerts_and_panels_reflect_live_fleet", &reason);

@@ -8,7 +8,7 @@ use tests::{Fleet, TestFleetSettings};
 
 const CONNECTIONS_MAX: usize = 100;
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn connections_near_limit_raise_finding_until_released() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     let limit = format!("[limits]\nconnections_max = {CONNECTIONS_MAX}");

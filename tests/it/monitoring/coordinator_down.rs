@@ -9,7 +9,7 @@ use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::{until, until_true};
 use tests::{Fleet, RawCluster, TestFleetSettings};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
     let extra = "[findings]\ncoordinator_silent_after_seconds = 2\n".to_owned();
     let mut fleet = Fleet::prepare(TestFleetSettings { extra, ..TestFleetSettings::default() });
@@ -76,7 +76,7 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn log_text_has_no_colors_when_piped() {
     let fleet = Fleet::prepare(TestFleetSettings::default());
     let mut command = std::process::Command::new(strongroom());

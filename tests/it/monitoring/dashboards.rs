@@ -157,7 +157,7 @@ fn dashboards_rules_have_runbook_test_and_absence_alert() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn dashboards_promtool_accepts_config_and_rule_tests() {
     if let Err(reason) = prometheus::available() {
         return skip("dashboards_promtool_accepts_config_and_rule_tests", &reason);
@@ -173,7 +173,7 @@ fn dashboards_promtool_accepts_config_and_rule_tests() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn dashboards_show_the_verdict_and_the_oldest_source() {
     if let Err(reason) = prometheus::available() {
         return skip("dashboards_show_the_verdict_and_the_oldest_source", &reason);

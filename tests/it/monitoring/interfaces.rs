@@ -20,7 +20,7 @@ use tonic_reflection::pb::v1 as reflection;
 
 use tests::faults::crash_points::noise;
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn operable_health_reflection_metrics_and_json() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -174,7 +174,7 @@ async fn json_everywhere(fleet: &Fleet) {
     done.assert_refused("no such verb", proto_types::Code::InvalidArgument, &["paint"]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn operable_sigterm_transfers_leadership_without_failed_writes() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

@@ -165,7 +165,7 @@ async fn assert_urls_are_secret(fleet: &Fleet) {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn notifications_survive_an_outage_and_a_leader_change() {
     let receivers = Receivers::start().await;
     let mut fleet = start_fleet(&receivers).await;

@@ -126,7 +126,7 @@ async fn export_count(neuvector: &NeuVector) -> usize {
         .count()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     let Some(neuvector) = NeuVector::install(
         "neuvector_backups_complete_with_reader_key_and_export_retries",
@@ -230,7 +230,7 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     assert_eq!(neuvector.controller().await.requests().len(), before);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     let Some(neuvector) = NeuVector::install(
         "neuvector_secret_or_admin_key_errors_raise_findings",
@@ -323,7 +323,7 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     assert!(item(&show(&agent, point).await, "admin-key").is_null());
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_under_the_fixed_key_needs_newer_restore_target() {
     let Some(neuvector) = NeuVector::install(
         "neuvector_under_the_fixed_key_needs_newer_restore_target",

@@ -61,7 +61,7 @@ fn fixture_dir_with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
     directory
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_files_of_real_controllers_verify_and_decrypt() {
     let Some(data) = real_exports_dir() else { return };
     let plain: Value =
@@ -152,7 +152,7 @@ async fn neuvector_files_of_real_controllers_verify_and_decrypt() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_files_split_matches_real_controller_volumes() {
     let Some(data) = real_exports_dir() else { return };
     let out = tempfile::tempdir().expect("a directory can be made");
@@ -190,7 +190,7 @@ async fn neuvector_files_split_matches_real_controller_volumes() {
     assert!(!to.exists());
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
     let (conf, keys) = (read_fixture("example.conf"), read_fixture("store-secret.yaml"));
     let packed = gzip(conf.as_bytes());
@@ -287,7 +287,7 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
     let conf = read_fixture("example.conf");
     let heads = |ids: [u8; 3]| {
@@ -369,7 +369,7 @@ async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
     run(here, "split nv.gz --to volume").await.assert_refused("there", Code::AlreadyExists, &[]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_files_diff_shows_modes_but_no_volatile_data() {
     let data = tests::skip::data("neuvector-faults");
     let Ok(data) = data.inspect_err(|reason| tests::skip::skip("neuvector_files_*", reason)) else {

@@ -28,7 +28,7 @@ async fn port_of(neuvector: &NeuVector, name: &str) -> String {
     rule["spec"]["ingress"][0]["ports"].as_str().unwrap_or_default().to_owned()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     let Some(neuvector) = NeuVector::install(
         "operations_neuvector_lost_is_restored_to_an_earlier_backup",
@@ -163,7 +163,7 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     assert_eq!(neuvector.keys().await, keys);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
     let Some(neuvector) = NeuVector::install(
         "invariant_e1_a_neuvector_confirmed_empty_is_auto_restored",
@@ -233,7 +233,7 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
     assert!(lease["metadata"]["annotations"]["strongroom-epoch"].is_string(), "{lease}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
     let Some(neuvector) = NeuVector::install(
         "invariant_e1_a_neuvector_with_data_is_not_overwritten",
@@ -262,7 +262,7 @@ async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
     assert!(state(&neuvector).await.contains_key("registry/theirs"));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
     let Some(neuvector) = NeuVector::install(
         "neuvector_whose_objects_are_auto_restored_keeps_its_secret",
@@ -301,7 +301,7 @@ async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
     assert!(neuvector.admission_survives_restart().await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_restore_into_another_cluster_requires_its_name() {
     let test = "neuvector_restore_into_another_cluster_requires_its_name";
     let Some(lost) = NeuVector::install(test, InitialState::Example).await else { return };

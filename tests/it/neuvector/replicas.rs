@@ -51,7 +51,7 @@ async fn keep_lease(neuvector: &NeuVector) -> ! {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_backup_and_restore_survive_a_dying_replica() {
     let test = "neuvector_backup_and_restore_survive_a_dying_replica";
     let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
@@ -82,7 +82,7 @@ async fn neuvector_backup_and_restore_survive_a_dying_replica() {
     assert_eq!(state(&neuvector).await, then);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_restore_waits_for_the_slowest_replica() {
     let test = "neuvector_restore_waits_for_the_slowest_replica";
     let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
@@ -96,7 +96,7 @@ async fn neuvector_restore_waits_for_the_slowest_replica() {
     assert!(neuvector.controller().await.has_all_webhooks().await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_repeated_restore_waits_for_the_running_import() {
     let test = "neuvector_repeated_restore_waits_for_the_running_import";
     let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
@@ -107,7 +107,7 @@ async fn neuvector_repeated_restore_waits_for_the_running_import() {
     assert!(neuvector.server.get(LEASE).await["spec"]["holderIdentity"].is_null());
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_restores_by_users_exclude_each_other() {
     let test = "neuvector_restores_by_users_exclude_each_other";
     let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
@@ -143,7 +143,7 @@ async fn neuvector_restores_by_users_exclude_each_other() {
     assert!(report["warnings"].to_string().contains("auto_restore"), "{report}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_e1_neuvector_auto_restore_yields_to_a_user() {
     let test = "invariant_e1_neuvector_auto_restore_yields_to_a_user";
     let more = "auto_restore = \"on_empty\"\n";
@@ -163,7 +163,7 @@ async fn invariant_e1_neuvector_auto_restore_yields_to_a_user() {
     assert!(!requests.iter().any(|request| request.starts_with("POST")), "{requests:?}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_old_certificate_is_trusted_until_pods_restart() {
     let test = "neuvector_old_certificate_is_trusted_until_pods_restart";
     let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };

@@ -49,7 +49,7 @@ async fn newest(agent: &Agent) -> (u64, String) {
     (number, proof["state"].as_str().unwrap_or_default().to_owned())
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_restores_custom_resources_and_fails_on_weaker_modes() {
     let test = "neuvector_restores_custom_resources_and_fails_on_weaker_modes";
     let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
@@ -117,7 +117,7 @@ async fn neuvector_restores_custom_resources_and_fails_on_weaker_modes() {
     assert_eq!(failed.error().0, Code::NotEqual.as_str(), "{}", failed.stdout);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_auto_restore_with_a_weaker_mode_is_critical() {
     let test = "neuvector_auto_restore_with_a_weaker_mode_is_critical";
     let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
@@ -146,7 +146,7 @@ async fn neuvector_auto_restore_with_a_weaker_mode_is_critical() {
     assert!(!neuvector.server.has(&retired).await, "{finding}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_retried_restore_finishes_newer_custom_resources() {
     let test = "neuvector_retried_restore_finishes_newer_custom_resources";
     let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
@@ -182,7 +182,7 @@ async fn neuvector_retried_restore_finishes_newer_custom_resources() {
     assert!(!server.has(&format!("{RULES}/late")).await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_store_secret_always_matches_the_configuration() {
     let test = "neuvector_store_secret_always_matches_the_configuration";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };

@@ -57,7 +57,7 @@ async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
     lost
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
     let test = "neuvector_parts_restore_exactly_and_keep_newer_rules";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
@@ -172,7 +172,7 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
     let test = "neuvector_parts_by_rest_keep_sessions_and_report_differences";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
@@ -215,7 +215,7 @@ async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
     part(&[]).await.assert_refused("whole", Code::InvalidArgument, &["--keep-sessions"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neuvector_full_restore_retries_import_until_export_matches() {
     let test = "neuvector_full_restore_retries_import_until_export_matches";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };

@@ -3,7 +3,7 @@
 
 use tests::suites::canary::{self, CanaryOptions};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 2)]
 async fn invariant_s1_canary_five_snapshots_under_writes() {
     let seed = tests::seed::seed();
     let options =

@@ -15,7 +15,7 @@ use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 
 use crate::raft::in_process::InProcessFleet;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn slow_disk_moves_leadership_and_raises_finding() {
     let mut inside = InProcessFleet::start().await;
     inside.lead(1).await;
@@ -54,7 +54,7 @@ async fn gauge(fleet: &Fleet, node: u64, name: &str) -> Option<f64> {
     value(&fleet.node(node).metrics_address(), name).await
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn silent_connection_times_out() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     let proxy = BlackholeProxy::start(&fleet.address(3)).await;
@@ -107,7 +107,7 @@ async fn silent_connection_times_out() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn metrics_track_rejections_snapshots_elections_and_quorum() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 20,

@@ -32,7 +32,7 @@ fn ids(nodes: &[v1::NodeStatus], of: impl Fn(&v1::NodeStatus) -> bool) -> Vec<u6
     nodes.iter().filter(|node| of(node)).map(|node| node.node_id).collect()
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -118,7 +118,7 @@ async fn membership_below_three_voters_raises_finding_with_remedy() {
     until_true("it ends by itself", async || remedy(&fleet).await.is_none()).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn membership_wiped_node_rejoins_with_new_id() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -149,7 +149,7 @@ async fn membership_wiped_node_rejoins_with_new_id() {
     harbour.backup(&fleet.address(4), &[TestFileContent::file("a", b"and on")]).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b1_promotion_waits_for_bundles_on_new_quorum() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;

@@ -60,7 +60,7 @@ fn ages(status: &v1::GetStatusResponse) -> (bool, u64, u64) {
     (row.verdict.as_ref().expect("a verdict").protected, hours(age_ms), hours(silent_ms))
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_t1_backups_after_outages_have_their_true_time() {
     let mut fleet = Fleet::start().await;
     let mut agent = enroll(&fleet).await;
@@ -92,7 +92,7 @@ async fn invariant_t1_backup_right_after_a_jump_is_not_backdated() {
     assert_eq!(commit_hours(&agent).await, [0, 72]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_t1_wrongly_confirmed_time_keeps_the_rpo() {
     let mut fleet = Fleet::start().await;
     let mut agent = enroll(&fleet).await;

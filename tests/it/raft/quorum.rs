@@ -21,7 +21,7 @@ fn newest_of(cluster: &RawCluster, stale: bool) -> v1::GetPointRequest {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
     let fleet = Fleet::start().await;
     let viewer = fleet.operator(Role::Viewer);
@@ -58,7 +58,7 @@ async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_r2_acknowledged_write_survives_acknowledging_node() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -127,7 +127,7 @@ async fn assert_no_quorum_responses(fleet: &Fleet, cluster: &RawCluster, survivo
     assert_eq!(reachable, [survivor]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_r4_without_quorum_only_stale_reads_succeed() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

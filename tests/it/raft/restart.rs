@@ -58,7 +58,7 @@ async fn two_backups(fleet: &Fleet, cluster: &mut RawCluster) -> Vec<v1::Point> 
     points
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn restart_of_any_nodes_loses_no_acknowledged_data() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -157,7 +157,7 @@ async fn restart_upload_completes_after_leader_is_killed() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn restart_after_downtime_installs_snapshot_and_repairs_bundles() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 20,

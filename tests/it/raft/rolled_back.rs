@@ -57,7 +57,7 @@ async fn assert_node_1_stops(fleet: &mut Fleet) {
     assert_same(&before, &Tree::read(fleet.node(1).data()));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_r5_runbook_recovers_the_newer_backups() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -106,7 +106,7 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
     assert_same(&Tree::read(&source), &Tree::read(&restored.join("next")));
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_r5_leader_snapshot_does_not_replace_newer_state() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 8,

@@ -38,7 +38,7 @@ fn log_of(run: Child) -> Vec<String> {
     text.lines().filter(|line| !line.contains(" seeds")).map(str::to_owned).collect()
 }
 
-#[test]
+#[tests::second_tier]
 fn simulation_the_same_seed_gives_the_same_log() {
     if let Err(reason) = faketime() {
         return skip("simulation_the_same_seed_gives_the_same_log", &reason);
@@ -50,14 +50,14 @@ fn simulation_the_same_seed_gives_the_same_log() {
     assert_ne!(first, log_of(trace(2)));
 }
 
-#[test]
+#[tests::second_tier]
 fn simulation_leader_without_quorum_does_not_block_elections() {
     // Every simulation needs its own thread.
     let took = std::thread::spawn(|| sim::partition_leader(1)).join().unwrap();
     assert!(matches!(took, Ok(..20_000)), "{took:?}");
 }
 
-#[test]
+#[tests::second_tier]
 fn simulation_all_disks_roll_back_with_and_without_bucket() {
     let mut covered = std::collections::BTreeSet::new();
     for seed in 1.. {
@@ -69,7 +69,7 @@ fn simulation_all_disks_roll_back_with_and_without_bucket() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn invariant_b7_old_fleet_cannot_delete_recovered_backups() {
     for seed in 1.. {
         let result = std::thread::spawn(move || sim::recover_running_fleet(seed)).join().unwrap();
@@ -79,7 +79,7 @@ fn invariant_b7_old_fleet_cannot_delete_recovered_backups() {
     }
 }
 
-#[test]
+#[tests::second_tier]
 fn simulation_flapping_followers_cannot_depose_the_leader() {
     let elects = |outages: &'static [(&[u8], u64)]| {
         std::thread::spawn(move || sim::flap_followers(1, outages)).join().unwrap()
@@ -89,7 +89,7 @@ fn simulation_flapping_followers_cannot_depose_the_leader() {
     assert!(elects(&[(&[2, 3], 1400)]));
 }
 
-#[test]
+#[tests::second_tier]
 fn simulation_eight_seeds_lose_nothing_and_recover() {
     let (mut pruned, mut task_runs) = (0, 0);
     // Run two at a time, because build machines have two cores.

@@ -30,7 +30,7 @@ fn assert_near(off_ms: i64, expected_ms: i64) {
     assert!((off_ms - expected_ms).abs() < 60 * SECOND, "log time is {off_ms} ms off");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_t1_skewed_leader_clock_has_no_effect() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     fleet.node_mut(1).set_clock_offset(HOUR);
@@ -58,7 +58,7 @@ async fn invariant_t1_skewed_leader_clock_has_no_effect() {
     fleet.status_when("it is mended", |s| s.findings.is_empty()).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_t1_jump_freezes_lease_expiry_until_confirmed() {
     let mut fleet = Fleet::start().await;
     let cluster = RawCluster::register(&fleet, "harbour").await;
@@ -150,7 +150,7 @@ async fn confirming_the_time_clears_a_finding_raised_concurrently() {
         .await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_t1_downtime_over_one_day_freezes_time() {
     let mut fleet = Fleet::start().await;
     fleet.log_time(1).await;

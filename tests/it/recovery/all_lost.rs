@@ -97,7 +97,7 @@ impl ManualAgent {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_all_lost_runbook_works() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let source = fleet.directory().join("source");

@@ -207,7 +207,7 @@ impl BucketFleet {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn one_command_recovers_backups_users_policies_and_grants() {
     let mut it = BucketFleet::start(3).await;
     let (alice, carol) = (it.user("alice", "operator").await, it.user("carol", "viewer").await);
@@ -273,7 +273,7 @@ async fn one_command_recovers_backups_users_policies_and_grants() {
     it.recover(OFF).await.assert_refused("a fleet in use", Code::Conflict, &[]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn running_fleet_and_other_recovery_are_not_fenced() {
     let mut it = BucketFleet::start(1).await;
     let (admin, other) = (it.admin.clone(), it.fleet.directory().join("rehearsal"));
@@ -301,7 +301,7 @@ async fn running_fleet_and_other_recovery_are_not_fenced() {
     assert_eq!(it.restore(&admin, &next, &it.shares()).await, "reconnected");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn damaged_catalog_and_unknown_root_need_consent() {
     let mut it = BucketFleet::start(1).await;
     let root = it.admin.json(&["fleet", "authority", "status"]).await["root"].take();
@@ -335,7 +335,7 @@ async fn damaged_catalog_and_unknown_root_need_consent() {
     stranger.json(&["user", "add", "dave", "--role", "viewer"]).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bucket_without_a_fleet_record_needs_a_snapshot() {
     let mut it = BucketFleet::start(1).await;
     let (admin, file) = (it.admin.clone(), it.fleet.directory().join("fleet.snapshot"));
@@ -356,7 +356,7 @@ async fn bucket_without_a_fleet_record_needs_a_snapshot() {
     assert_eq!(it.recover(&both).await.success().json()["restored_before"], true);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn fleet_of_a_release_is_recovered_once_confirmed_off() {
     let releases = released::all("fleet_of_a_release_is_recovered_once_confirmed_off");
     let Some(release) = releases.iter().find(|it| it.level == LEVEL_0_2_0) else { return };
@@ -382,7 +382,7 @@ async fn fleet_of_a_release_is_recovered_once_confirmed_off() {
     until_true("the bucket has a fleet record", async || !it.records().is_empty()).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn fleet_of_a_release_is_recovered_from_its_bucket() {
     let releases = released::all("fleet_of_a_release_is_recovered_from_its_bucket");
     // Earlier releases write no fleet record.
@@ -396,7 +396,7 @@ async fn fleet_of_a_release_is_recovered_from_its_bucket() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn neither_fleet_prunes_until_the_new_one_is_resumed() {
     const LONG_GRACE: &str = "grace_seconds = 3600";
     const NO_GRACE: &str = "grace_seconds = 0";

@@ -145,7 +145,7 @@ async fn interrupt_restore(fleet: &Fleet, snapshot: &Path) {
     assert_eq!(answer.received, 100);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn snapshot_restore_recovers_fleet_and_agents_resume() {
     let mut before = SnapshotFixture::make(true).await;
     let key = before.fleet.recovery_files();
@@ -209,7 +209,7 @@ async fn snapshot_restore_recovers_fleet_and_agents_resume() {
     before.fleet.assert_no_logged_errors(&[]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn snapshot_restore_survives_leader_loss() {
     let mut before = SnapshotFixture::make(true).await;
     let key = before.fleet.recovery_files();
@@ -237,7 +237,7 @@ async fn snapshot_restore_survives_leader_loss() {
     assert_eq!(before.agent.backup().await, 1_000_001);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn snapshot_restore_recovers_missing_bundles_from_old_disks() {
     let mut before = SnapshotFixture::make(false).await;
     let key = before.fleet.recovery_files();

@@ -20,7 +20,7 @@ fn largest_bundle(node: &tests::fleet::Node) -> PathBuf {
     node.bundle_files().into_iter().max_by_key(size).expect("it holds some")
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn recover_from_one_node_excludes_the_lost_nodes() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -136,7 +136,7 @@ async fn recover_makes_paused_nodes_exit_soon_after_resuming() {
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"alone")]).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn recover_reports_lost_bundles_and_backups() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -194,7 +194,7 @@ async fn recover_reports_lost_bundles_and_backups() {
     assert_same(&Tree::read(&source), &Tree::read(&out));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn recover_with_two_survivors_names_the_better_one() {
     let mut fleet = Fleet::start().await;
     for expected in [4, 5] {

@@ -75,7 +75,7 @@ fn shares(fleet: &BootstrappedFleet) -> [PathBuf; 3] {
     [2, 3, 5].map(|number| fleet.directory().join(format!("keys/share-{number}-of-5.txt")))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -152,7 +152,7 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     assert_same(&expected, &Tree::read(&out));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_both_histories_are_recovered_after_a_total_rollback() {
     let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
     let root = fleet.directory().to_owned();
@@ -227,7 +227,7 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
 
 /// Loses one disk, then all coordinators but one. Each time, the replacements join and receive the
 /// fleet's shared settings.
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let mut fleet = BootstrappedFleet::prepare(loopback(3)).await;
     let (root, settings) = (fleet.directory().to_owned(), fleet.directory().join("settings.toml"));
@@ -295,7 +295,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     assert_eq!(agent.backup().await["sequence"], 1_000_001);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_lost_cluster_is_restored_and_resumes_backups() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let source = fleet.directory().join("source");
@@ -349,7 +349,7 @@ async fn operations_lost_cluster_is_restored_and_resumes_backups() {
     page.finish();
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_export_and_shares_suffice_for_recovery() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let source = fleet.directory().join("source");
@@ -399,7 +399,7 @@ async fn operations_export_and_shares_suffice_for_recovery() {
     assert_eq!(agent.backup().await["sequence"], 1);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_shares_recover_lost_admin_access() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let stranger = fleet.certify("viewer", Who::Operator { name: "v".into(), role: Role::Viewer });

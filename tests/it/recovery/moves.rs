@@ -22,7 +22,7 @@ fn new_port() -> (Port, String) {
     (port, address)
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_node_moves_without_failed_writes() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -99,7 +99,7 @@ fn write_filling_disk_samples(data: &Path) {
     std::fs::write(data.join("SPACE"), lines.collect::<String>()).expect("written");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_filling_disk_is_forecast_and_replaced() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -147,7 +147,7 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
     page.finish();
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_all_coordinators_move_to_new_addresses() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;

@@ -35,7 +35,7 @@ fn names(list: &Value) -> Vec<String> {
     rows.map(|row| row["point"].as_str().expect("a point").to_owned()).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_a1_one_data_directory_restores_its_backups() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -115,7 +115,7 @@ async fn invariant_a1_offline_export_reads_unsynced_bundles_from_log() {
     assert_eq!(names(&answer["incomplete"]), [] as [&str; 0], "{answer}");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_a1_offline_export_reports_missing_bundles() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -173,7 +173,7 @@ async fn invariant_a1_offline_export_reports_missing_bundles() {
     assert_eq!(before.len(), Tree::read(node.data()).len(), "nothing was added");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
     let settings = tests::TestFleetSettings {
         snapshot_every_entries: 8,

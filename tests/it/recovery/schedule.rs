@@ -66,7 +66,7 @@ fn sha256(path: &Path) -> Vec<u8> {
     sha2::Sha256::digest(std::fs::read(path).expect("readable")).to_vec()
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn schedule_saves_to_directory_and_prunes_only_own_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let place = directory.path().display();
@@ -137,7 +137,7 @@ async fn schedule_saves_to_directory_and_prunes_only_own_files() {
 }
 
 /// Stalled readers each hold a snapshot stream open. The schedule has a stream of its own.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn schedule_saves_when_all_streams_are_busy() {
     let directory = tempfile::tempdir().expect("a directory");
     let section =
@@ -170,7 +170,7 @@ async fn schedule_saves_when_all_streams_are_busy() {
 
 /// Credentials can arrive late and be rotated, so each snapshot uses the current contents of the
 /// file.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn schedule_rereads_credentials_for_each_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -222,7 +222,7 @@ async fn schedule_rereads_credentials_for_each_snapshot() {
 
 /// A brief loss of quorum is not a fault of the snapshot target, so the retry does not wait five
 /// minutes.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn schedule_retries_promptly_after_brief_quorum_loss() {
     let directory = tempfile::tempdir().expect("a directory");
     let schedule = "schedule = \"*/2 * * * * *\"\ninclude_bundles = true";
@@ -267,7 +267,7 @@ async fn schedule_retries_promptly_after_brief_quorum_loss() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn schedule_killed_leader_leaves_no_partial_object_in_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());

@@ -53,7 +53,7 @@ pub(crate) async fn wait_for_partial_snapshot(out: &Path) {
     .await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn snapshot_saves_through_any_node_and_inspects_offline() {
     let (mut fleet, _) = start_fleet_with_data().await;
     let leader = fleet.leader().await;
@@ -142,7 +142,7 @@ async fn save_while(
     (seen, leader)
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_s1_paused_leader_cannot_finish_snapshot() {
     let (mut fleet, _) = start_fleet_with_data().await;
     let (saved, old) = save_while(&mut fleet, 0, "paused", async |fleet, leader| {
@@ -163,7 +163,7 @@ async fn invariant_s1_paused_leader_cannot_finish_snapshot() {
     assert_ne!(saved["leader_id"], old, "{saved}");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_s1_reelected_leader_cannot_finish_earlier_snapshot() {
     let (mut fleet, _) = start_fleet_with_data().await;
     // The same node leads again, but in a later term than the one in which the snapshot started.
@@ -176,7 +176,7 @@ async fn invariant_s1_reelected_leader_cannot_finish_earlier_snapshot() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn invariant_s1_new_leader_applies_acknowledged_entries_first() {
     let mut inside = InProcessFleet::start().await;
     inside.lead(1).await;
@@ -202,7 +202,7 @@ async fn invariant_s1_new_leader_applies_acknowledged_entries_first() {
     inside.stop_all().await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_s1_snapshot_restarts_after_leader_is_killed() {
     let (mut fleet, _) = start_fleet_with_data().await;
     let leader = fleet.leader().await;
@@ -216,7 +216,7 @@ async fn invariant_s1_snapshot_restarts_after_leader_is_killed() {
 
 /// A key rotation tries to replace a backup's wrapped keys while a slow reader has just started a
 /// snapshot. The old wrapped keys must stay until the reader has them.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b2_bundles_stay_while_a_snapshot_reads_them() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");

@@ -26,7 +26,7 @@ fn make_source(source: &Path) {
     std::os::unix::fs::symlink("app.yaml", source.join("conf/link")).expect("made");
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn bad_input_invalid_keys_and_damaged_exports_restore_nothing() {
     let mut fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");

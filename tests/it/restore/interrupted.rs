@@ -23,7 +23,7 @@ async fn restore_and_signal(mut command: Command, to: &Path, signal: Signal) -> 
     until("it ends", async || child.try_wait().expect("a child")).await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn an_interrupted_restore_releases_lease_and_reraises_signal() {
     let fleet = Fleet::start_single().await;
     let source = fleet.scratch("source");

@@ -12,7 +12,7 @@ use tests::host::binary::workspace;
 use tests::skip::{kube_prometheus, print_uncaptured, skip};
 use tests::suites::dev_scenario::{big_file, many_files, run_and_verify};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn dev_once_restores_kube_prometheus() {
     let source = kube_prometheus().unwrap_or_else(|| {
         skip("dev_once_restores_kube_prometheus", "../shared/data/kube-prometheus is missing");
@@ -29,7 +29,7 @@ fn file(directory: &Path, name: &[u8], content: &[u8], mode: u32) -> PathBuf {
     path
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn dev_once_restores_unusual_files() {
     let directory = TempDir::new().expect("a directory can be made");
     let root = directory.path().join("nasty");
@@ -78,7 +78,7 @@ async fn dev_once_restores_unusual_files() {
     run_and_verify(&root).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn dev_once_rejects_an_empty_directory() {
     let directory = TempDir::new().expect("a directory can be made");
     let path = |name: &str| directory.path().join(name).display().to_string();

@@ -164,7 +164,7 @@ async fn undo_returns_a_directory_to_its_previous_state() {
     set_mode(targets.join("pod/locked"), 0o755);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn undo_reverses_a_killed_restore_and_resumes() {
     let fleet = SharedFleet::fleet().await;
     let cluster = fleet.cluster();

@@ -9,7 +9,7 @@ use proto_types::{Code, Level};
 use serde_json::json;
 use tests::fleet::NODES;
 use tests::fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
-use tests::skip::{clock_ahead, faketime, skip};
+use tests::skip::clock_ahead;
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, TestFleetSettings, text, until};
 
@@ -188,9 +188,6 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     assert!(applied["counts"] == false && applied["due"].is_string(), "{applied}");
     assert_eq!(founded.json(0, &["pending", "list"]).await["acts"][0]["due"], applied["due"]);
 
-    if let Err(reason) = faketime() {
-        return skip("retention_a_new_fleet_sole_admin_needs_no_approval", &reason);
-    }
     let file_in_force = async |founded: &BootstrappedFleet| {
         founded.json(0, &["policy", "show"]).await["in_force"]["file"].take()
     };
@@ -241,7 +238,7 @@ async fn retention_reinitialized_fleet_takes_policy_from_snapshot() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn retention_file_named_default_is_rejected_as_ambiguous() {
     let directory = tempfile::tempdir().expect("a directory");
     let check = async |file: &str| {

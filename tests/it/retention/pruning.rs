@@ -104,7 +104,7 @@ pub(crate) async fn agent_of(fleet: &Fleet) -> Agent {
     Agent::enroll(fleet, "harbour", &source, &[]).await
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     let mut fleet = start_fleet_keeping_last_two("").await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
@@ -228,7 +228,7 @@ async fn next_watched_backup(fleet: &Fleet, after: Option<v1::ReadInfo>) -> v1::
     .await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());

@@ -48,7 +48,7 @@ async fn restic(directory: &Path, arguments: &[&str]) -> String {
     Cli::finish(command).await.success().stdout
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn retention_keeps_the_same_backups_as_restic() {
     if let Err(cause) = tests::skip::restic() {
         return tests::skip::skip("retention_keeps_the_same_backups_as_restic", &cause);

@@ -66,7 +66,7 @@ async fn assert_survives_damage(fleet: &Fleet, agent: &Agent, damage: impl Async
     assert_restores(fleet, agent, 5, &Tree::read(&agent.source)).await;
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b5_bit_flip_on_all_disks_keeps_the_older_backup() {
     let fleet = start_fleet_keeping_last_two("").await;
     let agent = agent_of(&fleet).await;
@@ -79,7 +79,7 @@ async fn invariant_b5_bit_flip_on_all_disks_keeps_the_older_backup() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn invariant_b5_bit_flip_in_the_bucket_keeps_the_older_backup() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -121,7 +121,7 @@ fn delete(source: &Path, numbers: std::ops::Range<u32>) {
     numbers.for_each(|n| std::fs::remove_file(source.join(format!("{n}.conf"))).expect("removed"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     if let Err(reason) = tests::skip::faketime() {
         return tests::skip::skip(
@@ -225,7 +225,7 @@ async fn findings_holding_first_backup(cli: &Cli, cluster: &str) -> Vec<Value> {
     findings.as_array().expect("a list").iter().filter(holds_first).cloned().collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
     if let Err(reason) = tests::skip::faketime() {
         return tests::skip::skip(

@@ -28,7 +28,7 @@ fn files_of_bundle(fleet: &Fleet, node: u64, bundle: BundleId) -> Vec<PathBuf> {
     files.into_iter().filter(|path| path.to_string_lossy().contains(&name)).collect()
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b1_commit_requires_bundles_on_quorum() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
@@ -75,7 +75,7 @@ async fn invariant_b1_commit_requires_bundles_on_quorum() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_b2_only_abandoned_uploads_are_deleted() {
     let mut fleet = Fleet::start().await;
     let mut kept = RawCluster::register(&fleet, "kept").await;
@@ -205,7 +205,7 @@ async fn invariant_b3_read_and_scrub_repair_flipped_bit() {
     fleet.assert_no_logged_errors(&["damage_on_read", "scrub_found"]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn invariant_b3_damage_on_all_nodes_raises_finding() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

@@ -65,7 +65,7 @@ async fn check_start_refused(
     problems.record(done.check_refused(what, code, parts));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_damaged_data_directory_prevents_startup() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 15,
@@ -221,7 +221,7 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
     problems.assert_none();
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_busy_directory_or_port_is_named() {
     let mut fleet = Fleet::start().await;
     let address = fleet.address(1);
@@ -256,7 +256,7 @@ async fn bad_input_busy_directory_or_port_is_named() {
 }
 
 /// Simulates restoring a disk snapshot. Nothing in the directory shows that it is old.
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn damage_rolled_back_directory_is_detected_by_peers() {
     let mut fleet = Fleet::start().await;
     let leader = fleet.leader().await;

@@ -23,7 +23,7 @@ fn free(tmpfs: &Tmpfs) -> u64 {
     space.f_bavail * space.f_frsize
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     let settings =
         TestFleetSettings { disk_reserve_bytes: RESERVE, ..TestFleetSettings::default() };
@@ -101,7 +101,7 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     drop(fleet);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_no_space_under_the_log_stops_safely() {
     // Disable the disk reserve.
     let settings = TestFleetSettings {
@@ -188,7 +188,7 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
     assert_eq!(points.points.len(), 2);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_externally_filled_disks_stop_no_coordinator() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 20,
@@ -261,7 +261,7 @@ fn noise_text(length: usize, seed: u64) -> String {
     hex::encode(noise(length / 2, seed))
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_no_space_for_leaders_snapshot_stops_node() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 20,
@@ -307,7 +307,7 @@ async fn bad_input_no_space_for_leaders_snapshot_stops_node() {
     drop(fleet);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn bad_input_no_space_under_an_agent_raises_finding() {
     let fleet = Fleet::start_single().await;
     let Some(tmpfs) = Tmpfs::mount(&fleet.directory().join("agent-harbour"), 64) else {

@@ -5,7 +5,7 @@ use tests::faults::crash_points;
 use tests::suites::sweep;
 use tests::{Agent, Fleet, skip};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn corruption_of_any_file_is_detected_or_harmless() {
     let swept = sweep::full::run(211).await;
     let bad: Vec<_> = swept.rows.iter().filter(|row| !row.is_good()).collect();
@@ -31,7 +31,7 @@ fn corruption_sweep_covers_every_format_page() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn corruption_of_bundles_is_repaired_from_peers() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -44,7 +44,7 @@ async fn corruption_of_bundles_is_repaired_from_peers() {
     assert!(row.is_good() && row.repaired == row.injected, "{row:?}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn crash_points_of_a_coordinator_lose_nothing() {
     if let Err(reason) = skip::strace() {
         return skip::skip("crash_points_of_a_coordinator_lose_nothing", &reason);
@@ -53,7 +53,7 @@ async fn crash_points_of_a_coordinator_lose_nothing() {
     assert_eq!(tally.runs(), 3);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn crash_points_of_restore_and_backup_are_atomic() {
     if let Err(reason) = skip::strace() {
         return skip::skip("crash_points_of_restore_and_backup_are_atomic", &reason);
@@ -71,7 +71,7 @@ async fn crash_points_of_restore_and_backup_are_atomic() {
     assert!(backups.runs() > 1, "{backups:?}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn crash_points_of_forced_recovery_are_atomic() {
     if let Err(reason) = skip::strace() {
         return skip::skip("crash_points_of_forced_recovery_are_atomic", &reason);

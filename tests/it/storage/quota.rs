@@ -9,7 +9,7 @@ use tests::{Fleet, RawCluster, TestFleetSettings};
 
 use tests::faults::crash_points::noise;
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     for node in NODES {
@@ -37,7 +37,7 @@ async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
     fleet.assert_no_logged_errors(&[]);
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn damaged_snapshot_raises_finding() {
     let settings = TestFleetSettings { snapshot_every_entries: 15, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;

@@ -23,7 +23,7 @@ fn is_anywhere(fleet: &Fleet, bundle: BundleId) -> bool {
     NODES.into_iter().any(|node| fleet.node(node).bundle_path(bundle).exists())
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn bad_input_uploads_are_rejected_without_side_effects() {
     let settings = TestFleetSettings {
         bundle_bytes_max: BUNDLE_BYTES_MAX,

@@ -91,7 +91,8 @@ fn invariant_l1_edges_between_packages_point_down_only() {
         ("bundle", vec!["proto-types"]),
         ("storage", vec!["storage-bucket", "proto-types"]),
         ("storage-bucket", vec!["proto-types"]),
-        ("proto", vec!["proto-types"]),
+        ("proto", vec!["proto-macros", "proto-types"]),
+        ("proto-macros", vec![]),
         ("proto-types", vec![]),
     ]);
     let dependencies = dependencies();
@@ -202,7 +203,7 @@ fn invariant_l1_client_core_links_no_server() {
 #[test]
 fn tidy_run_and_test_share_one_build() {
     let run = features(&["--edges=normal,no-proc-macro"]);
-    let test = features(&["--edges=normal,dev,no-proc-macro", "--workspace"]);
+    let test = features(&["--edges=normal,dev,no-proc-macro", "--workspace", "--exclude=*-macros"]);
     // A build-time dependency gets other compiler flags if tests also link it.
     let build_time = &features(&["--edges=normal,build"]) - &run;
     let rebuilt: Vec<&String> =
@@ -211,6 +212,39 @@ fn tidy_run_and_test_share_one_build() {
         rebuilt.is_empty(),
         "tests compile {rebuilt:#?} differently: add them to tests/features/Cargo.toml"
     );
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("readable");
+    assert!(!manifest.contains("[profile.test"), "a test profile needs a build of its own");
+}
+
+#[test]
+fn tidy_first_tier_has_every_subject_and_few_real_processes() {
+    let all = workspace_sources();
+    let modules = |file: &str| Vec::from_iter(all[file].lines().filter(|l| l.starts_with("mod ")));
+    assert_eq!(modules("tests/it/quick.rs"), modules("tests/it/main.rs"));
+    let allowed = ["tests/it/cli/dev.rs", "tests/it/tidy/pages.rs"];
+    for (shown, text) in all.iter().filter(|(shown, _)| shown.starts_with("tests/it/")) {
+        let count = text.matches(concat!("#[tokio", "::test")).count();
+        let expected = usize::from(allowed.contains(&shown.as_str()));
+        assert_eq!(count, expected, "{shown}: use `tests::simulated` or `tests::second_tier`");
+    }
+}
+
+/// Without the attribute, the function is compiled again in every package that awaits it.
+#[test]
+fn tidy_public_async_functions_are_boxed() {
+    let libraries = ["agent/", "client/", "coordinator/", "point/", "proto/", "sources/", "ui/"];
+    for (shown, text) in workspace_sources() {
+        if !libraries.iter().any(|prefix| shown.starts_with(prefix)) {
+            continue;
+        }
+        for (at, _) in text.match_indices("pub async fn ") {
+            let signature = text[at..].split('{').next().unwrap_or_default();
+            let name = signature.split('(').next().unwrap_or_default();
+            let is_generic = name.contains(char::is_uppercase) || signature.contains("impl ");
+            let is_boxed = text[..at].trim_end().ends_with("#[proto::boxed]");
+            assert!(is_generic || is_boxed, "{shown}: add `#[proto::boxed]` to `{name}`");
+        }
+    }
 }
 
 /// Returns the path and text of every Rust file under `directory`.

@@ -30,12 +30,12 @@ async fn run_scenario(name: &str, fleet: &Fleet, mut fixture: Value) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_in_chromium_browses_and_restores_objects() {
     run_with_api_server("ui_in_chromium_browses_and_restores_objects", "restore").await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_in_chromium_chooses_waits_and_undoes() {
     run_with_api_server("ui_in_chromium_chooses_waits_and_undoes", "recovery").await;
 }
@@ -54,7 +54,7 @@ async fn run_with_api_server(test: &str, scenario: &str) {
     run_scenario(scenario, &fleet, fixture).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_in_chromium_restores_a_deleted_namespace_in_four_clicks() {
     let test = "ui_in_chromium_restores_a_deleted_namespace_in_four_clicks";
     let Some(fleet) = start_fleet(test).await else { return };
@@ -70,7 +70,7 @@ async fn ui_in_chromium_restores_a_deleted_namespace_in_four_clicks() {
     run_scenario("incident", &fleet, fixture).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_in_chromium_manages_the_fleet() {
     let Some(fleet) = start_fleet("ui_in_chromium_manages_the_fleet").await else { return };
     let source = fleet.scratch("source");
@@ -83,7 +83,7 @@ async fn ui_in_chromium_manages_the_fleet() {
     run_scenario("fleet", &fleet, fixture).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_in_chromium_isolates_sessions_and_explains_outages() {
     let Some(fleet) = start_fleet("ui_in_chromium_isolates_sessions_and_explains_outages").await
     else {

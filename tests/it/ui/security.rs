@@ -37,7 +37,7 @@ async fn start() -> (SharedFleet, UiSession, String) {
     (fleet, ui, page)
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_refuses_addresses_other_than_loopback() {
     for address in ["0.0.0.0:0", "[::]:0", ":0", "7480"] {
         let output = Cli::without_operator().run(&["ui", "--listen", address]).await;
@@ -45,7 +45,7 @@ async fn ui_refuses_addresses_other_than_loopback() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_refuses_other_hosts_and_origins() {
     let (_fleet, ui, page) = start().await;
     let port = ui.origin.rsplit(':').next().unwrap();
@@ -68,7 +68,7 @@ async fn ui_refuses_other_hosts_and_origins() {
     assert_eq!(with(Method::POST, "accept", "*/*").await.0, 403, "a POST needs an origin");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_needs_the_session_header_for_everything() {
     let (fleet, ui, page) = start().await;
     let cookie = format!("strongroom-session={}", ui.secret);
@@ -93,7 +93,7 @@ async fn ui_needs_the_session_header_for_everything() {
     assert!(!ui.post("/session/link", "").await.1.contains("token="));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_forbids_caching_framing_and_inline_scripts() {
     let (_fleet, ui, page) = start().await;
     assert!(
@@ -112,7 +112,7 @@ async fn ui_forbids_caching_framing_and_inline_scripts() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_accepts_no_kubeconfig_from_the_browser() {
     let (fleet, ui, _) = start().await;
     for field in ["kubeconfig=k", "context=--kubeconfig%3Dk", "vault-address=a", "transform=f"] {
@@ -122,7 +122,7 @@ async fn ui_accepts_no_kubeconfig_from_the_browser() {
     assert_eq!(ui.post("/restores", &"a".repeat(66_000)).await.0, 413);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_keeps_the_token_off_the_browser_command_line() {
     let fleet = SharedFleet::fleet().await;
     let directory = fleet.scratch("bin");

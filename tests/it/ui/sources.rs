@@ -62,7 +62,7 @@ async fn restore_after(ui: &UiSession, path: &str, edit: impl Future<Output = ()
     ui.finished(&job).await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn helm_records_in_config_maps_are_hidden_like_secrets() {
     let test = "helm_records_in_config_maps_are_hidden_like_secrets";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -88,7 +88,7 @@ async fn helm_records_in_config_maps_are_hidden_like_secrets() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_hides_and_restores_vault_secrets() {
     let test = "ui_hides_and_restores_vault_secrets";
     let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
@@ -115,7 +115,7 @@ async fn ui_hides_and_restores_vault_secrets() {
     assert_eq!(vault.get("secret/shop/db/replica").await["password"], "hunter2");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_hides_and_restores_consul_values() {
     let Some(consul) = Consul::start("ui_hides_and_restores_consul_values", false).await else {
         return;
@@ -138,7 +138,7 @@ async fn ui_hides_and_restores_consul_values() {
     assert_eq!(consul.get("app/password").await.0, "aHVudGVyLTE=");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_shows_neuvector_rules_and_hides_credentials() {
     let test = "ui_shows_neuvector_rules_and_hides_credentials";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
@@ -159,7 +159,7 @@ async fn ui_shows_neuvector_rules_and_hides_credentials() {
     assert!(result.contains("Restore complete"), "{result}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_restores_exactly_the_chosen_files() {
     let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");
@@ -185,7 +185,7 @@ async fn ui_restores_exactly_the_chosen_files() {
     assert!(form.contains(&format!("value=\"{taken}-2\"")), "{form}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn ui_hides_older_versions_of_a_key() {
     let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");

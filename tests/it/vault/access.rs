@@ -44,7 +44,7 @@ async fn enable_kubernetes_auth(vault: &Vault, port: &Port) -> (AbortOnDropHandl
     (serving.await, parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string())).join("."))
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_agent_logs_in_and_warns_of_token_expiry() {
     let test = "vault_agent_logs_in_and_warns_of_token_expiry";
     let Some(vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
@@ -145,7 +145,7 @@ async fn balance(vault: &Vault, port: &Port, hidden: &Port) -> AbortOnDropHandle
     http_helpers::serve(port, route).await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_behind_per_request_balancer_backs_up_and_restores() {
     let test = "vault_behind_per_request_balancer_backs_up_and_restores";
     let plan = VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() };
@@ -216,7 +216,7 @@ async fn balance_connections(nodes: Vec<String>, port: &Port) -> AbortOnDropHand
     }))
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_backups_continue_when_balancers_pick_unready_nodes() {
     let test = "vault_backups_continue_when_balancers_pick_unready_nodes";
     let Some(vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
@@ -288,7 +288,7 @@ fn assert_rejected(result: &Result<(), ServerError>, reason: &str) {
     assert!(is_explained, "{result:?}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_self_signed_ca_certificate_is_verified() {
     let self_signed = |until: i32| {
         let mut params = rcgen::CertificateParams::new(["vault.test".to_owned()]).expect("a name");
@@ -305,7 +305,7 @@ async fn vault_self_signed_ca_certificate_is_verified() {
     assert_rejected(&connect(&expired, &old_key, &expired, "vault.test").await, "expired");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_certificate_from_p521_ca_can_be_trusted() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     for arguments in [

@@ -146,7 +146,7 @@ pub(crate) fn outcome<'r>(report: &'r Value, path: &str) -> &'r str {
         .unwrap_or_else(|| panic!("no {path} in {report}"))
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_backups_of_each_version_are_complete_and_restorable() {
     for version in VERSIONS {
         let has_tls = version == VERSIONS[1];
@@ -226,7 +226,7 @@ async fn vault_backups_of_each_version_are_complete_and_restorable() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_errors_raise_findings_that_clear_when_fixed() {
     let Some(mut vault) = Vault::start(
         "vault_errors_raise_findings_that_clear_when_fixed",
@@ -291,7 +291,7 @@ async fn vault_errors_raise_findings_that_clear_when_fixed() {
     assert_findings(&agent, &[]).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_with_auto_unseal_is_complete_and_restorable() {
     let test = "vault_with_auto_unseal_is_complete_and_restorable";
     let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
@@ -345,7 +345,7 @@ async fn vault_with_auto_unseal_is_complete_and_restorable() {
     assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_that_is_unreachable_does_not_block_agent_shutdown() {
     let (nobody, fleet) = (tests::host::ports::Port::reserve(), SharedFleet::fleet().await);
     let files = fleet.scratch("source");

@@ -45,7 +45,7 @@ async fn run_for_text(directory: &Path, arguments: &[&str]) -> String {
     run_as(false, directory, arguments).await.success().stdout
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_snapshot_files_match_api_for_every_version() {
     let mut versions = 0;
     for set in data_sets("vault_snapshot_files_match_api_for_every_version", "vault") {
@@ -102,7 +102,7 @@ async fn vault_snapshot_files_match_api_for_every_version() {
     assert!(versions >= 34, "{versions}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_snapshot_files_report_required_keys() {
     for set in data_sets("vault_snapshot_files_report_required_keys", "vault") {
         let verified = async |file| run(&set, &["vault", "verify", file]).await.success().json();
@@ -160,7 +160,7 @@ async fn vault_snapshot_files_report_required_keys() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_snapshot_files_diff_hides_values_by_default() {
     for set in data_sets("vault_snapshot_files_diff_hides_values_by_default", "vault") {
         let diff = [
@@ -215,7 +215,7 @@ async fn vault_snapshot_files_diff_hides_values_by_default() {
     assert!(number.success().stdout.contains(":123456789012345678901,"));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_files_from_openbao_decrypt_with_namespaces() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let mount = |path, uuid, namespace| synthetic::mount(path, uuid, namespace).to_string();
@@ -264,7 +264,7 @@ async fn vault_files_from_openbao_decrypt_with_namespaces() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn consul_snapshot_files_match_api_for_every_key() {
     for set in data_sets("consul_snapshot_files_match_api_for_every_key", "consul") {
         for (file, expected) in each(&read(&set.join("expected.json"))) {

@@ -17,7 +17,7 @@ use crate::vault::snapshot_verification::start_stub_with_agent;
 
 const POLICY: &str = "path \"secret/*\" {\n  capabilities = [\"read\"]\n}\n";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_policies_roles_and_identities_restore_individually() {
     let name = "vault_policies_roles_and_identities_restore_individually";
     let Some(vault) = Vault::start(name, VaultClusterOptions::default()).await else { return };
@@ -178,7 +178,7 @@ impl OpenBaoNode {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_secret_replay_survives_standbys_and_interruptions() {
     let name = "vault_secret_replay_survives_standbys_and_interruptions";
     let Some(vault) = Vault::start(name, VaultClusterOptions::default()).await else { return };
@@ -284,7 +284,7 @@ fn openbao_records() -> Vec<Vec<u8>> {
     ]
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
     let name = "vault_openbao_restore_keeps_settings_and_explains_namespaces";
     let Some(vault) = Vault::start(name, VaultClusterOptions::default()).await else { return };

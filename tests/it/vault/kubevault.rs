@@ -146,7 +146,7 @@ pub(crate) fn source(server: &KubeServer, more: &str) -> String {
     )
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
     let test = "kubevault_needs_its_app_binding_alone_and_restores_keys";
     let Some(server) = cluster(test).await else { return };
@@ -240,7 +240,7 @@ async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
     assert_eq!(vault.get("secret/first").await["is"], "there");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubevault_objects_yield_complete_backup_or_finding() {
     let test = "kubevault_objects_yield_complete_backup_or_finding";
     let Some(server) = cluster(test).await else { return };
@@ -329,7 +329,7 @@ async fn kubevault_objects_yield_complete_backup_or_finding() {
     assert_findings(&agent, &[]).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubevault_with_consul_as_backend_stores_snapshot_and_keys() {
     let test = "kubevault_with_consul_as_backend_stores_snapshot_and_keys";
     let Some(server) = cluster(test).await else { return };
@@ -405,7 +405,7 @@ async fn run_unsealer(server: &KubeServer, vault: &Vault, prefix: &str) {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     let test = "operations_vault_lost_with_all_its_nodes_and_its_secret";
     let Some(server) = cluster(test).await else { return };

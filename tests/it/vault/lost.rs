@@ -31,7 +31,7 @@ pub(crate) async fn transit_seal(service: &Vault, key: &str) -> VaultClusterOpti
     VaultClusterOptions { more, ..VaultClusterOptions::default() }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_vault_lost_with_auto_unseal_needs_same_key() {
     let test = "operations_vault_lost_with_auto_unseal_needs_same_key";
     let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
@@ -156,7 +156,7 @@ async fn run_unsealer_once(server: &KubeServer, vault: &mut Vault, prefix: &str,
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_vault_lost_after_new_unsealer_initialized() {
     let test = "operations_vault_lost_after_new_unsealer_initialized";
     let Some(server) = cluster(test).await else { return };
@@ -250,7 +250,7 @@ async fn balance(port: &Port, standby: String, leader: String) -> AbortOnDropHan
     .await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_state_restore_works_behind_per_request_balancer() {
     let test = "vault_state_restore_works_behind_per_request_balancer";
     let plan = VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() };

@@ -230,7 +230,7 @@ async fn restore_with_stuck_pod(seal: &VaultClusterOptions) -> Option<()> {
     Some(())
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn operations_vault_lost_ends_with_three_serving_nodes() {
     let wanted = std::env::var("STRONGROOM_VAULT_RUNBOOKS").unwrap_or(CASES[0].to_owned());
     let cases = if wanted == "all" { CASES.to_vec() } else { wanted.split(',').collect() };

@@ -11,7 +11,7 @@ fn strings<'v>(values: impl IntoIterator<Item = &'v Value>) -> Vec<&'v str> {
     values.into_iter().filter_map(Value::as_str).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_full_restore_plan_lists_every_change() {
     let test = "vault_full_restore_plan_lists_every_change";
     let Some(vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };

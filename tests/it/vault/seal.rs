@@ -35,7 +35,7 @@ async fn save_snapshot(vault: &Vault) -> std::path::PathBuf {
     vault.path("")
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     let test = "vault_seal_transit_decrypts_files_backups_and_restores";
     let Some(mut service) = Vault::start(test, VaultClusterOptions::default()).await else {
@@ -169,7 +169,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     unsaved.assert_refused("the seal is down", Code::Unavailable, &["safety snapshot", "unseal"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_seal_documented_command_decrypts_awskms() {
     let test = "vault_seal_documented_command_decrypts_awskms";
     let moto = peers::server("moto_server", "5.2.7");
@@ -228,7 +228,7 @@ async fn vault_seal_documented_command_decrypts_awskms() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_seal_flags_that_do_not_apply_are_refused() {
     let fixtures = workspace().join("sources/vault/format/tests/fixtures/vault");
     let directory = tempfile::tempdir().expect("a directory can be made");
@@ -246,7 +246,7 @@ async fn vault_seal_flags_that_do_not_apply_are_refused() {
     echoed.assert_refused("a command that does not decrypt", Code::WrongKey, &[]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_seal_of_namespace_covers_its_children() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let directory = directory.path();
@@ -280,7 +280,7 @@ async fn vault_seal_of_namespace_covers_its_children() {
     assert_eq!(got.success().json(), json!({"of": "child"}));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_seal_real_openbao_snapshots_match_api() {
     let test = "vault_seal_real_openbao_snapshots_match_api";
     let data = tests::skip::data("openbao").inspect_err(|reason| tests::skip::skip(test, reason));

@@ -8,7 +8,7 @@ use crate::vault::backup::{
     back_up_complete, outcome, restore, restore_safety, run_with_kek, start_vault,
 };
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_secrets_restore_individually_without_touching_others() {
     let test = "vault_secrets_restore_individually_without_touching_others";
     let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
@@ -172,7 +172,7 @@ async fn vault_secrets_restore_individually_without_touching_others() {
     assert_eq!(vault.get("secret/other").await["key"], "hunter-old");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_secrets_written_after_planning_are_not_overwritten() {
     let test = "vault_secrets_written_after_planning_are_not_overwritten";
     let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
@@ -194,7 +194,7 @@ async fn vault_secrets_written_after_planning_are_not_overwritten() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
     let test = "vault_secrets_keep_versions_and_settings_or_report_loss";
     let Some((vault, fleet, agent)) = start_vault(test).await else { return };

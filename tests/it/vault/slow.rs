@@ -19,7 +19,7 @@ async fn wait_for_item(agent: &Agent, path: &str) {
     .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_that_is_not_ready_delays_no_other_source() {
     let test = "vault_that_is_not_ready_delays_no_other_source";
     let Some(mut vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };

@@ -41,7 +41,7 @@ async fn write_continuously(
 }
 
 /// `STRONGROOM_VAULT_ROUNDS` sets the number of rounds.
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_backups_contain_every_write_despite_leader_faults() {
     let plan = VaultClusterOptions { nodes: 3, ..VaultClusterOptions::default() };
     let Some(mut vault) =
@@ -149,7 +149,7 @@ fn cut(archive: &[u8], number: usize, random: &mut fastrand::Rng) -> Vec<u8> {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
     let Some(mut vault) = Vault::start(
         "vault_snapshots_are_retried_after_truncation_stall_or_rekey",
@@ -245,7 +245,7 @@ fn mounts() -> Vec<u8> {
     )
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_leader_is_found_despite_a_stale_leader() {
     let deposed = VaultStub::start(fixed_snapshot(Vec::new())).await;
     deposed.behavior().is_deposed = true;
@@ -256,7 +256,7 @@ async fn vault_leader_is_found_despite_a_stale_leader() {
     assert!(agent.log().text().contains("node is not the leader"));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_intact_snapshots_fail_on_reelection_or_missing_canary() {
     let (stub, _fleet, agent) =
         start_stub_with_agent(fixed_snapshot(synthetic::archive(vec![mounts()])), &[]).await;
@@ -288,7 +288,7 @@ async fn vault_intact_snapshots_fail_on_reelection_or_missing_canary() {
 
 /// `STRONGROOM_VAULT_MIB` sets the size of the state, and `STRONGROOM_VAULT_SECRETS` the number of
 /// secrets.
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_memory_is_bounded_and_increments_are_small() {
     let (mebibytes, edition) =
         (env_number("STRONGROOM_VAULT_MIB", 320), Arc::new(AtomicU64::new(0)));

@@ -19,7 +19,7 @@ fn write_requests(vault: &Vault) -> Vec<String> {
     vault.tap.calls().into_iter().filter(|call| !call.starts_with("GET")).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_state_restore_forces_only_for_older_keys() {
     let test = "vault_state_restore_forces_only_for_older_keys";
     let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
@@ -93,7 +93,7 @@ async fn vault_state_restore_forces_only_for_older_keys() {
     assert_eq!(vault.get("secret/first").await["is"], "there");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn vault_state_restore_needs_flag_only_for_other_vault() {
     let test = "vault_state_restore_needs_flag_only_for_other_vault";
     let Some(lost) = Vault::start(

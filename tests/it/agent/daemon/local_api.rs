@@ -54,7 +54,7 @@ async fn last(
     Ok((phases, point.expect("the last message has the point")))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn local_backup_now_streams_progress_then_the_backup() {
     let mut story = AgentFixture::begin().await;
     tree::rich(&story.source());
@@ -82,7 +82,7 @@ async fn local_backup_now_streams_progress_then_the_backup() {
 }
 
 /// The agent's directory may have a long path.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn local_socket_with_a_long_path_answers() {
     let mut story = AgentFixture::begin().await;
     story.engine = None;

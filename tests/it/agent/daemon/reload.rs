@@ -22,7 +22,7 @@ async fn wait_for_finding(agent: &Agent, is_open: bool) {
     .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn agent_reloads_valid_configs_and_rejects_others() {
     let fleet = SharedFleet::fleet().await;
     let [files, gate] = ["files", "gate"].map(|name| fleet.scratch(name));

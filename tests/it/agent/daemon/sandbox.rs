@@ -19,7 +19,7 @@ fn sandboxed(inner: &Command) -> Command {
     command
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn sandboxed_agent_restart_is_not_mistaken_for_a_copy() {
     if !sandboxed(&Command::new("true")).output().is_ok_and(|done| done.status.success()) {
         return skip(

@@ -16,7 +16,7 @@ use crate::agent::tree;
 
 const BACKUPS: u64 = 70;
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn blobs_of_many_backups_are_downloaded_together() {
     let mut fixture = AgentFixture::begin().await;
     for number in 1..=BACKUPS {

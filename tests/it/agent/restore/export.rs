@@ -30,7 +30,7 @@ async fn small() -> AgentFixture {
     story
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn invariant_a1_an_export_restores_with_no_coordinator() {
     let mut story = AgentFixture::begin().await;
     tree::rich(&story.source());
@@ -51,7 +51,7 @@ async fn invariant_a1_an_export_restores_with_no_coordinator() {
     tree::assert_equal(&story.source(), &to);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn export_is_a_checksummed_tar_and_never_overwrites() {
     let story = small().await;
     let file = story.path("point.strongroom");
@@ -89,7 +89,7 @@ async fn export_is_a_checksummed_tar_and_never_overwrites() {
     assert!(!out.exists() && !story.path("never.partial").exists());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn export_cut_short_at_any_block_is_refused() {
     let story = small().await;
     let file = story.path("point.strongroom");
@@ -128,7 +128,7 @@ async fn export_cut_short_at_any_block_is_refused() {
     assert_eq!(longer.code(), Code::Damaged);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn export_with_flipped_bit_is_rejected_or_unaffected() {
     let story = small().await;
     let file = story.path("point.strongroom");
@@ -158,7 +158,7 @@ async fn export_with_flipped_bit_is_rejected_or_unaffected() {
 }
 
 /// Whatever the damage, restored items are correct and all other items are reported as lost.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn export_damage_loses_only_the_reported_items() {
     let mut story = AgentFixture::begin().await;
     let noise = |seed: u8| -> Vec<u8> {
@@ -216,7 +216,7 @@ async fn export_damage_loses_only_the_reported_items() {
     assert_eq!(try_it(&whole[..whole.len() - 512], 0).await, 0, "only its end is missing");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn export_that_is_some_other_file_is_refused() {
     let (directory, env) = (tempfile::tempdir().unwrap(), tests::env());
     let file = directory.path().join("some");
@@ -232,7 +232,7 @@ async fn export_that_is_some_other_file_is_refused() {
 
 /// The fixture was written with format version 1 from a cluster's third backup: a full backup, a
 /// delta, and an unchanged backup. Never modify it; see docs/formats-export.md.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn export_of_version_1_stays_readable() {
     proto::tls::install_crypto_provider();
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/export");

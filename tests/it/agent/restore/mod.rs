@@ -69,7 +69,7 @@ fn tree_mode(root: &Path, path: &str) -> u32 {
     std::fs::metadata(root.join(path)).unwrap().permissions().mode() & 0o7777
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn restore_again_finds_nothing_to_do() {
     let story = backed_up(tree::rich_and_large).await;
     let to = story.path("to");
@@ -485,7 +485,7 @@ async fn invariant_k3_rolled_back_manifest_is_rejected() {
     assert_eq!(error.err().unwrap().code(), Code::Rollback);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn inspect_verifies_shows_and_compares() {
     let mut story = backed_up(tree::rich_and_large).await;
     tree::write(&story.source(), "conf/new", b"new");

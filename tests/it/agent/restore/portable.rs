@@ -19,7 +19,7 @@ fn assert_tests_pass(platform: &str, tests: &[&str]) {
     assert!(done.status.success() && stdout.contains(&passed), "{stdout}");
 }
 
-#[test]
+#[tests::second_tier]
 fn portable_code_passes_the_restore_tests() {
     let tests = [
         "agent::restore::invariant_a1_the_recovery_key_alone_opens_everything",

@@ -28,7 +28,7 @@ fn runs(story: &AgentFixture) -> usize {
     std::fs::read_to_string(story.path("runs")).unwrap().lines().count()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn command_failure_keeps_the_previous_output() {
     let mut story = AgentFixture::with_keys(&[]).await;
     story.tables = DUMP;
@@ -79,7 +79,7 @@ command = ["sh", "-c", "echo secret > {output}; sleep 100 & echo $! {output} > b
 
 /// A stopping agent does not wait for the command, and Ctrl-C does not reach the command's separate
 /// process group.
-#[tokio::test(flavor = "multi_thread")]
+#[tests::second_tier(flavor = "multi_thread")]
 async fn command_is_killed_on_interrupt_and_leaves_no_plaintext() {
     let mut story = AgentFixture::with_keys(&[]).await;
     story.tables = SLOW;

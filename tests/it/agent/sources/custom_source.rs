@@ -120,7 +120,7 @@ async fn restored(story: &AgentFixture, point: &v1::Point) -> Option<KeyAndState
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn seam_state_and_key_commit_together_only_when_verified() {
     use ProofState::{Failed, Proved, Unproved};
     let (mut story, safe) = begin().await;
@@ -144,7 +144,7 @@ async fn seam_state_and_key_commit_together_only_when_verified() {
     }
 }
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn seam_stream_uploads_only_the_changed_record() {
     let (mut story, safe) = begin().await;
     story.backup().await;

@@ -40,7 +40,7 @@ async fn filters_without_a_match_are_reported() {
     assert_eq!(warnings(&serde_json::from_str(&erased.stderr).expect("JSON")).len(), 1);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn filters_printed_by_history_work_in_every_shell() {
     let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");

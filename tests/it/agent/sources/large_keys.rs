@@ -3,7 +3,7 @@
 
 use tests::{Agent, SharedFleet};
 
-#[tests::simulated]
+#[tests::simulated(second_tier)]
 async fn keys_over_size_limit_are_backed_up_as_secrets() {
     const LINE: &str = "a key, 16 bytes\n";
     let fleet = SharedFleet::fleet().await;

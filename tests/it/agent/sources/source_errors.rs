@@ -7,7 +7,7 @@ use tests::{Agent, SharedFleet};
 
 use crate::keys::validation::{contains, files_below};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn invariant_k1_command_stderr_is_reported_only_locally() {
     let fleet = SharedFleet::fleet().await;
     let place = fleet.scratch("source");
@@ -34,7 +34,7 @@ async fn invariant_k1_command_stderr_is_reported_only_locally() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn oversized_ca_or_token_of_a_source_is_refused() {
     let fleet = SharedFleet::fleet().await;
     let (place, port) = (fleet.scratch("source"), Port::reserve());

@@ -14,7 +14,7 @@ fn tables(server: &KubeServer) -> String {
     format!("[[sources]]\nkind = \"kubernetes\"\nkubeconfig = \"{}\"\n", kubeconfig.display())
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_change_triggers_backup_without_polling() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_a_change_triggers_backup_without_polling";
@@ -79,7 +79,7 @@ async fn kubernetes_a_change_triggers_backup_without_polling() {
 
 /// A server that has just started or accepted a CRD may omit kinds from discovery. They must not be
 /// treated as empty.
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_kind_missing_from_discovery_is_awaited() {
     const BOAT: &str = "example.com/Boat/shop/one";
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
@@ -134,7 +134,7 @@ async fn kubernetes_a_kind_missing_from_discovery_is_awaited() {
 
 /// Some kinds can be listed but not watched. They are backed up without repeated listing, and do
 /// not prevent watching the others.
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_kind_without_watch_is_listed_once() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_a_kind_without_watch_is_listed_once";
@@ -174,7 +174,7 @@ async fn capture_times(agent: &Agent) -> Vec<u64> {
     taken
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn schedule_of_an_agent_catches_up_once() {
     const PERIOD_MS: u64 = 5000;
     let directory = tempfile::tempdir().expect("a directory can be made").keep();

@@ -11,7 +11,7 @@ use crate::kubernetes::backup::{source, start_cluster};
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const COUNT: usize = 40;
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_dictionaries_shrink_backups_and_survive_damage() {
     let test = "kubernetes_dictionaries_shrink_backups_and_survive_damage";
     let fleet = SharedFleet::fleet().await;
@@ -82,7 +82,7 @@ async fn kubernetes_dictionaries_shrink_backups_and_survive_damage() {
     assert_eq!(restored, COUNT, "{}", output.stderr);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_dictionaries_exclude_secrets_and_other_namespaces() {
     let test = "kubernetes_dictionaries_exclude_secrets_and_other_namespaces";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -109,7 +109,7 @@ async fn kubernetes_dictionaries_exclude_secrets_and_other_namespaces() {
     assert!(added().await > 3 * data.to_string().len() as u64);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_helm_releases_are_stored_without_base64() {
     const RELEASE_BYTES: usize = 60_000;
     let test = "kubernetes_helm_releases_are_stored_without_base64";

@@ -56,7 +56,7 @@ async fn finding_kinds(agent: &Agent) -> Vec<String> {
     kinds.filter(|kind| kind.starts_with("source-")).collect()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_kinds_resolve_from_stored_discovery() {
     let test = "kubernetes_kinds_resolve_from_stored_discovery";
     // Without the CRD in the backup, only discovery data knows the names.
@@ -112,7 +112,7 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
     assert_eq!(warnings(&history).len(), 1, "{history}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_label_selectors_choose_objects_in_backups() {
     let test = "kubernetes_label_selectors_choose_objects_in_backups";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -128,7 +128,7 @@ async fn kubernetes_label_selectors_choose_objects_in_backups() {
     assert_eq!(paths(&with_key(&agent, &history).await["items"]), ["core/Secret/dock/one"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_kinds_of_older_backups_come_from_crds() {
     let test = "kubernetes_kinds_of_older_backups_come_from_crds";
     let fleet = tests::SharedFleet::fleet().await;
@@ -153,7 +153,7 @@ async fn kubernetes_kinds_of_older_backups_come_from_crds() {
     assert_eq!(paths(&history["items"]), [MOUSE]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_kinds_filter_with_unmatched_label_fails() {
     let test = "kubernetes_kinds_filter_with_unmatched_label_fails";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -166,7 +166,7 @@ async fn kubernetes_kinds_filter_with_unmatched_label_fails() {
     assert_eq!(report["unmet"], json!(["--kind secret", "-n default"]));
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_kinds_in_agent_config_use_kubectl_names() {
     let test = "kubernetes_kinds_in_agent_config_use_kubectl_names";
     let config = "include = [\"ms\", \"cm,secrets\"]\nexclude = [\"configmaps\", \"*/*/nosuch/**\"]\n\
@@ -211,7 +211,7 @@ async fn kubernetes_kinds_in_agent_config_use_kubectl_names() {
     until_true("the dropped kind is reported", is_reported).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_kinds_of_dead_aggregated_api_get_own_finding() {
     let test = "kubernetes_kinds_of_dead_aggregated_api_get_own_finding";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

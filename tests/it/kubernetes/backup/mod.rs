@@ -73,7 +73,7 @@ pub(crate) async fn newest_contains(agent: &Agent, path: &str) -> bool {
     newest(agent).await > 0 && items(agent).await.iter().any(|(item, _)| item == path)
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_collects_user_objects_and_ignores_noise() {
     let keys = "keys = [\"core/Secret/shop/unseal\"]\nstatus = [\"core/Namespace/shop\"]\n";
     let Some((_fleet, server, agent)) =
@@ -228,7 +228,7 @@ pub(crate) async fn account_with_permissions(
     (kubeconfig, table)
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_printed_permissions_are_enough_to_restore() {
     let test = "kubernetes_printed_permissions_are_enough_to_restore";
     // Some distributions enable this plugin. Setting `blockOwnerDeletion` then requires permissions
@@ -302,7 +302,7 @@ async fn kubernetes_printed_permissions_are_enough_to_restore() {
     assert_eq!(pod["spec"]["ephemeralContainers"][0]["name"], "shell");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_printed_permissions_suffice_and_gaps_are_named";

@@ -47,7 +47,7 @@ fn crane() -> Value {
         "spec": {"lift": 40}, "status": {"phase": "Succeeded", "certificate": "A-7"}})
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_modified_builtin_objects_are_restored() {
     let Some((_fleet, server, agent)) =
         start_cluster("kubernetes_modified_builtin_objects_are_restored", "").await

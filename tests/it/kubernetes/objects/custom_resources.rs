@@ -25,7 +25,7 @@ async fn create(server: &KubeServer, url: &str, object: &Value) {
         .await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_new_schema_defaults_are_not_conflicts() {
     let test = "kubernetes_new_schema_defaults_are_not_conflicts";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -90,7 +90,7 @@ async fn kubernetes_new_schema_defaults_are_not_conflicts() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_status_survives_differing_subresources() {
     let test = "kubernetes_status_survives_differing_subresources";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

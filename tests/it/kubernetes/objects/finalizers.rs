@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{note, outcome, restore};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_overwritten_objects_keep_current_finalizers() {
     let test = "kubernetes_overwritten_objects_keep_current_finalizers";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

@@ -17,7 +17,7 @@ kind: ClusterRole
 metadata: {name: {{ .Release.Namespace }}-reader}
 ";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_helm_releases_are_restored_as_units() {
     let Some(shell) = KubeShell::start("kubernetes_helm_releases_are_restored_as_units", &[]).await
     else {

@@ -23,7 +23,7 @@ const OBJECTS: &str = r"
   spec: {defaultBackend: {service: {name: a, port: {number: 80}}}}
 ";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_operator_rules_adapt_restores_and_copies() {
     let Some(shell) =
         KubeShell::start("kubernetes_operator_rules_adapt_restores_and_copies", &[]).await
@@ -131,7 +131,7 @@ async fn kubernetes_operator_rules_adapt_restores_and_copies() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_second_restore_repairs_field_managers() {
     let Some(shell) =
         KubeShell::start("kubernetes_second_restore_repairs_field_managers", &[]).await

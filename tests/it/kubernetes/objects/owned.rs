@@ -23,7 +23,7 @@ fn owned(name: &str, owner: &str, uid: &Value) -> Value {
         "data": {"k": "MQ=="}})
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_dependents_survive_owner_recreation() {
     let test = "kubernetes_dependents_survive_owner_recreation";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
@@ -113,7 +113,7 @@ async fn kubernetes_dependents_survive_owner_recreation() {
     assert!(server.has(&child).await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_workloads_and_services_restore_alongside_originals() {
     let test = "kubernetes_workloads_and_services_restore_alongside_originals";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -208,7 +208,7 @@ async fn kubernetes_workloads_and_services_restore_alongside_originals() {
     assert_eq!(server.get(&inner).await["spec"]["type"], "ClusterIP");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_objects_restore_where_plain_apply_fails() {
     let test = "kubernetes_objects_restore_where_plain_apply_fails";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

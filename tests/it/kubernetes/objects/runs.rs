@@ -39,7 +39,7 @@ async fn create_with_status(
     path
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_finished_runs_are_not_restored() {
     let Some((_fleet, server, agent)) =
         start_cluster("kubernetes_finished_runs_are_not_restored", "").await
@@ -94,7 +94,7 @@ async fn kubernetes_finished_runs_are_not_restored() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_jobs_finished_are_skipped_despite_everything_setting() {
     let test = "kubernetes_jobs_finished_are_skipped_despite_everything_setting";
     let policy = "everything = true\ninclude = [\"Job\"]\n";

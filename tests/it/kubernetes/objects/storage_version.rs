@@ -46,7 +46,7 @@ async fn backed_up_spec(agent: &Agent, name: &str) -> Value {
     object["spec"].clone()
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_fields_of_an_earlier_stored_version_survive() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_fields_of_an_earlier_stored_version_survive";

@@ -24,7 +24,7 @@ async fn remove_finalizers(server: &KubeServer, path: &str) {
     assert!(!server.has(path).await, "{path}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_terminating_objects_are_skipped_unless_included() {
     let test = "kubernetes_terminating_objects_are_skipped_unless_included";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -138,7 +138,7 @@ pub(crate) async fn paste(cli: &Cli, line: &str) -> CliOutput {
     Cli::finish(shell).await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     let test = "kubernetes_errors_recommend_a_backup_from_before_the_deletion";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
@@ -218,7 +218,7 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     assert_eq!(server.get(&format!("{maps}/web")).await["data"], web["data"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_restore_completes_an_interrupted_recreate() {
     let test = "kubernetes_a_restore_completes_an_interrupted_recreate";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };

@@ -40,7 +40,7 @@ async fn prepare(server: &mut KubeServer) {
     server.create("/apis/storage.k8s.io/v1/storageclasses", &class).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_bound_volume_keeps_its_size_and_its_data() {
     let test = "kubernetes_a_bound_volume_keeps_its_size_and_its_data";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
@@ -79,7 +79,7 @@ async fn kubernetes_a_bound_volume_keeps_its_size_and_its_data() {
     assert_eq!(outcome(&report, "core/PersistentVolume/disk"), "unchanged");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_the_volume_of_skipped_pvc_is_skipped() {
     let test = "kubernetes_the_volume_of_skipped_pvc_is_skipped";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };

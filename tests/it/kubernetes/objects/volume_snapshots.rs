@@ -45,7 +45,7 @@ async fn create_snapshot(server: &KubeServer, name: &str) -> (String, String) {
     (format!("{all}/{name}"), path)
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_snapshots_of_volumes_are_restored_as_preprovisioned() {
     let test = "kubernetes_snapshots_of_volumes_are_restored_as_preprovisioned";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

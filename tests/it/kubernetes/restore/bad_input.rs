@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{note, outcome, restore};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_bad_input_fails_only_affected_objects() {
     let test = "kubernetes_bad_input_fails_only_affected_objects";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };

@@ -12,7 +12,7 @@ use tests::{KubeProxy, KubeProxyFault};
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{SHOP, arguments_by, outcome, restore, start_watched_cluster};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     let Some((_fleet, server, agent)) =
         start_cluster("kubernetes_objects_restore_and_conflicts_are_saved_first", "").await
@@ -165,7 +165,7 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     );
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_restore_at_time_handles_conflicts_and_resumes() {
     const MAPS: usize = 400;
     let test = "kubernetes_restore_at_time_handles_conflicts_and_resumes";

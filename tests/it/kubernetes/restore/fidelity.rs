@@ -9,7 +9,7 @@ use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer};
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{note, outcome, restore, restore_by};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_restore_reproduces_objects_and_field_ownership() {
     let test = "kubernetes_restore_reproduces_objects_and_field_ownership";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };

@@ -18,7 +18,7 @@ async fn restore_both(agent: &Agent, server: &KubeServer, to: &Path, more: &[&st
     restore(agent, server, &[&to[..], more].concat()).await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_objects_and_files_restore_together() {
     let machine = tempfile::tempdir().expect("a directory can be made");
     std::fs::create_dir(machine.path().join("pki")).expect("made");

@@ -92,7 +92,7 @@ async fn assert_equal(servers: [&KubeServer; 2], path: &str) {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_manifests_apply_with_the_documented_command() {
     let test = "kubernetes_manifests_apply_with_the_documented_command";
     let Some(shell) = KubeShell::start(test, &[]).await else { return };
@@ -144,7 +144,7 @@ async fn kubernetes_manifests_apply_with_the_documented_command() {
     assert_equal(servers, "/apis/apps/v1/namespaces/shop/deployments/web").await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_copied_releases_stay_readable_for_helm() {
     let test = "kubernetes_copied_releases_stay_readable_for_helm";
     let Some(shell) = KubeShell::start(test, &[]).await else { return };

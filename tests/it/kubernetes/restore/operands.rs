@@ -59,7 +59,7 @@ fn paths(objects: &Value) -> Vec<&str> {
     paths
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_named_objects_restore_into_the_current_context() {
     let Some((_fleet, server, agent)) =
         start_cluster("kubernetes_named_objects_restore_into_the_current_context", "").await
@@ -133,7 +133,7 @@ async fn kubernetes_named_objects_restore_into_the_current_context() {
     assert!(!other.has("/api/v1/namespaces/shop").await);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_selectors_support_every_operator() {
     let Some((_fleet, server, agent)) =
         start_cluster("kubernetes_selectors_support_every_operator", "").await
@@ -163,7 +163,7 @@ async fn kubernetes_selectors_support_every_operator() {
     }
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn first_restore_reports_verification_in_one_line() {
     let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");
@@ -185,7 +185,7 @@ async fn first_restore_reports_verification_in_one_line() {
     assert_eq!(report["trust"]["freshness"], "unproven");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_contexts_are_honored_in_a_pod() {
     let test = "kubernetes_contexts_are_honored_in_a_pod";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

@@ -9,7 +9,7 @@ use tests::wait::until;
 use crate::kubernetes::backup::{account_with_permissions, apply, start_cluster};
 use crate::kubernetes::restore::{note, outcome, restore_by};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_restore_keeps_its_own_permissions() {
     let test = "kubernetes_a_restore_keeps_its_own_permissions";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

@@ -86,7 +86,7 @@ async fn wait_until_served(
     .await
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_prometheus_restores_with_only_recovery_key() {
     let test = "kubernetes_prometheus_restores_with_only_recovery_key";
     let Some(data) = tests::skip::kube_prometheus() else {

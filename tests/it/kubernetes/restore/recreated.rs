@@ -6,7 +6,7 @@ use tests::wait::until;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{SHOP, note, outcome, restore};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_a_restored_volume_binds_to_its_pvc() {
     let test = "kubernetes_a_restored_volume_binds_to_its_pvc";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else {
@@ -80,7 +80,7 @@ async fn kubernetes_a_restored_volume_binds_to_its_pvc() {
     until("they are bound again", bound).await;
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_status_is_restored_on_created_objects() {
     let test = "kubernetes_status_is_restored_on_created_objects";
     let policy = "status = [\"example.com/Boat\", \"example.com/Raft\"]\n";
@@ -144,7 +144,7 @@ async fn kubernetes_status_is_restored_on_created_objects() {
 
 /// A namespace can have an owner, such as a tenant, and the cluster deletes a token Secret whose
 /// ServiceAccount is missing.
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_owned_namespace_and_token_are_restored() {
     let test = "kubernetes_owned_namespace_and_token_are_restored";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };

@@ -209,7 +209,7 @@ fn without_managers(mut object: Value) -> Value {
     object
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_strategic_patches_agree_with_the_server() {
     let (test, directory) =
         ("kubernetes_strategic_patches_agree_with_the_server", tempfile::tempdir().unwrap());

@@ -6,7 +6,7 @@ use tests::wait::until;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{note, outcome, restore};
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_objects_restore_without_namespace_in_backup() {
     let test = "kubernetes_objects_restore_without_namespace_in_backup";
     let more = "include = [\"core/*/shop/**\"]\n";
@@ -30,7 +30,7 @@ async fn kubernetes_objects_restore_without_namespace_in_backup() {
     assert!(message.contains("labels"), "{message}");
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_service_accounts_restored_without_bindings_get_warning() {
     let test = "kubernetes_service_accounts_restored_without_bindings_get_warning";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };

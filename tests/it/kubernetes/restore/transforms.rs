@@ -30,7 +30,7 @@ const STRATEGIC_PATCH: &str = "spec: {template: {spec: {\
     containers: [{name: mesh, $patch: delete}, {name: log, image: log, resources: {limits: {cpu: '0.5'}}}, \
     {name: main, args: [b], env: [{name: B, value: null}, {name: D, value: d}]}]}}}";
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_transforms_are_previewed_applied_and_compared() {
     let Some(shell) =
         KubeShell::start("kubernetes_transforms_are_previewed_applied_and_compared", &[]).await
@@ -85,7 +85,7 @@ async fn kubernetes_transforms_are_previewed_applied_and_compared() {
     to_directory.assert_refused("a directory", Code::InvalidArgument, &["--map-image"]);
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_yaml_manifests_apply_unchanged() {
     let Some(shell) = KubeShell::start("kubernetes_yaml_manifests_apply_unchanged", &[]).await
     else {
@@ -144,7 +144,7 @@ const INJECTOR: &str = r#"
 - {apiVersion: admissionregistration.k8s.io/v1beta1, kind: MutatingAdmissionPolicyBinding, metadata: {name: mesh}, spec: {policyName: mesh}}
 "#;
 
-#[tokio::test]
+#[tests::second_tier]
 async fn kubernetes_transform_avoids_a_second_sidecar() {
     let flags = [
         "--feature-gates=MutatingAdmissionPolicy=true",
