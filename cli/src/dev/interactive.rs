@@ -10,7 +10,7 @@ use client::{Observer, Result};
 use tokio_util::sync::CancellationToken;
 
 use super::demo::{Demo, INCIDENT_CLUSTER};
-use super::state::{COORDINATORS, RECOVERY_KEY};
+use super::state::{COORDINATORS, EMPTY_KUBECONFIG, RECOVERY_KEY};
 use crate::commands::ui::TerminalMessages;
 
 /// Interval between checks that all processes are still running.
@@ -81,6 +81,7 @@ impl Demo<'_> {
         text.push_str(&format!("\nTry it in another terminal:\n  cd {}\n", quoted(&root)));
         let (program, directory) = self.program();
         text.push_str("  export STRONGROOM_OPERATOR_DIR=$PWD/operator");
+        text.push_str(&format!(" KUBECONFIG=$PWD/{EMPTY_KUBECONFIG}"));
         if let Some(directory) = directory {
             text.push_str(&format!(" PATH={}:$PATH", quoted(&directory)));
         }
@@ -90,8 +91,8 @@ impl Demo<'_> {
             text.push_str(&format!("  {program} {command}\n"));
         }
         text.push_str(
-            "The simulated clusters are read-only, so replace --to-kubernetes in a suggested \
-             command with\n--to DIR --format yaml.\n",
+            "That shell ignores your kubeconfig, and the simulated clusters are read-only.\nIn a \
+             suggested command, replace --to-kubernetes with --to DIR --format yaml.\n",
         );
         if !has_kubectl {
             text.push_str("Install kubectl to query any backup with `strongroom open`.\n");
@@ -102,11 +103,10 @@ impl Demo<'_> {
             );
         }
         text.push_str(&format!("\nOpen the web UI:\n{url}\n"));
-        text.push_str(
+        text.push_str(&format!(
             "\nOnly this demo keeps the recovery key in a file. In production, you split it among \
-             several people.\nCtrl-C stops the demo. That directory holds its data and logs; delete it \
-             to start over.\n",
-        );
+             several people.\nCtrl-C stops the demo. To start over, delete {root}.\n",
+        ));
         screen.text(&text)
     }
 

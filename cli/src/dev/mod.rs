@@ -81,7 +81,7 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
             proto_types::Code::Unavailable,
             "interrupted",
         )
-        .with_remedy("run it again with the same --data directory to continue with a new example cluster")),
+        .with_remedy("run the same command again to continue")),
     };
     let result = demo.add_error_context(result);
     let stopped = demo.stop_all().await;

@@ -44,6 +44,8 @@ const MANAGED_ENTRIES: [&str; 12] = [
 /// File in the operator directory that holds the unsplit recovery key. The demo needs no share
 /// holders.
 pub(super) const RECOVERY_KEY: &str = "recovery.key";
+/// A kubeconfig without contexts, which keeps the UI and the suggested commands off the user's clusters.
+pub(super) const EMPTY_KUBECONFIG: &str = "operator/empty.kubeconfig";
 const STATE_FILE: &str = "dev.json";
 const VERSION: u32 = 1;
 

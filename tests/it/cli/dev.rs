@@ -100,6 +100,16 @@ async fn assert_only_problem_is_the_deletion(typed: &[&str], clusters: usize) {
     );
 }
 
+/// Asserts that the restore that `find` suggests does not use the user's own kubeconfig.
+async fn assert_own_kubeconfig_is_ignored(typed: &[&str], directory: &Path) {
+    let own = directory.join("own.kubeconfig");
+    std::fs::write(&own, "clusters: [").expect("a file");
+    let before = format!("export KUBECONFIG={}", own.display());
+    let restore = "! strongroom restore prod-eu@5 -n payments --to-kubernetes 2>&1";
+    let error = run_in_shell(&[&before, typed[0], typed[1], restore]).await;
+    assert!(error.contains("context") && !error.contains("own.kubeconfig"), "{error}");
+}
+
 /// Follows the Restore button of the demo's problem, and accepts the form's default directory.
 async fn restore_payments_in_ui(ui: &UiSession) {
     let after = |page: &str, start: &str| {
@@ -137,6 +147,7 @@ async fn dev_prints_commands_that_work_verbatim() {
     );
     let typed = suggested_commands(&printed);
     assert_only_problem_is_the_deletion(&typed, 4).await;
+    assert_own_kubeconfig_is_ignored(&typed, directory.path()).await;
     // Skip the first two lines, whose length depends on the test directory's path.
     let long: Vec<_> = typed.iter().skip(2).filter(|line| line.len() > 100).collect();
     assert!(typed.len() >= 7 && long.is_empty(), "{long:?} of {typed:#?}");

@@ -10,7 +10,7 @@ use ui::{UiOptions, UiServer};
 
 use crate::commands::ui::{TerminalMessages, serve};
 use crate::dev::demo::Demo;
-use crate::dev::state::RECOVERY_KEY;
+use crate::dev::state::{EMPTY_KUBECONFIG, RECOVERY_KEY};
 
 impl Demo<'_> {
     /// Starts the UI, and returns its sign-in link.
@@ -22,7 +22,7 @@ impl Demo<'_> {
         let session = Session::new(Some(operator), context.env.clone(), Arc::new(TerminalMessages))
             .with_undo_directory(undo);
         // Without a context, the UI restores objects as YAML files, never into the user's clusters.
-        let kubeconfig = self.state.path("operator/empty.kubeconfig");
+        let kubeconfig = self.state.path(EMPTY_KUBECONFIG);
         proto::atomic_file::write_atomically(&kubeconfig, b"apiVersion: v1\nkind: Config\n")?;
         let options = UiOptions {
             session: session.with_time_zone(context.now.time_zone().clone()),
