@@ -76,12 +76,13 @@ fn package_and_tarball_contain_binary_units_and_user() {
         .args([&made, &strongroom()]));
     let mut names = names.lines().map(PathBuf::from);
 
+    let tarball = names.next().expect("a tarball");
     std::fs::create_dir(&from_tarball).expect("a directory");
     run(Command::new("tar")
         .args(["--extract", "--preserve-permissions", "--strip-components=1", "--directory"])
         .arg(&from_tarball)
         .arg("--file")
-        .arg(names.next().expect("a tarball")));
+        .arg(&tarball));
     let files = [
         "INSTALL",
         "LICENSE",
@@ -108,7 +109,7 @@ fn package_and_tarball_contain_binary_units_and_user() {
         Err(reason) => skip("package_*: man pages", &reason),
     }
 
-    let symbols = names.next().expect("a symbol file");
+    let symbols = tarball.with_extension("").with_extension("debug.gz");
     assert_symbols_are_separate(&from_tarball.join("strongroom"), &symbols);
 
     let Some(package) = names.next() else {

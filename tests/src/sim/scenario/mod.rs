@@ -1,6 +1,6 @@
 //! Runs an ordinary fleet test in virtual time.
 //!
-//! A test that is marked `#[tests::simulated]` instead of `#[tokio::test]` uses the same fixtures:
+//! A test that is marked `#[tests::simulated]` instead of `#[tests::second_tier]` uses the same fixtures:
 //! [`Fleet`](crate::Fleet), [`Agent`](crate::Agent), [`Cli`](crate::Cli) and the others. Each
 //! coordinator or agent that they start becomes a simulated host, and CLI commands run on the
 //! test's own host. All of them share one thread, an in-memory network and a virtual clock, so
