@@ -29,7 +29,7 @@ fn codec_rejects_other_versions_and_empty_input() {
             codec::read_state(&mut &state[..]).unwrap_err(),
         ] {
             assert!(
-                matches!(error, DecodeError::UnsupportedVersion { found, newest: 1, .. } if found == version.into())
+                matches!(error, DecodeError::UnsupportedVersion { found, newest: 1, .. } if found == u16::from(version))
             );
             assert_eq!(error.code(), Code::UnsupportedVersion);
         }
