@@ -33,6 +33,8 @@ pub(crate) struct AssignmentState {
     pub(crate) tasks: Vec<v1::AssignedTask>,
     /// The hash of the access log's last entry, if there is a log.
     pub(crate) access_log_head: Option<AccessHash>,
+    /// Whether the cluster has had no backup since the fleet was recovered.
+    needs_backup: bool,
 }
 
 /// The agent's schedules from policies and its open tasks.
@@ -84,6 +86,7 @@ impl Assignment {
         let mut has_changed = false;
         self.state.send_if_modified(|state| {
             has_changed = state.saved.schedules != schedules;
+            state.needs_backup = message.needs_backup;
             let head = AccessHash::from_slice(&message.access_log_head).ok();
             let has_new_head = std::mem::replace(&mut state.access_log_head, head) != head;
             let is_modified = has_changed || has_new_head || state.tasks != message.tasks;
@@ -99,6 +102,10 @@ impl Assignment {
     }
 
     /// Returns whether a policy schedules backups.
+    pub(crate) fn needs_backup(&self) -> bool {
+        self.state.borrow().needs_backup
+    }
+
     pub(crate) fn has_schedule(&self) -> bool {
         !self.state.borrow().saved.schedules.is_empty()
     }

@@ -17,7 +17,8 @@ proto_types::finding_kinds! {
     /// A cluster's backups have failed for five minutes, although the coordinators and sources are
     /// reachable. New changes are not backed up.
     BACKUP_FAILING = "backup-failing", Critical, ByItself,
-        "check the agent's log for the cause. A full disk under state_dir is a common one";
+        "check the agent's log for the cause, such as a full bucket or a full disk under state_dir. \
+         Then run `strongroom backup now --cluster NAME`";
     /// The coordinators' newest backup of a cluster is not the one that they last acknowledged
     /// to its agent. Backups were lost, or a coordinator is faulty or compromised.
     HEAD_ROLLED_BACK = "head-rolled-back", Critical, ByPerson,

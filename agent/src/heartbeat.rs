@@ -96,12 +96,17 @@ impl AgentHeartbeatSender {
     /// Fails if this instance is on standby. Sends a heartbeat first unless there is a recent
     /// confirmation.
     pub(crate) async fn require_active(&self) -> Result<(), BackupError> {
-        let confirmed_ms = self.with(|activity| activity.confirmed_ms);
-        let now_ms = self.env.clock.elapsed_millis();
-        if confirmed_ms.is_some_and(|at| now_ms.saturating_sub(at) < FRESH_MS) {
+        if self.is_confirmed() {
             return Ok(());
         }
         self.send_heartbeat(false).await
+    }
+
+    /// Returns whether the coordinators have answered a recent heartbeat.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        let confirmed_ms = self.with(|activity| activity.confirmed_ms);
+        let now_ms = self.env.clock.elapsed_millis();
+        confirmed_ms.is_some_and(|at| now_ms.saturating_sub(at) < FRESH_MS)
     }
 
     /// Returns whether another instance is known to be active.

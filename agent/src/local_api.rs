@@ -328,19 +328,15 @@ impl LocalAgentService {
     pub(crate) fn failing(&self) -> Option<Code> {
         let state = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         let (code, first, last) = state.failing?;
+        // Storage that rejected one backup, such as a full bucket, would reject the next one too.
+        let is_lasting = UNREACHABLE_CODES.contains(&code) || code == Code::NoSpace;
+        let last = if is_lasting { self.env.clock.elapsed_millis() } else { last };
         (last.saturating_sub(first) >= FAILING_MILLIS).then_some(code)
     }
 
     /// Returns the monitor of the disk on which backups are encrypted.
     pub(crate) fn disk(&self) -> &AgentDiskMonitor {
         &self.disk
-    }
-
-    /// Returns whether a failure now would be reported as persistent.
-    fn is_failing_persistently(&self) -> bool {
-        let now = self.env.clock.elapsed_millis();
-        let state = self.status.lock().unwrap_or_else(PoisonError::into_inner);
-        state.failing.is_some_and(|(_, first, _)| now.saturating_sub(first) >= FAILING_MILLIS)
     }
 
     /// Raises and clears findings.
@@ -433,15 +429,9 @@ impl LocalAgentService {
         };
         let took_ms = self.env.clock.elapsed_millis().saturating_sub(began);
         self.disk.record_result(&result);
-        let is_fleet_away = match &result {
-            // The coordinators may be reachable but unable to store anything.
-            Err(error)
-                if UNREACHABLE_CODES.contains(&error.code()) && self.is_failing_persistently() =>
-            {
-                engine.poll_key_requests().await.is_err()
-            }
-            _ => false,
-        };
+        // The coordinators may be reachable but unable to store anything.
+        let is_fleet_away = result.as_ref().is_err_and(|it| UNREACHABLE_CODES.contains(&it.code()))
+            && !self.heartbeat_sender.is_confirmed();
         self.update_status(|status| {
             status.busy = false;
             status.engine = engine.status();
@@ -456,7 +446,7 @@ impl LocalAgentService {
                 }
                 Err(_) if is_fleet_away => None,
                 Err(error) => {
-                    let first = status.failing.map_or(now, |(_, first, _)| first);
+                    let first = status.failing.map_or(began, |(_, first, _)| first);
                     Some((error.code(), first, now))
                 }
             };

@@ -35,6 +35,7 @@ mod key_bundle;
 mod keyring;
 mod keys;
 mod manifest;
+mod note;
 mod packing;
 mod personal_key;
 mod read_key;

@@ -97,6 +97,26 @@ tests:
               runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomfindingwarning"
       - {eval_time: 72m, alertname: StrongroomFindingWarning}
 
+  - name: a second loss while the first is open
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="source-mass-deletion", member_cluster="harbour", severity="warning"}', values: _x5 1x120 2x70}
+      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="source-mass-deletion", member_cluster="mill", severity="info"}', values: _x5 1x190}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: StrongroomDataLoss}
+      - eval_time: 6m
+        alertname: StrongroomDataLoss
+        exp_alerts: &loss
+          - exp_labels: {severity: critical, job: strongroom, member_cluster: harbour}
+            exp_annotations:
+              summary: "Data was deleted or overwritten in cluster harbour"
+              description: "Run `strongroom finding list --cluster harbour` for the command that restores it."
+              runbook: docs/operations/alerts.md#strongroomdataloss
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomdataloss"
+      - {eval_time: 100m, alertname: StrongroomDataLoss}
+      - {eval_time: 130m, alertname: StrongroomDataLoss, exp_alerts: *loss}
+      - {eval_time: 190m, alertname: StrongroomDataLoss}
+
   - name: one fleet is down while another has a leader
     interval: 1m
     input_series:

@@ -21,6 +21,21 @@ groups:
           runbook: docs/operations/alerts.md#strongroomclusternotbackedup
           runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomclusternotbackedup"
 
+      - alert: StrongroomDataLoss
+        # Fires for an hour after each loss, so that an open finding does not hide the next one.
+        expr: |
+          sum by (job, member_cluster) (max by (job, member_cluster, kind) (strongroom_findings_standing{severity="warning", kind=~"source-(mass-deletion|mass-overwrite|part-emptied)"}))
+          > (
+            sum by (job, member_cluster) (max by (job, member_cluster, kind) (strongroom_findings_standing{severity="warning", kind=~"source-(mass-deletion|mass-overwrite|part-emptied)"} offset 1h))
+            or 0 * max by (job, member_cluster) (strongroom_findings_standing)
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: "Data was deleted or overwritten in cluster {{ $labels.member_cluster }}"
+          description: "Run `strongroom finding list --cluster {{ $labels.member_cluster }}` for the command that restores it."
+          runbook: docs/operations/alerts.md#strongroomdataloss
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomdataloss"
+
       - alert: StrongroomAgentSilent
         expr: time() - (max by (job, member_cluster) (strongroom_cluster_agent_seen_timestamp_seconds) > 0) > 3600
         for: 10m

@@ -24,6 +24,12 @@ pub fn item_type_of(item: &Item) -> Option<&'static SourceItemType> {
     all.find(|items| items.kind == item.kind)
 }
 
+/// Returns the kind of source that an API object comes from. Returns `None` for other items, which
+/// do not identify their source.
+pub fn kind_of_object(item: &Item) -> Option<&'static SourceKind> {
+    (item.kind == bundle::ItemKind::Object).then_some(&source_kubernetes::KIND)
+}
+
 /// Looks up a kind by name.
 pub fn kind_named(name: &str) -> Option<&'static SourceKind> {
     KINDS.into_iter().find(|kind| kind.name == name)

@@ -85,6 +85,11 @@ impl Deletions {
         let Some(Some(Ok(all))) = self.lookup(finding) else { return Vec::new() };
         let mut own = Vec::from_iter(all.iter().filter(|it| {
             finding.held_points.contains(&it.held)
+                && finding
+                    .loss
+                    .as_ref()
+                    .and_then(|it| it.end_point)
+                    .is_none_or(|end| it.last_backup < end)
                 && (finding.subject.is_empty() || finding.subject == it.source)
         }));
         own.sort_by_key(|it| (it.is_recreated, std::cmp::Reverse(it.deleted)));

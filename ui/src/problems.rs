@@ -2,7 +2,7 @@
 //! problem's kind and fields, never on its message.
 
 use client::backup::DeletedNamespace;
-use client::datetime::{self, BEFORE_DELETION};
+use client::datetime;
 use client::fleet::findings::FindingView;
 use client::fleet::status::health_summary::{HealthProblem, ProblemCause};
 use client::fleet::verdict::kind;
@@ -142,8 +142,7 @@ impl ProblemRow {
         finding: &FindingView,
         deletions: &Deletions,
     ) {
-        // A loss can span several backups. The oldest held one precedes all of it.
-        let held = format!("{cluster}@{}", finding.held_points.iter().min().unwrap_or(&0));
+        let held = format!("{cluster}@{}", finding.last_good_point().unwrap_or(0));
         let (namespaces, lookup) = (deletions.of(finding), deletions.lookup(finding));
         let (mut can_decrypt, mut note) = (request.keys().is_ok(), String::new());
         match lookup {
@@ -169,9 +168,14 @@ impl ProblemRow {
                 [only] => format!("the namespace, which is in {cluster}@{}", only.last_backup),
                 _ => "the namespaces".to_owned(),
             };
+            let loss = finding
+                .loss
+                .as_ref()
+                .map(|it| format!(" {cluster} --loss {}", it.id))
+                .unwrap_or_default();
             let fix = format!(
                 "if this was not intended, {first_step}restore {object}. When you no longer need the \
-                 held backup, run `strongroom finding clear`"
+                 held backup, run `strongroom finding clear{loss}`"
             );
             self.fix = spans(&fix, Some(cluster));
         }
@@ -185,7 +189,10 @@ impl ProblemRow {
         let form = Params::default().with("cluster", cluster);
         for namespace in namespaces.iter().take(RESTORE_BUTTONS_MAX) {
             let source = if namespace.has_other_sources { namespace.source.as_str() } else { "" };
-            let form = form.clone().with("at", BEFORE_DELETION).with("source", source);
+            let form = form
+                .clone()
+                .with("at", format!("{cluster}@{}", namespace.last_backup))
+                .with("source", source);
             let form = form.with("target", "to-kubernetes");
             let url = form.with("namespace", &namespace.name).url("/restores");
             let object = format!("namespace {}", namespace.name);
@@ -207,6 +214,10 @@ impl ProblemRow {
         let is_loading = matches!(lookup, Some(None));
         if !is_loading && (namespaces.is_empty() || namespaces.len() > RESTORE_BUTTONS_MAX) {
             let url = form.clone().with("at", &held).with("source", &finding.subject);
+            let url = url.with(
+                "loss",
+                finding.loss.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
+            );
             let label = format!("Restore from {held}");
             self.links.push(ProblemLink::new(
                 &label,

@@ -21,7 +21,8 @@ pub(crate) const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The fields that are passed as the flag of the same name, once for each line.
-const FLAG_FIELDS: [&str; 14] = [
+const FLAG_FIELDS: [&str; 15] = [
+    "loss",
     "source",
     "namespace",
     "kind",
@@ -60,7 +61,8 @@ const OTHER_FLAGS: [&str; 8] = [
     "safety-dir",
 ];
 /// The fields that select some of a backup's items, with their names in a sentence.
-const SELECTION_FIELDS: [(&str, &str); 5] = [
+const SELECTION_FIELDS: [(&str, &str); 6] = [
+    ("loss", "loss "),
     ("namespace", "namespace "),
     ("helm-release", "Helm release "),
     ("kind", "kind "),

@@ -262,12 +262,10 @@ impl TimelineFacts<'_> {
                 deletions.insert(before, row("deletion", at_ms, &text));
             }
             if finding.is_data_loss() {
-                if let Some(held) =
-                    finding.held_points.iter().max().filter(|_| namespaces.is_empty())
-                {
+                if let Some(held) = finding.last_good_point().filter(|_| namespaces.is_empty()) {
                     let text = format!("Data loss after {cluster}@{held} ({})", finding.kind);
                     deletions
-                        .entry(*held)
+                        .entry(held)
                         .or_insert_with(|| row("deletion", finding.since_ms, &text));
                 }
             } else if finding.severity == "critical" && finding.kind != kind::RPO_MISSED {

@@ -208,3 +208,49 @@ fn a_cluster_is_an_argument_or_a_flag() {
         }
     }
 }
+
+/// The values in a finding's commands that only the user can supply.
+const USER_VALUES: [&str; 9] =
+    ["FILE", "DIR", "URL", "HOST:PORT", "SHARE", "ADMIN", "PATH", "NEW_NAME", "NUMBER"];
+
+#[test]
+fn every_command_of_a_finding_is_complete() {
+    let mut problems = Vec::new();
+    for (_, kind) in crate::finding_kinds::all() {
+        let finding = proto::v1::Finding {
+            kind: kind.name.to_owned(),
+            cluster_name: "harbour".to_owned(),
+            subject: "17".to_owned(),
+            remedy: kind.remedy.to_owned(),
+            held_points: vec![4],
+            ..Default::default()
+        };
+        let remedy = client::fleet::findings::FindingView::from(&finding).remedy;
+        for line in remedy.split('`').skip(1).step_by(2).filter(|it| it.starts_with("strongroom "))
+        {
+            let words = shlex::split(line.split(" | ").next().unwrap()).unwrap();
+            let is_open = |word: &&String| {
+                word.len() > 1 && word.chars().all(|c| c.is_ascii_uppercase() || "_:".contains(c))
+            };
+            let open = words.iter().filter(is_open).find(|it| !USER_VALUES.contains(&it.as_str()));
+            let words: Vec<String> = words
+                .iter()
+                .map(|it| it.replace("HOST:PORT", "a:1").replace("NUMBER", "1"))
+                .collect();
+            let arguments: Vec<OsString> = words.iter().map(OsString::from).collect();
+            let problem = match PARSER.with_borrow_mut(|parser| try_parse_with(parser, &arguments))
+            {
+                _ if open.is_some() => Some(format!("{open:?} is not filled in")),
+                Err(error) => Some(error.to_string()),
+                Ok(_) if words[1] == "restore" => {
+                    restore::parse_request(&words[2..]).err().map(|error| error.to_string())
+                }
+                Ok(_) => None,
+            };
+            problems.extend(
+                problem.map(|it| format!("{}: {line}: {:.90}", kind.name, it.replace('\n', " "))),
+            );
+        }
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+}

@@ -2,8 +2,8 @@
 //! reports about the fleet, its coordinators and its clusters.
 
 use clap::{Args, Subcommand};
-use client::Result;
 use client::fleet::findings::{FindingKey, FindingView};
+use client::{Error, Result};
 use point::text::escape::plain;
 use serde::Serialize;
 
@@ -43,11 +43,16 @@ pub struct ListArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   # Confirm that a source was emptied on purpose
-  strongroom finding clear --kind source-emptied --cluster prod-eu --subject vault")]
+  strongroom finding clear --kind source-emptied --cluster prod-eu --subject vault
+  # Accept one loss, and release its backup
+  strongroom finding clear prod-eu --loss 45")]
 pub struct ClearArgs {
     /// Kind of the finding, as shown by `finding list`
-    #[arg(long, value_name = "KIND")]
-    pub kind: String,
+    #[arg(long, value_name = "KIND", required_unless_present = "loss")]
+    pub kind: Option<String>,
+    /// Clear only the loss with this ID. With --kind, every loss of that kind and subject is cleared
+    #[arg(long, value_name = "ID", conflicts_with_all = ["kind", "node", "subject"])]
+    pub loss: Option<u64>,
     /// Cluster that the finding belongs to
     #[arg(value_name = "CLUSTER", conflicts_with_all = ["cluster", "node"])]
     pub cluster_name: Option<String>,
@@ -93,13 +98,24 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
 
 async fn clear(arguments: ClearArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let ClearArgs { kind, cluster_name, cluster, node, subject } = arguments;
+    let ClearArgs { kind, loss, cluster_name, cluster, node, subject } = arguments;
     let cluster = cluster_name.or(cluster);
-    let cleared = client.clear_finding(&FindingKey { kind, cluster, node, subject }).await?;
+    let cleared = match (loss, cluster) {
+        (Some(id), Some(cluster)) => client.clear_loss(&cluster, id).await?,
+        (Some(_), None) => return Err(Error::usage("--loss needs the name of its cluster")),
+        (None, cluster) => {
+            let kind = kind.unwrap_or_default();
+            client.clear_finding(&FindingKey { kind, cluster, node, subject }).await?
+        }
+    };
     let view = ClearView { cleared };
     context.screen.show(&view, |ClearView { cleared }| {
+        let effect = match cleared.loss {
+            Some(_) => "its backups are no longer held, and retention can prune them",
+            None => "the finding is raised again if its cause persists, unless clearing it accepts the condition",
+        };
         format!(
-            "cleared {}: {}\nthe finding is raised again if its cause persists, unless clearing it accepts the condition\n",
+            "cleared {}: {}\n{effect}\n",
             plain(&cleared.name()),
             plain(&cleared.message)
         )

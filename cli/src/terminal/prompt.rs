@@ -49,6 +49,20 @@ pub(crate) fn confirm(question: &str) -> Result<()> {
     }
 }
 
+/// Lists the options, and returns the index of the one that the user picks. The caller checks
+/// [`is_interactive`].
+pub(crate) fn choose(question: &str, options: &[String]) -> Result<usize> {
+    let lines = options.iter().zip(1..).map(|(option, number)| format!("  {number}. {option}\n"));
+    let (lines, last) = (lines.collect::<String>(), options.len());
+    write!(std::io::stderr(), "{question}\n{lines}Enter a number from 1 to {last}: ")
+        .map_err(unreadable)?;
+    let number = read_line().ok().and_then(|answer| answer.trim().parse::<usize>().ok());
+    number.filter(|it| (1..=last).contains(it)).map(|it| it - 1).ok_or_else(|| {
+        Error::usage("nothing was chosen; nothing was changed")
+            .with_remedy(format!("enter a number from 1 to {last}"))
+    })
+}
+
 /// Asks on the terminal, even if standard input is a pipe.
 pub(super) fn visible(prompt: &str) -> Result<Zeroizing<String>> {
     let mut terminal =

@@ -15,6 +15,7 @@ pub mod formats;
 mod hold;
 mod info;
 pub(crate) mod items;
+pub(crate) mod last_good;
 pub(crate) mod list;
 mod now;
 #[cfg(feature = "server")]

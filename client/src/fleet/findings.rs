@@ -35,6 +35,29 @@ pub struct FindingView {
     pub remedy: String,
     /// The numbers of the cluster's backups that are held while the finding is open.
     pub held_points: Vec<u64>,
+    /// Set if the finding is the record of one loss.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss: Option<LossView>,
+}
+
+/// One loss of data.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct LossView {
+    /// The value for `restore --loss` and `finding clear --loss`.
+    pub id: u64,
+    /// The number of the last backup from before the loss.
+    pub last_good_point: u64,
+    /// The number of the first backup that shows the whole loss, unless the loss is a lasting condition.
+    pub end_point: Option<u64>,
+    /// The number of lost items.
+    pub items: u64,
+    /// Whether the items were short-lived, or in a temporary namespace.
+    pub routine: bool,
+    /// Time at which the record and its holds end, RFC 3339. Without one, only a user ends them.
+    pub expires: Option<String>,
+    /// The IDs of later losses whose holds this record took over.
+    pub merged: Vec<u64>,
 }
 
 impl From<&v1::Finding> for FindingView {
@@ -54,6 +77,15 @@ impl From<&v1::Finding> for FindingView {
             message: finding.message.clone(),
             remedy: completed_remedy(finding),
             held_points: finding.held_points.clone(),
+            loss: finding.loss.as_ref().map(|loss| LossView {
+                id: loss.id,
+                last_good_point: loss.last_good_point,
+                end_point: Some(loss.end_point).filter(|end| *end > 0),
+                items: loss.items,
+                routine: loss.routine,
+                expires: (loss.expires_ms > 0).then(|| format_millis(loss.expires_ms)),
+                merged: loss.merged.clone(),
+            }),
         }
     }
 }
@@ -64,6 +96,13 @@ impl FindingView {
         !self.held_points.is_empty()
             && self.severity != "info"
             && self.kind != KEY_LINEAGE_BEGUN.name
+    }
+
+    /// Returns the number of the last backup from before the finding's loss. An older agent's finding
+    /// can have several losses, and this precedes all of them.
+    pub fn last_good_point(&self) -> Option<u64> {
+        let recorded = self.loss.as_ref().map(|loss| loss.last_good_point);
+        recorded.or_else(|| self.held_points.iter().min().copied())
     }
 
     /// Returns the finding's scope: a cluster, a node or the fleet.
@@ -77,9 +116,10 @@ impl FindingView {
 
     /// Returns a name that uniquely identifies the finding.
     pub fn name(&self) -> String {
+        let loss = self.loss.as_ref().map(|it| format!(", loss {}", it.id)).unwrap_or_default();
         match self.subject.as_str() {
-            "" => format!("{} of {}", self.kind, self.scope()),
-            subject => format!("{} ({subject}) of {}", self.kind, self.scope()),
+            "" => format!("{} of {}{loss}", self.kind, self.scope()),
+            subject => format!("{} ({subject}) of {}{loss}", self.kind, self.scope()),
         }
     }
 }
@@ -181,23 +221,58 @@ impl Client {
         Ok(status.findings.iter().map(FindingView::from).collect())
     }
 
-    /// Clears a finding and returns it. It is raised again if its cause persists.
+    /// Clears a finding and returns it. It is raised again if its cause persists. If the key matches
+    /// several losses, all of them are cleared.
     #[proto::boxed]
     pub async fn clear_finding(&self, key: &FindingKey) -> Result<FindingView> {
         // The clear request succeeds even if there is no such finding. Do a linearizable read first to
         // catch a mistyped kind.
         let status = self.full_status(false).await?;
         let found = select_finding(&status, key)?;
+        self.send_clear(found, 0).await?;
+        let is_alike = |it: &&v1::Finding| {
+            (&it.cluster_id, &it.kind, &it.subject)
+                == (&found.cluster_id, &found.kind, &found.subject)
+        };
+        for other in status.findings.iter().filter(is_alike).filter(|it| it.loss != found.loss) {
+            self.session()
+                .observer()
+                .note(&format!("also cleared {}", FindingView::from(other).name()));
+        }
+        Ok(FindingView::from(found))
+    }
+
+    /// Clears the record of one loss, which releases its backups, and returns it.
+    #[proto::boxed]
+    pub async fn clear_loss(&self, cluster: &str, id: u64) -> Result<FindingView> {
+        let status = self.full_status(false).await?;
+        let key = FindingKey { cluster: Some(cluster.to_owned()), ..FindingKey::default() };
+        let (cluster_id, _) = scope(&status, &key)?;
+        let mut own = status.findings.iter().filter(|it| it.cluster_id == cluster_id);
+        let found = own.find(|it| it.loss.as_ref().is_some_and(|loss| loss.id == id));
+        let found = found.ok_or_else(|| {
+            Error::new(
+                Code::NothingMatches,
+                format!("nothing was cleared: {cluster} has no loss {id}"),
+            )
+            .with_remedy("run `strongroom finding list` to see the active findings")
+        })?;
+        self.send_clear(found, id).await?;
+        Ok(FindingView::from(found))
+    }
+
+    async fn send_clear(&self, finding: &v1::Finding, loss_id: u64) -> Result<()> {
         let request = v1::ClearFindingRequest {
             write_id: Some(self.next_write_id()),
-            cluster_id: found.cluster_id.clone(),
-            node_id: found.node_id,
-            kind: found.kind.clone(),
-            subject: found.subject.clone(),
+            cluster_id: finding.cluster_id.clone(),
+            node_id: finding.node_id,
+            kind: finding.kind.clone(),
+            subject: finding.subject.clone(),
+            loss_id,
             ..Default::default()
         };
         rpc!(self, "clearing the finding", FleetClient::clear_finding, request).await?;
-        Ok(FindingView::from(found))
+        Ok(())
     }
 }
 
@@ -254,7 +329,9 @@ mod tests {
         };
         let clear = "`strongroom finding clear --kind source-emptied";
         let of_source = format!("{clear} --cluster harbour --subject='-my files'`");
-        let expected = format!("`strongroom restore --point harbour@4` {of_source}");
+        let expected = format!(
+            "`strongroom restore --point harbour@4 --source '-my files' --to restored-harbour-4` {of_source}"
+        );
         assert_eq!(FindingView::from(&finding).remedy, expected);
         finding.held_points.push(9);
         assert_eq!(FindingView::from(&finding).remedy, expected);

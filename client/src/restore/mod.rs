@@ -49,6 +49,7 @@ pub use self::reviewed::{RestoreSummary, TargetSummary, preview, restore_as_prev
 pub use self::selection::before_deletion::{BackupBeforeDeletion, before_deletion};
 use self::selection::held_backups::BackupBeforeLoss;
 pub use self::selection::held_backups::HeldBackup;
+pub use self::selection::loss::before_loss;
 pub use self::selection::objects::ObjectQuery;
 pub use self::selection::request::RestoreRequest;
 pub use self::undo::journal::{
@@ -98,6 +99,12 @@ pub trait RestoreObserver {
         _is_required: bool,
     ) -> Result<Option<KeyFingerprint>> {
         Ok(None)
+    }
+
+    /// Returns the ID of a loss, to restore only its items. The backup must be one that the loss
+    /// holds, such as the result of [`before_loss`].
+    fn selected_loss(&self) -> Option<u64> {
+        None
     }
 
     /// Returns the instruction for selecting the backup `id` instead, for use in remedies.
@@ -201,6 +208,7 @@ impl<'a> RestoreContext<'a> {
             self.before_loss = selection::held_backups::find(&opened, losses, &self).await;
             self.before_loss.iter().for_each(|backup| session.observer().warn(&backup.warning()));
             selection::objects::select(&mut self, &opened).await?;
+            selection::loss::select(&mut self, &opened).await?;
 
             // Build, validate and show the plan. These steps are the same in every mode.
             let plan = self.plan(&opened).await?;

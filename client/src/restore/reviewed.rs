@@ -106,7 +106,8 @@ pub async fn restore_as_previewed(
 }
 
 /// Runs [`preview`] or, given its result, [`restore_as_previewed`]. `args` are the arguments of the
-/// equivalent `strongroom restore` without the backup, for the commands that messages recommend.
+/// equivalent `strongroom restore` without the backup, for the commands that messages recommend. A
+/// `--loss ID` among them narrows the restore to that loss.
 #[proto::boxed]
 pub async fn summarize(
     session: &Session,
@@ -206,6 +207,10 @@ impl RestoreObserver for SummaryRecorder<'_> {
             }
         }
         Ok(())
+    }
+
+    fn selected_loss(&self) -> Option<u64> {
+        self.args.iter().skip_while(|word| *word != "--loss").nth(1)?.parse().ok()
     }
 
     fn repeated_args(&self) -> RepeatedArgs {

@@ -18,6 +18,7 @@ use zeroize::Zeroizing;
 
 /// The name of the heartbeat in metrics, findings and test results.
 pub const HEARTBEAT_NAME: &str = "heartbeat";
+const PAGERDUTY_URL: &str = "https://events.pagerduty.com/v2/enqueue";
 const HEARTBEAT_SECONDS: std::ops::RangeInclusive<u64> = 10..=86_400;
 
 /// The receivers and the heartbeat.
@@ -36,6 +37,8 @@ pub struct ReceiverConfig {
     pub format: MessageFormat,
     /// The signing secrets. Without any, the key is derived from the URL.
     pub secret: Option<SecretSource>,
+    /// The integration key of a PagerDuty service.
+    pub routing_key: Option<SecretSource>,
     pub min_severity: Severity,
     /// If it is not empty, the receiver gets only the events of the matching clusters.
     pub selector: LabelSelector,
@@ -63,6 +66,10 @@ pub enum MessageFormat {
     Json,
     /// A Slack incoming webhook.
     Slack,
+    /// The webhook of a Microsoft Teams workflow.
+    Teams,
+    /// Version 2 of PagerDuty's Events API.
+    PagerDuty,
 }
 
 /// A secret in the config, in a file or in an environment variable.
@@ -150,6 +157,9 @@ pub(super) struct ReceiverFile {
     secret: Option<String>,
     secret_file: Option<String>,
     secret_env: Option<String>,
+    routing_key: Option<String>,
+    routing_key_file: Option<String>,
+    routing_key_env: Option<String>,
     min_severity: Option<String>,
     selector: Option<String>,
 }
@@ -239,7 +249,9 @@ fn check_receiver(file: ReceiverFile, directory: &Path) -> Result<ReceiverConfig
     let format = match file.format.as_deref() {
         None | Some("json") => MessageFormat::Json,
         Some("slack") => MessageFormat::Slack,
-        Some(_) => return Err("format: use json or slack".to_owned()),
+        Some("teams") => MessageFormat::Teams,
+        Some("pagerduty") => MessageFormat::PagerDuty,
+        Some(_) => return Err("format: use json, slack, teams or pagerduty".to_owned()),
     };
     let wanted = file.min_severity.as_deref().unwrap_or("warning");
     let mut severities = [Severity::Info, Severity::Warning, Severity::Critical].into_iter();
@@ -248,13 +260,28 @@ fn check_receiver(file: ReceiverFile, directory: &Path) -> Result<ReceiverConfig
     let secret = [file.secret, file.secret_file, file.secret_env];
     let secret =
         SecretSource::select("secret", secret, directory, |it| signing_keys(it).map(drop))?;
-    if secret.is_some() && format == MessageFormat::Slack {
-        return Err("secret: Slack does not verify signatures; remove the key".to_owned());
+    if secret.is_some() && format != MessageFormat::Json {
+        return Err("secret: only the format json is signed; remove the key".to_owned());
+    }
+    let routing_key = [file.routing_key, file.routing_key_file, file.routing_key_env];
+    let routing_key = SecretSource::select("routing_key", routing_key, directory, |_| Ok(()))?;
+    let mut url = [file.url, file.url_file, file.url_env];
+    match (format == MessageFormat::PagerDuty, routing_key.is_some()) {
+        (true, false) => {
+            return Err("set routing_key, routing_key_file or routing_key_env to the integration \
+                        key of the PagerDuty service"
+                .to_owned());
+        }
+        (false, true) => {
+            return Err("routing_key: only the format pagerduty uses it; remove the key".to_owned());
+        }
+        (true, true) if url.iter().all(Option::is_none) => url[0] = Some(PAGERDUTY_URL.to_owned()),
+        _ => {}
     }
     let selector = file.selector.as_deref().map(str::parse::<LabelSelector>).transpose();
     let selector = selector.map_err(|error| format!("selector: {error}"))?.unwrap_or_default();
-    let endpoint = check_endpoint([file.url, file.url_file, file.url_env], file.ca, directory)?;
-    Ok(ReceiverConfig { name, endpoint, format, secret, min_severity, selector })
+    let endpoint = check_endpoint(url, file.ca, directory)?;
+    Ok(ReceiverConfig { name, endpoint, format, secret, routing_key, min_severity, selector })
 }
 
 fn check_heartbeat(file: HeartbeatFile, directory: &Path) -> Result<HeartbeatConfig, String> {

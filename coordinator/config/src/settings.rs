@@ -24,7 +24,7 @@ const SECTIONS: [&str; 13] = [
     "trial",
 ];
 /// Keys in those sections whose values are file paths.
-const FILE_KEYS: [&str; 4] = ["ca", "credentials", "url_file", "secret_file"];
+const FILE_KEYS: [&str; 5] = ["ca", "credentials", "url_file", "secret_file", "routing_key_file"];
 /// Directory, next to a new coordinator's config, that holds the inherited files.
 const DIRECTORY: &str = "settings";
 /// Maximum file size, enough for several certificates.

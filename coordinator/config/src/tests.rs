@@ -198,11 +198,13 @@ fn notification_errors_name_the_key_without_the_url() {
         ("notify = [{uri = 'URL'}]", "unknown field `uri`"),
         ("notify = [{url = 'URL'}, {url = 'URL'}]", "notify[1]: name: default is taken"),
         ("notify = [{name = 'URL'}]", "name: use up to 63"),
-        ("notify = [{url = 'URL', format = 'teams'}]", "format: "),
+        ("notify = [{url = 'URL', format = 'irc'}]", "format: "),
+        ("notify = [{format = 'pagerduty'}]", "set routing_key"),
+        ("notify = [{url = 'URL', routing_key = 's3cr3t'}]", "only the format pagerduty"),
         ("notify = [{url = 'URL', min_severity = 'high'}]", "min_severity: "),
         ("notify = [{url = 'URL', selector = 'a in b'}]", "selector: "),
         ("notify = [{url = 'URL', secret = 's3cr3t'}]", "whsec_"),
-        ("notify = [{url = 'URL', format = 'slack', secret_env = 'A'}]", "Slack does not verify"),
+        ("notify = [{url = 'URL', format = 'slack', secret_env = 'A'}]", "only the format json"),
     ] {
         let text = format!("{}\n{GOOD}", line.replace("URL", HOOK));
         let problems = Config::parse(&text, Path::new("/")).unwrap_err().join("; ");

@@ -11,7 +11,7 @@ proto_types::finding_kinds! {
     BUNDLES_ABSENT = "bundles-absent", Critical or Warning "after you clear it", ByItself,
         "run `strongroom node list`, and start any coordinators that are down. Then run \
          `strongroom backup now --all`. Permanently lost data can be \
-         restored only from an export (`strongroom restore --from FILE`). To accept the loss, run \
+         restored only from an export (`strongroom restore --from FILE --to DIR`). To accept the loss, run \
          `strongroom finding clear`";
     /// The bucket has some of a cluster's objects, but does not return their content. A lifecycle
     /// rule has archived them, or reads have kept failing while the rest of the bucket worked. The
@@ -67,7 +67,8 @@ proto_types::finding_kinds! {
     /// cannot be listed or restored through the coordinators until you recover the fleet.
     BUCKET_OCCUPIED = "bucket-occupied", Critical, Either,
         "if data_dir is wrong or not mounted, stop the coordinators and correct that. Otherwise, \
-         stop them, and run `strongroom fleet recover` with a new directory; see \
+         stop them, and run `strongroom fleet recover --from URL --dir DIR` \
+         with a new directory; see \
          docs/operations/bucket-left.md. To start an empty fleet instead, \
          set another prefix in bucket.url, and run `strongroom finding clear`";
     /// A newer fleet has claimed this fleet's bucket. These coordinators were replaced by a recovery
@@ -111,6 +112,15 @@ proto_types::finding_kinds! {
          agent is healthy and the cluster rarely changes, set a backup schedule or raise \
          findings.agent_silent_after_hours on the coordinators; if the cluster no longer exists, \
          run `strongroom cluster revoke NAME`";
+    /// A cluster's agent has sent no heartbeat for five minutes. Continuous backup has stopped.
+    /// Earlier backups are unaffected.
+    AGENT_OFFLINE = "agent-offline", Warning, ByItself,
+        "start the agent, or check its log and its connection to the coordinators. If the cluster \
+         no longer exists, run `strongroom cluster revoke NAME`";
+    /// An agent has cleared a finding about lost data, usually because the data is back. The backup
+    /// from before the loss stays held for 30 days.
+    LOSS_ENDED = "loss-ended", Info, Either,
+        "no action is needed. To release the backup now, run `strongroom finding clear`";
     /// A source has had no complete backup for longer than the RPO (recovery point objective) in
     /// its cluster's policies. Damaged and emptied backups do not count. If you lost the source
     /// now, you would lose more changes than the policy allows.
@@ -147,21 +157,21 @@ proto_types::finding_kinds! {
     /// restored.
     RECOVERED_BY_FORCE = "recovered-by-force", Critical, ByPerson,
         "wipe the removed coordinators, which must never rejoin; add new ones until there are \
-         three voters (`strongroom node token NAME --address HOST:PORT`); back up every cluster, \
+         three voters (`strongroom node token NEW_NAME --address HOST:PORT`); back up every cluster, \
          then clear this finding; see docs/operations/majority-lost.md";
     /// Someone gained admin access with the recovery key and a coordinator's files. This is
     /// expected only if one of your admins ran `strongroom user recover`.
     ADMIN_RECOVERED = "admin-recovered", Critical, ByPerson,
         "if this was not authorized, run `strongroom user revoke NAME`, then rotate the CA \
-         and the recovery key (`strongroom fleet authority rotate`, `strongroom key rotate`); \
-         otherwise, clear this finding";
+         and the recovery key (`strongroom fleet authority rotate`, `strongroom key rotate --out \
+         DIR`); otherwise, clear this finding";
     /// A cluster's agent is using a new signing key and reports that the previous key was lost. Its
     /// backups are stored, but are marked incomplete until an admin approves the key, because the
     /// agent could be an impostor.
     KEY_LINEAGE_UNAPPROVED = "key-lineage-unapproved", Critical, ByItself,
         "if no key was lost, run `strongroom cluster revoke NAME`. Otherwise, have a signer run \
          `strongroom cluster approve-lineage NAME` with a kubeconfig for the cluster. For an agent \
-         on a host, add `--fingerprint` with the output of `strongroom agent keys --dir STATE_DIR` \
+         on a host, add `--fingerprint` with the output of `strongroom agent keys --dir DIR` \
          there. See docs/operations/store-secret.md";
     /// An audit log file was modified on a coordinator's disk. It was replaced with an intact copy
     /// from another coordinator. The cause can be a failing disk or tampering.
@@ -179,8 +189,8 @@ proto_types::finding_kinds! {
     /// `source-mass-deletion` instead. The last good backup is held (protected from pruning)
     /// until you clear the finding.
     CLUSTER_MASS_DELETION = "cluster-mass-deletion", Warning, ByPerson,
-        "if the deletion was not intended, restore the held backup with `strongroom restore --point`; then run `strongroom \
-         finding clear` to release it";
+        "if the deletion was not intended, restore the held backup with `strongroom restore \
+         --point ID`; then run `strongroom finding clear` to release it";
     /// A coordinator has been unreachable for five minutes, or for the configured threshold. The
     /// fleet keeps working while it has a quorum.
     COORDINATOR_SILENT = "coordinator-silent", Warning, ByItself,
@@ -199,8 +209,8 @@ proto_types::finding_kinds! {
     /// The fleet has fewer than three voting coordinators. If one of them fails, backups and
     /// restores through the coordinators stop.
     FEW_VOTERS = "few-voters", Warning, ByItself,
-        "add coordinators until there are at least three: run `strongroom node token NAME \
-         --address HOST:PORT`, start each one, then run `strongroom node promote NAME`. To \
+        "add coordinators until there are at least three: run `strongroom node token NEW_NAME \
+         --address HOST:PORT`, start each one, then run `strongroom node promote NEW_NAME`. To \
          disable this finding, set findings.few_voters_after_seconds = 0 on all coordinators";
     /// A bucket is configured, but backups are stored only on the coordinators' disks. If you lose
     /// those disks, you cannot recover the backups from the bucket.
@@ -223,7 +233,7 @@ proto_types::finding_kinds! {
     /// expire with it, and no client can authenticate.
     AUTHORITY_EXPIRES = "authority-expires", Warning or Critical "after it expires", ByItself,
         "run `strongroom fleet authority rotate --keep-root` with the recovery key; if the CA has \
-         already expired, run `strongroom fleet renew` on each coordinator's host";
+         already expired, run `strongroom fleet renew --config FILE` on each coordinator's host";
     /// A certificate was not renewed automatically and is close to expiry. After it expires, its
     /// owner cannot authenticate: an agent cannot back up, and a coordinator is disconnected.
     CERTIFICATE_EXPIRES = "certificate-expires",
@@ -235,7 +245,7 @@ proto_types::finding_kinds! {
     /// and the other is blocked.
     AGENT_COPIED = "agent-copied", Warning, ByItself,
         "stop the duplicate agent; if you need both, enroll one of them as a separate cluster, in \
-         a new directory (`strongroom cluster enroll NAME`)";
+         a new directory (`strongroom cluster enroll NEW_NAME`)";
     /// A scheduled snapshot of the coordinators' state failed. It is retried after five minutes.
     SNAPSHOT_FAILED = "snapshot-failed", Warning, ByItself,
         "check [snapshots] in the coordinators' configs, the credentials and the free space at \
@@ -259,7 +269,7 @@ proto_types::finding_kinds! {
     /// fleet, and you need those snapshots to recover your backups.
     SNAPSHOT_OTHER_FLEET = "snapshot-other-fleet", Warning, ByItself,
         "if this fleet was meant to replace lost coordinators, stop it, download the lost \
-         fleet's snapshot with `strongroom snapshot fetch FILE --config CONFIG`, and restore that. \
+         fleet's snapshot with `strongroom snapshot fetch lost.snapshot --config FILE`, and restore that. \
          Otherwise, give each fleet its own `snapshots.to`, or move the other fleet's snapshots \
          away; see docs/operations/all-lost.md";
     /// The fleet was restored from a snapshot. Changes committed after the snapshot was saved are
@@ -275,8 +285,8 @@ proto_types::finding_kinds! {
     /// cluster that has lost its cluster key.
     RECOVERY_SHARES_NOT_ATTESTED = "recovery-shares-not-attested", Warning, ByItself,
         "ask every share holder to run `strongroom key attest SHARE --recovery-pub FILE` with the \
-         recovery.pub that came with the shares. If shares were lost, run `strongroom key rotate` \
-         while enough remain to reconstruct the key (three by default)";
+         recovery.pub that came with the shares. If shares were lost, run `strongroom key rotate \
+         --out DIR` while enough remain to reconstruct the key (three by default)";
     /// A destructive change is pending: it still needs a second admin's approval, or its delay
     /// has not passed yet.
     /// Examples are deleting a cluster with all of its backups, and changing a policy or label so

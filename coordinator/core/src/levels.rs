@@ -74,3 +74,6 @@ pub(crate) const ACCEPTED_FINDINGS_LEVEL: Level = Level::new(9);
 /// From this level on, a fleet that uses a bucket saves snapshots there by default. An older leader
 /// would report the schedule as missing.
 pub const DEFAULT_SNAPSHOTS_LEVEL: Level = Level::new(9);
+
+/// From this level on, each loss is a record of its own, and every material change is notified.
+pub const LOSS_LEVEL: Level = Level::new(10);

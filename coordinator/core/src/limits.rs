@@ -173,8 +173,20 @@ pub const REMOVED_POINTS_MAX: usize = 4096;
 pub const WITHDRAWN_MAX: usize = 64;
 /// Maximum number of ranges of verified backups in one prune command.
 pub const VERIFIED_RUNS_MAX: usize = 512;
-/// Maximum number of backups that one finding holds.
+/// Maximum number of backups that one command adds to a finding's holds. Below feature level 10, it
+/// also limits their total.
 pub const HELD_PER_FINDING_MAX: usize = 64;
+/// Number of a cluster's significant losses, and of its routine ones, at which records are merged.
+pub const LOSSES_MAX: usize = 64;
+pub const ROUTINE_LOSSES_MAX: usize = 16;
+/// How long a significant loss keeps its holds after the data is back: 30 days.
+pub const LOSS_HOLD_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+/// How long a routine loss keeps its holds: seven days.
+pub const ROUTINE_LOSS_HOLD_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+/// Maximum size of a loss's encrypted scope.
+pub const LOSS_SCOPE_BYTES_MAX: usize = 4096;
+/// Maximum number of recorded reasons in one verdict.
+pub const VERDICT_REASONS_MAX: usize = 64;
 /// Maximum length of an agent's version number.
 pub const AGENT_VERSION_BYTES_MAX: usize = 64;
 

@@ -6,7 +6,7 @@ mod stored_text;
 
 use bytes::Bytes;
 use coordinator_core::{
-    Cluster, Finding, FindingKey, FindingScope, PointRow, PrincipalId, PrincipalRow, Proof,
+    Cluster, Finding, FindingKey, FindingScope, Loss, PointRow, PrincipalId, PrincipalRow, Proof,
     ProofState, State,
 };
 use proto::v1;
@@ -146,6 +146,19 @@ pub fn numbers(sequences: &[Sequence]) -> Vec<u64> {
     sequences.iter().map(|sequence| sequence.get()).collect()
 }
 
+fn loss(id: u64, row: &Loss) -> v1::Loss {
+    v1::Loss {
+        id,
+        last_good_point: row.last_good.get(),
+        end_point: row.end.get(),
+        items: row.items,
+        routine: row.is_routine,
+        scope: bytes_of(&row.scope),
+        expires_ms: row.expires.as_millis(),
+        merged: row.merged.clone(),
+    }
+}
+
 /// Converts a finding to its message. `cluster` is the cluster that the finding refers to, if any.
 pub fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>) -> v1::Finding {
     let (cluster_id, node_id, cluster_name) = match key.scope {
@@ -155,7 +168,16 @@ pub fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>) -> v1
             (bytes_of(id.as_bytes()), 0, cluster.map(|row| row.name.clone()).unwrap_or_default())
         }
     };
+    let mut message = stored_text::finding(&key.kind, &row.message);
+    if let Some(loss) = row.loss.as_ref().filter(|loss| !loss.merged.is_empty()) {
+        message += &format!("; it also holds the backups of {} more", loss.merged.len());
+    }
+    let expires = row.expires().and_then(|at| i64::try_from(at.as_millis()).ok());
+    if let Some(Ok(expires)) = expires.map(jiff::Timestamp::from_millisecond) {
+        message += &format!("; held until {}", expires.strftime("%Y-%m-%d"));
+    }
     v1::Finding {
+        loss: row.loss.as_ref().map(|row| loss(key.loss, row)),
         cluster_id,
         node_id,
         kind: key.kind.clone(),
@@ -163,7 +185,7 @@ pub fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>) -> v1
         severity: v1::Severity::from(row.severity).into(),
         since_ms: row.since.as_millis(),
         last_seen_ms: row.last_seen.as_millis(),
-        message: stored_text::finding(&key.kind, &row.message),
+        message,
         remedy: stored_text::finding(&key.kind, &row.remedy),
         cluster_name,
         held_points: numbers(&row.held),

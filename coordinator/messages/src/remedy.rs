@@ -3,9 +3,27 @@
 use proto::v1;
 use proto_types::shell::quoted;
 
+/// The words after which `NAME` is the finding's cluster.
+const CLUSTER_COMMANDS: [&str; 7] = [
+    "--cluster",
+    "-lineage",
+    "cluster revoke",
+    "cluster show",
+    "cluster enroll",
+    "backup show",
+    "backup hold",
+];
+
+/// The placeholders for the finding's subject, each with the word before it.
+const SUBJECT_PLACEHOLDERS: [(&str, &str); 4] =
+    [("--source", "SOURCE"), ("user revoke", "NAME"), ("approve", "ID"), ("cancel", "ID")];
+
 /// Returns the command that clears a finding, in backticks.
 pub fn clear_command(finding: &v1::Finding) -> String {
     let v1::Finding { kind, cluster_name: cluster, node_id, subject, .. } = finding;
+    if let Some(loss) = &finding.loss {
+        return format!("`strongroom finding clear {} --loss {}`", quoted(cluster), loss.id);
+    }
     let node = Some(node_id).filter(|id| **id != 0).map(u64::to_string).unwrap_or_default();
     let flags = [("kind", kind), ("cluster", cluster), ("node", &node), ("subject", subject)];
     let flags = flags.into_iter().filter(|(_, value)| !value.is_empty());
@@ -20,13 +38,24 @@ pub fn clear_command(finding: &v1::Finding) -> String {
 pub fn completed_remedy(finding: &v1::Finding) -> String {
     let (mut remedy, cluster) = (finding.remedy.clone(), &finding.cluster_name);
     if !cluster.is_empty() {
-        remedy = remedy.replace("--cluster NAME", &format!("--cluster {}", quoted(cluster)));
-        remedy = remedy.replace("-lineage NAME`", &format!("-lineage {}`", quoted(cluster)));
+        let name = quoted(cluster);
+        for command in CLUSTER_COMMANDS {
+            remedy = remedy.replace(&format!("{command} NAME"), &format!("{command} {name}"));
+        }
     }
-    // A loss can span several backups. The oldest held one precedes all of it.
+    for (word, placeholder) in SUBJECT_PLACEHOLDERS {
+        let filled = format!("{word} {}", quoted(&finding.subject));
+        remedy = remedy.replace(&format!("{word} {placeholder}"), &filled);
+    }
+    // Older agents leave these commands open. The oldest held backup precedes all of their losses.
     if let Some(held) = finding.held_points.iter().min() {
-        let backup = quoted(&format!("{cluster}@{held}"));
-        remedy = remedy.replace("--point ID`", &format!("--point {backup}`"));
+        let (backup, source) = (quoted(&format!("{cluster}@{held}")), &finding.subject);
+        let source =
+            if source.is_empty() { String::new() } else { format!(" --source {}", quoted(source)) };
+        let restore = format!("restore --point {backup}{source} --to restored-{cluster}-{held}`");
+        remedy = remedy.replace("restore --point ID`", &restore);
+        remedy =
+            remedy.replace("backup diff`", &format!("backup diff {backup} {}`", quoted(cluster)));
     }
     remedy.replace("`strongroom finding clear`", &clear_command(finding))
 }

@@ -41,7 +41,7 @@ const NEW_SIGNING_KEY: Phrases = &[
          `strongroom cluster approve-lineage`",
         "have a signer run `strongroom cluster approve-lineage NAME` with a kubeconfig for the \
          cluster; for an agent on a host, add `--fingerprint` with the output of `strongroom agent \
-         keys` there",
+         keys --dir DIR` there",
     ),
     ("if nobody lost a key", "if no key was lost"),
 ];

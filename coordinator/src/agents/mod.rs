@@ -2,5 +2,6 @@
 
 pub(crate) mod active;
 pub(crate) mod last_seen;
+pub(crate) mod offline;
 pub(crate) mod outdated;
 pub(crate) mod silent;

@@ -176,7 +176,7 @@ mod tests {
     }
 
     fn raise(scope: FindingScope, kind: &str, subject: String) -> Command {
-        let key = FindingKey { scope, kind: kind.to_owned(), subject };
+        let key = FindingKey { scope, kind: kind.to_owned(), subject, loss: 0 };
         let (message, remedy) = ("m".to_owned(), "r".to_owned());
         Command::RaiseFinding(RaiseFinding {
             key,
@@ -184,6 +184,7 @@ mod tests {
             message,
             remedy,
             held: Vec::new(),
+            loss: None,
         })
     }
 

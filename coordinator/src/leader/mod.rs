@@ -19,13 +19,14 @@ use std::time::Duration;
 
 use coordinator_config::Config;
 use coordinator_core::{
-    ClearFinding, Command, ExpireLeases, ExpireSessions, InitFleet, Outcome, PerformChange,
-    RecoveryPublicKey, limits,
+    ClearFinding, Cluster, Command, ExpireLeases, ExpireSessions, InitFleet, Outcome,
+    PerformChange, RecoveryPublicKey, limits,
 };
 use futures::future::try_join_all;
 use proto::ApiError;
 use proto_types::Code;
 
+use crate::agents::offline::OfflineWatch;
 use crate::agents::outdated;
 use crate::agents::silent::SilenceWatch;
 use crate::auth::certificates;
@@ -49,6 +50,7 @@ pub(crate) async fn lead(shared: &ServiceContext) {
     let mut has_lost_majority = false;
     let mut missing = MissingBundleMonitor::default();
     let mut silence = SilenceWatch::default();
+    let mut offline = OfflineWatch::default();
     loop {
         let status = raft.status();
         if status.leader != leader {
@@ -62,8 +64,11 @@ pub(crate) async fn lead(shared: &ServiceContext) {
             telemetry::quorum_changed(is_lost);
         }
         silence.observe(&state);
+        if !status.is_leader || is_lost {
+            offline = OfflineWatch::default();
+        }
         if status.is_leader
-            && let Err(error) = round(shared, &mut missing, &mut silence).await
+            && let Err(error) = round(shared, &mut missing, &mut silence, &mut offline).await
         {
             // A permanent error needs a warning, but not ten times per second.
             if error.is_retryable() {
@@ -121,6 +126,7 @@ async fn round(
     shared: &ServiceContext,
     missing: &mut MissingBundleMonitor,
     silence: &mut SilenceWatch,
+    offline: &mut OfflineWatch,
 ) -> Result<(), ApiError> {
     let (config, authority, raft) = (&shared.config, shared.authority.as_deref(), &shared.raft);
     let state = raft.local().state;
@@ -140,6 +146,15 @@ async fn round(
     for command in certificates::expiry_finding_commands(&state, now) {
         raft.propose_here(core_request(None, command)).await?;
     }
+    let (clock, now_ms) = (shared.env.clock.now(), shared.env.clock.elapsed_millis());
+    let agent = |cluster: &Cluster| {
+        let is_expected = config.findings.agent_silent_after_hours > 0
+            && !coordinator_messages::is_revoked(&state, cluster);
+        is_expected.then(|| shared.heartbeats.status(&state, cluster, now_ms, clock))
+    };
+    for command in offline.pending_commands(&state, now_ms, agent) {
+        raft.propose_here(core_request(None, command)).await?;
+    }
     if state.time_is_frozen() {
         return check_clusters(config, raft, silence).await;
     }
@@ -149,6 +164,10 @@ async fn round(
     for change_id in due_changes {
         let command = Command::PerformChange(PerformChange { change_id });
         raft.propose_here(core_request(None, command)).await?;
+    }
+    let expired = state.findings().filter(|(_, finding)| state.has_expired(finding, now));
+    for key in expired.map(|(key, _)| key.clone()).take(limits::EXPIRED_MAX).collect::<Vec<_>>() {
+        raft.propose_here(core_request(None, Command::ClearFinding(ClearFinding { key }))).await?;
     }
     let leases = state.leases_due(now);
     if !leases.is_empty() {

@@ -44,7 +44,7 @@ struct ReadBackProgress {
 
 /// The next task for one cluster.
 enum RetentionTask {
-    Report(RaiseFinding),
+    Report(Box<RaiseFinding>),
     Prune,
     /// Reads the newest backup back, so that `status` learns of damage long before the next scrub.
     CheckNewest,
@@ -66,7 +66,7 @@ fn next_task(
 ) -> Option<RetentionTask> {
     if let Some((finding, first_loss)) = state.mass_deletion(cluster) {
         let is_late = now.log.millis_since(first_loss.committed) >= AGENT_REPORTS_WITHIN_MS;
-        return is_late.then_some(RetentionTask::Report(finding));
+        return is_late.then_some(RetentionTask::Report(Box::new(finding)));
     }
     let since_check_ms = now.monotonic_ms.saturating_sub(progress.checked_ms);
     if progress.failures > 0 && since_check_ms < 500 << progress.failures.min(BACKOFF_STEPS_MAX) {
@@ -168,7 +168,7 @@ impl ClusterWork<'_> {
     async fn run(mut self, task: RetentionTask) -> Self {
         let result = match task {
             RetentionTask::Report(finding) => {
-                self.shared.raft.propose_here(core_request(None, finding.into())).await.map(drop)
+                self.shared.raft.propose_here(core_request(None, (*finding).into())).await.map(drop)
             }
             RetentionTask::Prune => self.prune().await,
             RetentionTask::CheckNewest => self.check_newest().await,

@@ -5,15 +5,18 @@ use std::collections::BTreeSet;
 use coordinator_config::FleetConfig;
 use coordinator_config::notifications::{MessageFormat, ReceiverConfig};
 use coordinator_core::{
-    Finding, FindingScope, NotificationEvent, NotificationQueue, NotificationType, ReceiverProgress,
+    Finding, FindingScope, Loss, NotificationEvent, NotificationQueue, NotificationType,
+    ReceiverProgress,
 };
 use proto_types::{FleetId, LogTime};
 use ring::digest;
 
 /// The maximum number of events in a JSON message.
 const JSON_EVENTS_MAX: usize = 1000;
-/// The maximum number of kinds in a Slack message. Each takes up to four of Slack's 50 blocks.
-const SLACK_KINDS_MAX: usize = 12;
+/// The maximum number of events in a PagerDuty message, which takes a request for each.
+const PAGERDUTY_EVENTS_MAX: usize = 20;
+/// The maximum number of kinds in a chat message. Each takes up to four of Slack's 50 blocks.
+const CHAT_KINDS_MAX: usize = 12;
 
 /// The content of one message, before it is formatted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,6 +88,7 @@ fn displayed(event: &NotificationEvent) -> NotificationEvent {
         message: event.message.clone(),
         remedy: event.remedy.clone(),
         held: event.held.clone(),
+        loss: (event.key.loss != 0).then(Loss::default),
     };
     let mut shown = coordinator_messages::finding(&event.key, &stored, None);
     // A verdict's key does not identify a finding.
@@ -138,7 +142,8 @@ pub(super) fn message_end(
         kinds.insert((is_verdict(event.change), &event.key.kind, event.severity));
         let is_full = match receiver.format {
             MessageFormat::Json => index == JSON_EVENTS_MAX,
-            MessageFormat::Slack => kinds.len() > SLACK_KINDS_MAX,
+            MessageFormat::Slack | MessageFormat::Teams => kinds.len() > CHAT_KINDS_MAX,
+            MessageFormat::PagerDuty => index == PAGERDUTY_EVENTS_MAX,
         };
         if is_full {
             return number - 1;

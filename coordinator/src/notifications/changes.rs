@@ -8,20 +8,25 @@ use std::time::Duration;
 
 use coordinator_config::notifications::{HEARTBEAT_NAME, NotificationsConfig};
 use coordinator_core::finding_kinds::{NOTIFICATION_FAILING, NOTIFICATION_RECEIVER_REMOVED};
-use coordinator_core::limits::{FINDING_TEXT_BYTES_MAX, RECEIVERS_MAX, VERDICTS_PER_COMMAND_MAX};
+use coordinator_core::limits::{
+    FINDING_TEXT_BYTES_MAX, RECEIVERS_MAX, VERDICT_REASONS_MAX, VERDICTS_PER_COMMAND_MAX,
+};
 use coordinator_core::{
-    ClearFinding, Command, FindingHandle, FindingScope, NOTIFICATIONS_LEVEL, ObservedVerdict,
-    RecordVerdicts, SetReceivers, State,
+    ClearFinding, Command, FindingHandle, FindingScope, LOSS_LEVEL, NOTIFICATIONS_LEVEL,
+    ObservedVerdict, RecordVerdicts, SetReceivers, State,
 };
 use proto::ApiError;
-use proto_types::verdict::kind::NO_BACKUP;
-use proto_types::{ClusterId, Code, LogTime, count};
+use proto_types::verdict::Reason;
+use proto_types::verdict::kind::{CRITICAL_FINDING, DATA_LOSS, NO_BACKUP, SOURCE_EMPTIED};
+use proto_types::{ClusterId, Code, LogTime, Sha256, count};
 
 use super::Notifier;
 use crate::raft::core_request;
 
 /// Interval between evaluations of the verdicts.
-const INTERVAL: Duration = Duration::from_secs(5);
+const INTERVAL_SECONDS: u64 = 5;
+/// The reasons that follow from a finding, and so do not depend on a clock.
+pub(super) const FINDING_REASONS: [&str; 3] = [SOURCE_EMPTIED, DATA_LOSS, CRITICAL_FINDING];
 /// How long a new cluster may wait for its first backup before it is reported as unprotected.
 const FIRST_BACKUP_MS: u64 = 3_600_000;
 /// How long a receiver outlives its section in the leader's config. During a rolling restart, the
@@ -31,8 +36,17 @@ pub(super) const REMOVAL_DELAY_MS: u64 = 600_000;
 /// Records changes whenever this node is the leader.
 pub(super) async fn record(notifier: Notifier<'_>) {
     let mut tracker = ChangeTracker::default();
+    let last_event = || notifier.raft.local().state.notifications().last();
+    let mut seen = last_event();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        // A new finding ends the wait, so that its verdict is sent in the same message.
+        for _ in 0..INTERVAL_SECONDS {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if last_event() != seen {
+                break;
+            }
+        }
+        seen = last_event();
         if !notifier.raft.status().is_leader {
             tracker = ChangeTracker::default();
         } else if let Err(error) = round(notifier, &mut tracker).await {
@@ -89,31 +103,48 @@ pub(super) fn changed_verdicts(state: &State, now: LogTime) -> Vec<ObservedVerdi
     let mut changed = Vec::new();
     for cluster in state.clusters() {
         // Listing the bucket is too expensive here. If it is unreachable, that is a finding.
-        let reasons =
+        let mut reasons =
             state.evaluate_protection(cluster, &fleet_findings, false, now).verdict.reasons;
-        let worst = reasons.first();
-        let is_new = worst.is_some_and(|reason| reason.kind == NO_BACKUP)
+        let is_new = reasons.first().is_some_and(|reason| reason.kind == NO_BACKUP)
             && state.points(&cluster.id).next().is_none()
             && now.millis_since(cluster.registered) < FIRST_BACKUP_MS;
-        if is_new || worst.is_some() == state.notifications().is_unprotected(&cluster.id) {
+        let (queue, has_reasons) = (state.notifications(), state.level() >= LOSS_LEVEL);
+        let hashes = reasons.iter().filter(|_| has_reasons).take(VERDICT_REASONS_MAX);
+        let (hashes, known): (Vec<u64>, _) =
+            (hashes.map(hash).collect(), queue.reasons(&cluster.id));
+        if is_new || reasons.is_empty() != queue.is_unprotected(&cluster.id) && hashes == known {
             continue;
         }
+        reasons.sort_by_key(|reason| known.contains(&hash(reason)));
+        let worst = reasons.first();
         let messages: Vec<&str> = reasons.iter().map(|reason| reason.message.as_str()).collect();
         changed.push(ObservedVerdict {
             cluster: cluster.id,
             reason: worst.map(|reason| reason.kind.clone()).unwrap_or_default(),
             message: truncated(&messages.join("; ")),
             remedy: worst.map(|reason| truncated(&reason.help)).unwrap_or_default(),
+            reasons: hashes,
         });
     }
     changed
 }
 
+/// Identifies a reason by its cause. Every leader must compute the same hash.
+fn hash(Reason { kind, source, finding, .. }: &Reason) -> u64 {
+    let mut hash = Sha256::new();
+    for part in [Some(kind), source.as_ref(), finding.as_ref()] {
+        hash.update(part.map_or(&[][..], |part| part.as_bytes()));
+        hash.update([0]);
+    }
+    let digest = hash.finalize();
+    u64::from_le_bytes(std::array::from_fn(|index| digest[index]))
+}
+
 /// Decides which changes to record, from the current and the previous rounds of one leader.
 #[derive(Default)]
 pub(super) struct ChangeTracker {
-    /// The changed verdicts of the previous round, with whether the cluster was protected.
-    unconfirmed: BTreeSet<(ClusterId, bool)>,
+    /// The changed verdicts of the previous round, with their reasons.
+    unconfirmed: BTreeSet<(ClusterId, bool, Vec<u64>)>,
     /// When each recorded receiver was first missing from the config, on the monotonic clock.
     missing_since: BTreeMap<String, u64>,
 }
@@ -139,10 +170,14 @@ impl ChangeTracker {
         }
         if queue.is_enabled() && has_receivers {
             // A change must last for two rounds, because a new leader's clock may differ a little.
-            let key = |verdict: &ObservedVerdict| (verdict.cluster, verdict.reason.is_empty());
+            let key = |verdict: &ObservedVerdict| {
+                (verdict.cluster, verdict.reason.is_empty(), verdict.reasons.clone())
+            };
             let previous =
                 std::mem::replace(&mut self.unconfirmed, changed.iter().map(key).collect());
-            changed.retain(|verdict| previous.contains(&key(verdict)));
+            changed.retain(|it| {
+                FINDING_REASONS.contains(&it.reason.as_str()) || previous.contains(&key(it))
+            });
             for verdicts in changed.chunks(VERDICTS_PER_COMMAND_MAX).map(<[_]>::to_vec) {
                 commands.push(Command::RecordVerdicts(RecordVerdicts { verdicts }));
             }

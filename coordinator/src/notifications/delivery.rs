@@ -188,7 +188,7 @@ fn observe(
 async fn update_finding(notifier: Notifier<'_>, name: &str, health: &ReceiverHealth) {
     let finding = FindingHandle::new(&NOTIFICATION_FAILING, FindingScope::Fleet, name);
     let due = match health.lasting_failure(notifier.env.clock.elapsed_millis()) {
-        Some(reason) => Some(finding.raise(format!("cannot notify {name}: {reason:.200}"))),
+        Some(reason) => Some(finding.raise(format!("cannot notify {name}: {reason:.300}"))),
         None if matches!(health, ReceiverHealth::Working) => None,
         None => return,
     };

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::batch::NotificationMessage;
+use super::summary::sentence;
 
 /// Once a message has this many bytes of `details`, the remaining events have none.
 const DETAILS_BYTES_MAX: usize = 64 << 10;
@@ -17,7 +18,12 @@ pub(super) fn render(message: &NotificationMessage) -> Value {
     let (mut events, mut details_bytes) = (Vec::new(), 0);
     for (number, event) in &message.events {
         let details = (details_bytes < DETAILS_BYTES_MAX).then(|| {
-            json!({"message": event.message, "remedy": text(&event.remedy), "labels": event.labels})
+            json!({
+                "summary": sentence(event, &message.fleet_name),
+                "message": event.message,
+                "remedy": text(&event.remedy),
+                "labels": event.labels,
+            })
         });
         details_bytes += details.as_ref().map_or(0, |details| details.to_string().len());
         events.push(json!({
@@ -30,6 +36,7 @@ pub(super) fn render(message: &NotificationMessage) -> Value {
             "node_id": node_id(event),
             "kind": text(&event.key.kind),
             "subject": text(&event.key.subject),
+            "loss": Some(event.key.loss).filter(|id| *id != 0),
             "details": details,
         }));
     }
@@ -70,7 +77,7 @@ fn text(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-fn timestamp(time: LogTime) -> String {
+pub(super) fn timestamp(time: LogTime) -> String {
     let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX).to_string()
 }

@@ -8,8 +8,11 @@ mod batch;
 mod changes;
 mod delivery;
 mod json;
+mod pagerduty;
 mod schedule;
 mod slack;
+mod summary;
+mod teams;
 #[cfg(test)]
 mod tests;
 mod webhook;

@@ -5,7 +5,7 @@ use std::path::Path;
 use coordinator_config::Config;
 use coordinator_config::notifications::signing_keys;
 use coordinator_core::{
-    ClearFinding, Command, FindingKey, FindingScope, InitFleet, LogContext, NOTIFICATIONS_LEVEL,
+    ClearFinding, Command, FindingKey, FindingScope, InitFleet, LOSS_LEVEL, LogContext, Loss,
     RaiseFinding, RaiseLevel, RecordDelivery, RecoveryPublicKey, RegisterCluster, Request, State,
     Voters, apply,
 };
@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use super::batch::{self, NotificationMessage};
 use super::changes::{ChangeTracker, REMOVAL_DELAY_MS, changed_verdicts};
 use super::schedule::{DeliverySchedule, retry_after_ms};
-use super::{json as json_format, slack};
+use super::webhook::rejection_reason;
+use super::{json as json_format, pagerduty, slack, teams};
 
 const HOUR_MS: u64 = 3_600_000;
 /// A valid public key: the Ed25519 base point.
@@ -46,7 +47,7 @@ fn cluster(number: u16) -> ClusterId {
 }
 
 fn key(scope: FindingScope, kind: &str) -> FindingKey {
-    FindingKey { scope, kind: kind.to_owned(), subject: String::new() }
+    FindingKey { scope, kind: kind.to_owned(), subject: String::new(), loss: 0 }
 }
 
 /// A leader with its state, whose time starts at one hour.
@@ -62,7 +63,7 @@ impl TestLeader {
     fn new(clusters: u16) -> Self {
         let (state, tracker) = Default::default();
         let mut leader = Self { config: config(), state, tracker, now: HOUR_MS };
-        leader.run(Command::RaiseLevel(RaiseLevel { to: NOTIFICATIONS_LEVEL }));
+        leader.run(Command::RaiseLevel(RaiseLevel { to: LOSS_LEVEL }));
         let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
         let (fleet, name) = (leader.config.fleet.id, "home".to_owned());
         leader.run(Command::InitFleet(InitFleet { fleet, name, recovery }));
@@ -89,7 +90,9 @@ impl TestLeader {
 
     fn raise(&mut self, key: FindingKey, severity: Severity, message: &str) {
         let (message, remedy) = (message.to_owned(), "fix it".to_owned());
-        self.run(RaiseFinding { key, severity, message, remedy, held: Vec::new() }.into());
+        self.run(
+            RaiseFinding { key, severity, message, remedy, held: Vec::new(), loss: None }.into(),
+        );
     }
 
     /// Runs one round, and returns the number of its commands.
@@ -196,7 +199,7 @@ fn enabling_notifications_replays_nothing() {
     let mut leader = TestLeader::new(2);
     leader.raise(key(FindingScope::Fleet, "old"), Severity::Critical, "old");
     leader.now += HOUR_MS;
-    assert_eq!([leader.round(), leader.round(), leader.round()], [1, 0, 0]);
+    assert_eq!([leader.round(), leader.round(), leader.round(), leader.round()], [1, 0, 1, 0]);
     assert_eq!(leader.state.notifications().last(), 0);
 }
 
@@ -227,7 +230,7 @@ fn slack_shows_hostile_text_as_text_and_omits_no_kind() {
     assert_eq!(
         section_texts(&leader.deliver(1)[0])[1],
         "Finding opened and cleared: a (critical)\nc0 (&lt;@U1&gt;)\n\
-         &lt;!channel&gt; &amp; &lt;https://x|y&gt;"
+         It was: &lt;!channel&gt; &amp; &lt;https://x|y&gt;"
     );
     for number in 0..30 {
         leader.raise(of(&format!("k{number}")), Severity::Warning, &"<".repeat(1024));
@@ -247,15 +250,96 @@ fn remedy_has_complete_commands_and_preview_names_the_problem() {
         message: "lost".to_owned(),
         remedy: "`strongroom restore --point ID` `strongroom finding clear`".to_owned(),
         held: vec![Sequence::new(2)],
+        loss: None,
     };
     leader.run(raise.into());
     let messages = leader.deliver(1);
     assert_eq!(
         messages[0].events[0].1.remedy,
-        "`strongroom restore --point c0@2` `strongroom finding clear --kind a --cluster c0`"
+        "`strongroom restore --point c0@2 --to restored-c0-2` `strongroom finding clear --kind a --cluster c0`"
     );
     let preview = slack::render(&messages[0])["text"].to_string();
-    assert!(preview.contains("1 event. Finding opened: a (warning)"), "{preview}");
+    assert_eq!(preview, "\"c0: lost\"");
+}
+
+#[test]
+fn loss_opens_one_incident_that_its_repair_resolves() {
+    let mut leader = TestLeader::new(1);
+    leader.round();
+    let mut report = |id: u64, severity: Severity| {
+        let last_good = Sequence::new(id - 1);
+        leader.run(Command::RaiseFinding(RaiseFinding {
+            key: FindingKey {
+                loss: id,
+                ..key(FindingScope::Cluster(cluster(0)), "source-mass-deletion")
+            },
+            severity,
+            message: "namespace *shop* was deleted at 02:52 UTC; 9 of 20 items".to_owned(),
+            remedy: "`strongroom finding clear`".to_owned(),
+            held: vec![last_good],
+            loss: Some(Loss { last_good, ..Loss::default() }),
+        }));
+        let message = leader.deliver(2).pop().expect("a critical receiver is notified");
+        let [body] = &pagerduty::render(&message, "key", Severity::Critical)[..] else { panic!() };
+        (body.clone(), message)
+    };
+    let ((first, message), (second, _)) =
+        (report(5, Severity::Warning), report(9, Severity::Warning));
+    let (repaired, _) = report(5, Severity::Info);
+    let sentence = "c0: namespace *shop* was deleted at 02:52 UTC";
+    assert_eq!([&first["event_action"], &first["routing_key"]], ["trigger", "key"]);
+    let payload = &first["payload"];
+    assert_eq!(
+        [&payload["summary"], &payload["severity"], &payload["source"]],
+        [sentence, "critical", "c0"]
+    );
+    assert_eq!(payload["custom_details"]["fix"], "`strongroom finding clear c0 --loss 5`");
+    assert_ne!(second["dedup_key"], first["dedup_key"]);
+    assert_eq!(
+        (&repaired["event_action"], &repaired["dedup_key"]),
+        (&json!("resolve"), &first["dedup_key"])
+    );
+
+    assert_eq!(slack::render(&message)["text"], sentence);
+    let card = &teams::render(&message)["attachments"][0];
+    assert_eq!(card["contentType"], "application/vnd.microsoft.card.adaptive");
+    let run = &card["content"]["body"][0]["inlines"][0];
+    assert_eq!([&run["type"], &run["text"]], ["TextRun", sentence]);
+}
+
+#[test]
+fn new_reason_of_an_unprotected_cluster_leads_its_event() {
+    let mut leader = TestLeader::new(1);
+    leader.round();
+    leader.now += HOUR_MS;
+    assert_eq!([leader.round(), leader.round()], [0, 1]);
+    leader.deliver(2);
+    leader.raise(
+        key(FindingScope::Cluster(cluster(0)), "backup-failing"),
+        Severity::Critical,
+        "full",
+    );
+    assert_eq!([leader.round(), leader.round()], [1, 0]);
+    let message = leader.deliver(2).remove(0);
+    assert!(
+        message.events.iter().map(|it| &it.1.key.kind).eq(["backup-failing", "critical-finding"])
+    );
+    assert_eq!(slack::render(&message)["text"], "c0: full");
+}
+
+#[test]
+fn rejection_keeps_the_reason_but_no_secret() {
+    for (body, expected) in [
+        ("channel_is_archived", "channel_is_archived"),
+        (r#"{"message": "invalid", "errors": ["Length is\nincorrect"]}"#, "Length is incorrect"),
+        (r#"{"error": {"code": "Off", "message": "It is disabled"}}"#, "It is disabled"),
+        ("Cannot POST /services%2Fs3cr3tTOKEN", "Cannot POST [hidden]"),
+        ("unknown key r0utingkey", "unknown key [hidden]"),
+        ("<html>Bad Gateway</html>", ""),
+    ] {
+        let secrets = "https://hooks.example/services/S3cr3tToken R0UTINGKEY";
+        assert_eq!(rejection_reason(body.as_bytes(), secrets), expected);
+    }
 }
 
 #[test]

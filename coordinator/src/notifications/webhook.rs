@@ -1,19 +1,27 @@
 //! Sends one request to a receiver or to the heartbeat URL.
 //!
 //! The URL, the secret and the CA are read for every request, so their files can change without a
-//! restart. A failure never quotes the URL, nor the response, which may repeat it.
+//! restart. A failure never quotes the URL or a key, even if the response repeats them.
 
 use coordinator_config::notifications::{
-    MessageFormat, ReceiverConfig, WebhookEndpoint, signing_keys,
+    MessageFormat, ReceiverConfig, SecretSource, WebhookEndpoint, signing_keys,
 };
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{Method, Request, StatusCode};
 use proto::env::Env;
 use proto::input_file::InputLimit;
 use proto::web_client::{WebClient, parse_url};
+use serde_json::Value;
+use zeroize::Zeroizing;
 
 use super::batch::NotificationMessage;
-use super::{json, schedule, slack};
+use super::{json, pagerduty, schedule, slack, teams};
+
+/// The number of characters that are kept of a receiver's reason for a rejection.
+const REASON_CHARS_MAX: usize = 140;
+
+/// The requests of one message, and the secret that they contain besides the URL.
+type Requests = (Vec<Request<Vec<u8>>>, Zeroizing<String>);
 
 /// The reason why a request was not accepted.
 #[derive(Debug)]
@@ -45,7 +53,7 @@ impl<'a> Webhook<'a> {
     }
 
     pub(super) async fn get(&self) -> Result<(), WebhookFailure> {
-        self.send(|_| Ok(Request::new(Vec::new()))).await
+        self.send(|_| Ok((vec![Request::new(Vec::new())], Zeroizing::default()))).await
     }
 
     pub(super) async fn post(
@@ -54,65 +62,107 @@ impl<'a> Webhook<'a> {
         message: NotificationMessage,
     ) -> Result<(), WebhookFailure> {
         let (receiver, seconds) = (receiver.clone(), self.env.clock.now().as_millis() / 1000);
-        self.send(move |url| post_request(&receiver, &message, url, seconds)).await
+        self.send(move |url| post_requests(&receiver, &message, url, seconds)).await
     }
 
     /// `build` receives the URL, and runs where it may block.
     async fn send(
         &self,
-        build: impl FnOnce(&str) -> Result<Request<Vec<u8>>, String> + Send + 'static,
+        build: impl FnOnce(&str) -> Result<Requests, String> + Send + 'static,
     ) -> Result<(), WebhookFailure> {
         let (endpoint, system_client) = (self.endpoint.clone(), self.system_client.clone());
-        let prepare = move || -> Result<(WebClient, Request<Vec<u8>>), String> {
+        let prepare = move || -> Result<(WebClient, Requests), String> {
             let url = endpoint.url.read()?;
-            let mut request = build(url.as_str())?;
-            *request.uri_mut() = parse_url(&url).map_err(|error| error.to_string())?;
+            let (mut requests, key) = build(url.as_str())?;
+            let uri = parse_url(&url).map_err(|error| error.to_string())?;
+            requests.iter_mut().for_each(|request| *request.uri_mut() = uri.clone());
+            let secrets = Zeroizing::new(format!("{} {}", *url, *key));
             let ca = endpoint.ca.map(|path| InputLimit::PEM.read(path)).transpose();
             let ca = ca.map_err(|error| format!("cannot read the CA file: {error}"))?;
             let client = match (ca, system_client) {
                 (None, Some(client)) => Ok(client),
                 (ca, _) => WebClient::new(ca.as_ref().map(|pem| pem.as_slice())),
             };
-            Ok((client.map_err(|error| error.to_string())?, request))
+            Ok((client.map_err(|error| error.to_string())?, (requests, secrets)))
         };
         let prepared = self.env.blocking("prepare-notification", prepare).await;
-        let (client, request) =
+        let (client, (requests, secrets)) =
             prepared.map_err(WebhookFailure::of)?.map_err(WebhookFailure::of)?;
         let client = client.with_env(self.env);
-        let response = client.send(request).await.map_err(WebhookFailure::of)?;
-        if response.status().is_success() {
-            return Ok(());
+        for request in requests {
+            let response = client.send(request).await.map_err(WebhookFailure::of)?;
+            if response.status().is_success() {
+                continue;
+            }
+            let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+            let cause = rejection_reason(response.body(), &secrets);
+            let separator = if cause.is_empty() { "" } else { ": " };
+            return Err(WebhookFailure {
+                reason: format!(
+                    "the server responded with HTTP {}{separator}{cause}",
+                    response.status()
+                ),
+                retry_after_ms: schedule::retry_after_ms(
+                    header.unwrap_or(""),
+                    self.env.clock.now(),
+                ),
+                is_too_large: response.status() == StatusCode::PAYLOAD_TOO_LARGE,
+            });
         }
-        let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        Err(WebhookFailure {
-            reason: format!("the server responded with HTTP {}", response.status()),
-            retry_after_ms: schedule::retry_after_ms(header.unwrap_or(""), self.env.clock.now()),
-            is_too_large: response.status() == StatusCode::PAYLOAD_TOO_LARGE,
-        })
+        Ok(())
     }
 }
 
-fn post_request(
+/// Extracts the receiver's reason from a response, without any word that repeats a part of `secrets`.
+pub(super) fn rejection_reason(body: &[u8], secrets: &str) -> String {
+    let document: Value = serde_json::from_slice(body).unwrap_or_default();
+    let fields = ["/errors/0", "/error/message", "/error", "/message"];
+    let field = fields.into_iter().find_map(|pointer| document.pointer(pointer)?.as_str());
+    let text = field.or_else(|| str::from_utf8(body).ok()).unwrap_or_default().trim();
+    // An error page has no short reason.
+    if text.starts_with('<') {
+        return String::new();
+    }
+    let secrets = Zeroizing::new(secrets.to_lowercase());
+    let parts = || secrets.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| it.len() >= 4);
+    let words =
+        text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|it| !it.is_empty());
+    let words = words.take(REASON_CHARS_MAX).map(|word| {
+        let lowercase = word.to_lowercase();
+        if parts().any(|part| lowercase.contains(part)) { "[hidden]" } else { word }
+    });
+    words.collect::<Vec<_>>().join(" ").chars().take(REASON_CHARS_MAX).collect()
+}
+
+fn post_requests(
     receiver: &ReceiverConfig,
     message: &NotificationMessage,
     url: &str,
     seconds: u64,
-) -> Result<Request<Vec<u8>>, String> {
-    let request = Request::builder().method(Method::POST).header(CONTENT_TYPE, "application/json");
-    let request = match receiver.format {
-        MessageFormat::Slack => request.body(slack::render(message).to_string().into_bytes()),
-        MessageFormat::Json => {
+) -> Result<Requests, String> {
+    let routing_key = receiver.routing_key.as_ref().map(SecretSource::read).transpose()?;
+    let routing_key = routing_key.unwrap_or_default();
+    let bodies = match receiver.format {
+        MessageFormat::Json => vec![json::render(message)],
+        MessageFormat::Slack => vec![slack::render(message)],
+        MessageFormat::Teams => vec![teams::render(message)],
+        MessageFormat::PagerDuty => pagerduty::render(message, &routing_key, receiver.min_severity),
+    };
+    let mut requests = Vec::new();
+    for body in bodies.iter().map(Value::to_string) {
+        let mut request =
+            Request::builder().method(Method::POST).header(CONTENT_TYPE, "application/json");
+        if receiver.format == MessageFormat::Json {
             let keys = match &receiver.secret {
                 Some(secret) => signing_keys(&secret.read()?)?,
                 None => vec![json::default_key(url)],
             };
-            let body = json::render(message).to_string();
-            request
+            request = request
                 .header("webhook-id", message.id.as_str())
                 .header("webhook-timestamp", seconds)
-                .header("webhook-signature", json::signature(&keys, &message.id, seconds, &body))
-                .body(body.into_bytes())
+                .header("webhook-signature", json::signature(&keys, &message.id, seconds, &body));
         }
-    };
-    request.map_err(|error| error.to_string())
+        requests.push(request.body(body.into_bytes()).map_err(|error| error.to_string())?);
+    }
+    Ok((requests, routing_key))
 }

@@ -376,7 +376,12 @@ mod tests {
             (FindingScope::Cluster(state.clusters().next().unwrap().id), state.log_time());
         let mut series = BTreeSet::new();
         for number in 0..2 * KINDS_MAX {
-            let key = FindingKey { scope, kind: format!("made-up-{number}"), subject: "".into() };
+            let key = FindingKey {
+                scope,
+                kind: format!("made-up-{number}"),
+                subject: "".into(),
+                loss: 0,
+            };
             let (message, remedy) = ("m".to_owned(), "r".to_owned());
             let raise = RaiseFinding {
                 key: key.clone(),
@@ -384,6 +389,7 @@ mod tests {
                 message,
                 remedy,
                 held: Vec::new(),
+                loss: None,
             };
             run_at(&mut state, now, Command::RaiseFinding(raise));
             let is_it = |which: &FindingSeries| which.kind == key.kind || which.kind == OTHER;

@@ -185,12 +185,13 @@ fn holds_page(
         let by_findings =
             by_findings.filter(|(sequence, ..)| state.point(&cluster.id, *sequence).is_some());
         timed.chain(by_findings.map(move |(sequence, key, finding)| {
-            let hold = Hold { until: INDEFINITELY, by: String::new(), since: finding.since };
+            let until = finding.expires().unwrap_or(INDEFINITELY);
+            let hold = Hold { until, by: String::new(), since: finding.since };
             let row = v1::HeldPoint {
                 finding: key.kind.clone(),
                 ..convert::hold(cluster, sequence, &hold)
             };
-            (place(sequence).text(&key.kind).text(&key.subject), row)
+            (place(sequence).text(&key.kind).text(&key.subject).number(key.loss), row)
         }))
     });
     Ok(wanted.paginate(rows, |row| row))

@@ -64,11 +64,11 @@ snapshots: {}
   # stale_after_hours: 48
 
 # Webhooks that are notified when a finding opens or clears, or a cluster's protection changes. See docs/notifications.md.
-# `url` and `secret` are text, which the chart stores in a Secret, or refer to an existing Secret.
+# `url`, `secret` and `routing_key` are text, which the chart stores in a Secret, or refer to an existing Secret.
 notify: []
   # - name: ops
   #   url: {secretName: webhooks, key: url}
-  #   format: json    # or slack
+  #   format: json    # or slack, teams, or pagerduty with a routing_key
   #   secret: {secretName: webhooks, key: secret}
   #   min_severity: warning
   #   selector: env=prod

@@ -6,6 +6,8 @@ use std::collections::HashSet;
 use bundle::{Item, ItemKind};
 use serde::{Deserialize, Serialize};
 
+use super::loss_scope::ItemPlace;
+
 /// Number of leading bytes that determine the format of some content.
 pub const HEAD_BYTES: usize = 4096;
 /// Minimum length for detecting the format of content.
@@ -44,6 +46,10 @@ pub struct LossRules {
     pub comparison: fn(&Item) -> Option<Comparison>,
     /// The groups that a path belongs to, besides the whole source.
     pub groups: fn(&[u8]) -> Groups,
+    /// Where the item at a path is, for the scope of a loss.
+    pub place: fn(&[u8]) -> ItemPlace,
+    /// The flag of `restore` that writes items back to the source. Files have none.
+    pub target_flag: Option<&'static str>,
     /// Whether the source is one stream, so that lost records show only in its size.
     pub is_stream: bool,
     /// Whether the item's deletion had begun at the time of the backup.
@@ -66,6 +72,8 @@ pub const FILE_RULES: LossRules = LossRules {
         _ => Some(Comparison::Presence),
     },
     groups: |_| Vec::new(),
+    place: |path| ItemPlace::in_top_folder(path, ""),
+    target_flag: None,
     is_stream: false,
     is_terminating: |_| false,
     containers: |_| Vec::new(),

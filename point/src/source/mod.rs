@@ -11,6 +11,7 @@ mod guard;
 mod issue;
 mod kind;
 pub mod loss;
+pub mod loss_scope;
 mod memory;
 mod pieces;
 mod secret_location;

@@ -26,7 +26,8 @@ proto_types::finding_kinds! {
     NOT_READY = "source-not-ready", Warning, ByItself,
         "see the agent's log for the cause. If no Vault server recovers, see \
          docs/operations/vault-lost.md. If a NeuVector import does not finish, repeat it, or run \
-         `strongroom restore --to-neuvector` with the last complete backup";
+         `strongroom restore --cluster NAME --point NUMBER --to-neuvector` with the number of the \
+         last complete backup";
     /// Some items in a source could not be read. New backups are marked incomplete. They contain
     /// the last readable version of each item, if there is one.
     UNREADABLE = "source-unreadable", Critical, ByItself,
@@ -53,40 +54,40 @@ proto_types::finding_kinds! {
     /// Many of a source's items were deleted, at once or over several days. The default
     /// threshold for a whole source is 30%. This finding is also raised if the output of a
     /// `command` source shrinks by half. A Kubernetes object counts as deleted as soon as it or its
-    /// namespace is terminating. The last backup before the
-    /// loss is held (protected from pruning) until you clear the finding.
-    MASS_DELETION = "source-mass-deletion", Warning or Info "once the lost data is back", ByPerson,
-        "compare the held backup with the newest one using `strongroom backup diff`. If the deletion was not intended, \
-         restore the held backup with `strongroom restore --point ID`. When you no longer need \
-         that backup, run `strongroom finding clear`";
+    /// namespace is terminating. Each loss is a finding of its own. It holds the last good backup
+    /// (protects it from pruning) until you clear it, or for 30 days after the data is back. The
+    /// cluster stays protected.
+    MASS_DELETION = "source-mass-deletion", Warning or Info "once the lost data is back, or if it \
+        was short-lived or temporary", ByPerson,
+        "if this was not intended, run `strongroom restore --point ID`. If it was, run `strongroom \
+         finding clear`";
     /// Many of a source's items were truncated or overwritten, at once or over several days. Their
     /// new content is unrelated to the old, or the same in all of them. Ransomware can cause this.
-    /// strongroom does not prune the last backup from before the overwrite until you clear the
-    /// finding.
-    MASS_OVERWRITE = "source-mass-overwrite", Warning or Info "once the lost data is back", ByPerson,
-        "compare the held backup with the newest one using `strongroom backup diff`. If the change was not intended, \
-         restore the held backup with `strongroom restore --point ID`. When you no longer need \
-         that backup, run `strongroom finding clear`";
+    /// Each loss is a finding of its own. It holds the last good backup until you clear it, or for
+    /// 30 days after the data is back.
+    MASS_OVERWRITE = "source-mass-overwrite", Warning or Info "once the lost data is back, or if it \
+        was temporary", ByPerson,
+        "if this was not intended, run `strongroom restore --point ID`. If it was, run `strongroom \
+         finding clear`";
     /// A source is empty, or lost more than half of its items. A partial loss counts only if at
     /// least five items are gone. A small source also counts as emptied if all of its files were
     /// replaced and much less data or fewer files remain. An unmounted volume can cause this.
     /// The last backup before the loss is protected from pruning while this finding is active.
     EMPTIED = "source-emptied", Warning, Either,
-        "if this was not intended, check for an unmounted volume, or restore the backup named in \
-         the finding with `strongroom restore --point ID`. If it was intended, run `strongroom \
+        "if this was not intended, check for an unmounted volume, or run `strongroom restore --point ID`. If it was intended, run `strongroom \
          finding clear`. Clearing the finding allows that backup to be pruned";
     /// A directory or namespace that had five or more items is now empty. The
     /// last backup before the loss is protected from pruning while this finding is active.
     PART_EMPTIED = "source-part-emptied", Warning, Either,
         "the agent's log names the directory or namespace. If this was not intended, check for an unmounted \
-         volume, or restore the backup named in the finding with `strongroom restore --point ID`. \
+         volume, or run `strongroom restore --point ID`. \
          If it was intended, run `strongroom finding clear`. Clearing the finding allows that \
          backup to be pruned";
     /// A source lost most of its bytes because a large file is now almost empty, as after a failed dump.
     /// The last backup before the loss is protected from pruning while this finding is active.
     FILES_EMPTIED = "source-files-emptied", Warning, Either,
         "see the agent's log for the file name. If this was not intended, recreate the file, or \
-         restore the backup named in the finding with `strongroom restore --point ID`. If it was \
+         run `strongroom restore --point ID`. If it was \
          intended, run `strongroom finding clear`. Clearing the finding allows that backup to be \
          pruned";
     /// A source lost all or most of its encryption keys. Examples are Vault's unseal keys and
@@ -94,8 +95,7 @@ proto_types::finding_kinds! {
     /// five keys are gone. The last backup before the loss is protected from pruning while this finding is
     /// active.
     KEYS_GONE = "source-keys-gone", Warning, Either,
-        "if this was not intended, check the source's `keys` in agent.toml, or restore the backup \
-         named in the finding with `strongroom restore --point ID`. If it was intended, run \
+        "if this was not intended, check the source's `keys` in agent.toml, or run `strongroom restore --point ID`. If it was intended, run \
          `strongroom finding clear`. Clearing the finding allows that backup to be pruned";
     /// A source was removed from `agent.toml`. Its data remains in older backups, and the last
     /// of those is protected from pruning while this finding is active.

@@ -8,7 +8,7 @@ crate::finding_kinds! {
     KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical or Info "after an admin approves the agent's new signing key", ByPerson,
         "check that the cluster's data is intact, because it could not be compared with the held \
          backup. If you have the old cluster key (kek.key), keep it: it decrypts backups from before this \
-         finding. Run `strongroom key verify` to check that the recovery key decrypts one of \
-         those backups. Then run `strongroom \
+         finding. To check that the recovery key decrypts one of those backups, export it and \
+         run `strongroom key verify --file FILE --shares`. Then run `strongroom \
          finding clear`";
 }

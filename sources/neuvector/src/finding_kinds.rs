@@ -25,7 +25,8 @@ proto_types::finding_kinds! {
     /// you can still restore those keys from the latest backup.
     SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,
         "do not save anything in NeuVector until the Secret is restored. Get it from the last \
-         complete backup with `strongroom restore --point ID --kek kek.key --to DIR --source \
+         complete backup with `strongroom restore --cluster NAME --point NUMBER \
+         --kek kek.key --to DIR --source \
          SOURCE --include store-secret.json`, and pass that file to `kubectl replace -f`. If there is no such backup, re-enter the values listed in \
          skipped.txt in the agent's state_dir";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, is not in the
@@ -52,7 +53,8 @@ proto_types::finding_kinds! {
     /// them again. NeuVector still uses the damaged values as passwords.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
         "re-enter the values, or restore the affected settings from the last complete backup with \
-         `strongroom restore --to-neuvector --include PATH`. The damaged fields are listed in \
+         `strongroom restore --cluster NAME --point NUMBER --to-neuvector --include PATH`. \
+         The damaged fields are listed in \
          skipped.txt in the agent's state_dir";
     /// NeuVector is older than 5.4.7. It encrypts with a hard-coded key that all installations
     /// share (GHSA-h773-7gf7-9m2x), and strongroom does not restore into it.

@@ -10,6 +10,7 @@ use neuvector_format::{
 };
 use point::items::records::{ABOUT, attribute};
 use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
+use point::source::loss_scope::ItemPlace;
 use point::source::{
     Entry, EntryMetadata, EntryReader, EntryVersion, FixedKeyDetector, InMemoryContent, ReadError,
     Source, SourceError, SourceIssue, SourceIssues, SourceListing, StorageClass,
@@ -35,6 +36,8 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
         Some(if is_volatile { Comparison::Head } else { Comparison::Value })
     },
     groups: |path| top_folder(path, endpoint::PREFIX, GroupScope::Broad),
+    place: |path| ItemPlace::in_top_folder(path, endpoint::PREFIX),
+    target_flag: Some("--to-neuvector"),
     ..FILE_RULES
 };
 

@@ -7,12 +7,13 @@ proto_types::finding_kinds! {
     KEYS_WRONG = "source-vault-keys-wrong", Critical, ByItself,
         "after a rekey, save the new unseal keys where the agent reads them: in KubeVault's \
          unseal key Secret, or in the file that `keys_file` in agent.toml names. \
-         To test keys against a snapshot, run `strongroom vault verify`. The agent's log \
+         To test keys against a snapshot, run `strongroom vault verify FILE --keys FILE`. The agent's log \
          identifies the set of unseal keys that the snapshot needs";
     /// The unseal keys are correct, but part of the Vault snapshot cannot be decrypted, so Vault's
     /// storage is damaged. The snapshot is stored, but the backup is marked as failed.
     DAMAGED = "source-vault-damaged", Critical, ByItself,
-        "protect the newest complete backup with `strongroom backup hold`, then check Vault's \
+        "protect the newest complete backup with `strongroom backup hold NAME@NUMBER --until 90d`, \
+         then check Vault's \
          log and disks";
     /// Vault is not backed up, because its storage backend does not support snapshots. Snapshots
     /// need the Raft or Consul backend. For example, `backend: postgresql` is not supported.
@@ -30,13 +31,13 @@ proto_types::finding_kinds! {
     /// the seal key, the snapshot cannot be restored.
     SEAL_UNREADABLE = "source-vault-seal-unreadable", Info, ByItself,
         "make sure that the KMS key would survive the loss of this cluster (`strongroom backup \
-         show` identifies the key), and regularly test a restore into a spare Vault";
+         show NAME` identifies the key), and regularly test a restore into a spare Vault";
     /// The agent cannot read Vault's unseal keys. No keys are configured, the unsealer stores them
     /// in a cloud key store, or their Secret is missing or not readable. The snapshot is intact,
     /// but its decryption was not checked.
     KEYS_OUT_OF_REACH = "source-vault-keys-out-of-reach", Warning, ByItself,
         "set `keys_file` to a file with the unseal keys, or apply the permissions that \
-         `strongroom agent rbac` prints. The agent's log shows the cause";
+         `strongroom agent rbac --config agent.toml` prints. The agent's log shows the cause";
     /// The seal key could not decrypt the snapshot, which is otherwise intact. The key service is
     /// unreachable, denies access or has another key.
     SEAL_FAILED = "source-vault-seal-failed", Warning, ByItself,

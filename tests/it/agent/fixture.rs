@@ -221,7 +221,11 @@ impl AgentFixture {
     }
 
     pub(crate) fn advance_clock_days(&self, days: u64) {
-        self.clock.ahead_ms.fetch_add(days * 24 * 3_600_000, Ordering::Relaxed);
+        self.advance_clock_hours(days * 24);
+    }
+
+    pub(crate) fn advance_clock_hours(&self, hours: u64) {
+        self.clock.ahead_ms.fetch_add(hours * 3_600_000, Ordering::Relaxed);
     }
 
     /// Advances the agent's clock until the timestamps of all existing files are old enough to be

@@ -2,7 +2,7 @@
 
 mod backup;
 mod daemon;
-mod fixture;
+pub(crate) mod fixture;
 mod keys;
 mod mass_loss;
 mod memory;

@@ -95,7 +95,7 @@ async fn assert_only_problem_is_the_deletion(typed: &[&str], clusters: usize) {
     let problems: Vec<&str> =
         needs.filter_map(|it| it["what"].as_str()).filter(|it| it.contains("cluster")).collect();
     assert!(
-        matches!(problems[..], [only] if only.contains("held from before the loss: prod-eu@5")),
+        matches!(problems[..], [only] if only.contains("the last good backup is prod-eu@5")),
         "{status}"
     );
 }

@@ -47,14 +47,6 @@ pub(super) async fn deploy_shop(test: &str) -> Option<(Installation, String)> {
     Some((site, contents))
 }
 
-/// Returns the restore that a remedy recommends, with the target that this command asks for.
-async fn recommended_restore(site: &Installation, remedy: &str) -> String {
-    let restore = recommended(remedy, "restore");
-    let refused = site.try_run(&restore).await;
-    assert!(refused.stderr.contains("--to-kubernetes"), "{restore}: {}", refused.stderr);
-    format!("{restore} --to-kubernetes")
-}
-
 #[tests::second_tier]
 async fn incident_deleted_namespace() {
     let Some((mut site, before)) = deploy_shop("incident_deleted_namespace").await else { return };
@@ -65,7 +57,7 @@ async fn incident_deleted_namespace() {
 
     // One user starts from the finding.
     let remedy = site.remedy("source-mass-deletion").await;
-    let restore = recommended_restore(&site, &remedy).await;
+    let restore = recommended(&remedy, "restore");
     site.end_risk();
     site.run(&restore).await;
     assert_eq!(site.run(CONTENTS).await, before);
@@ -96,11 +88,9 @@ async fn incident_bad_kubectl_apply() {
     site.let_days_pass().await;
 
     let remedy = site.remedy("source-mass-overwrite").await;
-    let restore = recommended_restore(&site, &remedy).await;
-    let refused = site.try_run(&restore).await;
-    assert!(refused.stderr.contains("--on-conflict skip, overwrite"), "{}", refused.stderr);
+    let restore = recommended(&remedy, "restore");
     site.end_risk();
-    site.run(&format!("{restore} --on-conflict overwrite")).await;
+    site.run(&restore).await;
     assert_eq!(site.run(CONTENTS).await, before);
 
     site.back_up().await;

@@ -7,6 +7,7 @@ mod intruder;
 mod kubectl;
 mod kubernetes_plan;
 mod migration;
+mod month;
 mod operators;
 mod outage;
 mod ransomware;

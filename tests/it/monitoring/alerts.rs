@@ -369,6 +369,20 @@ async fn alerts_and_panels_reflect_live_fleet() {
         watchers.check("strongroom_raft_has_leader == 1", |found| found.len() == 3).await.is_ok()
     })
     .await;
+
+    // A deletion has its own alert, and leaves the cluster protected.
+    let source = fleet.scratch("quay");
+    let files = (0..20).map(|number| source.join(format!("plan-{number}")));
+    files.clone().for_each(|path| std::fs::write(&path, tests::text(&path)).expect("written"));
+    let quay = Agent::enroll(&fleet, "quay", &source, &[]).await;
+    quay.backup().await;
+    files.take(12).for_each(|path| std::fs::remove_file(path).expect("removed"));
+    quay.backup().await;
+    watchers.fires("DataLoss", &[("member_cluster", "quay")]).await;
+    watchers.shows(("fleet/Not protected", 0), &[], 0.0).await;
+    quay.cli.json(&["finding", "clear", "quay", "--loss", "2"]).await;
+    watchers.wait_until_no_alerts().await;
+
     let rules = prometheus::rules().into_iter();
     let rules = rules.map(|rule| rule["alert"].as_str().expect("a name").to_owned());
     assert_eq!(watchers.fired, rules.collect(), "each rule needs its fault here");

@@ -6,4 +6,4 @@ mod coordinator_down;
 mod dashboards;
 mod dashboards_no_data;
 mod interfaces;
-mod notifications;
+pub(crate) mod notifications;

@@ -12,13 +12,17 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use proto_types::{Code, lock};
+use proto::identity::{Principal, Role};
+use proto::v1;
+use proto_types::{Code, NodeId, lock};
 use ring::{digest, hmac};
 use serde_json::Value;
+use tests::faults::crash_points::noise;
+use tests::faults::malicious_coordinator::{CallFault, MaliciousCoordinator};
 use tests::fleet::{TestFleetSettings, metrics};
 use tests::host::ports::Port;
 use tests::wait::{until, until_with_timeout};
-use tests::{Agent, Fleet};
+use tests::{Agent, Cli, Fleet, TestPrincipal};
 use tokio::time::Instant;
 
 /// The secret part of every URL.
@@ -52,13 +56,13 @@ impl ReceivedRequest {
 type Route = (u16, Vec<ReceivedRequest>);
 
 /// An HTTP server with one path for each receiver.
-struct Receivers {
+pub(crate) struct Receivers {
     port: Port,
     routes: Arc<Mutex<BTreeMap<String, Route>>>,
 }
 
 impl Receivers {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let (env, port) = (tests::env(), Port::reserve());
         let mut listener = env.net.listen(&port.address()).await.unwrap();
         let routes = Arc::<Mutex<BTreeMap<String, Route>>>::default();
@@ -74,16 +78,21 @@ impl Receivers {
         Self { port, routes }
     }
 
-    fn url(&self, name: &str) -> String {
+    pub(crate) fn url(&self, name: &str) -> String {
         format!("http://{}/{name}?{TOKEN}", self.port.address())
     }
 
-    fn respond_with(&self, name: &str, status: u16) {
+    pub(crate) fn respond_with(&self, name: &str, status: u16) {
         lock(&self.routes).entry(format!("/{name}")).or_default().0 = status;
     }
 
     fn requests(&self, name: &str) -> Vec<ReceivedRequest> {
         lock(&self.routes)[&format!("/{name}")].1.clone()
+    }
+
+    /// Returns the events of each JSON message that a receiver got.
+    pub(crate) fn messages(&self, name: &str) -> Vec<Vec<Value>> {
+        self.requests(name).iter().map(ReceivedRequest::events).collect()
     }
 
     /// Waits for the first request that `is` accepts.
@@ -249,4 +258,71 @@ async fn heartbeat_stops_while_the_leader_has_no_quorum() {
     assert!(later().is_none());
     fleet.start_node(followers[0]).await;
     until("the heartbeat resumes", async || later()).await;
+}
+
+#[tests::simulated(second_tier)]
+async fn silent_agent_and_approved_deletion_are_notified() {
+    let receivers = Receivers::start().await;
+    let url = receivers.url("pager");
+    let extra = format!(
+        "[[notify]]\nname = 'duty'\nformat = 'pagerduty'\nrouting_key = 'k'\nurl = '{url}'\n"
+    );
+    receivers.respond_with("pager", 202);
+    let fleet = Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::single() }).await;
+    let source = fleet.scratch("source");
+    std::fs::write(source.join("file"), "content").unwrap();
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+    agent.kill();
+    let killed = Instant::now();
+    let opened = receivers
+        .request("pager", |it| it.body.contains("harbour: continuous backup has stopped"))
+        .await;
+    assert!((295..330).contains(&(opened.at - killed).as_secs()), "{:?}", opened.at - killed);
+    agent.start().await;
+    let opened: Value = serde_json::from_str(&opened.body).unwrap();
+    let key = opened["dedup_key"].as_str().unwrap();
+    receivers.request("pager", |it| it.body.contains(key) && it.body.contains("resolve")).await;
+
+    agent.cli.json(&["cluster", "revoke", "harbour"]).await;
+    let change = agent.cli.json(&["cluster", "delete", "harbour"]).await;
+    receivers.request("pager", |it| it.body.contains("requested the deletion")).await;
+    let bob = Principal::Operator { name: "bob".to_owned(), role: Role::Admin };
+    let bob =
+        Cli::for_fleet(&fleet.scratch("bob"), &fleet.addresses(), &fleet.pki.issue("bob", bob));
+    bob.json(&["pending", "approve", &change["act"].to_string()]).await;
+    receivers.request("pager", |it| it.body.contains("harbour: bob approved the deletion")).await;
+}
+
+#[tests::simulated(second_tier)]
+async fn one_backup_that_fails_on_a_full_bucket_unprotects_the_cluster() {
+    let receivers = Receivers::start().await;
+    receivers.respond_with("ops", 200);
+    let extra = format!("[[notify]]\nurl = '{}'\n", receivers.url("ops"));
+    let fleet = Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::single() }).await;
+    let source = fleet.scratch("source");
+    std::fs::write(source.join("file"), noise(300_000, 1)).unwrap();
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+
+    // Simulated coordinators cannot use a bucket, so a proxy answers as they do when it is full.
+    agent.stop().await;
+    let caller = TestPrincipal::from_files(&fleet.pki.issue("caller", Principal::Agent(agent.id)));
+    let certificate = fleet.pki.issue("proxy", Principal::Coordinator(NodeId::new(1)));
+    let proxy = MaliciousCoordinator::start(&certificate, &fleet.address(1), &caller).await;
+    proxy.rewrite("OpenAgentSession", |it: &mut v1::OpenAgentSessionResponse| {
+        it.coordinators.clear()
+    });
+    proxy.rewrite("Attend", |it: &mut v1::AttendResponse| it.coordinators.clear());
+    let config = std::fs::read_to_string(agent.config()).unwrap();
+    std::fs::write(agent.config(), config.replace(&fleet.address(1), &proxy.address())).unwrap();
+    agent.start().await;
+    proxy.inject("UploadBundle", CallFault::Refuse(Code::Unavailable), usize::MAX);
+    std::fs::write(source.join("file"), noise(300_000, 2)).unwrap();
+    assert_ne!(agent.try_backup().await.exit, 0);
+    let opened = receivers.request("ops", |it| it.body.contains("cluster.unprotected")).await;
+    assert!(opened.body.contains("backup-failing"), "{}", opened.body);
+    proxy.reset();
+    agent.cli.json(&["backup", "now", "--cluster", "harbour"]).await;
+    receivers.request("ops", |it| it.body.contains("cluster.protected")).await;
 }

@@ -40,7 +40,12 @@ pub(crate) async fn clear(request: &PageRequest) -> Result<Reply> {
         node: form.text("node").map(str::to_owned),
         subject: form.get("subject").to_owned(),
     };
-    let name = request.client.clear_finding(&key).await?.name();
+    let cleared = match form.text("loss").map(str::parse) {
+        Some(Ok(id)) => request.client.clear_loss(form.get("cluster"), id).await?,
+        Some(Err(_)) => return Err(client::Error::usage("the loss ID is not a number")),
+        None => request.client.clear_finding(&key).await?,
+    };
+    let name = cleared.name();
     let notice = format!(
         "Cleared {name}. It is raised again if its cause persists, unless clearing it accepts the condition."
     );

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use askama::Template;
-use client::backup::BackupRef;
+use client::backup::{BackupLocation, BackupRef};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
-use client::restore::{KubeContext, before_deletion, list_contexts};
+use client::restore::{KubeContext, before_deletion, before_loss, list_contexts};
 use client::{Error, Observer, Result};
 use point::point_store::PointSelector;
 
@@ -156,7 +156,14 @@ pub(super) async fn start_preview(
     let (state, keys) = (&request.state, request.keys()?);
     let args = form_arguments(form, &state.options)?;
     let cluster = form.text("cluster").ok_or_else(|| Error::usage("choose a cluster"))?;
+    let loss = form.text("loss").and_then(|id| id.parse().ok());
     let selector = match form.text("at") {
+        None if let Some(id) = loss => {
+            match before_loss(&state.options.session, cluster, id).await? {
+                BackupLocation::Fleet { selector, .. } => selector,
+                _ => PointSelector::Newest,
+            }
+        }
         Some(BEFORE_DELETION) => find_before_deletion(request, cluster, &args).await?,
         at => selector(request, cluster, at)?,
     };

@@ -2,13 +2,14 @@
 //! command such as `kubectl apply` runs, and that command's first changes may look harmless.
 //! Performs no I/O.
 
-use point::source::loss::Damage;
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::transition::{ItemChange, SourceTransition};
 
 /// A longer pause between changes ends a burst.
-const GAP_MILLIS: u64 = 30_000;
+pub(super) const GAP_MILLIS: u64 = 30_000;
 /// Limits a burst in a cluster that never stops changing.
 const LENGTH_MILLIS: u64 = 300_000;
 
@@ -17,31 +18,38 @@ const LENGTH_MILLIS: u64 = 300_000;
 struct BurstStep {
     previous_backup: u64,
     at_ms: u64,
-    has_deletion: bool,
 }
 
-/// The steps of the current burst, oldest first.
+/// The steps of the current burst in each namespace or folder, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Burst(Vec<BurstStep>);
+pub(super) struct Bursts(BTreeMap<String, Vec<BurstStep>>);
 
-impl Burst {
+impl Bursts {
     pub(super) fn record(&mut self, step: &SourceTransition<'_>, changes: &[ItemChange<'_>]) {
         let age = |it: &BurstStep| step.at_ms.saturating_sub(it.at_ms);
-        if self.0.last().is_some_and(|last| age(last) > GAP_MILLIS) {
-            self.0.clear();
-        }
-        self.0.retain(|it| age(it) <= LENGTH_MILLIS);
-        let existing = || changes.iter().filter(|it| it.old.is_some());
-        if step.watched.contains(&step.source) && existing().next().is_some() {
-            let has_deletion = existing().any(|it| it.new.is_none());
-            self.0.push(BurstStep { previous_backup: step.from, at_ms: step.at_ms, has_deletion });
+        self.0.retain(|_, steps| {
+            steps.retain(|it| age(it) <= LENGTH_MILLIS);
+            steps.last().is_some_and(|last| age(last) <= GAP_MILLIS)
+        });
+        let latest = BurstStep { previous_backup: step.from, at_ms: step.at_ms };
+        for item in
+            changes.iter().filter(|_| step.watched.contains(&step.source)).filter_map(|it| it.old)
+        {
+            let steps = self.0.entry(step.place(item).area).or_default();
+            steps.extend((steps.last() != Some(&latest)).then_some(latest));
         }
     }
 
-    /// Returns the last backup before the command that may have caused this damage. A deletion does
-    /// not begin with an edit.
-    pub(super) fn backup_before(&self, damage: Damage) -> Option<u64> {
-        let first = self.0.iter().find(|it| it.has_deletion || damage != Damage::Deleted)?;
-        Some(first.previous_backup)
+    /// Returns the last backup before the command that may have caused an overwrite in this area.
+    pub(super) fn backup_before(&self, area: &str) -> Option<u64> {
+        Some(self.0.get(area)?.first()?.previous_backup)
+    }
+
+    /// Returns whether the step changed existing items in this area.
+    pub(super) fn has_changed(&self, step: &SourceTransition<'_>, area: &str) -> bool {
+        self.0
+            .get(area)
+            .and_then(|steps| steps.last())
+            .is_some_and(|it| it.previous_backup == step.from)
     }
 }

@@ -49,6 +49,21 @@ impl SourcePart {
         }
     }
 
+    /// Returns the parts whose item count includes this item.
+    pub(super) fn containing(
+        step: &SourceTransition<'_>,
+        item: &Item,
+    ) -> impl Iterator<Item = Self> + use<> {
+        let tops: Vec<Vec<u8>> = match item.kind {
+            ItemKind::Object => step.place(item).namespace().map(Vec::from).into_iter().collect(),
+            _ => ancestors(&item.key.path).map(<[u8]>::to_vec).collect(),
+        };
+        tops.into_iter()
+            .map(Self::Top)
+            .chain([Self::Whole])
+            .chain(is_key(item).then_some(Self::Keys))
+    }
+
     /// Returns whether losing this part implies losing `other`.
     pub(super) fn covers(&self, other: &Self) -> bool {
         match (self, other) {

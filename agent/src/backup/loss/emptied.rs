@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use point::source::loss_scope::ItemPlace;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::content_counts::{SourceCensus, SourcePart};
@@ -59,11 +60,13 @@ const fn is_loss(part: &SourcePart, before: u64, left: u64) -> bool {
 
 impl EmptiedParts {
     /// Compares a backup with the preceding ones. `before_deletion` describes the backup before a
-    /// mass deletion that this step continues.
+    /// mass deletion that this step continues. `routine` has an entry for each part of each item whose
+    /// removal is routine, with the item's first backup.
     pub(super) fn record(
         &mut self,
         step: &SourceTransition<'_>,
         before_deletion: Option<PartSize>,
+        routine: &[(SourcePart, u64)],
     ) {
         let now = SourceCensus::of(step);
         let before = std::mem::take(&mut self.census);
@@ -101,6 +104,7 @@ impl EmptiedParts {
         self.is_stale = now.is_unknown;
         if !now.is_unknown {
             self.sizes.retain(|part, _| now.sizes.contains_key(part));
+            self.discount(routine);
             self.compare(step, &before, &now, before_deletion);
             let is_past = |it: &&mut LossIncident| it.backups.last() < Some(&step.to);
             let past = self.incidents.iter_mut().filter(is_past);
@@ -108,6 +112,21 @@ impl EmptiedParts {
         }
         self.census = now;
         self.census.cluster = self.census.cluster.take().or(before.cluster);
+    }
+
+    /// Lowers the earlier sizes, as if the routine items had never existed. A source that had no other
+    /// items, or no other keys, has still lost them all.
+    fn discount(&mut self, routine: &[(SourcePart, u64)]) {
+        let mut by_part: BTreeMap<&SourcePart, Vec<u64>> = BTreeMap::new();
+        routine.iter().for_each(|(part, since)| by_part.entry(part).or_default().push(*since));
+        for (part, first_backups) in by_part {
+            for earlier in self.sizes.get_mut(part).into_iter().flatten() {
+                let count = first_backups.iter().filter(|since| **since <= earlier.backup).count();
+                if matches!(part, SourcePart::Top(_)) || earlier.size > count as u64 {
+                    earlier.size = earlier.size.saturating_sub(count as u64);
+                }
+            }
+        }
     }
 
     fn compare(
@@ -137,15 +156,19 @@ impl EmptiedParts {
             let last = sizes.pop();
             sizes.retain(|size| step.at_ms.saturating_sub(size.at_ms) <= ONSET_MILLIS);
             sizes.extend(last);
-            let most = sizes.first().map_or(0, |largest| largest.size);
+            let most = sizes.iter().map(|it| it.size).max().unwrap_or(0);
             let is_lost = match part {
                 SourcePart::Whole => !gone.is_empty() || is_loss(part, most, left),
                 SourcePart::Bytes => !gone.is_empty() && is_loss(part, most, left),
                 _ => is_loss(part, most, left),
             };
             let is_reclassified = *part == SourcePart::Keys && before.is_reclassified(step);
-            let full =
-                sizes.iter().rfind(|it| is_lost && !is_reclassified && is_full(it.size, most));
+            // A namespace cannot be unmounted, so the mass deletion says all there is to say.
+            let is_reported = matches!(part, SourcePart::Top(_))
+                && before_deletion.is_some()
+                && step.kind.is_some_and(|kind| kind.parts.is_some());
+            let is_new = is_lost && !is_reclassified && !is_reported;
+            let full = sizes.iter().rfind(|it| is_new && is_full(it.size, most));
             let full = full.copied();
             sizes.retain(|it| it.size > left && !is_lost && !is_reclassified);
             sizes.push(latest);
@@ -179,9 +202,12 @@ impl EmptiedParts {
             total: full.size,
             left,
             gone,
-            at_ms: step.at_ms,
-            ..LossIncident::default()
+            ..LossIncident::opened(step)
         };
+        new.scope.has_overwrites = part == SourcePart::Bytes;
+        if let SourcePart::Top(path) = &part {
+            new.scope.add(&ItemPlace::in_top_folder(&[&path[..], b"/"].concat(), ""));
+        }
         for open in self.incidents.iter_mut().filter(|open| !open.is_undone) {
             let is_same = open.part == new.part;
             if !is_same && !open.part.as_ref().is_some_and(|below| part.covers(below)) {
@@ -194,6 +220,9 @@ impl EmptiedParts {
             // If the source was emptied in steps, keep the earlier backup.
             if (is_same || open.part == Some(SourcePart::Whole)) && open.total > new.total {
                 (new.backups, new.total) = (open.backups.clone(), open.total);
+                if is_same {
+                    (new.id, new.is_raised) = (open.id, open.is_raised);
+                }
             }
             new.gone.extend(open.gone.iter().filter(|_| is_same).cloned());
             open.undo();

@@ -8,6 +8,7 @@ use proto::v1::{self, Severity};
 use proto_types::{BundleId, Sequence};
 
 use crate::backup::loss::diff::ItemDiff;
+use crate::backup::loss::incident::FindingContext;
 use crate::backup::loss::transition::BackupTransition;
 use crate::backup::loss::{LossDetector, LossLedger};
 use crate::config::LossDetectionConfig;
@@ -81,6 +82,7 @@ fn record_as(
         from: to - 1,
         to,
         at_ms: minutes * 60_000,
+        appeared_ms: minutes * 60_000,
         diff: is_compared.then_some(&diff),
         samples: &[],
         current,
@@ -88,7 +90,16 @@ fn record_as(
     };
     ledger.record(&step, &[("conf", Some(&source_kubernetes::KIND))].into());
     let sources = ledger.sources.iter();
-    sources.flat_map(|(name, it)| it.outdated_findings("c", name)[0].clone()).collect()
+    sources.flat_map(|(name, it)| it.outdated_findings(&context(name))[0].clone()).collect()
+}
+
+fn context(source: &str) -> FindingContext<'_> {
+    FindingContext {
+        cluster: "c",
+        source,
+        discloses_namespaces: false,
+        encrypt: &|_, _| Vec::new(),
+    }
 }
 
 fn look(ledger: &mut LossLedger, number: u64, paths: &[&str]) -> Vec<v1::Finding> {
@@ -349,7 +360,7 @@ fn emptied_and_mass_loss_survive_an_upgrade() {
     let held = |found: Vec<v1::Finding>| Vec::from_iter(found.into_iter().map(|it| it.held_points));
     assert_eq!(held(record(&mut ledger, &manifest(5, "conf", &[]), 5, false)), [[4], [3]]);
     assert_eq!(
-        ledger.sources["conf"].outdated_findings("c", "conf")[1][0].kind,
+        ledger.sources["conf"].outdated_findings(&context("conf"))[1][0].kind,
         "source-keys-gone"
     );
     assert_eq!(held(look(&mut ledger, 6, &["a", "b", "c", "d", "e"])), [[3]]);

@@ -1,21 +1,27 @@
-//! A detected loss, and the finding that reports it. Findings contain only counts and backup IDs
-//! (invariant K1). Performs no I/O.
+//! A detected loss, and the finding that reports it. Its plain text has only counts and backup IDs,
+//! unless the configuration discloses namespaces (invariant K1). Performs no I/O.
 
 use std::collections::BTreeSet;
 
 use point::source::findings::raise_holding;
 use point::source::loss::Damage;
+use point::source::loss_scope::{LossScope, NAMESPACE_KIND};
 use point::source::source_finding_kinds as kinds;
 use proto::v1;
+use proto_types::shell::quoted;
 use proto_types::{FindingKind, count};
 use serde::{Deserialize, Serialize};
 
+use super::burst::GAP_MILLIS;
 use super::content_counts::SourcePart;
-use super::threshold::GroupId;
+use super::threshold::{GroupId, LostItem};
+use super::transition::SourceTransition;
 use crate::backup::findings_client::HELD_MAX;
 
 /// Maximum number of backups named in the message about an emptied source.
 const NAMED_MAX: usize = 8;
+/// Maximum number of namespaces that a message discloses.
+const NAMESPACES_MAX: usize = 3;
 
 /// A loss, from its detection until its finding is cleared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,8 +30,22 @@ pub(super) struct LossIncident {
     /// The part that was emptied, or `None` for a mass deletion or overwrite.
     pub(super) part: Option<SourcePart>,
     pub(super) is_overwrite: bool,
-    /// The backups to hold.
+    /// The ID of its record. It is 0 until it is reported, and if the coordinators keep no records.
+    pub(super) id: u64,
+    /// The backup in which it was detected.
+    pub(super) opened_in: u64,
+    /// The backups to hold. The first is the last good one. A later one has newer versions of some
+    /// lost items.
     pub(super) backups: BTreeSet<u64>,
+    /// The first backup that shows all of a mass loss. An emptied part has none.
+    pub(super) end: u64,
+    pub(super) scope: LossScope,
+    /// Whether the items were short-lived, or in a temporary namespace.
+    pub(super) is_routine: bool,
+    /// Whether the items were lost over more than an hour.
+    pub(super) is_slow: bool,
+    /// When it last grew.
+    pub(super) last_ms: u64,
     pub(super) deleted: u64,
     pub(super) overwritten: u64,
     /// The size of the source or part before the loss.
@@ -52,6 +72,30 @@ pub(super) struct LossIncident {
 }
 
 impl LossIncident {
+    /// Returns an empty incident that this step detects.
+    pub(super) fn opened(step: &SourceTransition<'_>) -> Self {
+        let source_kind = step.kind.map(|kind| kind.name.to_owned()).unwrap_or_default();
+        let scope = LossScope { source_kind, ..LossScope::default() };
+        Self {
+            opened_in: step.to,
+            at_ms: step.at_ms,
+            last_ms: step.at_ms,
+            scope,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the command that caused it may still be running.
+    pub(super) const fn is_active(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.last_ms) <= GAP_MILLIS
+    }
+
+    /// Returns whether the item must be restored before the incident is undone.
+    pub(super) fn awaits(&self, lost: &LostItem) -> bool {
+        !self.is_routine
+            && (lost.awaited_by, lost.incident) == (Some(self.is_overwrite), self.opened_in)
+    }
+
     pub(super) const fn kind(&self) -> &'static FindingKind {
         match self.part {
             None if self.is_overwrite => &kinds::MASS_OVERWRITE,
@@ -97,7 +141,20 @@ impl LossIncident {
         source: &str,
         open: &'a [v1::Finding],
     ) -> Option<&'a v1::Finding> {
-        open.iter().find(|finding| finding.kind == self.kind().name && finding.subject == source)
+        open.iter().find(|it| self.is_alike(source, it) && id_of(it) == self.id)
+    }
+
+    pub(super) fn is_alike(&self, source: &str, finding: &v1::Finding) -> bool {
+        finding.kind == self.kind().name && finding.subject == source
+    }
+
+    /// Returns whether a record, perhaps from an earlier run of the agent, covers the same backups.
+    pub(super) fn is_recorded_as(&self, source: &str, finding: &v1::Finding) -> bool {
+        let (Some(loss), Some(first)) = (&finding.loss, self.backups.first()) else { return false };
+        self.is_alike(source, finding)
+            && loss.routine == self.is_routine
+            && loss.last_good_point < self.opened_in
+            && *first < loss.end_point.max(loss.last_good_point + 1)
     }
 
     /// Replaces each pruned backup with its nearest neighbors among the `stored` ones.
@@ -111,31 +168,105 @@ impl LossIncident {
         }
     }
 
-    fn mass_loss_message(&self, cluster: &str) -> String {
+    /// Returns the sentence with which a notification starts.
+    fn summary(&self, discloses: bool) -> String {
         let Self { deleted, overwritten, total, .. } = *self;
-        let items = count(total, "item");
-        let loss = match (deleted, overwritten) {
+        let time = i64::try_from(self.at_ms).ok().map(jiff::Timestamp::from_millisecond);
+        let time = time.and_then(Result::ok).unwrap_or_default().strftime("%H:%M UTC");
+        let time = format!("{} {time}", if self.is_slow { "over time, by" } else { "at" });
+        let areas =
+            self.scope.areas.iter().filter(|(area, kinds)| !area.is_empty() && !kinds.is_empty());
+        let (whole, partly): (Vec<_>, Vec<_>) =
+            areas.filter(|_| discloses).partition(|(_, kinds)| kinds.contains(NAMESPACE_KIND));
+        let [whole, partly] =
+            [whole, partly].map(|all| Vec::from_iter(all.into_iter().map(|it| &**it.0)));
+        let verb = |number: usize| if number == 1 { "was" } else { "were" };
+        let (lost, items) = (deleted + overwritten, count(total, "item"));
+        let action = match (deleted, overwritten) {
+            (_, 0) => "deleted",
+            (0, _) => "overwritten",
+            _ => "deleted or overwritten",
+        };
+        let action = format!("{} {action} {time}", verb(usize::from(lost == 1)));
+        match (&whole[..], &partly[..]) {
             _ if self.is_in_bytes => {
-                format!("the output shrank from {total} to {} bytes", total - deleted)
+                format!("the output shrank from {total} to {} bytes {time}", total - deleted)
             }
-            (_, 0) => format!("{deleted} of {items} deleted"),
-            (0, _) => format!("{overwritten} of {items} overwritten"),
-            _ => format!("{deleted} of {items} deleted and {overwritten} overwritten"),
+            ([], []) => format!("{lost} of {items} {action}"),
+            (_, []) => format!(
+                "{} {} deleted {time}; {lost} of {items}",
+                namespaces(&whole),
+                verb(whole.len())
+            ),
+            _ => format!(
+                "{} in {} {action}",
+                count(lost, "item"),
+                namespaces(&[whole, partly].concat())
+            ),
+        }
+    }
+
+    fn mass_loss_message(&self, context: &FindingContext<'_>) -> String {
+        let held = self.backups.iter().map(|it| format!("{}@{it}", context.cluster));
+        let held: Vec<String> = held.collect();
+        let backups = match (self.is_pruned, &held[..]) {
+            (false, [last_good, ..]) => format!("the last good backup is {last_good}"),
+            _ => {
+                format!("the last good backup was pruned, and the nearest are {}", held.join(", "))
+            }
         };
-        let held: Vec<String> = self.backups.iter().map(|it| format!("{cluster}@{it}")).collect();
-        let label = match self.is_pruned {
-            true => "the last backup before the loss was already pruned; nearest backups held",
-            false => "held from before the loss",
+        let summary = self.summary(context.discloses_namespaces);
+        match (self.is_undone, self.is_routine) {
+            (true, _) => format!("the data is back after a loss: {summary}; {backups}"),
+            (_, true) => format!("{summary}; they were short-lived or temporary; {backups}"),
+            _ => format!("{summary}; {backups}"),
+        }
+    }
+
+    /// Returns the arguments of the `restore` command that undoes the loss.
+    fn restore_arguments(&self, context: &FindingContext<'_>, last_good: u64) -> String {
+        let FindingContext { cluster, source, .. } = context;
+        if self.id == 0 {
+            let (source, to) = (quoted(source), format!("restored-{cluster}-{last_good}"));
+            return format!("--point {cluster}@{last_good} --source {source} --to {to}");
+        }
+        let kind = sources::kind_named(&self.scope.source_kind);
+        let target = match kind.and_then(|kind| kind.loss.target_flag) {
+            // A server's keys are files.
+            Some(flag) if self.part != Some(SourcePart::Keys) || flag == "--to-kubernetes" => {
+                let overwrite =
+                    if self.scope.has_overwrites { " --on-conflict overwrite" } else { "" };
+                format!("{flag}{overwrite}")
+            }
+            _ => format!("--to restored-{cluster}-loss-{}", self.id),
         };
-        let undone = if self.is_undone { "the data is back after a loss: " } else { "" };
-        format!("{undone}{loss}; {label}: {}", held.join(", "))
+        format!("{cluster} --loss {} {target}", self.id)
     }
 }
 
-/// Builds the finding for a source's incidents of one kind. Only emptied directories and namespaces
-/// have several.
-pub(super) fn finding(cluster: &str, source: &str, all: &[&LossIncident]) -> Option<v1::Finding> {
-    let first = all.first()?;
+pub(super) fn id_of(finding: &v1::Finding) -> u64 {
+    finding.loss.as_ref().map_or(0, |loss| loss.id)
+}
+
+fn namespaces(names: &[&str]) -> String {
+    let (shown, rest) = names.split_at(names.len().min(NAMESPACES_MAX));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    format!("namespace{} {}{more}", if names.len() == 1 { "" } else { "s" }, shown.join(", "))
+}
+
+/// The inputs of a finding besides its incidents.
+pub(super) struct FindingContext<'a> {
+    pub(super) cluster: &'a str,
+    pub(super) source: &'a str,
+    pub(super) discloses_namespaces: bool,
+    /// Encrypts the scope of the loss with this ID.
+    pub(super) encrypt: &'a dyn Fn(&LossScope, u64) -> Vec<u8>,
+}
+
+/// Builds the finding for incidents with the same kind and ID. There are several if directories were
+/// emptied together, or if the coordinators keep no records.
+pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Option<v1::Finding> {
+    let first = all.iter().rfind(|it| !it.is_undone).or(all.last())?;
     let named: BTreeSet<u64> = all.iter().flat_map(|it| &it.backups).copied().collect();
     let named: Vec<String> = named.iter().rev().take(NAMED_MAX).map(u64::to_string).collect();
     let (named, total) = (named.join(", "), all.iter().map(|it| it.total).sum::<u64>());
@@ -144,7 +275,7 @@ pub(super) fn finding(cluster: &str, source: &str, all: &[&LossIncident]) -> Opt
     // "last point of the first one: ". Do not reword these phrases.
     let last = format!("last full point: {named}");
     let message = match first.part {
-        None => first.mass_loss_message(cluster),
+        None => first.mass_loss_message(context),
         Some(SourcePart::Top(_)) => {
             let parts = match all.len() {
                 1 => "1 directory or namespace is now empty; it".to_owned(),
@@ -175,10 +306,42 @@ pub(super) fn finding(cluster: &str, source: &str, all: &[&LossIncident]) -> Opt
         Some(SourcePart::Whole) => format!("the source had {items} and now has {left}; {last}"),
     };
     let held: BTreeSet<u64> = all.iter().flat_map(|it| it.held()).collect();
+    let last_good = if first.id == 0 { first.held().next() } else { held.first().copied() };
     let mut finding =
-        raise_holding(first.kind(), source, message, held.into_iter().take(HELD_MAX).collect());
-    if first.is_undone {
+        raise_holding(first.kind(), context.source, message, held.into_iter().collect());
+    finding.held_points.drain(..finding.held_points.len().saturating_sub(HELD_MAX));
+    if first.is_undone || first.is_routine {
         finding.set_severity(v1::Severity::Info);
+    }
+    let Some(last_good) = last_good else { return Some(finding) };
+    let arguments = first.restore_arguments(context, last_good);
+    finding.remedy = match (first.is_undone, first.is_routine) {
+        (true, _) => {
+            "no action is needed. To release the backup now, run `strongroom finding clear`"
+                .to_owned()
+        }
+        (_, true) => {
+            format!("no action is needed. To get them back, run `strongroom restore {arguments}`")
+        }
+        _ => finding.remedy.replace("--point ID", &arguments),
+    };
+    if first.id != 0 {
+        let mut scope = first.scope.clone();
+        scope.areas.extend(all.iter().flat_map(|it| it.scope.areas.clone()));
+        finding.loss = Some(v1::Loss {
+            id: first.id,
+            last_good_point: last_good,
+            end_point: first.end,
+            items: match first.part {
+                Some(SourcePart::Bytes) => first.gone.len() as u64,
+                Some(_) => total.saturating_sub(left),
+                None if first.is_in_bytes => 1,
+                None => first.deleted + first.overwritten,
+            },
+            routine: first.is_routine,
+            scope: (context.encrypt)(&scope, first.id).into(),
+            ..v1::Loss::default()
+        });
     }
     Some(finding)
 }

@@ -1,19 +1,21 @@
-//! Records the items that one source lost within the detection window, and decides when they add up
-//! to a mass loss. Items are identified by keyed hashes. Performs no I/O.
+//! Records the items that one source lost within the detection window. Renames and rotations
+//! are not losses. Items are identified by keyed hashes. Performs no I/O.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bundle::Item;
-use point::source::loss::{Comparison, Damage, GroupScope};
+use point::source::loss::{Comparison, Damage};
 use serde::{Deserialize, Serialize};
 
-use super::burst::Burst;
+use super::ages::NameAges;
+use super::burst::Bursts;
+use super::content_counts::SourcePart;
 use super::emptied::{self, EmptiedParts, PartSize};
 use super::incident::LossIncident;
 use super::rotation::{self, VariablePathParts};
-use super::threshold::{self, GroupId, LostItem, ONSET_MILLIS};
+use super::threshold::GroupId;
+use super::threshold::{self, LostItem, ONSET_MILLIS};
 use super::transition::{ItemChange, SourceTransition, TerminatingPaths};
-use crate::backup::findings_client::HELD_MAX;
 
 /// A value that changed this often is expected to change again.
 const ROUTINE_CHANGES: u8 = 3;
@@ -26,9 +28,9 @@ const BYTES_MIN: u64 = 64;
 
 /// The history of an item that was created or changed within the window. Older items have the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct ItemHistory {
+pub(super) struct ItemHistory {
     /// The backup in which it was created or last overwritten.
-    since: u64,
+    pub(super) since: u64,
     /// The backup in which it last changed.
     modified: u64,
     changes: u8,
@@ -50,11 +52,11 @@ struct EarlierSize {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SourceLedger {
     recent: BTreeMap<u64, ItemHistory>,
-    lost: Vec<LostItem>,
+    pub(super) lost: Vec<LostItem>,
     sizes: Vec<EarlierSize>,
     /// Whether the last backup could not list the source's items, as with a Vault whose keys are missing.
     is_opaque: bool,
-    /// The mass deletion and the mass overwrite.
+    /// The mass deletions and mass overwrites, oldest first.
     pub(super) incidents: Vec<LossIncident>,
     #[serde(default)]
     pub(super) emptied: EmptiedParts,
@@ -62,13 +64,12 @@ pub(super) struct SourceLedger {
     #[serde(default)]
     rotations: BTreeMap<u64, (u64, u64)>,
     #[serde(default)]
-    burst: Burst,
+    pub(super) bursts: Bursts,
+    #[serde(default)]
+    ages: NameAges,
     /// The terminating items of the last backup.
     #[serde(skip)]
-    terminating: TerminatingPaths,
-    /// Whether incidents cover the losses of the last step.
-    #[serde(skip)]
-    is_covered: bool,
+    pub(super) terminating: TerminatingPaths,
 }
 
 /// An item that a step deleted or overwrote.
@@ -79,7 +80,7 @@ struct LossCandidate<'a> {
     history: ItemHistory,
 }
 
-fn series_of(step: &SourceTransition<'_>, item: &Item) -> u64 {
+pub(super) fn series_of(step: &SourceTransition<'_>, item: &Item) -> u64 {
     step.hash([&rotation::series(&item.key.path, VariablePathParts::All)[..]])
 }
 
@@ -94,12 +95,19 @@ fn is_log(step: &SourceTransition<'_>, item: &Item) -> bool {
 impl SourceLedger {
     /// Makes the current content the baseline: earlier losses no longer count.
     pub(super) fn accept(&mut self) {
-        for lost in &mut self.lost {
-            lost.is_settled = true;
-            lost.awaited_by
-                .take_if(|kind| !self.incidents.iter().any(|it| it.is_overwrite == *kind));
-        }
+        self.lost.iter_mut().for_each(|lost| lost.is_settled = true);
         self.sizes.clear();
+    }
+
+    /// Removes incidents, and stops waiting for their items. Returns them.
+    pub(super) fn close(&mut self, is_closed: impl Fn(&LossIncident) -> bool) -> Vec<LossIncident> {
+        let mut closed: Vec<_> = self.incidents.extract_if(.., |it| is_closed(it)).collect();
+        for incident in &closed {
+            let awaited = self.lost.iter_mut().filter(|lost| incident.awaits(lost));
+            awaited.for_each(|lost| lost.awaited_by = None);
+        }
+        closed.extend(self.emptied.incidents.extract_if(.., |it| is_closed(it)));
+        closed
     }
 
     /// Forgets the items, when the next backup cannot be compared with the earlier ones.
@@ -118,25 +126,32 @@ impl SourceLedger {
 
     /// Records a step, and opens, updates or ends incidents.
     pub(super) fn record(&mut self, step: &SourceTransition<'_>) {
-        self.is_covered = false;
+        let mut routine = Vec::new();
         if step.diff.is_none() {
             self.emptied.census = Default::default();
         } else if step.config.skip_sources.iter().any(|it| it == step.source) {
             self.reset();
         } else {
-            self.record_items(step);
+            routine = self.record_items(step);
         }
+        self.ages.was_complete = step.is_complete();
         self.terminating.clone_from(&step.terminating);
-        let mut covering = self.incidents.iter().filter(|_| self.is_covered);
-        let deletion = covering.find(|it| !it.is_overwrite && !it.is_in_bytes).and_then(|it| {
-            Some(PartSize { backup: *it.backups.last()?, size: it.total, at_ms: it.at_ms })
+        let is_covering = |it: &&LossIncident| {
+            it.end == step.to && !(it.is_overwrite || it.is_in_bytes || it.is_routine)
+        };
+        let deletion = self.incidents.iter().rfind(is_covering).and_then(|it| {
+            Some(PartSize { backup: *it.backups.first()?, size: it.total, at_ms: it.at_ms })
         });
-        self.emptied.record(step, deletion);
+        self.emptied.record(step, deletion, &routine);
     }
 
-    fn record_items(&mut self, step: &SourceTransition<'_>) {
+    /// Returns the parts of each item whose removal is routine, with the item's first backup.
+    fn record_items(&mut self, step: &SourceTransition<'_>) -> Vec<(SourcePart, u64)> {
         self.recent.retain(|_, history| step.is_recent(history.at_ms));
-        self.lost.retain(|lost| step.is_recent(lost.at_ms) || lost.awaited_by.is_some());
+        self.lost.retain(|lost| match lost.is_routine {
+            true => !lost.is_settled && step.at_ms.saturating_sub(lost.at_ms) <= ONSET_MILLIS,
+            false => step.is_recent(lost.at_ms) || lost.awaited_by.is_some(),
+        });
         self.sizes.retain(|size| step.is_recent(size.at_ms));
         self.rotations.retain(|_, (_, at_ms)| step.is_recent(*at_ms));
         let identity = step.kind.and_then(|kind| kind.identity).filter(|_| !step.is_reinstalled);
@@ -145,29 +160,46 @@ impl SourceLedger {
         if step.state().is_none()
             || old.any(|old| old.key.source == step.source && identity == Some(&old.key.path))
         {
-            return self.reset();
+            self.reset();
+            return Vec::new();
         }
         let is_opaque = !step.is_complete() && step.items().next().is_none();
         if std::mem::replace(&mut self.is_opaque, is_opaque) || is_opaque {
-            return;
+            return Vec::new();
         }
         if step.rules.is_stream {
             self.record_size(step);
         }
         let changes = step.changes(&self.terminating);
-        self.burst.record(step, &changes);
+        self.bursts.record(step, &changes);
+        let routine = self.ages.record(step, &changes);
+        // Objects that do not count, such as Pods and Jobs, come and go all the time.
+        let removed = changes.iter().filter_map(|it| Some((it.removed?, it.old.is_none())));
+        let removed = removed.filter(|(item, is_ignored)| match is_ignored {
+            true => !step.place(item).kind.is_empty(),
+            false => routine.contains(&step.name(item)),
+        });
+        let routine_parts = removed.flat_map(|(item, _)| {
+            let since = self.history(step.name(item)).since;
+            SourcePart::containing(step, item).map(move |part| (part, since))
+        });
+        let routine_parts = routine_parts.collect();
         let mut loss_candidates = self.record_changes(step, &changes);
         self.discard_succeeded(step, &changes);
         self.discard_moves(step, &mut loss_candidates);
         self.discard_rotated(step, &mut loss_candidates, VariablePathParts::Last);
         self.discard_rotated(step, &mut loss_candidates, VariablePathParts::All);
         self.check_restored();
-        let groups = self.record_losses(step, loss_candidates);
-        self.check_thresholds(step, &groups);
+        if !loss_candidates.is_empty() {
+            self.record_losses(step, loss_candidates, &routine);
+            self.detect(step);
+        }
+        self.add_trailing_edits(step);
         self.limit_size();
+        routine_parts
     }
 
-    fn history(&self, name: u64) -> ItemHistory {
+    pub(super) fn history(&self, name: u64) -> ItemHistory {
         self.recent.get(&name).copied().unwrap_or_default()
     }
 
@@ -222,10 +254,12 @@ impl SourceLedger {
             };
             let (name, content, edit) = (step.name(new), step.content(new), edit_of(change));
             let (history, comparison) = (self.history(name), (step.rules.comparison)(new));
-            let mut since = history.since;
+            let (mut since, mut changes) = (history.since, history.changes);
             if let Some((earlier_since, last_good)) = earlier.get(&(name, content)) {
                 since = *earlier_since;
                 restored.insert(name, *last_good);
+                // An accident that was undone does not make the next one routine.
+                changes = changes.saturating_sub(1);
             } else if let Some(item) = change.old {
                 let is_truncated = edit.is_some()
                     && !step.rules.is_stream
@@ -238,6 +272,9 @@ impl SourceLedger {
                     Some(Comparison::Value) => Some(Damage::Replaced),
                     _ => change.index.and_then(|index| sampled.get(&index).copied()),
                 };
+                // A new label or annotation is not a new value.
+                let is_document = matches!(comparison, Some(Comparison::Document(_)));
+                changes = changes.saturating_add(u8::from(found.is_some() || !is_document));
                 let damage = found
                     .filter(|it| *it == Damage::Corrupted || history.changes < ROUTINE_CHANGES)
                     .or((is_truncated || is_identical).then_some(Damage::Replaced));
@@ -249,7 +286,6 @@ impl SourceLedger {
                 since = step.to;
                 created.insert(name, matches!(comparison, Some(Comparison::Presence)));
             }
-            let changes = history.changes.saturating_add(u8::from(change.old.is_some()));
             let (modified, at_ms) = (step.to, step.at_ms);
             self.recent.insert(name, ItemHistory { since, modified, changes, at_ms, edit });
         }
@@ -275,11 +311,12 @@ impl SourceLedger {
     /// Marks a mass loss as undone when the groups that reached a threshold are restored. A few
     /// routine losses elsewhere do not prevent that.
     fn check_restored(&mut self) {
-        for incident in
-            self.incidents.iter_mut().filter(|it| !it.is_undone && !it.groups.is_empty())
+        for incident in self
+            .incidents
+            .iter_mut()
+            .filter(|it| !(it.is_undone || it.is_routine || it.groups.is_empty()))
         {
-            let kind = Some(incident.is_overwrite);
-            let missing: Vec<_> = self.lost.iter_mut().filter(|it| it.awaited_by == kind).collect();
+            let missing: Vec<_> = self.lost.iter_mut().filter(|it| incident.awaits(it)).collect();
             let is_part = |group: &GroupId| incident.groups.contains(group);
             if missing.len() <= ROUTINE_LOSSES
                 && !missing.iter().any(|it| it.groups.iter().any(is_part))
@@ -384,13 +421,13 @@ impl SourceLedger {
         step.is_file(item) && siblings.any(|it| self.history(step.name(it)).since == step.to)
     }
 
-    /// Adds the losses, and returns the groups of those that no open incident covers.
+    /// Adds the step's losses. `routine` has the names of the items whose deletion is routine.
     fn record_losses(
         &mut self,
         step: &SourceTransition<'_>,
         loss_candidates: Vec<LossCandidate<'_>>,
-    ) -> HashSet<GroupId> {
-        let mut groups = HashSet::new();
+        routine: &HashSet<u64>,
+    ) {
         let known: HashSet<(u64, u64)> = self.lost.iter().map(|it| (it.name, it.content)).collect();
         for LossCandidate { item, mut damage, is_truncated, history } in loss_candidates {
             let (name, content) = (step.name(item), step.content(item));
@@ -401,17 +438,13 @@ impl SourceLedger {
             if damage == Damage::Deleted && self.has_locked_copy(step, item) {
                 damage = Damage::Corrupted;
             }
-            let covering = self.incidents.iter_mut().find(|incident| {
-                incident.is_overwrite == (damage != Damage::Deleted)
-                    && !incident.is_in_bytes
-                    && !incident.is_undone
-                    && step.is_recent(incident.at_ms)
-                    && incident.backups.last().is_some_and(|held| history.modified <= *held)
-            });
+            let is_deleted = damage == Damage::Deleted;
+            let place = step.place(item);
+            let burst_start = self.bursts.backup_before(&place.area).filter(|_| !is_deleted);
             let has_lost_bytes = (is_truncated || damage != Damage::Replaced)
                 && step.is_file(item)
                 && !is_log(step, item);
-            let lost = LostItem {
+            self.lost.push(LostItem {
                 name,
                 content,
                 groups: step.groups(item),
@@ -419,96 +452,17 @@ impl SourceLedger {
                 since: history.since,
                 last_good: step.from,
                 at_ms: step.at_ms,
-                is_settled: covering.is_some(),
+                is_settled: false,
                 bytes: if has_lost_bytes { item.size } else { 0 },
-                series: (damage == Damage::Deleted).then(|| series_of(step, item)),
-                awaited_by: covering.as_ref().map(|incident| incident.is_overwrite),
-                burst_start: self.burst.backup_before(damage).map(|it| it.max(history.modified)),
-            };
-            match covering {
-                Some(incident) => {
-                    incident.count(damage);
-                    self.is_covered = true;
-                }
-                None => groups.extend(&lost.groups),
-            }
-            self.lost.push(lost);
+                series: is_deleted.then(|| series_of(step, item)),
+                awaited_by: None,
+                incident: 0,
+                place,
+                modified: history.modified,
+                is_routine: is_deleted && routine.contains(&name) || step.is_temporary(item),
+                burst_start,
+            });
         }
-        self.is_covered &= groups.is_empty();
-        groups
-    }
-
-    /// Drops the deletions that only trim a series: each has a recent successor, and most of the
-    /// series remains.
-    fn discard_trimmed(&self, step: &SourceTransition<'_>, pending: &mut Vec<&LostItem>) {
-        // By series, the first backup of each deleted member and of each remaining one.
-        let mut all: HashMap<u64, (Vec<u64>, Vec<u64>)> = HashMap::new();
-        for (series, since) in pending.iter().filter_map(|it| Some((it.series?, it.since))) {
-            all.entry(series).or_default().0.push(since);
-        }
-        for item in step.items() {
-            let since = || self.history(step.name(item)).since;
-            all.entry(series_of(step, item)).and_modify(|(_, kept)| kept.push(since()));
-        }
-        all.retain(|_, (deleted, kept)| {
-            let newest = deleted.iter().max();
-            let successors = kept.iter().filter(|since| Some(*since) > newest).count();
-            successors >= deleted.len() && kept.len() > deleted.len()
-        });
-        pending.retain(|lost| lost.series.is_none_or(|series| !all.contains_key(&series)));
-    }
-
-    fn check_thresholds(&mut self, step: &SourceTransition<'_>, groups: &HashSet<GroupId>) {
-        let mut pending: Vec<&LostItem> =
-            self.lost.iter().filter(|lost| !lost.is_settled).collect();
-        if groups.is_empty() || !threshold::is_reachable(&pending, step.config) {
-            return;
-        }
-        self.discard_trimmed(step, &mut pending);
-        let mut members: HashMap<GroupId, (Vec<_>, Vec<&LostItem>)> =
-            groups.iter().map(|group| (*group, Default::default())).collect();
-        for item in step.items() {
-            let size = if rotation::is_log(&item.key.path) { 0 } else { item.size };
-            let since = self.history(step.name(item)).since;
-            for group in step.groups(item) {
-                members.entry(group).and_modify(|(intact, _)| intact.push((since, size)));
-            }
-        }
-        for lost in &pending {
-            for group in &lost.groups {
-                members.entry(*group).and_modify(|(_, all)| all.push(lost));
-            }
-        }
-        let mut incident = LossIncident { at_ms: step.at_ms, ..LossIncident::default() };
-        let mut backups = BTreeSet::new();
-        for (group, (intact, lost)) in &members {
-            let held = threshold::backups_to_hold(group.0, intact, lost, step.config);
-            incident.groups.extend(held.first().map(|_| *group));
-            backups.extend(held);
-        }
-        let (Some(&first), Some(&last)) = (backups.first(), backups.last()) else { return };
-        let intact = members.get(&(GroupScope::Source, 0)).into_iter().flat_map(|it| &it.0);
-        let intact = intact.filter(|(since, _)| *since <= last).count() as u64;
-        // An item that had just begun to terminate may own the lost ones, and a restore would then
-        // skip them.
-        let owners: HashSet<u64> = self.terminating.iter().map(|it| step.hash([&it[..]])).collect();
-        let owners = pending.iter().filter(|it| {
-            owners.contains(&it.name) && step.at_ms.saturating_sub(it.at_ms) <= ONSET_MILLIS
-        });
-        incident.backups = [owners.map(|it| it.last_good).fold(first, u64::min), last].into();
-        let is_part = |it: &&mut LostItem| !it.is_settled && (it.is_in(first) || it.is_in(last));
-        let lost: Vec<&mut LostItem> = self.lost.iter_mut().filter(is_part).collect();
-        // The command that caused the loss may have changed other objects first.
-        let burst_starts = lost.iter().filter_map(|it| it.burst_start);
-        incident.backups.extend(burst_starts.filter(|start| *start <= first).max());
-        lost.iter().for_each(|lost| incident.count(lost.damage));
-        incident.total += intact;
-        incident.is_overwrite = incident.overwritten > incident.deleted;
-        for lost in lost {
-            (lost.is_settled, lost.awaited_by) = (true, Some(incident.is_overwrite));
-        }
-        self.is_covered = true;
-        self.open(incident);
     }
 
     /// Detects a stream that shrinks, such as a database dump whose rows are deleted.
@@ -516,8 +470,12 @@ impl SourceLedger {
         let mut old = step.diff.iter().flat_map(|diff| &diff.old);
         let Some(old) = old.find(|old| old.key.source == step.source) else { return };
         let bytes: u64 = step.items().map(|item| item.size).sum();
-        let shrunk = self.incidents.iter_mut().filter(|it| it.is_in_bytes && !it.is_undone);
-        shrunk.filter(|it| emptied::is_full(bytes, it.total)).for_each(LossIncident::undo);
+        for open in self.incidents.iter_mut().filter(|it| it.is_in_bytes && !it.is_undone) {
+            if emptied::is_full(bytes, open.total) {
+                open.undo();
+                self.sizes.clear();
+            }
+        }
         let latest = EarlierSize { backup: step.from, bytes: old.size, at_ms: step.at_ms };
         self.sizes.retain(|size| size.bytes > old.size);
         self.sizes.push(latest);
@@ -527,32 +485,20 @@ impl SourceLedger {
             lost >= BYTES_MIN && threshold::reaches_high_threshold(lost, size.bytes, step.config)
         };
         let Some(largest) = self.sizes.first().copied().filter(is_loss) else { return };
-        let is_open = self.incidents.iter().any(|it| it.backups.contains(&largest.backup));
-        let sudden = Some(latest).filter(|size| is_loss(size) && !is_open);
-        self.open(LossIncident {
-            backups: sudden.iter().chain([&largest]).map(|size| size.backup).collect(),
-            deleted: largest.bytes - bytes,
-            total: largest.bytes,
+        if self.incidents.iter().any(|it| it.is_in_bytes && it.backups.contains(&largest.backup)) {
+            return;
+        }
+        let good = Some(latest).filter(is_loss).unwrap_or(largest);
+        self.sizes.retain(|size| size.backup >= good.backup);
+        let mut incident = LossIncident {
+            backups: [good.backup].into(),
+            deleted: good.bytes - bytes,
+            total: good.bytes,
             is_in_bytes: true,
-            at_ms: step.at_ms,
-            ..LossIncident::default()
-        });
-    }
-
-    /// Adds an incident. A source has one finding of each kind, so it takes over the backups of an open one.
-    fn open(&mut self, mut incident: LossIncident) {
-        let is_overwrite = incident.is_overwrite;
-        for open in self.incidents.extract_if(.., |open| open.is_overwrite == is_overwrite) {
-            incident.backups.extend(open.backups);
-            match (open.is_undone, open.groups.is_empty()) {
-                (true, _) => {}
-                (false, true) => incident.groups.clear(),
-                (false, false) => incident.groups.extend(open.groups),
-            }
-        }
-        while incident.backups.len() > HELD_MAX {
-            incident.backups.pop_last();
-        }
+            end: step.to,
+            ..LossIncident::opened(step)
+        };
+        incident.scope.has_overwrites = true;
         self.incidents.push(incident);
     }
 
@@ -568,7 +514,8 @@ impl SourceLedger {
             let is_dropped = lost.is_settled && excess > 0;
             excess -= usize::from(is_dropped);
             if is_dropped && lost.awaited_by.is_some() {
-                self.incidents.iter_mut().for_each(|incident| incident.groups.clear());
+                let waiting = self.incidents.iter_mut().filter(|incident| incident.awaits(lost));
+                waiting.for_each(|incident| incident.groups.clear());
             }
             !is_dropped
         });

@@ -72,7 +72,7 @@ impl LedgerHarness {
         let content = paths.iter().map(|path| (path.clone(), format!("was {path}"))).collect();
         let (last, config, ledger) =
             (manifest(1, kind, &content), Default::default(), Default::default());
-        let mut harness = Self { kind, config, content, ledger, last, interval: DAY, now: 0 };
+        let mut harness = Self { kind, config, content, ledger, last, interval: DAY, now: DAY };
         harness.restart();
         harness
     }
@@ -93,6 +93,7 @@ impl LedgerHarness {
             from,
             to,
             at_ms,
+            appeared_ms: at_ms,
             diff,
             samples,
             current,
@@ -212,11 +213,14 @@ fn earlier_ordinary_loss_does_not_move_the_held_backup() {
 }
 
 #[test]
-fn second_loss_under_an_open_finding_holds_another_backup() {
+fn second_loss_is_an_incident_of_its_own() {
     let mut source = LedgerHarness::files();
     source.delete(&files(0..10)).backup();
     source.write(&numbered("new-%", 0..20), "new").backup();
-    assert_eq!(source.delete(&numbered("new-%", 0..20)).backup(), [(false, vec![1, 3])]);
+    assert_eq!(
+        source.delete(&numbered("new-%", 0..20)).backup(),
+        [(false, vec![1]), (false, vec![3])]
+    );
 }
 
 #[test]
@@ -364,7 +368,7 @@ fn loss_of_objects_with_finalizers_adds_up() {
     assert_eq!(source.write(&claims[..1], "terminating").backup(), []);
     assert_eq!(source.write(&claims[1..3], "terminating").backup(), []);
     source.restart();
-    assert_eq!(source.write(&claims[3..], "terminating").backup(), [(false, vec![1, 2])]);
+    assert_eq!(source.write(&claims[3..], "terminating").backup(), [(false, vec![1])]);
 
     // Objects that were terminating from the start were never there to lose.
     source.ledger = SourceLedger::default();
@@ -379,28 +383,32 @@ fn loss_of_dependents_holds_the_backup_before_their_owner_terminated() {
     source.interval = 1000;
     assert_eq!(source.write(&owner, "terminating").backup(), []);
     let dependents = numbered("core/Secret/bank/s%", 0..6);
-    assert_eq!(source.delete(&dependents).backup(), [(false, vec![1, 2])]);
+    assert_eq!(source.delete(&dependents).backup(), [(false, vec![1])]);
 }
 
 #[test]
 fn loss_in_a_burst_of_backups_holds_the_backup_before_the_burst() {
-    let (secrets, apps) =
-        (numbered("core/Secret/shop/s%", 0..6), numbered("apps/Deployment/other/d%", 0..2));
+    let (secrets, apps) = (
+        numbered("core/Secret/shop/s%", 0..6),
+        numbered("core/ConfigMap/shop/c%-5f7h9k2m4t", 0..2),
+    );
     let with_interval = |interval| LedgerHarness { interval, ..cluster() };
 
     // A bad apply that reaches the Secrets last.
-    for (interval, held) in [(4000, vec![1, 3]), (60_000, vec![3])] {
+    for (interval, held) in [(4000, vec![1]), (60_000, vec![3])] {
         let mut source = with_interval(interval);
         assert_eq!(source.write(&apps[..1], "edited").backup(), []);
         source.restart();
         assert_eq!(source.write(&apps, "edited again").backup(), []);
         assert_eq!(source.write(&secrets, "other").backup(), [(true, held)]);
+        source.write(&apps, "edited last").backup();
+        assert_eq!(source.ledger.incidents[0].end, if interval == 4000 { 5 } else { 4 });
     }
     // A deletion begins with the first deleted object of any kind, but not with an edit.
     let mut source = with_interval(4000);
     source.write(&apps[..1], "edited").backup();
     source.delete(&apps[1..]).backup();
-    assert_eq!(source.delete(&secrets).backup(), [(false, vec![2, 3])]);
+    assert_eq!(source.delete(&secrets).backup(), [(false, vec![2])]);
 
     // The held backups have the last good version of every lost object.
     let mut source = with_interval(4000);
@@ -411,7 +419,7 @@ fn loss_in_a_burst_of_backups_holds_the_backup_before_the_burst() {
     // In a cluster that changes all the time, a burst reaches back five minutes.
     let mut source = with_interval(20_000);
     (0..40).for_each(|edit| _ = source.write(&apps, &format!("edit {edit}")).backup());
-    assert_eq!(source.write(&secrets, "other").backup(), [(true, vec![26, 41])]);
+    assert_eq!(source.write(&secrets, "other").backup(), [(true, vec![26])]);
 }
 
 #[test]
@@ -484,4 +492,95 @@ fn rotation_of_a_copied_token_is_not_a_loss() {
     assert_eq!(source.write(&copies[..3], "token").backup(), []);
     assert_eq!(source.write(&copies[3..], "token").backup(), []);
     assert_eq!(source.write(&copies, "other").backup().len(), 1);
+}
+
+/// Returns a cluster with two old namespaces, which is backed up every ten minutes.
+fn busy_cluster() -> LedgerHarness {
+    let mut paths = [namespace("shop"), namespace("bank")].concat();
+    paths.extend(numbered("apps/Deployment/other/d%", 0..80));
+    let mut source =
+        LedgerHarness { interval: 600_000, ..LedgerHarness::new("kubernetes", &paths) };
+    source.config.temporary_namespaces = vec!["preview-*".to_owned()];
+    source
+}
+
+fn namespace(name: &str) -> Vec<String> {
+    let secrets = ["a", "b", "c", "d", "e", "f"].map(|it| format!("core/Secret/{name}/{it}"));
+    [format!("core/Namespace/{name}")].into_iter().chain(secrets).collect()
+}
+
+impl LedgerHarness {
+    /// Deletes the paths, and returns whether each new incident is routine.
+    fn lose(&mut self, paths: &[String]) -> Vec<bool> {
+        let before = self.delete(paths).ledger.incidents.len();
+        self.backup();
+        self.ledger.incidents[before..].iter().map(|it| it.is_routine).collect()
+    }
+
+    fn wait_days(&mut self, days: u64) -> &mut Self {
+        self.now += days * DAY;
+        self
+    }
+}
+
+#[test]
+fn deletion_is_routine_only_if_the_name_is_young_or_temporary() {
+    let mut source = busy_cluster();
+    for (name, days, is_routine) in [("ci", 0, true), ("preview-a", 3, true), ("team", 1, false)] {
+        source.write(&namespace(name), "new").backup();
+        source.wait_days(days).restart();
+        assert_eq!(source.lose(&namespace(name)), [is_routine], "{name}");
+    }
+    // Age counts from a name's first appearance, and the first backup's names are old.
+    for name in ["shop", "shop", "ci"] {
+        let text = format!("made at {}", source.now);
+        source.write(&namespace(name), &text).backup();
+        assert_eq!(source.lose(&namespace(name)), [false], "{name}");
+    }
+    assert!(source.ledger.emptied.incidents.is_empty());
+}
+
+#[test]
+fn routine_deletions_neither_empty_a_source_nor_hide_a_loss() {
+    let mut source = busy_cluster();
+    let run = numbered("core/Secret/bank/run-%x", 0..200);
+    source.write(&run, "new").backup();
+    assert_eq!(source.lose(&run), [true]);
+    assert_eq!(source.ledger.emptied.incidents, []);
+
+    source.write(&namespace("ci"), "new").backup();
+    assert_eq!(source.lose(&[namespace("ci"), namespace("shop")].concat()), [false, true]);
+    assert!(source.ledger.incidents[1].scope.areas.keys().eq(["shop"]));
+}
+
+#[test]
+fn deletion_right_after_another_is_its_own_loss() {
+    let mut source = LedgerHarness { interval: 2000, ..busy_cluster() };
+    assert_eq!(source.lose(&namespace("shop")[1..6]), [false]);
+    assert_eq!(source.lose(&namespace("shop")), [false; 0]);
+    assert_eq!(source.lose(&namespace("bank")), [false]);
+    assert_eq!(source.backup(), [(false, vec![1]), (false, vec![3])]);
+
+    // The open loss has reached the source's threshold for the next one.
+    let [one, two, rest] = ["one/%", "two/%", "rest/%"].map(|it| numbered(it, 0..20));
+    let mut source = LedgerHarness::new("directory", &[&one[..], &two, &rest].concat());
+    assert_eq!([source.lose(&one), source.lose(&two[..6])], [[false], [false]]);
+}
+
+#[test]
+fn deliberate_deletion_days_earlier_is_not_part_of_a_loss() {
+    let mut source = busy_cluster();
+    assert_eq!(source.lose(&namespace("shop")[1..3]), [false; 0]);
+    source.wait_days(3).delete(&namespace("shop"));
+    assert_eq!(source.backup(), [(false, vec![2])]);
+}
+
+#[test]
+fn passwords_rotated_one_by_one_or_relabeled_hide_and_raise_nothing() {
+    let (mut source, secrets) = (busy_cluster(), &namespace("shop")[1..]);
+    for secret in secrets.chunks(1) {
+        assert_eq!(source.wait_days(1).write(secret, "other").backup(), []);
+        assert_eq!(source.write(secrets, &format!("relabeled {secret:?}")).backup(), []);
+    }
+    assert_eq!(source.wait_days(1).write(secrets, "other value").backup().len(), 1);
 }

@@ -4,8 +4,10 @@
 //! The results are cached in `losses.json`. If that file is missing or out of date, the comparisons
 //! are repeated on the stored backups.
 
+mod ages;
 mod burst;
 mod content_counts;
+mod detection;
 mod diff;
 mod emptied;
 mod incident;
@@ -238,17 +240,22 @@ impl LossCheck<'_> {
         let Some(PreviousBackup { head, current, .. }) = self.previous else { return Ok(()) };
         let (head, manifest) = (head.clone(), current.clone());
         let is_recorded = self.loss.is_at(&head);
+        for ledger in self.loss.ledger.sources.values_mut() {
+            self.loss.is_saved &= !ledger.drop_finished(newest.committed_ms);
+        }
         // A finding that was cleared must not cover new losses.
         self.refresh_incidents(!is_recorded).await?;
         match change.filter(|change| self.loss.is_at(&change.before)) {
             _ if is_recorded => {}
-            Some(change) => self.record(Some(change), newest, &manifest).await?,
+            Some(change) => {
+                self.record(Some(change), (newest, newest.committed_ms), &manifest).await?
+            }
             None if newest.sequence == 1 => {
                 self.loss.reset();
-                self.record(None, newest, &manifest).await?;
+                self.record(None, (newest, 0), &manifest).await?;
             }
             None if self.loss.ledger.manifest == head.manifest.to_string() => {
-                self.record(None, newest, &manifest).await?;
+                self.record(None, (newest, 0), &manifest).await?;
             }
             None => self.replay(newest, manifest).await?,
         }
@@ -270,7 +277,10 @@ impl LossCheck<'_> {
         }
         let recorded = self.loss.ledger.sequence;
         let open = self.findings.list_open().await?.unwrap_or_default();
-        let held: BTreeSet<u64> = open.iter().flat_map(|it| &it.held_points).copied().collect();
+        let losses = || open.iter().filter(|it| it.loss.as_ref().is_none_or(|loss| !loss.routine));
+        let ends = losses().filter_map(|it| Some(it.loss.as_ref()?.end_point)).filter(|it| *it > 0);
+        let held: BTreeSet<u64> =
+            losses().flat_map(|it| &it.held_points).copied().chain(ends).collect();
         let start_ms =
             newest.committed_ms.saturating_sub(self.config.loss_detection.window_millis());
         let is_last = |it: &v1::Point| {
@@ -281,6 +291,7 @@ impl LossCheck<'_> {
         let mut listed = list_backups(self.loader()?, is_last).await?;
         listed.retain(|it| it.lineage == newest.lineage && it.sequence <= newest.sequence);
         let mut before: Option<(BackupHead, Arc<Manifest>)> = None;
+        let mut previous = (0, 0);
         for point in backups_to_replay(listed, &held, start_ms) {
             let after = BackupHead::from_wire(&point)?;
             let manifest = if point.sequence == newest.sequence {
@@ -295,7 +306,10 @@ impl LossCheck<'_> {
                     diff: ItemDiff::between(earlier.items.iter(), &manifest.items),
                 }
             });
-            self.record(change, &point, &manifest).await?;
+            let (sequence, ms) =
+                std::mem::replace(&mut previous, (point.sequence, point.committed_ms));
+            let appeared_ms = if sequence + 1 == point.sequence { point.committed_ms } else { ms };
+            self.record(change, (&point, appeared_ms), &manifest).await?;
             if point.sequence < self.loss.ledger.reported_before {
                 self.loss.adopt(point.committed_ms, &open);
             }
@@ -324,7 +338,7 @@ impl LossCheck<'_> {
     async fn record(
         &mut self,
         change: Option<CommittedChange>,
-        point: &v1::Point,
+        (point, appeared_ms): (&v1::Point, u64),
         current: &Manifest,
     ) -> Result<(), BackupError> {
         let (config, keyring, after) =
@@ -362,6 +376,7 @@ impl LossCheck<'_> {
             from,
             to: point.sequence,
             at_ms: point.committed_ms,
+            appeared_ms,
             diff: change.as_ref().map(|change| &change.diff),
             samples: &results,
             current,

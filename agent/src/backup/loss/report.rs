@@ -1,10 +1,11 @@
 //! Raises and clears the findings for losses, and notices when a user has cleared one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use point::source::loss_scope::LossScope;
 use proto::v1;
 
-use super::incident::{self, LossIncident};
+use super::incident::{self, FindingContext, LossIncident, id_of};
 use super::ledger::SourceLedger;
 use super::reader::list_backups;
 use super::{LossCheck, LossDetector};
@@ -13,16 +14,24 @@ use crate::backup::findings_client::{FINDINGS_POLL_MILLIS, HOLD_RENEW_MILLIS};
 
 impl SourceLedger {
     /// Returns the findings to raise and to clear.
-    pub(super) fn outdated_findings(&self, cluster: &str, source: &str) -> [Vec<v1::Finding>; 2] {
-        let all = || self.incidents.iter().chain(&self.emptied.incidents);
-        let kinds: BTreeSet<&str> =
-            all().filter(|it| !it.is_current).map(|it| it.kind().name).collect();
+    pub(super) fn outdated_findings(&self, context: &FindingContext<'_>) -> [Vec<v1::Finding>; 2] {
+        // Without records, a routine loss would share its finding with the real ones.
+        let all = || {
+            let all = self.incidents.iter().chain(&self.emptied.incidents);
+            all.filter(|it| it.id != 0 || !it.is_routine)
+        };
+        let key = |it: &LossIncident| (it.kind().name, it.id);
+        let keys: BTreeSet<_> = all().filter(|it| !it.is_current).map(key).collect();
         let (mut raise, mut clear) = (Vec::new(), Vec::new());
-        for kind in kinds {
-            let open: Vec<_> = all().filter(|it| it.kind().name == kind && !it.is_over()).collect();
-            match incident::finding(cluster, source, &open) {
+        for (kind, id) in keys {
+            let open: Vec<_> = all().filter(|it| key(it) == (kind, id) && !it.is_over()).collect();
+            match incident::finding(context, &open) {
                 Some(finding) => raise.push(finding),
-                None => clear.push(point::source::findings::clear(kind, source)),
+                None => {
+                    let mut ended = point::source::findings::clear(kind, context.source);
+                    ended.loss = (id != 0).then(|| v1::Loss { id, ..v1::Loss::default() });
+                    clear.push(ended);
+                }
             }
         }
         [raise, clear]
@@ -30,12 +39,20 @@ impl SourceLedger {
 
     /// Closes the incidents whose findings a user has cleared, which accepts the current content.
     pub(super) fn close_cleared(&mut self, source: &str, open: &[v1::Finding]) -> bool {
-        let is_cleared = |it: &mut LossIncident| it.is_raised && it.find(source, open).is_none();
-        let mass_losses = self.incidents.extract_if(.., is_cleared).count();
-        if mass_losses > 0 {
+        let closed = self.close(|it| it.is_raised && it.find(source, open).is_none());
+        if closed.iter().any(|it| it.part.is_none() && !it.is_routine && !it.is_undone) {
             self.accept();
         }
-        mass_losses + self.emptied.incidents.extract_if(.., is_cleared).count() > 0
+        !closed.is_empty()
+    }
+
+    /// Drops the reported incidents that can no longer change. The coordinators end their records.
+    pub(super) fn drop_finished(&mut self, now_ms: u64) -> bool {
+        let is_finished = |it: &LossIncident| match it.is_routine {
+            true => !it.is_active(now_ms),
+            false => it.is_over() || it.is_undone && it.id != 0,
+        };
+        !self.close(|it| it.is_current && is_finished(it)).is_empty()
     }
 }
 
@@ -61,12 +78,35 @@ impl LossDetector {
             |it: &LossIncident| it.at_ms == at_ms && (!is_upgrade || it.part.is_some());
         for (source, incident) in self.incidents().filter(|(_, it)| was_reported(it)) {
             (incident.is_raised, incident.is_current) = (true, !incident.is_undone);
+            incident.id =
+                open.iter().find(|it| incident.is_recorded_as(source, it)).map_or(0, id_of);
             let held = incident.find(source, open).map(|finding| &finding.held_points);
             if let Some(held) = held.filter(|held| !held.is_empty()) {
                 incident.backups = held.iter().copied().collect();
             }
         }
         self.close_cleared(open);
+    }
+
+    /// Gives each new incident the ID of its record. IDs follow the backup numbers, so that one is
+    /// not used again after its record has ended.
+    fn assign_ids(&mut self, open: &[v1::Finding]) {
+        let taken: BTreeSet<u64> = self.incidents().map(|(_, it)| it.id).collect();
+        let mut last = open.iter().map(id_of).chain(taken.last().copied()).max().unwrap_or(0);
+        let mut together = BTreeMap::new();
+        let is_new = |it: &LossIncident| !it.is_raised && it.id == 0 && it.held().count() > 0;
+        for (source, incident) in self.incidents().filter(|(_, it)| is_new(it)) {
+            // The agent may have stopped between a report and saving the ledger.
+            let mut records = open.iter().filter(|it| !taken.contains(&id_of(it)));
+            let recorded = records.find(|it| incident.is_recorded_as(source, it)).map(id_of);
+            let key = (source, incident.kind().name, incident.opened_in, incident.is_routine);
+            incident.id = *together.entry(key).or_insert_with(|| {
+                recorded.unwrap_or_else(|| {
+                    last = incident.opened_in.max(last + 1);
+                    last
+                })
+            });
+        }
     }
 }
 
@@ -113,18 +153,24 @@ impl LossCheck<'_> {
             let new = self.loss.incidents().filter(|(_, incident)| is_new(incident));
             new.for_each(|(_, incident)| incident.replace_pruned(&stored));
         }
-        let (mut raise, mut clear) = (Vec::new(), Vec::new());
-        for (source, ledger) in &self.loss.ledger.sources {
-            let [to_raise, to_clear] = ledger.outdated_findings(&self.config.cluster, source);
-            raise.extend(to_raise);
-            clear.extend(to_clear);
+        if self.loss.incidents().any(|(_, incident)| !incident.is_raised) {
+            let response = self.findings.query().await?;
+            if response.records_losses {
+                self.loss.assign_ids(&response.standing);
+            }
         }
+        let [raise, clear] = self.outdated_findings();
         for finding in &raise {
-            tracing::warn!(source = finding.subject, finding = finding.kind, "{}", finding.message);
+            let v1::Finding { subject: source, kind, message, .. } = finding;
+            match finding.severity() {
+                v1::Severity::Info => tracing::info!(source, finding = kind, "{message}"),
+                _ => tracing::warn!(source, finding = kind, "{message}"),
+            }
         }
         self.findings.send(raise, clear).await?;
         for ledger in self.loss.ledger.sources.values_mut() {
             ledger.emptied.incidents.retain(|incident| !incident.is_over());
+            ledger.incidents.retain(|incident| incident.id != 0 || !incident.is_routine);
         }
         for (_, incident) in self.loss.incidents() {
             (incident.is_raised, incident.is_current) = (true, true);
@@ -132,6 +178,26 @@ impl LossCheck<'_> {
         self.loss.is_saved = false;
         self.loss.refreshed_millis = None;
         self.refresh_incidents(true).await
+    }
+
+    fn outdated_findings(&self) -> [Vec<v1::Finding>; 2] {
+        // A hold matters more than its scope, so a loss is reported even without a key.
+        let encrypt = |scope: &LossScope, id: u64| {
+            let encrypted = self.keyring().ok().map(|it| scope.encrypt(it, id, &*self.env.random));
+            encrypted.and_then(Result::ok).unwrap_or_default()
+        };
+        let (mut raise, mut clear) = (Vec::new(), Vec::new());
+        for (source, ledger) in &self.loss.ledger.sources {
+            let [to_raise, to_clear] = ledger.outdated_findings(&FindingContext {
+                cluster: &self.config.cluster,
+                source,
+                discloses_namespaces: self.config.loss_detection.disclose_namespaces,
+                encrypt: &encrypt,
+            });
+            raise.extend(to_raise);
+            clear.extend(to_clear);
+        }
+        [raise, clear]
     }
 
     /// Places timed holds, for coordinators that do not hold backups for open findings. A hold is

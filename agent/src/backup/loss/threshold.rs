@@ -2,6 +2,7 @@
 //! which backups precede that loss. Performs no I/O.
 
 use point::source::loss::{Damage, GroupScope};
+use point::source::loss_scope::ItemPlace;
 use serde::{Deserialize, Serialize};
 
 use crate::config::LossDetectionConfig;
@@ -40,7 +41,18 @@ pub(super) struct LostItem {
     /// While an incident waits for the item to be restored, whether that incident is an overwrite.
     #[serde(default)]
     pub(super) awaited_by: Option<bool>,
-    /// If it was lost in a burst of backups, the first of them that has its last good version.
+    /// The backup in which that incident was opened.
+    #[serde(default)]
+    pub(super) incident: u64,
+    #[serde(default)]
+    pub(super) place: ItemPlace,
+    /// The first backup that has its last good version.
+    #[serde(default)]
+    pub(super) modified: u64,
+    /// Whether it was short-lived, or in a temporary namespace.
+    #[serde(default)]
+    pub(super) is_routine: bool,
+    /// If it was overwritten in a burst of backups, the backup before that burst.
     #[serde(default)]
     pub(super) burst_start: Option<u64>,
 }
@@ -98,9 +110,11 @@ pub(super) fn is_reachable(lost: &[&LostItem], config: &LossDetectionConfig) -> 
 ///
 /// Every backup that was followed by a loss is a possible baseline, and only its own items count.
 /// New items therefore cannot hide a loss. The newest baseline that reaches the threshold is held,
-/// and also an older one if the loss began before that.
+/// and also an older one if the loss began before that. A group that `has_open_loss` has reached its
+/// share already.
 pub(super) fn backups_to_hold(
     scope: GroupScope,
+    has_open_loss: bool,
     intact: &[(u64, u64)],
     lost: &[&LostItem],
     config: &LossDetectionConfig,
@@ -133,6 +147,7 @@ pub(super) fn backups_to_hold(
             count * 2 > total && reaches_high_threshold(count, total, config)
         };
         match scope {
+            _ if has_open_loss && destroyed.count(backup) >= config.min_items => true,
             GroupScope::Source => {
                 exceeds(&destroyed, 0)
                     || exceeds(&all, MOST_MARGIN)

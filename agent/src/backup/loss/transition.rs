@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bundle::{Item, ItemKind, Manifest, Piece, ProofState};
 use point::source::SourceKind;
 use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules};
+use point::source::loss_scope::ItemPlace;
 
 use super::diff::{ItemDiff, SampleResult, of_source};
 use super::threshold::GroupId;
@@ -24,6 +25,9 @@ pub(super) struct BackupTransition<'a> {
     pub(super) to: u64,
     /// Commit time of the later backup, by the coordinators' clock.
     pub(super) at_ms: u64,
+    /// The earliest time at which a backup can have had the added items. It is before `at_ms` if
+    /// the backups in between are not compared.
+    pub(super) appeared_ms: u64,
     /// `None` if the later backup only starts a series of comparisons.
     pub(super) diff: Option<&'a ItemDiff>,
     pub(super) samples: &'a [SampleResult],
@@ -105,6 +109,7 @@ impl<'a> SourceTransition<'a> {
             index,
             old: old.filter(|old| self.counts(old) && self.is_live(old, &before)),
             new: self.find(path).filter(|new| self.counts(new)),
+            removed: old.filter(|old| self.is_live(old, &before) && self.find(path).is_none()),
         };
         let old = diff.old.iter().enumerate().filter(|(_, old)| old.key.source == self.source);
         let old = old.map(|(index, old)| change(Some(index), Some(old), &old.key.path));
@@ -112,7 +117,9 @@ impl<'a> SourceTransition<'a> {
         let added = added.map(|key| change(None, None, &key.path));
         let contained = unchanged.into_iter().map(|item| change(None, Some(item), &item.key.path));
         old.chain(added)
-            .chain(contained.filter(|it| it.old.is_some() != it.new.is_some()))
+            .chain(
+                contained.filter(|it| it.old.is_some() != it.new.is_some() || it.removed.is_some()),
+            )
             .collect()
     }
 
@@ -166,6 +173,16 @@ impl<'a> SourceTransition<'a> {
         groups.chain([(GroupScope::Source, 0)]).collect()
     }
 
+    pub(super) fn place(&self, item: &Item) -> ItemPlace {
+        (self.rules.place)(&item.key.path)
+    }
+
+    /// Returns whether the item is in a namespace that the configuration marks as temporary.
+    pub(super) fn is_temporary(&self, item: &Item) -> bool {
+        !self.config.temporary_namespaces.is_empty()
+            && self.place(item).namespace().is_some_and(|name| self.config.is_temporary(name))
+    }
+
     fn counts(&self, item: &Item) -> bool {
         (self.rules.comparison)(item).is_some()
     }
@@ -189,4 +206,6 @@ pub(super) struct ItemChange<'a> {
     pub(super) index: Option<usize>,
     pub(super) old: Option<&'a Item>,
     pub(super) new: Option<&'a Item>,
+    /// The item if it is gone, even if it does not count toward a mass loss.
+    pub(super) removed: Option<&'a Item>,
 }

@@ -31,6 +31,7 @@ const INCOMPLETE_RETRY_DELAY_MAX: Duration = Duration::from_secs(240);
 /// Time allowed for the watches, if any, to trigger the first backup once they have synced. The
 /// limit prevents an unreachable cluster from blocking backups of the other sources.
 const WATCH_GRACE_MILLIS: u64 = 60_000;
+const RESUME_INTERVAL_MILLIS: u64 = 3_600_000;
 
 /// Returns the cluster's fixed offset from the scheduled times, which is less than `jitter_millis`.
 pub(crate) fn delay_millis(cluster: ClusterId, jitter_millis: u64) -> u64 {
@@ -82,13 +83,21 @@ async fn run_schedule(
     let mut pause = RETRY_DELAY;
     // The scheduled time whose backup has not completed yet.
     let mut pending = None;
+    // A recovered fleet can ask for one backup in this interval (invariant M1).
+    let mut resume_from = first_from;
     loop {
         let now = env.clock.now();
         let is_first = !config.is_schedule_disabled
             && env.clock.elapsed_millis() >= first_from
             && service.lacks_a_source();
+        let resumes = !config.is_schedule_disabled
+            && env.clock.elapsed_millis() >= resume_from
+            && service.assignment().needs_backup();
+        if resumes {
+            resume_from = env.clock.elapsed_millis() + RESUME_INTERVAL_MILLIS;
+        }
         let by_schedule = schedule.and_then(|backups| due(&backups.schedule, delay, now, made));
-        pending = by_schedule.or(pending).or(is_first.then_some(now));
+        pending = by_schedule.or(pending).or((is_first || resumes).then_some(now));
         if let Some(time) = pending {
             match service.back_up_all().await {
                 // The other sources were backed up; retry for the rest. An incomplete source may be

@@ -50,6 +50,8 @@ const GENERAL: &str = "Items and conflicts";
   strongroom restore secret/db -n shop --cluster harbour --at 14:05 --kek harbour.key
   # Restore a deleted namespace
   strongroom restore harbour --to-kubernetes -n shop --at before-deletion --kek harbour.key
+  # Restore exactly the items of a loss that `status` reports
+  strongroom restore harbour --loss 45 --to-kubernetes --kek harbour.key
   # Preview restoring objects by label from the newest backup
   strongroom restore harbour --to-kubernetes -n shop -l app=web --kek harbour.key --diff
   # Write everything in backup 12 to a directory
@@ -72,6 +74,9 @@ pub struct RestoreArgs {
     /// Backup ID, or its number if you name the cluster
     #[arg(long, visible_alias = "backup", value_name = "ID", help_heading = BACKUP)]
     pub point: Option<String>,
+    /// Restore only the items of this loss, from its last good backup. `finding list` shows the ID
+    #[arg(long, value_name = "ID", conflicts_with_all = ["at", "prune"], help_heading = BACKUP)]
+    pub loss: Option<u64>,
     /// Restore without coordinators, from a bucket (s3://BUCKET/PREFIX), an export file or a
     /// safety file (see --safety-dir)
     #[arg(long, value_name = "URL|FILE", help_heading = BACKUP)]
@@ -295,6 +300,10 @@ impl RestoreObserver for RestorePrinter<'_> {
                 + &report.undo.as_ref().map(|undo| undo.instruction() + "\n").unwrap_or_default()
                 + &report.agent.as_ref().map(agent_lines).unwrap_or_default()
         })
+    }
+
+    fn selected_loss(&self) -> Option<u64> {
+        self.arguments.loss
     }
 
     fn repeated_args(&self) -> RepeatedArgs {

@@ -25,6 +25,9 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
     {
         return Err(conflicts_with_file(flag));
     }
+    if arguments.loss.is_some() && arguments.export_file().is_some() {
+        return Err(conflicts_with_file("--loss"));
+    }
     if arguments.partial && arguments.export_file().is_none() {
         return Err(Error::usage("--partial requires --from FILE"));
     }

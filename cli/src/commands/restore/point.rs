@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 
 use client::backup::{BackupLocation, PointKey, status_word};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
-use client::restore::{RestoreRequest, before_deletion};
+use client::restore::{BackupBeforeDeletion, RestoreRequest, before_deletion, before_loss};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
 use point::OpenedPoint;
@@ -35,10 +35,17 @@ pub(super) async fn selection(
     };
     let Some(point) = &arguments.point else {
         let cluster = arguments.cluster.clone().ok_or_else(missing)?;
+        if let Some(id) = arguments.loss {
+            return before_loss(&context.session, &cluster, id).await;
+        }
         if arguments.at.as_deref().map(str::trim) == Some(BEFORE_DELETION) {
-            let found = before_deletion(&context.session, &cluster, key, request).await?;
-            context.screen.note(&format!("--at {}", found.reason));
-            found.warnings.iter().for_each(|warning| context.screen.warn(warning));
+            let mut found = before_deletion(&context.session, &cluster, key, request).await?;
+            if !found.alternatives.is_empty() && can_ask(context) {
+                found.sequence = choose_deletion(&found)?;
+            } else {
+                context.screen.note(&format!("--at {}", found.reason));
+                found.warnings.iter().for_each(|warning| context.screen.warn(warning));
+            }
             return Ok(found.location());
         }
         let at =
@@ -68,12 +75,29 @@ pub(super) async fn selection(
     }
 }
 
+/// Returns whether a person at a terminal can answer a question.
+fn can_ask(context: &Context) -> bool {
+    let screen = &context.screen;
+    screen.captured().is_none()
+        && !screen.is_json()
+        && prompt::is_interactive()
+        && std::io::stderr().is_terminal()
+}
+
+/// Asks which of several deletions to undo, and returns the backup from before it.
+fn choose_deletion(found: &BackupBeforeDeletion) -> Result<Sequence> {
+    let options = found.alternatives.iter().map(|(sequence, description)| {
+        format!("restore {}@{sequence}: {description}", found.cluster)
+    });
+    let question = "The selection was deleted more than once. Which deletion do you want to undo?";
+    Ok(found.alternatives[prompt::choose(question, &options.collect::<Vec<_>>())?].0)
+}
+
 /// Shows an error that recommends `--at before-deletion`, and asks whether to run that command.
 /// Returns an error unless the user agrees. Only a person at a terminal is asked.
 pub(super) fn offer_before_deletion(error: Error, context: &Context) -> Result<()> {
     let (screen, mut stderr) = (&context.screen, std::io::stderr());
-    let can_ask = screen.captured().is_none() && prompt::is_interactive() && stderr.is_terminal();
-    if error.code() != Code::NothingMatches || screen.is_json() || !can_ask {
+    if error.code() != Code::NothingMatches || !can_ask(context) {
         return Err(error);
     }
     let report = screen.final_report(Some(&error)).unwrap_or_default();

@@ -1,10 +1,10 @@
 //! Reports which backed-up items changed in one or more clusters since a point in time. Each
 //! cluster is read separately, and `report` groups related changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 
-use bundle::{BundleOrigin, ItemKind};
+use bundle::{BundleOrigin, ItemKey, ItemKind};
 use point::diff::RenderedChange;
 use point::history::{HistoryItemFilter, UnreadBackups};
 use point::point_store::PointInfo;
@@ -12,6 +12,8 @@ use point::progress::NoProgress;
 use proto_types::{LogTime, Sequence, count};
 use sources::history::{BackupComparison, ComparedBackup, DiffDetail, NameSearch, Timeline};
 
+use super::lifetime::{LastGoodBackups, namespace_deletions};
+use crate::backup::last_good::LossSpans;
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{DiffOptions, ItemFilter, NameFilter, PointKey, Repository};
 use crate::selector::Selector;
@@ -55,6 +57,8 @@ pub(crate) struct ClusterChanges {
     pub(super) timeline: Timeline,
     /// The diff of each pair in each timeline step.
     pub(super) rendered: Vec<Vec<RenderedChange>>,
+    /// The last good backup of each deleted namespace, by the first backup that shows the deletion.
+    pub(super) last_good: HashMap<(ItemKey, usize), Sequence>,
     /// Commit time of the cluster's latest backup.
     pub(super) newest: LogTime,
     pub(super) unread: UnreadBackups,
@@ -106,7 +110,33 @@ impl Client {
     }
 }
 
+fn last_good_backups(
+    timeline: &Timeline,
+    losses: LossSpans,
+) -> HashMap<(ItemKey, usize), Sequence> {
+    let deletions = namespace_deletions(timeline);
+    if deletions.is_empty() {
+        return HashMap::new();
+    }
+    let runs = timeline.version_runs();
+    let last_good = LastGoodBackups::new(timeline, &runs, losses);
+    let found = deletions.iter().filter_map(|deletion| {
+        let key = &deletion.namespace.key;
+        let place = last_good.of(runs.get(key)?, deletion.first)?;
+        Some(((key.clone(), deletion.first), timeline.points[place].info.sequence))
+    });
+    found.collect()
+}
+
 impl Repository {
+    /// Returns the recorded losses, if a timeline has a deleted namespace that they may concern.
+    pub(super) async fn loss_spans(&self, cluster: &str, timeline: &Timeline) -> LossSpans {
+        if namespace_deletions(timeline).is_empty() {
+            return LossSpans::default();
+        }
+        LossSpans::of(&self.findings(cluster).await.unwrap_or_default())
+    }
+
     /// Returns the changes in a time range. The report names clusters that could not be read.
     #[proto::boxed]
     pub async fn changes(
@@ -195,6 +225,8 @@ impl ChangesQuery<'_> {
             .flatten();
         let namespaces =
             self.items.matched_namespaces(changed.chain(&backups.opened.manifest().items));
+        let losses = self.repository.loss_spans(cluster, &timeline).await;
+        let last_good = last_good_backups(&timeline, losses);
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
             let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
@@ -221,6 +253,7 @@ impl ChangesQuery<'_> {
         Ok(ClusterChanges {
             timeline,
             rendered,
+            last_good,
             newest,
             unread,
             removed,

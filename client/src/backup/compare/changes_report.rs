@@ -1,7 +1,7 @@
 //! Builds the report of items that changed between backups in a time range: groups of related
 //! changes, and notes about missing information per cluster. Performs no I/O.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use bundle::ProofState;
 use jiff::tz::TimeZone;
@@ -10,7 +10,7 @@ use point::diff::{ContentComparison, ItemGrouping, RenderedChange};
 use point::history::{self, ChangeBurst, ChangeEvent, ItemChangeKind};
 use point::inspect::item_kind_name;
 use point::text::stored_text;
-use proto_types::LogTime;
+use proto_types::{LogTime, Sequence};
 use serde::Serialize;
 use sources::history::Timeline;
 
@@ -66,6 +66,7 @@ impl NamespaceDeletionView {
         cluster: &str,
         timeline: &Timeline,
         deletion: &NamespaceDeletion<'_>,
+        last_good: Option<Sequence>,
         zone: &TimeZone,
     ) -> Self {
         let (item, (after, at)) = (deletion.namespace, timeline.time_of(deletion.first));
@@ -77,7 +78,7 @@ impl NamespaceDeletionView {
             at,
             at_local: format_time_range(after, at, zone),
             objects: deletion.objects,
-            last_point: deletion.before.map(|place| format!("{cluster}@{}", info(place).sequence)),
+            last_point: last_good.map(|sequence| format!("{cluster}@{sequence}")),
             restore_args: targets::namespace_args(&deletion.name, item, info(deletion.first + 1)),
         }
     }
@@ -167,14 +168,28 @@ impl ChangesView {
         for (cluster, answer) in answers {
             let Ok(Some(answer)) = answer else { continue };
             let (timeline, mut merged) = (&answer.timeline, HashSet::new());
-            for deletion in feed.map(|_| namespace_deletions(timeline)).unwrap_or_default() {
-                deleted_namespaces
-                    .push(NamespaceDeletionView::of(cluster, timeline, &deletion, zone));
-                merged.extend(deletion.pairs.into_iter().map(std::ptr::from_ref));
+            // To undo any part of a namespace's deletion, restore the backup from before all of it.
+            let mut undone_by = HashMap::new();
+            for deletion in namespace_deletions(timeline) {
+                let last_good = answer
+                    .last_good
+                    .get(&(deletion.namespace.key.clone(), deletion.first))
+                    .copied();
+                let pairs = deletion.pairs.iter().copied().map(std::ptr::from_ref);
+                if feed.is_some() {
+                    merged.extend(pairs);
+                    deleted_namespaces.push(NamespaceDeletionView::of(
+                        cluster, timeline, &deletion, last_good, zone,
+                    ));
+                } else if let Some(last_good) = last_good {
+                    undone_by.extend(pairs.map(|pair| (pair, last_good)));
+                }
             }
-            let is_separate =
-                |event: &ChangeEvent<'_>| !merged.contains(&std::ptr::from_ref(event.pair));
-            all.extend(events(cluster, answer).filter(is_separate));
+            for mut event in events(cluster, answer) {
+                let pair = std::ptr::from_ref(event.pair);
+                event.points[0] = undone_by.get(&pair).copied().unwrap_or(event.points[0]);
+                all.extend((!merged.contains(&pair)).then_some(event));
+            }
         }
         deleted_namespaces.sort_by_key(|deletion| std::cmp::Reverse(deletion.at));
         if feed.is_some_and(|names| names.only_deleted) {
@@ -242,7 +257,10 @@ impl GroupView {
                 (newest.cluster, [oldest, newest].map(|of| datetime::local(of.at, zone)));
             BurstView {
                 cluster: cluster.to_owned(),
-                old_point: format!("{cluster}@{}", oldest.points[0]),
+                old_point: format!(
+                    "{cluster}@{}",
+                    events.iter().map(|it| it.points[0]).fold(oldest.points[0], Sequence::min)
+                ),
                 new_point: format!("{cluster}@{}", newest.points[1]),
                 first_at: datetime::rfc3339(oldest.at),
                 last_at: datetime::rfc3339(newest.at),

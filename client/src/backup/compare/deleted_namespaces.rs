@@ -1,16 +1,19 @@
 //! Names the namespaces behind a data loss finding. Coordinators know no names (invariant K1), so
 //! this compares the backups that the finding holds with their neighbors.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::Item;
-use point::history::{self, BackupView, HistoryItemFilter, SearchDepth};
+use point::history::{HistoryItemFilter, ItemChangeKind};
 use point::point_store::PointInfo;
 use proto_types::LogTime;
+use sources::history::Timeline;
 
+use super::lifetime::{LastGoodBackups, is_live, lifetimes, run_at};
 use crate::backup::PointKey;
-use crate::backup::items::targets::{defined_namespace, is_deleted};
+use crate::backup::items::targets::defined_namespace;
+use crate::backup::last_good::LossSpans;
 use crate::{Client, Result};
 
 /// Number of backups that are read before and after each held one.
@@ -37,56 +40,33 @@ pub struct DeletedNamespace {
     pub has_other_sources: bool,
 }
 
-/// The namespaces of one backup.
-struct NamespaceListing {
-    sequence: u64,
-    committed: LogTime,
-    /// For each source, whether it was read. An absent namespace of any other source proves nothing.
-    sources: BTreeMap<String, bool>,
-    /// For each source and name, whether the namespace is not terminating.
-    namespaces: BTreeMap<(String, String), bool>,
-}
-
-impl NamespaceListing {
-    fn of(view: &BackupView) -> Self {
-        let namespace = |item: &Item| {
-            Some(((item.key.source.clone(), defined_namespace(item)?), !is_deleted(item)))
-        };
-        let sources = view.info.proofs.iter().map(|it| (it.source.clone(), it.state != "failed"));
-        Self {
-            sequence: view.info.sequence.get(),
-            committed: view.info.committed_ms,
-            sources: sources.collect(),
-            namespaces: view.items.iter().filter_map(namespace).collect(),
-        }
-    }
-}
-
-/// Finds the deletions in `listings`, which are oldest first.
-fn deletions(listings: &[NamespaceListing], held: &BTreeSet<u64>) -> Vec<DeletedNamespace> {
-    let mut found = Vec::new();
-    for (index, listing) in listings.iter().enumerate().filter(|it| held.contains(&it.1.sequence)) {
-        for key in listing.namespaces.keys() {
-            let is_live = |it: &NamespaceListing| it.namespaces.get(key) == Some(&true);
-            let is_gone =
-                |it: &NamespaceListing| !is_live(it) && it.sources.get(&key.0) == Some(&true);
+fn deletions(
+    timeline: &Timeline,
+    held: &BTreeSet<u64>,
+    losses: LossSpans,
+) -> Vec<DeletedNamespace> {
+    let (all, mut found) = (timeline.version_runs(), Vec::new());
+    let last_good = LastGoodBackups::new(timeline, &all, losses);
+    let info = |place: usize| &timeline.points[place].info;
+    let places = (0..timeline.points.len()).rev();
+    for place in places.filter(|place| held.contains(&info(*place).sequence.get())) {
+        let deletions = all.values().filter_map(|runs| {
+            let name = defined_namespace(runs[0].item)?;
             // Older agents hold a backup in which the namespace is already terminating.
-            let Some(start) = listings[..=index].iter().rposition(is_live) else { continue };
-            let Some(distance) = listings[start..].iter().position(is_gone) else { continue };
-            let (earlier, after) = (&listings[..start + distance], &listings[start + distance]);
-            let Some(before) = earlier.iter().rposition(is_live) else { continue };
-            let last_backup = earlier[before].sequence;
-            found.push(DeletedNamespace {
-                source: key.0.clone(),
-                name: key.1.clone(),
-                held: listing.sequence,
-                last_backup,
-                deleted: after.committed,
-                is_time_exact: last_backup + 1 == after.sequence,
-                is_recreated: listings.last().is_some_and(is_live),
-                has_other_sources: listing.sources.len() > 1,
-            });
-        }
+            run_at(runs, place).filter(|run| run.change != ItemChangeKind::Deleted)?;
+            let deleted = lifetimes(timeline, runs).iter().rfind(|it| it.first >= place)?.deleted?;
+            Some(DeletedNamespace {
+                source: runs[0].item.key.source.clone(),
+                name,
+                held: info(place).sequence.get(),
+                last_backup: info(last_good.of(runs, deleted)?).sequence.get(),
+                deleted: info(deleted).committed_ms,
+                is_time_exact: !timeline.follows_gap(deleted),
+                is_recreated: is_live(&runs[0]),
+                has_other_sources: timeline.points[place].proofs.len() > 1,
+            })
+        });
+        found.extend(deletions);
     }
     found
 }
@@ -113,47 +93,14 @@ impl Client {
         }
         let selected: Vec<PointInfo> =
             indexes.into_iter().filter_map(|index| all.get(index).cloned()).collect();
-        let wanted: HistoryItemFilter = Arc::new(|item: &Item| defined_namespace(item).is_some());
+        let wanted: HistoryItemFilter =
+            Arc::new(|item: &Item| sources::kind_of_object(item).is_some());
         let (reader, (bar, listener)) =
             (backups.reader(keys, 4), self.session().manifest_progress());
         let found =
-            history::search(&reader, &selected, (&wanted, SearchDepth::Beginning), &listener).await;
+            sources::history::timeline(&reader, &selected, (&wanted, None), &listener).await;
         bar.finish();
-        let listings: Vec<_> = found?.seen.iter().rev().map(NamespaceListing::of).collect();
-        Ok(deletions(&listings, held))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn deleted_namespace_is_dated_from_its_termination() {
-        // One backup per character: `n` has the namespace, `~` has it terminating, `-` lacks it,
-        // and in `!` its source failed.
-        for (backups, held, expected) in [
-            ("nn~-", 2, Some((2, 3, false))),
-            ("nn~~-", 4, Some((2, 3, false))),
-            ("nnn-n", 1, Some((3, 4, true))),
-            ("n!-", 1, Some((1, 3, false))),
-            ("n!", 1, None),
-            ("n-nn", 3, None),
-            ("-n-", 1, None),
-        ] {
-            let listing = |(sequence, state): (u64, char)| {
-                let namespace = (("k".to_owned(), "shop".to_owned()), state == 'n');
-                NamespaceListing {
-                    sequence,
-                    committed: LogTime::from_millis(sequence),
-                    sources: [("k".to_owned(), state != '!')].into(),
-                    namespaces: "n~".contains(state).then_some(namespace).into_iter().collect(),
-                }
-            };
-            let listings: Vec<_> = (1..).zip(backups.chars()).map(listing).collect();
-            let found = deletions(&listings, &BTreeSet::from([held])).pop();
-            let found = found.map(|it| (it.last_backup, it.deleted.as_millis(), it.is_recreated));
-            assert_eq!(found, expected, "{backups}");
-        }
+        let (timeline, _) = found?;
+        Ok(deletions(&timeline, held, repository.loss_spans(cluster, &timeline).await))
     }
 }

@@ -1,6 +1,6 @@
 //! Searches item names in all kept backups of one or more clusters, including deleted items.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
@@ -16,11 +16,12 @@ use source_kubernetes::KindCatalog;
 use sources::history::{ItemVersionRun, NameSearch, Timeline};
 
 use super::lifetime::{
-    Lifetime, has_children, is_live, last_live_run, lifetimes, restorable_place,
+    LastGoodBackups, Lifetime, has_children, is_live, lifetimes, restorable_place, run_at,
 };
 use super::scan::{ClusterAnswer, require_fully_read};
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{self, defined_namespace, object_name};
+use crate::backup::last_good::LossSpans;
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{ErrorView, ItemFilter, ItemId, NameFilter, PointKey, Repository, UnreadView};
 use crate::selector::Selector;
@@ -244,7 +245,8 @@ impl FindQuery<'_> {
         let matching: Vec<&Item> =
             runs.values().map(|runs| runs[0].item).filter(|item| wanted(item)).collect();
         self.record_matched_flags(&matching, &kinds);
-        let mut found = self.items(cluster, &timeline, &runs, &wanted);
+        let losses = self.repository.loss_spans(cluster, &timeline).await;
+        let mut found = self.items(cluster, &timeline, &runs, &wanted, losses);
         let matches = found.len();
         let limit = self.request.limit.unwrap_or(usize::MAX);
         found.sort_by(|(one, _), (other, _)| one.order().cmp(&other.order()));
@@ -308,19 +310,16 @@ impl FindQuery<'_> {
     }
 
     /// Returns the matching items without their commands, each with the index of its last backup.
-    fn items(
+    fn items<'t>(
         &self,
         cluster: &str,
         timeline: &Timeline,
-        all_runs: &BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>>,
+        all_runs: &BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
         wanted: &HistoryItemFilter,
+        losses: LossSpans,
     ) -> Vec<(FoundItem, usize)> {
         let (candidates, session) = (timeline.restore_candidates(), self.repository.session());
-        let mut namespaces = HashMap::new();
-        for (key, runs) in all_runs {
-            let name = defined_namespace(runs[0].item);
-            namespaces.extend(name.map(|name| ((key.source.as_str(), name), runs.as_slice())));
-        }
+        let last_good = LastGoodBackups::new(timeline, all_runs, losses);
         let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
         let time = |place: usize| timeline.points[place].info.committed_ms;
         let local = |place: usize, is_late: bool| {
@@ -348,9 +347,12 @@ impl FindQuery<'_> {
             if self.request.names.only_deleted && state != "deleted" {
                 continue;
             }
-            let namespace = object_name(runs[0].item).and_then(|name| name.namespace);
-            let namespace = namespace.and_then(|name| namespaces.get(&(key.source.as_str(), name)));
-            let live = last_live_run(runs, namespace.copied().unwrap_or_default());
+            let live = last_good.of(runs, 0).and_then(|last| {
+                Some(ItemVersionRun {
+                    last,
+                    ..run_at(runs, last).filter(|run| is_live(run))?.clone()
+                })
+            });
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
             let Some(run) = live.as_ref().or_else(listed) else { continue };
             let (restorable, caveat) = restorable_place(&candidates, run);

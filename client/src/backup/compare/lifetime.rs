@@ -1,7 +1,8 @@
-//! Derives from a timeline when items existed, and which backup precedes their deletion. Backups
+//! Derives from a timeline when items existed, and finds their last good backups. Backups
 //! are identified by their index in the timeline, newest first. Performs no I/O.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use bundle::{Item, ItemKey, ProofState};
 use point::history::{ItemChangeKind, ItemPair};
@@ -10,6 +11,9 @@ use source_vault::{RestorableVersion, version_to_restore};
 use sources::history::{ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline};
 
 use crate::backup::items::targets::{defined_namespace, is_deleted, object_name};
+use crate::backup::last_good::{
+    LiveItem, LossSpans, PartContents, TimelineChoice, last_good_backup,
+};
 
 /// A period in which an item existed without interruption.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,22 +55,83 @@ pub(super) fn lifetimes(timeline: &Timeline, runs: &[ItemVersionRun<'_>]) -> Vec
     all
 }
 
-/// Returns the newest backups in which an item is live and its namespace is not terminating. A
-/// restore skips the objects of a terminating namespace.
-pub(super) fn last_live_run<'t>(
-    runs: &[ItemVersionRun<'t>],
-    namespace_runs: &[ItemVersionRun<'_>],
-) -> Option<ItemVersionRun<'t>> {
-    runs.iter().filter(|run| is_live(run)).find_map(|run| {
-        let mut last = run.last;
-        for other in namespace_runs {
-            let is_terminating = other.change != ItemChangeKind::Deleted && is_deleted(other.item);
-            if is_terminating && (other.last..=other.first).contains(&last) {
-                last = other.first + 1;
+/// The runs of one item, newest first.
+pub(super) type ItemRuns<'t> = [ItemVersionRun<'t>];
+
+/// Returns the run that includes a backup, unless the item appeared only later.
+pub(super) fn run_at<'a, 't>(
+    runs: &'a ItemRuns<'t>,
+    place: usize,
+) -> Option<&'a ItemVersionRun<'t>> {
+    runs.get(runs.partition_point(|run| run.first < place))
+}
+
+/// Supplies the items of a timeline to [`last_good_backup`].
+pub(super) struct LastGoodBackups<'a, 't> {
+    timeline: &'a Timeline,
+    losses: LossSpans,
+    /// Each Namespace, and the objects in it, by source and name.
+    namespaces: HashMap<(&'t str, String), (&'a ItemRuns<'t>, Vec<&'a ItemRuns<'t>>)>,
+}
+
+impl<'a, 't> LastGoodBackups<'a, 't> {
+    pub(super) fn new(
+        timeline: &'a Timeline,
+        all: &'a BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
+        losses: LossSpans,
+    ) -> Self {
+        let mut namespaces = HashMap::<_, (&ItemRuns<'_>, Vec<_>)>::new();
+        for (key, runs) in all {
+            if let Some(name) = defined_namespace(runs[0].item) {
+                namespaces.entry((key.source.as_str(), name)).or_default().0 = runs;
+            } else if let Some(name) = object_name(runs[0].item).and_then(|it| it.namespace) {
+                namespaces.entry((key.source.as_str(), name)).or_default().1.push(&runs[..]);
             }
         }
-        (last <= run.first).then(|| ItemVersionRun { last, ..run.clone() })
-    })
+        Self { timeline, losses, namespaces }
+    }
+
+    /// Returns the item's last good backup as of the backup `from`. A Namespace stands for its contents
+    /// too. A restore skips the objects of a terminating namespace, so they count as deleted.
+    pub(super) fn of(&self, runs: &ItemRuns<'t>, from: usize) -> Option<usize> {
+        let item = runs.first()?.item;
+        let own = defined_namespace(item);
+        let name = own.clone().or_else(|| object_name(item)?.namespace);
+        let namespace =
+            name.and_then(|name| self.namespaces.get(&(item.key.source.as_str(), name)));
+        let namespace_runs = namespace.map_or(&[][..], |it| it.0);
+        let is_live_at = |runs: &ItemRuns<'_>, place| run_at(runs, place).is_some_and(is_live);
+        let is_terminating = |place| {
+            run_at(namespace_runs, place)
+                .is_some_and(|it| it.change != ItemChangeKind::Deleted && !is_live(it))
+        };
+        if is_live_at(runs, from) && !is_terminating(from) {
+            return Some(from);
+        }
+        let contents = namespace.filter(|_| own.is_some()).into_iter().flat_map(|it| &it.1);
+        let items: Vec<&ItemRuns<'_>> = contents.copied().chain([runs]).collect();
+        // Nothing changes within a run, so its two ends stand for it.
+        let ends = items.iter().copied().chain([namespace_runs]).flatten();
+        let ends =
+            ends.flat_map(|run| [run.last, run.first]).chain([from]).filter(|it| *it >= from);
+        let places: Vec<usize> = ends.collect::<BTreeSet<_>>().into_iter().collect();
+        let state = |place: &usize| {
+            let live = items.iter().filter(|_| !is_terminating(*place)).zip(0..).filter_map(
+                |(runs, name)| {
+                    let run = run_at(runs, *place).filter(|run| is_live(run))?;
+                    Some((name, LiveItem::of(run.item, namespace.map(|_| 0))))
+                },
+            );
+            let items: HashMap<_, _> = live.collect();
+            let namespaces = is_live_at(namespace_runs, *place).then_some(0).into_iter().collect();
+            let contents = PartContents { is_listed: !items.is_empty(), items, namespaces };
+            self.losses.state(&self.timeline.points[*place].info, Arc::new(contents))
+        };
+        match last_good_backup(&[places.iter().map(state).collect()], false) {
+            TimelineChoice::Deleted { index, .. } => Some(places[index]),
+            _ => None,
+        }
+    }
 }
 
 /// The deletion of a namespace, from its termination until it is gone.
@@ -75,8 +140,6 @@ pub(super) struct NamespaceDeletion<'t> {
     pub(super) name: String,
     /// The first backup that shows the deletion.
     pub(super) first: usize,
-    /// The last backup from before the deletion, unless that began before the timeline's steps.
-    pub(super) before: Option<usize>,
     /// The number of objects that were removed with the namespace.
     pub(super) objects: usize,
     /// The changes that make up the deletion.
@@ -100,12 +163,10 @@ pub(super) fn namespace_deletions(timeline: &Timeline) -> Vec<NamespaceDeletion<
                 continue;
             }
             let index = *open.entry(key.clone()).or_insert_with(|| {
-                let was_live = pair.sides()[0].is_some_and(|old| !is_deleted(old));
                 all.push(NamespaceDeletion {
                     namespace: &pair.item,
                     name,
                     first: step.newer,
-                    before: was_live.then_some(step.newer + 1),
                     objects: 0,
                     pairs: Vec::new(),
                 });

@@ -29,6 +29,11 @@ pub(crate) fn origin_flags(item: &Item, is_other: bool) -> Option<&'static [&'st
     Some(if is_other { options } else { &options[..1] })
 }
 
+/// Returns whether a kind of target is a server, which selects items only by pattern.
+pub(crate) fn is_server_target(kind: &str) -> bool {
+    !["directory", "kubernetes"].contains(&kind)
+}
+
 /// Returns the `restore` arguments that select one item and its usual target. `has_children` means
 /// that the backup has items below its path. For `is_other`, see [`origin_flags`].
 pub(crate) fn item_args(

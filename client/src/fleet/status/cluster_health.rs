@@ -11,7 +11,7 @@ use crate::fleet::verdict::kind;
 pub enum ClusterHealth {
     NoBackup,
     RpoMissed,
-    /// The newest backup is empty or damaged, or a finding reports a mass deletion.
+    /// The newest backup is empty or damaged, or a source was emptied or overwritten.
     DataMissing,
     /// A critical finding is open, or the cluster is unprotected for a reason without a variant.
     CriticalFinding,

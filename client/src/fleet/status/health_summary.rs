@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::finding_kinds::{COORDINATOR_SILENT, RPO_MISSED};
+use coordinator_core::finding_kinds::{AGENT_OFFLINE, COORDINATOR_SILENT, RPO_MISSED};
 use jiff::tz::TimeZone;
 use proto_types::verdict::DEFAULT_RPO_MS;
 use proto_types::{LogTime, count};
@@ -251,6 +251,12 @@ impl HealthSummary {
         let (mut with_loss, behind): (Vec<&ClusterStatusView>, Vec<_>) =
             unprotected.iter().copied().partition(|cluster| cluster.is_backed_up(now));
         with_loss.retain(|cluster| cluster.has_lost_data());
+        let has_loss = |it: &&&ClusterStatusView| {
+            !it.has_lost_data()
+                && it.is_backed_up(now)
+                && findings_of(it).iter().any(|it| it.is_data_loss())
+        };
+        with_loss.extend(counted.iter().filter(has_loss));
         with_loss.sort_by_key(|cluster| &cluster.cluster.name);
         let (clusters_behind, clusters_with_loss) = (names(&behind), names(&with_loss));
         unprotected.sort_by_cached_key(|cluster| health(cluster));
@@ -274,7 +280,14 @@ impl HealthSummary {
             };
             needs.extend(cluster_problems(cluster, is_listed, now));
         }
-        let stopped = counted.iter().map(|c| &c.cluster).filter(|c| c.agent_has_stopped());
+        let is_unreported = |it: &&&ClusterStatusView| {
+            findings_of(it).iter().all(|it| it.kind != AGENT_OFFLINE.name)
+        };
+        let stopped = counted
+            .iter()
+            .filter(is_unreported)
+            .map(|c| &c.cluster)
+            .filter(|c| c.agent_has_stopped());
         needs.extend(stopped.map(stopped_agent_problem));
         // The problem of a cluster that is behind already names its late sources.
         let described: BTreeSet<&String> = clusters_behind.iter().collect();
@@ -282,7 +295,20 @@ impl HealthSummary {
             finding.kind != RPO_MISSED.name
                 || !finding.cluster.as_ref().is_some_and(|name| described.contains(name))
         });
-        needs.extend(findings.map(|finding| finding_problem(finding, zone)));
+        let is_routine = |it: &&FindingView| it.loss.as_ref().is_some_and(|loss| loss.routine);
+        needs.extend(findings.filter(|it| !is_routine(it)).map(|it| finding_problem(it, zone)));
+        // A cluster in use has routine losses all the time, so its newest stands for the others.
+        for own in by_cluster.values() {
+            let routine: Vec<&FindingView> = own.iter().copied().filter(is_routine).collect();
+            if let Some(newest) = routine.iter().max_by_key(|it| it.since_ms) {
+                let mut problem = finding_problem(newest, zone);
+                if routine.len() > 1 {
+                    problem.what +=
+                        &format!("; `strongroom finding list` has {} more", routine.len() - 1);
+                }
+                needs.push(problem);
+            }
+        }
         needs.sort_by_key(|need| {
             (need.severity != "critical", need.severity != "warning", need.place)
         });

@@ -9,11 +9,14 @@ use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence, count};
 use source_kubernetes::KindCatalog;
 
-use super::deletion_timeline::{TimelineChoice, choose, is_known};
 use super::held_backups;
 use super::history::SelectionHistory;
 use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
 use super::missing::check_source;
+use crate::backup::last_good::{
+    LossSpans, RECREATED_MILLIS_MAX, Removal, TimelineChoice, earlier_deletions, is_known,
+    last_good_backup,
+};
 use crate::backup::store::reader::backup_id;
 use crate::backup::{BackupLocation, PointKey, find_backup};
 use crate::datetime::{self, BEFORE_DELETION};
@@ -22,6 +25,8 @@ use crate::{Error, Result, Session};
 
 /// The number of backups that are read before the first decision. Each later batch is twice as large.
 const FIRST_BATCH: usize = 16;
+/// The number of earlier deletions that a result names.
+const EARLIER_MAX: usize = 8;
 
 /// The result of [`before_deletion`].
 #[derive(Debug, Clone)]
@@ -33,6 +38,9 @@ pub struct BackupBeforeDeletion {
     pub reason: String,
     /// Reasons why the user may want another backup.
     pub warnings: Vec<String>,
+    /// If the selection was deleted more than once, the backup before each deletion that was never
+    /// undone, with a description. Newest first, starting with `sequence`.
+    pub alternatives: Vec<(Sequence, String)>,
 }
 
 impl BackupBeforeDeletion {
@@ -71,9 +79,22 @@ pub async fn before_deletion(
         check_source(&newest, request.source.as_deref())?;
         return Err(found.not_found(cluster));
     };
-    let (reason, warnings) = found.explain(backup, session);
+    let (reason, mut warnings) = found.explain(backup, session);
     let sequence = Sequence::new(backup.sequence);
-    Ok(BackupBeforeDeletion { cluster: cluster.to_owned(), sequence, reason, warnings })
+    let alternatives = found.alternatives(sequence, session);
+    warnings.extend(alternatives.iter().skip(1).map(|(earlier, description)| {
+        format!(
+            "there was an earlier deletion, which was never undone: {description}. To restore that \
+             version, select the backup {cluster}@{earlier} instead"
+        )
+    }));
+    Ok(BackupBeforeDeletion {
+        cluster: cluster.to_owned(),
+        sequence,
+        reason,
+        warnings,
+        alternatives,
+    })
 }
 
 /// Returns whether a request selects particular items.
@@ -118,21 +139,26 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedPoint) -> Result<Deleti
     let (info, repository) = (opened.info(), search.session.repository()?);
     let all = repository.point_infos(&info.cluster_name, None).await?;
     let findings = held_backups::open_losses(search, &info.cluster_name).await.unwrap_or_default();
-    let first_held = findings.iter().flat_map(|it| it.held_points.iter().copied()).min();
+    let losses = LossSpans::of(&findings);
+    // An earlier deletion of the selection may be in these backups.
+    let may_have_deletion = |it: &PointInfo| {
+        info.taken_ms.millis_since(it.taken_ms) <= RECREATED_MILLIS_MAX
+            || losses.first().is_some_and(|first| first < it.sequence.get())
+    };
     let heads = repository.heads()?;
     let reader = HistoryReader::with(opened, vec![search.key.opener()], &heads);
     let mut catalog = KindCatalog::default();
     catalog.add_backup(opened).await?;
     let needs_all = !search.request.objects.names.is_empty();
     let scan = async |mut backups: &[PointInfo], catalog: &KindCatalog| -> Result<DeletionSearch> {
-        let mut history = SelectionHistory::new(search.request, opened, catalog, first_held)?;
+        let mut history = SelectionHistory::new(search.request, opened, catalog, losses.clone())?;
         let mut size = FIRST_BATCH;
         loop {
             let (batch, older) = backups.split_at(size.min(backups.len()));
             history.read(&reader, batch, search.session).await?;
-            let choice = choose(&history.states, needs_all);
-            if older.is_empty() || matches!(choice, TimelineChoice::Deleted { is_final: true, .. })
-            {
+            let choice = last_good_backup(&history.states, needs_all);
+            let is_final = matches!(choice, TimelineChoice::Deleted { is_final: true, .. });
+            if older.is_empty() || is_final && !batch.last().is_some_and(may_have_deletion) {
                 return Ok(DeletionSearch { history, choice, backup: None });
             }
             (backups, size) = (older, size * 2);
@@ -172,6 +198,32 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedPoint) -> Result<Deleti
 }
 
 impl DeletionSearch {
+    fn describe(&self, part: usize, deletion: Removal, session: &Session) -> String {
+        let (after, states) = (&self.history.backups[deletion.after], &self.history.states[part]);
+        let size = |index: usize| states[index].contents.items.len();
+        plain(&format!(
+            "{} went from {} to {} by {}, committed {}",
+            self.history.label(part),
+            count(size(deletion.before) as u64, "item"),
+            size(deletion.after),
+            backup_id(after),
+            datetime::local(after.committed_ms, session.time_zone())
+        ))
+    }
+
+    /// Returns [`BackupBeforeDeletion::alternatives`].
+    fn alternatives(&self, chosen: Sequence, session: &Session) -> Vec<(Sequence, String)> {
+        let TimelineChoice::Deleted { part, deletion, .. } = self.choice else { return Vec::new() };
+        let earlier = earlier_deletions(&self.history.states[part], deletion).into_iter();
+        let earlier = earlier.map(|it| (self.history.backups[it.before].sequence, it));
+        let all = [(chosen, deletion)]
+            .into_iter()
+            .chain(earlier.filter(|it| it.0 < chosen).take(EARLIER_MAX));
+        let all: Vec<_> =
+            all.map(|(backup, it)| (backup, self.describe(part, it, session))).collect();
+        if all.len() > 1 { all } else { Vec::new() }
+    }
+
     /// Returns why the backup was chosen, and the warnings.
     fn explain(&self, backup: &Recommendation, session: &Session) -> (String, Vec<String>) {
         let (backups, mut warnings) = (&self.history.backups, Vec::new());
@@ -188,13 +240,7 @@ impl DeletionSearch {
                         id(0)
                     ));
                 }
-                format!(
-                    "{label} went from {} to {} by {}, committed {}",
-                    count(size(deletion.before) as u64, "item"),
-                    size(deletion.after),
-                    id(deletion.after),
-                    datetime::local(backups[deletion.after].committed_ms, session.time_zone())
-                )
+                self.describe(part, deletion, session)
             }
             TimelineChoice::NotDeleted { index: 0, largest }
                 if backups[0].sequence.get() == backup.sequence =>

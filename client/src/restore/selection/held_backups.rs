@@ -1,5 +1,6 @@
 //! Suggests an earlier backup when the selected one is empty or was made after a data loss.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -11,12 +12,16 @@ use proto_types::Code;
 use serde::Serialize;
 
 use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
+use super::loss;
 use crate::backup::BackupLocation;
+use crate::backup::last_good::is_open_loss;
 use crate::restore::RestoreContext;
 use crate::{Error, Result};
 
 /// Timeout for listing the findings, and for listing the backups.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of losses that a restore mentions. The newest ones take precedence.
+const LOSSES_MAX: usize = 5;
 
 /// An earlier backup with data that the chosen one lacks.
 #[derive(Debug, Clone, Serialize)]
@@ -83,7 +88,7 @@ pub(crate) async fn find(
     losses: Option<Vec<v1::Finding>>,
     context: &RestoreContext<'_>,
 ) -> Vec<BackupBeforeLoss> {
-    if context.backup.is_file() {
+    if context.backup.is_file() || context.observer.selected_loss().is_some() {
         return Vec::new();
     }
     if let Some(losses) = losses
@@ -98,19 +103,43 @@ pub(crate) async fn find(
     Vec::new()
 }
 
-/// Replaces each held backup with one that restores the selection. Older agents hold backups that
-/// were taken after a deletion had started.
+/// Drops the losses that do not overlap the selection, and replaces each held backup with one that
+/// restores it. Older agents hold backups that were taken after a deletion had started.
 async fn check(
     held: Vec<(u64, Option<v1::Finding>)>,
     opened: &OpenedPoint,
     context: &RestoreContext<'_>,
 ) -> Result<Vec<BackupBeforeLoss>> {
     let mut checked = Vec::new();
-    for (sequence, finding) in held {
-        let start = SearchStart::Held(sequence);
-        if let Some(backup) = intact_backup::find(BackupSearch::of(context), opened, start).await? {
+    let (search, mut seen) = (BackupSearch::of(context), BTreeSet::new());
+    for (sequence, finding) in held.into_iter().rev() {
+        if checked.len() == LOSSES_MAX || seen.contains(&sequence) {
+            continue;
+        }
+        let overlap = match &finding {
+            Some(finding) => loss::overlap(search, finding, sequence, opened).await,
+            None => Ok(usize::MAX),
+        };
+        let overlap = match overlap {
+            Ok(0) => continue,
+            Err(error) if error.code().is_retryable() => return Err(error),
+            // A damaged or pruned backup may have an intact predecessor.
+            overlap => overlap.unwrap_or(usize::MAX),
+        };
+        seen.insert(sequence);
+        if let Some(backup) =
+            intact_backup::find(search, opened, SearchStart::Held(sequence)).await?
+        {
+            // The rest of the selection must not go back to that backup.
+            let mut narrowed = backup.clone();
+            if let Some(loss) = finding.as_ref().and_then(|it| it.loss.as_ref())
+                && overlap < backup.items
+                && backup.sequence == sequence
+            {
+                narrowed.flags += &format!(" --loss {}", loss.id);
+            }
             let (command, advice) =
-                (backup.command(context.observer), backup.advice(context.observer));
+                (narrowed.command(context.observer), narrowed.advice(context.observer));
             checked.push(BackupBeforeLoss { backup, finding, command, advice });
         }
     }
@@ -125,12 +154,9 @@ pub(crate) async fn open_losses(
     cluster: &str,
 ) -> Result<Vec<v1::Finding>> {
     let mut findings = search.session.repository()?.findings(cluster).await?;
-    // A loss concerns a source. Its finding becomes informational when the data is back.
-    findings.retain(|it| {
-        !it.subject.is_empty()
-            && it.severity() != v1::Severity::Info
-            && search.request.source.as_ref().is_none_or(|source| *source == it.subject)
-    });
+    let source = &search.request.source;
+    findings
+        .retain(|it| is_open_loss(it) && source.as_ref().is_none_or(|name| *name == it.subject));
     Ok(findings)
 }
 
@@ -142,10 +168,19 @@ async fn look_up(
     let (info, repository) = (opened.info(), context.session.repository()?);
     let (cluster, chosen) = (&info.cluster_name, info.sequence.get());
     let relevant = findings.iter().filter(|finding| !finding.held_points.contains(&chosen));
-    let held = relevant.flat_map(|it| it.held_points.iter().map(move |held| (*held, it)));
+    // A record has one last good backup. A finding of an older agent holds one for each of its losses.
+    let held = relevant.flat_map(|it| {
+        let is_last_good = |held: &&u64| {
+            it.loss
+                .as_ref()
+                .is_none_or(|loss| loss.last_good_point == **held || !loss.merged.is_empty())
+        };
+        it.held_points.iter().filter(is_last_good).map(move |held| (*held, it))
+    });
     let mut held: Vec<_> = held.filter(|(held, _)| *held < chosen).collect();
+    // Of the findings for one backup, the first in the list is tried first.
+    held.reverse();
     held.sort_by_key(|(held, _)| *held);
-    held.dedup_by_key(|(held, _)| *held);
     if held.is_empty() && is_empty_backup(opened, |_| true) {
         let points = repository.points(cluster).await?;
         let earlier = points.iter().find(|it| it.sequence < chosen && it.logical_bytes > 0);

@@ -2,10 +2,9 @@
 //! each version of an item only if a filter needs its content.
 
 use std::collections::{HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use bundle::{Item, ItemKind, Piece};
+use bundle::{Item, ItemKind};
 use point::OpenedPoint;
 use point::history::{
     self, BackupView, HistoryItemFilter, HistoryReader, SearchDepth, UnreadBackups,
@@ -15,11 +14,11 @@ use point::point_store::PointInfo;
 use point::restore::RestoreItemSelection;
 use source_kubernetes::{KindCatalog, ObjectFilter};
 
-use super::deletion_timeline::{LiveItem, PartContents, PartState};
 use super::missing::matches_item;
 use super::objects::ObjectSearch;
 use super::request::patterns;
 use crate::backup::items::targets::{defined_namespace, is_deleted, object_name};
+use crate::backup::last_good::{LiveItem, LossSpans, PartContents, PartState, content_hash, hash};
 use crate::restore::{ObjectQuery, RestoreRequest};
 use crate::{Result, Session};
 
@@ -91,8 +90,7 @@ impl SelectionPart {
 /// The selection in the backups that have been read, newest first.
 pub(crate) struct SelectionHistory {
     parts: Arc<Vec<SelectionPart>>,
-    /// The oldest backup that an open finding holds.
-    first_held: Option<u64>,
+    losses: LossSpans,
     /// For each content that was decrypted, the parts whose filter it passes.
     content_matches: HashMap<u64, Vec<bool>>,
     pub(crate) backups: Vec<PointInfo>,
@@ -106,13 +104,13 @@ impl SelectionHistory {
         request: &RestoreRequest,
         backup: &OpenedPoint,
         catalog: &KindCatalog,
-        first_held: Option<u64>,
+        losses: LossSpans,
     ) -> Result<Self> {
         let parts = SelectionPart::all(request, backup, catalog)?;
         Ok(Self {
             states: vec![Vec::new(); parts.len()],
             parts: Arc::new(parts),
-            first_held,
+            losses,
             content_matches: HashMap::new(),
             backups: Vec::new(),
             unread: Vec::new(),
@@ -180,7 +178,6 @@ impl SelectionHistory {
             let set = if is_deleted(item) { &mut terminating } else { &mut namespaces };
             set.extend(defined_namespace(item).map(|name| hash((&item.key.source, name))));
         }
-        let is_in_loss = self.first_held.is_some_and(|held| held <= view.info.sequence.get());
         for (index, (part, states)) in self.parts.iter().zip(&mut self.states).enumerate() {
             let mut contents =
                 PartContents { namespaces: namespaces.clone(), ..Default::default() };
@@ -197,7 +194,7 @@ impl SelectionHistory {
                 let is_ending =
                     is_deleted(item) || namespace.is_some_and(|it| terminating.contains(&it));
                 if !is_ending && item.kind != ItemKind::Directory {
-                    contents.items.insert(hash(&item.key), LiveItem { content, namespace });
+                    contents.items.insert(hash(&item.key), LiveItem::of(item, namespace));
                 }
             }
             // `helm uninstall` can leave objects behind.
@@ -208,26 +205,8 @@ impl SelectionHistory {
                 Some(newer) if *newer.contents == contents => newer.contents.clone(),
                 _ => Arc::new(contents),
             };
-            states.push(PartState { taken: view.info.taken_ms, is_in_loss, contents });
+            states.push(self.losses.state(&view.info, contents));
         }
         self.backups.push(view.info);
     }
-}
-
-fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// Returns a hash that is equal for items with equal contents, wherever they are stored.
-fn content_hash(item: &Item) -> u64 {
-    let blob = |piece: &Piece| match piece {
-        Piece::Blob { id, .. } => Some(*id),
-        Piece::Hole { .. } => None,
-    };
-    let blobs: Vec<_> = item.content.iter().map(blob).collect();
-    // A record is described by its attributes.
-    let attributes: Vec<_> = item.xattrs.iter().map(|attribute| &attribute.value).collect();
-    hash((item.size, blobs, &item.link_target, attributes))
 }

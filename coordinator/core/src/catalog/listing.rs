@@ -112,6 +112,8 @@ impl CatalogListing {
         }
         self.state.clusters.insert(id, Arc::new(cluster));
         self.state.principals.extend(newest.principals.clone());
+        let findings = records.iter().flat_map(|record| record.state.findings.clone());
+        self.state.findings.extend(findings.filter(|(_, finding)| finding.is_routine_loss()));
         self.state.findings.extend(newest.findings.clone());
     }
 

@@ -23,7 +23,6 @@ use super::{CatalogRecord, RecordExtent, RecordName};
 use crate::finding_kinds::CATALOG_AHEAD;
 use crate::handlers::lineage;
 use crate::levels::RENUMBERING_LEVEL;
-use crate::limits::HELD_PER_FINDING_MAX;
 use crate::model::{
     BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, ObjectRow, PointRow, PrincipalId,
 };
@@ -596,7 +595,9 @@ impl<'a> ClusterCatalog<'a> {
             let is_latest = self.is_newer && at + 1 == self.records.len();
             for (key, finding) in record.findings_of(FindingScope::Cluster(id)) {
                 // The other history never learned of a loss that this one reported.
-                if !is_latest && (!self.is_forked || finding.held.is_empty()) {
+                // Head records omit the routine losses.
+                let is_wanted = self.is_forked || self.is_newer && finding.is_routine_loss();
+                if !is_latest && (!is_wanted || finding.held.is_empty()) {
                     continue;
                 }
                 let mut merged = finding.clone();
@@ -606,7 +607,8 @@ impl<'a> ClusterCatalog<'a> {
                 }
                 merged.held.sort_unstable();
                 merged.held.dedup();
-                merged.held.truncate(HELD_PER_FINDING_MAX);
+                state.limit_holds(key, &mut merged.held);
+                merged.loss.iter_mut().for_each(|loss| loss.renumber(|it| current(record, it)[0]));
                 state.findings.insert(key.clone(), Arc::new(merged));
             }
         }
@@ -628,7 +630,9 @@ fn renumber_references(state: &mut State, id: ClusterId, current: impl Fn(Sequen
     state.holds = holds.collect();
     for (key, finding) in before.findings_of(FindingScope::Cluster(id)) {
         let held = before.held_by(key, finding).into_iter().map(&current).collect();
-        Arc::make_mut(&mut state.findings[key]).held = held;
+        let finding = Arc::make_mut(&mut state.findings[key]);
+        finding.held = held;
+        finding.loss.iter_mut().for_each(|loss| loss.renumber(&current));
     }
     for (lease, row) in before.reads.iter().filter(|(_, row)| row.cluster == id) {
         state.reads[lease].sequence = current(row.sequence);

@@ -116,7 +116,10 @@ impl CatalogRecord {
         if extent == RecordExtent::Full {
             part.holds.extend(state.holds_of(id).map(|(at, hold)| ((*id, at), hold.clone())));
         }
+        // Every backup writes a head record, and a cluster in use always has routine losses.
         let findings = state.findings_of(FindingScope::Cluster(*id));
+        let findings =
+            findings.filter(|(_, it)| extent == RecordExtent::Full || !it.is_routine_loss());
         part.findings.extend(findings.map(|(key, row)| (key.clone(), Arc::new(row.clone()))));
         let (head, generation) = (cluster.head.sequence, state.fleet()?.generation);
         Some(Self {

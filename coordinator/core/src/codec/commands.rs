@@ -7,7 +7,7 @@ use super::keys::WireRecoveryKey;
 // This file refers to the payload type of most commands.
 #[allow(clippy::wildcard_imports)]
 use crate::command::*;
-use crate::model::{AgentVersion, ClockJump, FindingKey, FindingScope};
+use crate::model::{AgentVersion, ClockJump, FindingKey, FindingScope, Loss};
 
 wire_messages! {
     message WireInitFleet for InitFleet {
@@ -79,6 +79,17 @@ wire_messages! {
         string message = 3;
         string remedy = 4;
         repeated<uint64> held = 5;
+        message<WireLoss> loss = 6;
+    }
+
+    message WireLoss for Loss {
+        uint64 last_good = 1;
+        uint64 end = 2;
+        uint64 items = 3;
+        bool is_routine = 4;
+        bytes scope = 5;
+        uint64 expires = 6;
+        repeated<uint64> merged = 7;
     }
 
     message WireAddNode for AddNode {
@@ -211,6 +222,7 @@ wire_structs! {
         bytes cluster = 3;
         string kind = 4;
         string subject = 5;
+        uint64 loss = 6;
     }
 }
 
@@ -222,7 +234,8 @@ wire_value!(
             FindingScope::Node(node) => (2, node.get(), Vec::new()),
             FindingScope::Cluster(cluster) => (3, 0, cluster.to_wire()),
         };
-        WireFindingKey { scope, node, cluster, kind: key.kind.clone(), subject: key.subject.clone() }
+        let (kind, subject) = (key.kind.clone(), key.subject.clone());
+        WireFindingKey { scope, node, cluster, kind, subject, loss: key.loss }
     },
     |at, wire| {
         let scope = match (wire.scope, wire.node, wire.cluster.is_empty()) {
@@ -231,6 +244,6 @@ wire_value!(
             (3, 0, false) => FindingScope::Cluster(at.decode(wire.cluster)?),
             _ => return Err(at.invalid()),
         };
-        Ok(FindingKey { scope, kind: wire.kind, subject: wire.subject })
+        Ok(FindingKey { scope, kind: wire.kind, subject: wire.subject, loss: wire.loss })
     }
 );

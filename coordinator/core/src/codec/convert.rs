@@ -89,7 +89,7 @@ macro_rules! unchanged {
     )* };
 }
 
-unchanged!(bool, u32, u64, i64, String, Vec<u8>, Vec<String>, BTreeMap<String, String>);
+unchanged!(bool, u32, u64, i64, String, Vec<u8>, Vec<u64>, Vec<String>, BTreeMap<String, String>);
 
 /// Implements [`WireValue`] for wrappers of `u64`. An optional value is stored as 0 if it is `None`.
 macro_rules! numbers {

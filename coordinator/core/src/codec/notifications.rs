@@ -1,8 +1,10 @@
 //! Encodes the queue of notification events and its commands.
 
+use proto_types::ClusterId;
+
 use super::commands::WireFindingKey;
 use crate::command::{ObservedVerdict, RecordDelivery, RecordVerdicts, SetReceivers};
-use crate::model::{NotificationEvent, ReceiverProgress};
+use crate::model::{NotificationEvent, ReceiverProgress, VerdictReasons};
 
 wire_messages! {
     message WireSetReceivers for SetReceivers {
@@ -15,6 +17,12 @@ wire_messages! {
         string reason = 2;
         string message = 3;
         string remedy = 4;
+        repeated<uint64> reasons = 5;
+    }
+
+    message WireVerdictReasons for ClusterId => VerdictReasons as "verdict row" {
+        #[key] bytes cluster = 1;
+        repeated<uint64> hashes = 2;
     }
 
     message WireRecordVerdicts for RecordVerdicts {

@@ -19,7 +19,7 @@ pub struct FindingHandle {
 impl FindingHandle {
     pub fn new(kind: &'static FindingKind, scope: FindingScope, subject: impl ToString) -> Self {
         let (name, subject) = (kind.name.to_owned(), subject.to_string());
-        Self { kind, key: FindingKey { scope, kind: name, subject } }
+        Self { kind, key: FindingKey { scope, kind: name, subject, loss: 0 } }
     }
 
     /// Creates a handle for a fleet finding without a subject.
@@ -55,6 +55,7 @@ impl FindingHandle {
             message: message.into(),
             remedy: self.kind.remedy.to_owned(),
             held: Vec::new(),
+            loss: None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use proto_types::{Sequence, Severity};
 
-use crate::model::FindingKey;
+use crate::model::{FindingKey, Loss};
 
 /// See [`crate::Command::RaiseFinding`]. A finding that is raised again keeps its `since`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub struct RaiseFinding {
     pub remedy: String,
     /// Backups of the cluster to hold while the finding is open, in addition to those it holds already.
     pub held: Vec<Sequence>,
+    /// Required exactly if the key has a loss ID.
+    pub loss: Option<Loss>,
 }
 
 impl RaiseFinding {

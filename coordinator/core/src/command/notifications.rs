@@ -22,10 +22,12 @@ pub struct RecordVerdicts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedVerdict {
     pub cluster: ClusterId,
-    /// The kind of the worst reason, or empty if the cluster is protected.
+    /// The kind of the worst new reason, or empty if the cluster is protected.
     pub reason: String,
     pub message: String,
     pub remedy: String,
+    /// A hash of each reason. Empty below feature level 10.
+    pub reasons: Vec<u64>,
 }
 
 /// See [`crate::Command::RecordDelivery`] and [`crate::ReceiverProgress`].

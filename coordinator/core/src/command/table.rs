@@ -18,9 +18,9 @@ use super::audit::{
     keys_rule, keys_subject, principal_subject, restored_subject, retention_set, token_label,
 };
 use crate::levels::{
-    ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL,
-    PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, SSO_LEVEL, TOKEN_MANAGEMENT_LEVEL,
-    UNREADABLE_LEVEL,
+    ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, LOSS_LEVEL, MANAGEMENT_LEVEL,
+    NOTIFICATIONS_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, SSO_LEVEL,
+    TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
 };
 use crate::model::{
     AuditSubject, BundleLocation, EnrollGrant, Outcome, PendingChange, ReadPurpose,
@@ -228,7 +228,11 @@ commands! {
     RaiseFinding(RaiseFinding) {
         wire: message commands::WireRaiseFinding = 28,
         name: "raise_finding",
-        level: if command.held.is_empty() { Level::new(1) } else { PROTECTION_LEVEL },
+        level: match (command.key.loss != 0 || command.loss.is_some(), command.held.is_empty()) {
+            (true, _) => LOSS_LEVEL,
+            (false, false) => PROTECTION_LEVEL,
+            (false, true) => Level::new(1),
+        },
         audit: if_refused("raise-finding"),
         subject: finding_subject(&command.key),
     }
@@ -237,11 +241,15 @@ commands! {
     ClearFinding(ClearFinding) {
         wire: message commands::WireFindingKey = 29,
         name: "clear_finding",
-        level: Level::new(1),
+        level: if command.key.loss == 0 { Level::new(1) } else { LOSS_LEVEL },
         // An agent clears only findings that it raised, but a user may clear one that others
         // still need to see.
         audit: by_others("clear-finding"),
         subject: match outcome {
+            Outcome::FindingCleared { existed: true } if command.key.loss != 0 => {
+                let key = &command.key;
+                finding_subject(key).with_text(&format!("{} loss {}", key.kind, key.loss))
+            }
             // Include the subject only if the finding existed. Otherwise it is arbitrary client
             // input.
             Outcome::FindingCleared { existed: true } if !command.key.subject.is_empty() => {
@@ -756,7 +764,10 @@ commands! {
     RecordVerdicts(RecordVerdicts) {
         wire: message notifications::WireRecordVerdicts = 194,
         name: "record_verdicts",
-        level: NOTIFICATIONS_LEVEL,
+        level: match command.verdicts.iter().all(|verdict| verdict.reasons.is_empty()) {
+            true => NOTIFICATIONS_LEVEL,
+            false => LOSS_LEVEL,
+        },
         audit: if_refused("record-verdicts"),
         subject: AuditSubject::default(),
     }

@@ -6,13 +6,13 @@ use proto_types::shared_finding_kinds::KEY_LINEAGE_BEGUN;
 use proto_types::{ClusterId, Sequence};
 
 use super::context::ApplyContext;
-use super::coverage;
+use super::{coverage, losses};
 use crate::command::{ClearFinding, RaiseFinding};
-use crate::finding_kinds::{BACKUPS_INSIDE_CLUSTER, BUCKET_UNUSED, CLUSTER_MASS_DELETION};
-use crate::levels::{ACCEPTED_FINDINGS_LEVEL, LINEAGE_HOLD_LEVEL, PROTECTION_LEVEL};
+use crate::finding_kinds::{BACKUPS_INSIDE_CLUSTER, BUCKET_UNUSED, LOSS_ENDED};
+use crate::levels::{ACCEPTED_FINDINGS_LEVEL, LINEAGE_HOLD_LEVEL, LOSS_LEVEL, PROTECTION_LEVEL};
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_SUBJECT_BYTES_MAX, FINDING_TEXT_BYTES_MAX,
-    FINDINGS_PER_SCOPE_MAX, HELD_PER_FINDING_MAX,
+    FINDINGS_PER_SCOPE_MAX,
 };
 use crate::model::{
     Actor, AuditSender, Event, Field, Finding, FindingKey, FindingScope, Limit, Outcome, Refusal,
@@ -21,10 +21,6 @@ use crate::model::{
 use crate::state::State;
 use crate::state::preconditions::{require_cluster, require_fleet};
 use crate::state::retention::holds::named_in_message;
-
-/// Findings that an agent cannot clear: a compromised host must not release the last good backup.
-const CLEARED_BY_USERS_ONLY: [&str; 3] =
-    ["source-mass-deletion", "source-mass-overwrite", CLUSTER_MASS_DELETION.name];
 
 /// Warnings about a choice that may be deliberate. A user accepts one by clearing it.
 const ACCEPTABLE: [&str; 2] = [BUCKET_UNUSED.name, BACKUPS_INSIDE_CLUSTER.name];
@@ -44,23 +40,34 @@ pub(crate) fn raise(
             return Err(Refusal::InvalidField { field: Field::FindingText });
         }
     }
-    let since = state.findings.get(&command.key).map(|finding| finding.since);
-    let new = since.is_none();
-    if new {
+    losses::check(command)?;
+    let new = !state.findings.contains_key(&command.key);
+    // A loss that replaces a merged one needs no more room.
+    if new && !losses::make_room(state, command) {
         let have = state.findings_of(command.key.scope).count() + 1;
         check_limit(Limit::Findings, have, FINDINGS_PER_SCOPE_MAX)?;
+    }
+    store(state, context, command);
+    Ok(Outcome::FindingRaised { new })
+}
+
+/// Opens or updates a validated finding.
+fn store(state: &mut State, context: &mut ApplyContext<'_>, command: &RaiseFinding) {
+    let open = state.findings.get(&command.key);
+    if open.is_none() {
         context.events.push(Event::FindingRaised { key: command.key.clone() });
     }
-    let finding = Finding {
+    let mut finding = Finding {
         severity: command.severity,
-        since: since.unwrap_or(context.now),
+        since: open.map_or(context.now, |open| open.since),
         last_seen: context.now,
         message: command.message.clone(),
         remedy: command.remedy.clone(),
         held: held_after(state, command),
+        loss: command.loss.clone(),
     };
+    losses::apply_rules(&mut finding, open.map(AsRef::as_ref));
     state.findings.insert(command.key.clone(), Arc::new(finding));
-    Ok(Outcome::FindingRaised { new })
 }
 
 /// Raising a finding again never releases a backup: a reinstalled agent does not know the earlier ones.
@@ -75,7 +82,7 @@ pub(super) fn held_after(state: &State, command: &RaiseFinding) -> Vec<Sequence>
     held.retain(|sequence| sequence.get() > 0);
     held.sort_unstable();
     held.dedup();
-    held.truncate(HELD_PER_FINDING_MAX);
+    state.limit_holds(key, &mut held);
     held
 }
 
@@ -93,6 +100,7 @@ pub(crate) fn raise_internal(
         message: command.message,
         remedy: command.remedy,
         held: command.held,
+        loss: command.loss,
     };
     context.events.push(Event::FindingRaised { key: command.key.clone() });
     state.findings.insert(command.key, Arc::new(finding));
@@ -113,13 +121,37 @@ pub(crate) fn clear(
     sender: Option<&AuditSender>,
     ClearFinding { key }: &ClearFinding,
 ) -> Outcome {
-    let holds = state.findings.get(key).is_some_and(|open| !state.held_by(key, open).is_empty());
     let is_by_user = sender.is_some_and(|sender| matches!(sender.actor, Actor::Operator { .. }));
-    if let (true, FindingScope::Cluster(cluster)) = (holds, &key.scope) {
+    // Without a loss ID, a user clears every loss of this kind and subject.
+    let last = FindingKey {
+        loss: if is_by_user && key.loss == 0 { u64::MAX } else { key.loss },
+        ..key.clone()
+    };
+    let others = state.findings.range(key.clone()..=last).map(|(other, _)| other.clone());
+    let mut existed = false;
+    for other in others.filter(|other| other != key).collect::<Vec<_>>() {
+        existed |= clear_one(state, context, &other, is_by_user);
+    }
+    Outcome::FindingCleared { existed: clear_one(state, context, key, is_by_user) || existed }
+}
+
+/// Returns whether the finding was open, and has ended.
+fn clear_one(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    key: &FindingKey,
+    is_by_user: bool,
+) -> bool {
+    let holding = state.findings.get(key).filter(|open| !state.held_by(key, open).is_empty());
+    let mut successor = None;
+    if let (Some(open), FindingScope::Cluster(cluster)) = (holding.cloned(), &key.scope) {
         if is_by_user {
             accept_as_baseline(state, cluster);
-        } else if is_cleared_by_users_only(state, key) {
-            return Outcome::FindingCleared { existed: false };
+        } else if !state.has_expired(&open, context.now) {
+            if is_cleared_by_users_only(state, key) || open.is_routine_loss() {
+                return false;
+            }
+            successor = losses::successor(state, key, &open, context.now);
         }
     }
     if state.level >= ACCEPTED_FINDINGS_LEVEL && ACCEPTABLE.contains(&key.kind.as_str()) {
@@ -131,7 +163,12 @@ pub(crate) fn clear(
         }
     }
     coverage::before_clearing(state, key, is_by_user, context.now);
-    Outcome::FindingCleared { existed: end(state, context, key) }
+    let existed = end(state, context, key);
+    if let Some(successor) = successor {
+        losses::make_room(state, &successor);
+        store(state, context, &successor);
+    }
+    existed
 }
 
 fn check_key(key: &FindingKey) -> Result<(), Refusal> {
@@ -145,8 +182,9 @@ fn check_key(key: &FindingKey) -> Result<(), Refusal> {
 }
 
 fn is_cleared_by_users_only(state: &State, key: &FindingKey) -> bool {
-    CLEARED_BY_USERS_ONLY.contains(&key.kind.as_str())
+    losses::CLEARED_BY_USERS_ONLY.contains(&key.kind.as_str())
         || state.level >= LINEAGE_HOLD_LEVEL && key.kind == KEY_LINEAGE_BEGUN.name
+        || state.level >= LOSS_LEVEL && key.kind == LOSS_ENDED.name
 }
 
 /// Accepts the cluster's current content as intended, after a user has released a held backup.

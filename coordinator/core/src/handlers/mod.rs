@@ -14,6 +14,7 @@ pub(crate) mod findings;
 pub(crate) mod fleet;
 pub(crate) mod keys;
 pub(crate) mod lineage;
+mod losses;
 pub(crate) mod members;
 pub(crate) mod notifications;
 mod pending_queue;

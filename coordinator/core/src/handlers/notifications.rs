@@ -8,18 +8,20 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use proto_types::verdict::DELETION_FINDINGS;
 use proto_types::{ClusterId, LogTime, Severity};
 
 use super::context::ApplyContext;
 use crate::command::{ObservedVerdict, RecordDelivery, RecordVerdicts, SetReceivers};
-use crate::finding_kinds::RESTORED;
+use crate::finding_kinds::{ACT_WAITS, RESTORED};
+use crate::levels::LOSS_LEVEL;
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_TEXT_BYTES_MAX, NOTIFICATION_EVENTS_MAX,
-    RECEIVER_NAME_BYTES_MAX, RECEIVERS_MAX, VERDICTS_PER_COMMAND_MAX,
+    RECEIVER_NAME_BYTES_MAX, RECEIVERS_MAX, VERDICT_REASONS_MAX, VERDICTS_PER_COMMAND_MAX,
 };
 use crate::model::{
     Cluster, Event, Field, Finding, FindingKey, FindingScope, NotificationEvent, NotificationQueue,
-    NotificationType, Outcome, ReceiverProgress, Refusal, is_word,
+    NotificationType, Outcome, ReceiverProgress, Refusal, VerdictReasons, is_word,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -75,6 +77,7 @@ pub(crate) fn record_verdicts(
     let fits = |it: &ObservedVerdict| {
         it.reason.len() <= FINDING_KIND_BYTES_MAX
             && it.message.len().max(it.remedy.len()) <= FINDING_TEXT_BYTES_MAX
+            && it.reasons.len() <= VERDICT_REASONS_MAX
     };
     require(state.notifications.is_enabled())?;
     require(verdicts.len() <= VERDICTS_PER_COMMAND_MAX && verdicts.iter().all(fits))?;
@@ -82,6 +85,12 @@ pub(crate) fn record_verdicts(
     for verdict in verdicts {
         // The cluster may have been deleted since the evaluation.
         let Some(cluster) = state.clusters.get(&verdict.cluster) else { continue };
+        let known = queue.reasons.remove(&cluster.id);
+        if !verdict.reason.is_empty() && !verdict.reasons.is_empty() {
+            queue.reasons.insert(cluster.id, VerdictReasons { hashes: verdict.reasons.clone() });
+        }
+        let has_new_reason =
+            known.is_some_and(|known| verdict.reasons.iter().any(|it| !known.hashes.contains(it)));
         let change = match (verdict.reason.is_empty(), queue.is_unprotected(&cluster.id)) {
             (true, true) => {
                 queue.unprotected.remove(&cluster.id);
@@ -91,6 +100,7 @@ pub(crate) fn record_verdicts(
                 queue.unprotected.insert(cluster.id);
                 NotificationType::ClusterUnprotected
             }
+            (false, true) if has_new_reason => NotificationType::ClusterUnprotected,
             (true, false) | (false, true) => continue,
         };
         let mut event = cluster_event(change, cluster, context.now);
@@ -140,17 +150,23 @@ impl NotificationBaseline {
             return;
         }
         let is_restore = context.events.iter().any(|it| matches!(it, Event::Restored { .. }));
+        let has_losses = state.level >= LOSS_LEVEL;
+        let severity = |key: &FindingKey, finding: &Finding| match has_losses {
+            true if is_urgent_loss(key, finding) => Severity::Critical,
+            _ => finding.severity,
+        };
         for item in self.findings.diff(&state.findings) {
             let (change, key, finding, previous_severity) = match item {
                 // The lost fleet has reported the findings in its snapshot.
                 DiffItem::Add(_, new) if is_restore && new.since < context.now => continue,
                 DiffItem::Add(key, new) => (NotificationType::FindingOpened, key, new, None),
                 DiffItem::Update { old: (_, old), new: (key, new) } => {
-                    if old.severity == new.severity {
+                    if old.severity == new.severity && !(has_losses && has_news(key, old, new)) {
                         continue;
                     }
-                    (NotificationType::FindingChanged, key, new, Some(old.severity))
+                    (NotificationType::FindingChanged, key, new, Some(severity(key, old)))
                 }
+                DiffItem::Remove(key, _) if is_merged(key, &state.findings) => continue,
                 DiffItem::Remove(key, old) => (NotificationType::FindingCleared, key, old, None),
             };
             let cluster = match &key.scope {
@@ -158,17 +174,44 @@ impl NotificationBaseline {
                 FindingScope::Fleet | FindingScope::Node(_) => None,
             };
             let event = finding_event(change, key, finding, cluster.map(|it| &**it), context.now);
-            push(queue, NotificationEvent { previous_severity, ..event });
+            push(
+                queue,
+                NotificationEvent { severity: severity(key, finding), previous_severity, ..event },
+            );
         }
         if state.clusters.len() < self.clusters.len() {
             for (id, cluster) in &self.clusters {
                 if !state.clusters.contains_key(id) && queue.unprotected.remove(id).is_some() {
+                    queue.reasons.remove(id);
                     let change = NotificationType::ClusterDeleted;
                     push(queue, cluster_event(change, cluster, context.now));
                 }
             }
         }
     }
+}
+
+/// Returns whether a finding is only a warning, but its data is missing until someone restores it.
+fn is_urgent_loss(key: &FindingKey, finding: &Finding) -> bool {
+    finding.severity == Severity::Warning
+        && !finding.held.is_empty()
+        && (DELETION_FINDINGS.contains(&key.kind.as_str()) || key.kind == "source-mass-overwrite")
+}
+
+/// Returns whether a finding has changed materially. Older agents report a further loss as one more
+/// held backup.
+fn has_news(key: &FindingKey, old: &Finding, new: &Finding) -> bool {
+    match old.loss.as_ref().zip(new.loss.as_ref()) {
+        Some((before, now)) => new.severity != Severity::Info && now.items > before.items,
+        None if key.kind == ACT_WAITS.name => old.message != new.message,
+        None => new.held.len() > old.held.len() && new.severity != Severity::Info,
+    }
+}
+
+/// Returns whether a loss has not ended, but is now part of another record.
+fn is_merged(key: &FindingKey, findings: &OrdMap<FindingKey, Arc<Finding>>) -> bool {
+    let earlier = findings.range(FindingKey { loss: 0, ..key.clone() }..=key.clone());
+    earlier.filter_map(|(_, it)| it.loss.as_ref()).any(|it| it.merged.contains(&key.loss))
 }
 
 fn finding_event(
@@ -198,7 +241,7 @@ fn cluster_event(change: NotificationType, cluster: &Cluster, time: LogTime) -> 
     NotificationEvent {
         change,
         time,
-        key: FindingKey { scope, kind: String::new(), subject: String::new() },
+        key: FindingKey { scope, kind: String::new(), subject: String::new(), loss: 0 },
         severity: Severity::Critical,
         previous_severity: None,
         cluster_name: cluster.name.clone(),

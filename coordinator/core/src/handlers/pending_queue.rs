@@ -27,6 +27,15 @@ impl PendingChange {
         };
         FindingHandle::new(&ACT_WAITS, scope, change_id)
     }
+
+    const fn description(&self) -> &'static str {
+        match self {
+            Self::DeleteCluster { .. } => "the deletion of this cluster and of all its points",
+            Self::ShortenDelay { .. } => "a shorter wait for acts that need a second admin",
+            Self::SetPolicies { .. } => "policies by which clusters keep fewer points",
+            Self::SetLabels { .. } => "labels with which this cluster keeps fewer points",
+        }
+    }
 }
 
 /// Returns the sender's name, or a rejection if the sender is not an admin.
@@ -54,12 +63,7 @@ pub(crate) fn begin(
         )?,
     }
     let change_id = context.log.index;
-    let description = match &what {
-        PendingChange::DeleteCluster { .. } => "the deletion of this cluster and of all its points",
-        PendingChange::ShortenDelay { .. } => "a shorter wait for acts that need a second admin",
-        PendingChange::SetPolicies { .. } => "policies by which clusters keep fewer points",
-        PendingChange::SetLabels { .. } => "labels with which this cluster keeps fewer points",
-    };
+    let description = what.description();
     let (remedy, due) = if what.affects_retention() {
         let remedy = format!(
             "`strongroom pending show {change_id}` names the points that would go; if that is wanted, \
@@ -80,6 +84,22 @@ pub(crate) fn begin(
     let row = PendingChangeRow { what, requested_by, requested, approved_by: None, due };
     state.pending_changes.insert(change_id, Arc::new(row));
     Ok(change_id)
+}
+
+/// Updates the finding of a change that `approver` has approved, so that receivers learn of it.
+pub(crate) fn announce_approval(state: &mut State, change_id: LogIndex, approver: &str) {
+    let Some(row) = state.pending_changes.get(&change_id) else { return };
+    let Some(finding) = state.findings.get_mut(row.what.topic(change_id).key()) else { return };
+    let due = i64::try_from(row.due.as_millis()).ok().map(jiff::Timestamp::from_millisecond);
+    let due = due.and_then(Result::ok).unwrap_or(jiff::Timestamp::MAX);
+    let finding = Arc::make_mut(finding);
+    finding.message = format!(
+        "{approver} approved {}, which is due on {}; {} requested it",
+        row.what.description(),
+        due.strftime("%Y-%m-%d at %H:%M UTC"),
+        row.requested_by
+    );
+    finding.remedy = format!("to stop it, run `strongroom pending cancel {change_id}`");
 }
 
 /// Removes a pending change and clears its finding.

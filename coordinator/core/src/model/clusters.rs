@@ -90,6 +90,11 @@ impl Cluster {
         self.head.sequence.max(self.sequence_floor).next()
     }
 
+    /// Whether the cluster has had no backup since the fleet was restored or recovered.
+    pub fn awaits_agent(&self) -> bool {
+        self.sequence_floor.get() > 0 && self.head.sequence <= self.sequence_floor
+    }
+
     /// Whether the cluster has an agent that is too old to follow schedules and run tasks.
     pub fn has_outdated_agent(&self) -> bool {
         self.instance.is_some() && self.agent.as_ref().is_none_or(|it| it.level < MANAGEMENT_LEVEL)

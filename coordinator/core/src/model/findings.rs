@@ -25,7 +25,7 @@ impl fmt::Display for FindingScope {
     }
 }
 
-/// Identifies a finding by scope, kind and subject.
+/// Identifies a finding by scope, kind, subject and loss.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FindingKey {
     pub scope: FindingScope,
@@ -33,6 +33,8 @@ pub struct FindingKey {
     pub kind: String,
     /// Distinguishes findings of the same kind, and may be empty. Never contains an item name (K1).
     pub subject: String,
+    /// The ID of the loss that the finding records, or 0.
+    pub loss: u64,
 }
 
 /// A problem or notice for users.
@@ -50,6 +52,45 @@ pub struct Finding {
     pub remedy: String,
     /// Backups that it holds, oldest first. Read them with [`crate::State::held_by`].
     pub held: Vec<Sequence>,
+    /// Set exactly if the key has a loss ID.
+    pub loss: Option<Loss>,
+}
+
+impl Finding {
+    /// Returns whether it records the deletion of short-lived or temporary items.
+    pub fn is_routine_loss(&self) -> bool {
+        self.loss.as_ref().is_some_and(|loss| loss.is_routine)
+    }
+
+    /// Returns when the finding ends without a user, if it does.
+    pub fn expires(&self) -> Option<LogTime> {
+        self.loss.as_ref().map(|loss| loss.expires).filter(|at| *at > LogTime::ZERO)
+    }
+}
+
+/// The details of one loss of data.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// The last backup from before the loss.
+    pub last_good: Sequence,
+    /// The first backup that shows the whole loss, or 0 if that is the newest one. It is kept, so
+    /// that a restore can tell the lost items from later changes.
+    pub end: Sequence,
+    pub items: u64,
+    pub is_routine: bool,
+    /// The affected namespaces and kinds, which only the cluster's readers can decrypt (K1).
+    pub scope: Vec<u8>,
+    /// When the record ends, or zero. The state machine sets it.
+    pub expires: LogTime,
+    /// The IDs of the losses whose holds this record took over. The state machine sets them.
+    pub merged: Vec<u64>,
+}
+
+impl Loss {
+    /// Updates the backup numbers after a recovery has changed them.
+    pub(crate) fn renumber(&mut self, current: impl Fn(Sequence) -> Sequence) {
+        (self.last_good, self.end) = (current(self.last_good), current(self.end));
+    }
 }
 
 /// Returns whether `text` is within the length limit and has only lowercase letters, digits and

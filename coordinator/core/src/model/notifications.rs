@@ -15,7 +15,7 @@ use crate::model::policy::Labels;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotificationType {
     FindingOpened,
-    /// The severity of an open finding changed.
+    /// The severity of an open finding changed, a loss grew, or a pending change was approved.
     FindingChanged,
     FindingCleared,
     ClusterUnprotected,
@@ -64,6 +64,14 @@ pub struct NotificationQueue {
     pub(crate) events: OrdMap<u64, Arc<NotificationEvent>>,
     /// The clusters whose last recorded verdict is "unprotected".
     pub(crate) unprotected: OrdSet<ClusterId>,
+    /// The reasons of those verdicts, if they were recorded.
+    pub(crate) reasons: OrdMap<ClusterId, VerdictReasons>,
+}
+
+/// The reasons why a cluster was last recorded as unprotected.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct VerdictReasons {
+    pub(crate) hashes: Vec<u64>,
 }
 
 impl NotificationQueue {
@@ -101,5 +109,10 @@ impl NotificationQueue {
     /// Returns whether a cluster's last recorded verdict is "unprotected".
     pub fn is_unprotected(&self, cluster: &ClusterId) -> bool {
         self.unprotected.contains(cluster)
+    }
+
+    /// Returns the hashes of the reasons in a cluster's last recorded verdict.
+    pub fn reasons(&self, cluster: &ClusterId) -> &[u64] {
+        self.reasons.get(cluster).map_or(&[], |reasons| &reasons.hashes)
     }
 }

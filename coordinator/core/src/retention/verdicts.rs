@@ -8,7 +8,7 @@ use proto_types::{BundleId, LogTime, Sequence};
 use super::rules::{KeepReason, RetentionCandidate, evaluate_rules};
 use crate::levels::TIME_CORRECTION_LEVEL;
 use crate::model::{
-    Cluster, PointRow, PolicyTimeZone, RetentionPlan, RetentionRuleSet, SequenceRange,
+    Cluster, FindingScope, PointRow, PolicyTimeZone, RetentionPlan, RetentionRuleSet, SequenceRange,
 };
 use crate::state::State;
 
@@ -81,6 +81,11 @@ impl State {
         }
         for (sequence, key, _) in self.finding_holds(&cluster.id) {
             verdicts.keep_last_good(sequence, KeepReason::Finding(&key.kind));
+        }
+        for (key, finding) in self.findings_of(FindingScope::Cluster(cluster.id)) {
+            if let Some(loss) = finding.loss.as_ref().filter(|loss| loss.end.get() > 0) {
+                verdicts.keep_last_good(loss.end, KeepReason::Finding(&key.kind));
+            }
         }
         if let Some(largest) = self.last_before_shrinking(cluster) {
             verdicts.keep_last_good(largest.sequence, KeepReason::BeforeShrinking);

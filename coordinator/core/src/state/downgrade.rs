@@ -9,9 +9,10 @@ use std::sync::Arc;
 use proto_types::{Level, Sequence};
 
 use super::State;
+use crate::limits::HELD_PER_FINDING_MAX;
 use crate::model::{
-    Cluster, Drill, DrillHistory, NotificationQueue, ObjectRow, PointRow, ReadLease, ReadPurpose,
-    Session, SsoState, TaskTable,
+    Cluster, Drill, DrillHistory, Finding, FindingKey, NotificationQueue, ObjectRow, PointRow,
+    ReadLease, ReadPurpose, Session, SsoState, TaskTable,
 };
 
 /// The feature level that every released CLI can read.
@@ -20,16 +21,52 @@ pub const FIRST_RELEASE_LEVEL: Level = Level::new(6);
 /// The feature level of release 0.2.0.
 const LEVEL_0_2_0: Level = Level::new(8);
 
+/// The feature level of release 0.3.0.
+const LEVEL_0_3_0: Level = Level::new(9);
+
 impl State {
     /// Returns this state at a level that a client with the level `readable` supports, or `None` if
     /// that level cannot represent everything that a restore needs.
     pub fn downgraded_for(&self, readable: u32) -> Option<Self> {
-        if readable >= LEVEL_0_2_0.get().into() { self.at_level_8() } else { self.downgraded() }
+        match readable {
+            _ if readable >= LEVEL_0_3_0.get().into() => self.at_level_9(),
+            _ if readable >= LEVEL_0_2_0.get().into() => self.at_level_9()?.at_level_8(),
+            _ => self.downgraded(),
+        }
     }
 
     /// Returns this state at [`FIRST_RELEASE_LEVEL`], if that level can represent it.
     pub fn downgraded(&self) -> Option<Self> {
-        self.at_level_8()?.at_first_release_level()
+        self.at_level_9()?.at_level_8()?.at_first_release_level()
+    }
+
+    /// Removes everything that level 10 adds. The significant losses of one kind and source become one
+    /// finding with all their holds, which stays until a user clears it.
+    fn at_level_9(&self) -> Option<Self> {
+        let mut state = self.clone();
+        state.level = self.level.min(LEVEL_0_3_0);
+        // A restore ignores the queue.
+        state.notifications = NotificationQueue::default();
+        for (key, finding) in self.findings.iter().filter(|(key, _)| key.loss != 0) {
+            state.findings.remove(key);
+            if finding.is_routine_loss() {
+                continue;
+            }
+            let key = FindingKey { loss: 0, ..key.clone() };
+            let mut combined = Finding { loss: None, ..Finding::clone(finding) };
+            if let Some(earlier) = state.findings.get(&key) {
+                combined.severity = combined.severity.max(earlier.severity);
+                combined.held.extend(&earlier.held);
+                combined.held.sort_unstable();
+                combined.held.dedup();
+            }
+            combined.remedy =
+                "if this was not intended, run `strongroom restore --point ID`. When \
+                               you no longer need the held backups, run `strongroom finding clear`"
+                    .to_owned();
+            state.findings.insert(key, Arc::new(combined));
+        }
+        state.findings.values().all(|it| it.held.len() <= HELD_PER_FINDING_MAX).then_some(state)
     }
 
     /// Removes everything that level 9 adds.
@@ -55,8 +92,6 @@ impl State {
         }
         // The warnings are raised again.
         state.accepted_findings.clear();
-        // A restore ignores the queue.
-        state.notifications = NotificationQueue::default();
         let sessions = self.sessions.iter().map(|(id, session)| (*id, without_results(session)));
         state.sessions = sessions.collect();
         // Agents report the current UIDs again with their next backup.

@@ -189,7 +189,7 @@ impl State {
         &self,
         scope: FindingScope,
     ) -> impl Iterator<Item = (&FindingKey, &Finding)> {
-        let first = FindingKey { scope, kind: String::new(), subject: String::new() };
+        let first = FindingKey { scope, kind: String::new(), subject: String::new(), loss: 0 };
         self.findings
             .range(first..)
             .take_while(move |(key, _)| key.scope == scope)

@@ -257,5 +257,5 @@ fn equal_except_head(one: &Cluster, other: &Cluster) -> bool {
 fn has_same_content(one: &Finding, other: &Finding) -> bool {
     (one.severity, one.since, &one.message, &one.remedy)
         == (other.severity, other.since, &other.message, &other.remedy)
-        && one.held == other.held
+        && (&one.held, &one.loss) == (&other.held, &other.loss)
 }

@@ -55,6 +55,7 @@ impl State {
             name: &cluster.name,
             registered: cluster.registered,
             is_revoked: agent.is_some_and(|agent| agent.is_revoked()),
+            awaits_agent: cluster.awaits_agent(),
             runs_tasks: self.level >= MANAGEMENT_LEVEL && !cluster.has_outdated_agent(),
             rpo_ms: plan.rpo_ms,
             sources: sources.collect(),

@@ -169,11 +169,13 @@ fn audit_records_subjects_and_omits_bookkeeping() {
                 scope: FindingScope::Cluster(cluster(1)),
                 kind: "key-missing".to_owned(),
                 subject: subject.to_owned(),
+                loss: 0,
             },
             severity: Severity::Warning,
             message: "m".to_owned(),
             remedy: "r".to_owned(),
             held: Vec::new(),
+            loss: None,
         })
     };
     let clear = |subject: &str| {

@@ -11,7 +11,7 @@ use crate::retention::pruning::admin;
 use crate::scenario::{CoreTestWorld, check, cluster};
 
 fn key(scope: FindingScope, subject: &str) -> FindingKey {
-    FindingKey { scope, kind: "rpo-missed".to_owned(), subject: subject.to_owned() }
+    FindingKey { scope, kind: "rpo-missed".to_owned(), subject: subject.to_owned(), loss: 0 }
 }
 
 fn finding(scope: FindingScope, subject: &str, severity: Severity) -> RaiseFinding {
@@ -21,6 +21,7 @@ fn finding(scope: FindingScope, subject: &str, severity: Severity) -> RaiseFindi
         message: "no proved point since yesterday".to_owned(),
         remedy: "look at the agent".to_owned(),
         held: Vec::new(),
+        loss: None,
     }
 }
 

@@ -18,7 +18,8 @@ pub(crate) fn set_receivers(names: &[&str]) -> Command {
 
 pub(crate) fn record_verdict(reason: &str) -> Command {
     let (reason, message, remedy) = (reason.to_owned(), "m".to_owned(), "r".to_owned());
-    let verdicts = vec![ObservedVerdict { cluster: cluster(1), reason, message, remedy }];
+    let verdicts =
+        vec![ObservedVerdict { cluster: cluster(1), reason, message, remedy, reasons: Vec::new() }];
     Command::RecordVerdicts(RecordVerdicts { verdicts })
 }
 
@@ -28,7 +29,7 @@ pub(crate) fn record_delivery(receiver: &str, delivered: u64, sending: u64) -> C
 
 fn open_finding(world: &mut CoreTestWorld) -> FindingKey {
     let scope = FindingScope::Cluster(cluster(1));
-    let key = FindingKey { scope, kind: "a".to_owned(), subject: String::new() };
+    let key = FindingKey { scope, kind: "a".to_owned(), subject: String::new(), loss: 0 };
     for message in ["first", "only the text changes"] {
         world.ok(Command::RaiseFinding(RaiseFinding {
             key: key.clone(),
@@ -36,6 +37,7 @@ fn open_finding(world: &mut CoreTestWorld) -> FindingKey {
             message: message.to_owned(),
             remedy: "fix it".to_owned(),
             held: Vec::new(),
+            loss: None,
         }));
     }
     key

@@ -160,6 +160,7 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
             message: "something".to_owned(),
             remedy: "do something".to_owned(),
             held: Vec::new(),
+            loss: None,
         }),
         RandomAction::Clear { n, subject } => {
             Command::ClearFinding(ClearFinding { key: finding_key(n, subject) })
@@ -284,6 +285,7 @@ fn finding_key(n: u8, subject: u8) -> FindingKey {
         scope: FindingScope::Cluster(cluster(n)),
         kind: "random".to_owned(),
         subject: subject.to_string(),
+        loss: 0,
     }
 }
 

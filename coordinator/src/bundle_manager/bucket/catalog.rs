@@ -69,8 +69,9 @@ impl Fingerprint {
         for (sequence, ..) in state.finding_holds(&cluster.id) {
             sequence.get().hash(&mut urgent);
         }
-        for (key, _) in state.findings_of(FindingScope::Cluster(cluster.id)) {
-            (&key.kind, &key.subject).hash(&mut routine);
+        for (key, finding) in state.findings_of(FindingScope::Cluster(cluster.id)) {
+            let loss = finding.loss.as_ref().map(|loss| (loss.end.get(), loss.expires.as_millis()));
+            (&key.kind, &key.subject, loss).hash(&mut routine);
         }
         Self { urgent: urgent.finish(), routine: routine.finish() }
     }

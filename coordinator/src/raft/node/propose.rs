@@ -281,13 +281,19 @@ mod tests {
     use super::*;
 
     fn finding(text: String) -> Request {
-        let key = FindingKey { scope: FindingScope::Fleet, kind: "k".into(), subject: "s".into() };
+        let key = FindingKey {
+            scope: FindingScope::Fleet,
+            kind: "k".into(),
+            subject: "s".into(),
+            loss: 0,
+        };
         let command = Command::RaiseFinding(RaiseFinding {
             key,
             severity: Severity::Info,
             message: text,
             remedy: String::new(),
             held: Vec::new(),
+            loss: None,
         });
         Request { session: None, time: LogTime::ZERO, sender: None, command }
     }
@@ -305,6 +311,7 @@ mod tests {
 
         let cluster = proto_types::ClusterId::from_bytes([7; 16]);
         let verdict = ObservedVerdict {
+            reasons: vec![u64::MAX; limits::VERDICT_REASONS_MAX],
             cluster,
             reason: "x".repeat(limits::FINDING_KIND_BYTES_MAX),
             message: "x".repeat(limits::FINDING_TEXT_BYTES_MAX),

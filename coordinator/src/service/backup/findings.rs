@@ -1,7 +1,8 @@
 //! Handler for `ReportFindings`: raises and clears the findings that an agent reports.
 
 use coordinator_core::{
-    ClearFinding, Command, FindingKey, FindingScope, PROTECTION_LEVEL, RaiseFinding, limits,
+    ClearFinding, Command, FindingKey, FindingScope, LOSS_LEVEL, Loss, PROTECTION_LEVEL,
+    RaiseFinding, limits,
 };
 use futures::future::try_join_all;
 use proto::{ApiError, v1};
@@ -44,18 +45,24 @@ impl BackupService {
             kind: key.kind.clone(),
             subject: key.subject.clone(),
             held_points: convert::numbers(&view.state.held_by(key, finding)),
+            loss: convert::finding(key, finding, None)
+                .loss
+                .map(|loss| v1::Loss { scope: Default::default(), ..loss }),
             ..v1::Finding::default()
         });
         let holds_points = view.state.level() >= PROTECTION_LEVEL;
+        let records_losses = view.state.level() >= LOSS_LEVEL;
         let answer = v1::ReportFindingsResponse {
             answered: message.ask,
             standing: standing.collect(),
             holds_points,
+            records_losses,
         };
         let key = |finding: &v1::Finding| FindingKey {
             scope: FindingScope::Cluster(cluster),
             kind: finding.kind.clone(),
             subject: finding.subject.clone(),
+            loss: finding.loss.as_ref().filter(|_| records_losses).map_or(0, |loss| loss.id),
         };
         // This comes first, because a repeated report is no longer the first sign.
         if let Some(review) = access_review::after_report(&view.state, row, &message.raise) {
@@ -70,6 +77,14 @@ impl BackupService {
                 severity: convert::severity_row(finding.severity())?,
                 message: finding.message,
                 remedy: finding.remedy,
+                loss: finding.loss.filter(|_| records_losses).map(|loss| Loss {
+                    last_good: Sequence::new(loss.last_good_point),
+                    end: Sequence::new(loss.end_point),
+                    items: loss.items,
+                    is_routine: loss.routine,
+                    scope: loss.scope.to_vec(),
+                    ..Loss::default()
+                }),
             }));
         }
         let clear =

@@ -151,7 +151,7 @@ pub(crate) fn findings(
             FindingScope::Node(node) => place.number(1).number(node.get()),
             FindingScope::Cluster(id) => place.number(2).id(id.as_bytes()),
         };
-        place.text(&key.kind).text(&key.subject)
+        place.text(&key.kind).text(&key.subject).number(key.loss)
     };
     let rows = rows.map(|(key, row)| (place(key, row), (key, row)));
     Ok(wanted.paginate(rows, |(key, row)| finding(state, key, row)))

@@ -328,6 +328,7 @@ impl FleetService {
             scope: convert::scope(&cluster, node.get())?,
             kind: message.kind,
             subject: message.subject,
+            loss: message.loss_id,
         };
         match key.scope {
             FindingScope::Cluster(id) if cluster_limit::current(&state).is_some() => {

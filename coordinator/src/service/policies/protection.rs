@@ -176,5 +176,6 @@ pub(crate) fn assignment(state: &State, cluster: &Cluster) -> v1::AgentAssignmen
         schedules,
         tasks: tasks.collect(),
         access_log_head: crate::service::access::head_hash(state),
+        needs_backup: cluster.awaits_agent(),
     }
 }

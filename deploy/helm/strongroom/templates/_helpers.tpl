@@ -92,7 +92,7 @@ ipFamilies: {{ toJson . }}
 {{- $volumes := dict -}}
 {{- $data := dict -}}
 {{- range $section, $keys := $sections -}}
-  {{- range $key, $value := pick $keys "url" "secret" "ca" -}}
+  {{- range $key, $value := pick $keys "url" "secret" "routing_key" "ca" -}}
     {{- /* No path depends on the order, so a pod with the previous config never posts to another receiver's URL. */ -}}
     {{- $volume := "notify" -}}
     {{- $file := printf "%s.%s" (eq $section "heartbeat" | ternary $section ($keys.name | default "default")) $key -}}

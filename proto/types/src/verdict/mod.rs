@@ -19,6 +19,10 @@ pub const DEFAULT_RPO_MS: u64 = 24 * 60 * 60 * 1000;
 /// source.
 pub const EMPTIED_FINDINGS: [&str; 2] = ["source-emptied", "source-files-emptied"];
 
+/// The findings that report a deletion within a source. They do not affect the verdict while their
+/// held backup can be restored.
+pub const DELETION_FINDINGS: [&str; 2] = ["source-mass-deletion", "source-part-emptied"];
+
 /// The finding that repeats the reason of the same name. It is no input, because it lags behind.
 const RPO_MISSED_FINDING: &str = "rpo-missed";
 
@@ -28,6 +32,8 @@ pub struct ClusterFacts<'a> {
     pub name: &'a str,
     pub registered: LogTime,
     pub is_revoked: bool,
+    /// Whether its agent has committed nothing since the fleet was recovered.
+    pub awaits_agent: bool,
     /// Whether `backup now --cluster` works for this cluster.
     pub runs_tasks: bool,
     /// The RPO that its policies set.
@@ -134,8 +140,7 @@ pub fn evaluate<'a>(
     let last_good = last_good_backups(cluster, &names, backups, &is_damaged);
     let sources = names.iter().zip(last_good).map(|(name, at)| cluster.freshness(name, at, now));
     let sources: Vec<SourceFreshness> = sources.collect();
-    let is_newest_damaged = newest.as_ref().is_some_and(|backup| is_damaged(backup.sequence));
-    let reasons = reasons::list(cluster, newest.as_ref(), is_newest_damaged, &sources);
+    let reasons = reasons::list(cluster, newest.as_ref(), &is_damaged, &sources);
     Evaluation { verdict: Verdict { protected: reasons.is_empty(), reasons }, sources }
 }
 

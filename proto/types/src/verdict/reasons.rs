@@ -4,7 +4,10 @@
 
 use serde::Serialize;
 
-use super::{BackupFacts, ClusterFacts, DEFAULT_RPO_MS, FindingFacts, SourceFreshness};
+use super::{
+    BackupFacts, ClusterFacts, DEFAULT_RPO_MS, DELETION_FINDINGS, FindingFacts, SourceFreshness,
+};
+use crate::Sequence;
 
 /// The stable names of the reasons, worst first. Newer coordinators may add more.
 pub mod kind {
@@ -12,7 +15,8 @@ pub mod kind {
     pub const REVOKED: &str = "revoked";
     /// A source has lost all or most of its content.
     pub const SOURCE_EMPTIED: &str = "source-emptied";
-    /// Another finding reports a loss, and holds the last backup before it.
+    /// A source was overwritten, removed or lost a key, or the backup from before a deletion is
+    /// damaged.
     pub const DATA_LOSS: &str = "data-loss";
     /// The newest backup is damaged or unreadable.
     pub const BACKUP_DAMAGED: &str = "backup-damaged";
@@ -22,6 +26,8 @@ pub mod kind {
     pub const NO_BACKUP: &str = "no-backup";
     /// A source's last good backup is older than the RPO, or than 24 hours without one.
     pub const RPO_MISSED: &str = "rpo-missed";
+    /// The agent has committed nothing since the fleet was recovered.
+    pub const NOT_RESUMED: &str = "not-resumed";
     /// The latest attempt to back up a source did not succeed.
     pub const SOURCE_FAILING: &str = "source-failing";
     /// The cluster, a coordinator or the fleet has a critical finding.
@@ -79,7 +85,7 @@ impl Reason {
 pub(super) fn list(
     cluster: &ClusterFacts<'_>,
     newest: Option<&BackupFacts<'_>>,
-    is_newest_damaged: bool,
+    is_damaged: &dyn Fn(Sequence) -> bool,
     sources: &[SourceFreshness],
 ) -> Vec<Reason> {
     let name = cluster.name;
@@ -105,14 +111,22 @@ pub(super) fn list(
         let message = format!("the source {} has lost all or most of its data", finding.subject);
         reasons.push(of_finding(kind::SOURCE_EMPTIED, message, restore, finding));
     }
-    let is_other_loss = |it: &&FindingFacts<'_>| it.is_loss() && !it.is_emptied_source();
-    for finding in cluster.findings.iter().filter(is_other_loss) {
-        let message = format!("the finding {} reports a loss of data", finding.kind);
-        reasons.push(of_finding(kind::DATA_LOSS, message, restore, finding));
+    for finding in cluster.findings.iter().filter(|it| it.is_loss() && !it.is_emptied_source()) {
+        let message = match finding.held.filter(|_| DELETION_FINDINGS.contains(&finding.kind)) {
+            None => format!("the finding {} reports a loss of data", finding.kind),
+            Some(held) if is_damaged(held) => {
+                format!("{name}@{held}, the backup from before a deletion, is damaged or missing")
+            }
+            Some(_) => continue,
+        };
+        let reason = of_finding(kind::DATA_LOSS, message, restore, finding);
+        if !reasons.contains(&reason) {
+            reasons.push(reason);
+        }
     }
 
     if let Some(BackupFacts { sequence, is_empty, .. }) = newest {
-        if is_newest_damaged {
+        if is_damaged(*sequence) {
             let message = format!("the newest backup, {name}@{sequence}, is damaged or unreadable");
             let help = format!("{back_up} for a new full backup");
             reasons.push(Reason::new(kind::BACKUP_DAMAGED, message, help));
@@ -151,6 +165,15 @@ pub(super) fn list(
             "{back_up}, and check the agent and its schedules with `strongroom cluster show {name}`"
         );
         reasons.push(Reason::new(kind::RPO_MISSED, message, help).of_source(&late.source));
+    }
+
+    if cluster.awaits_agent && !cluster.is_revoked {
+        let message = "the agent has made no backup since the fleet was recovered";
+        let help = format!(
+            "if the agent is running, {back_up}. If it was lost, run `strongroom cluster enroll \
+             {name} --again`, and install it again"
+        );
+        reasons.push(Reason::new(kind::NOT_RESUMED, message, help));
     }
 
     let critical = || cluster.findings.iter().filter(|finding| finding.is_critical());

@@ -60,7 +60,7 @@ pub(crate) fn for_issue(
                 }
             };
             let mut finding =
-                with_restore_flag(flag, raise(&kinds::CONTROLLER_EMPTY, subject, message));
+                with_command(flag, Some(point), raise(&kinds::CONTROLLER_EMPTY, subject, message));
             if is_automatic {
                 finding.remedy =
                     "the agent restores them automatically; no action is needed unless this \
@@ -90,12 +90,18 @@ pub(crate) fn needs_decision(
                 .to_owned()
         }
     };
-    with_restore_flag(flag, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
+    with_command(flag, point, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
 }
 
-/// Substitutes this controller's `restore` flag in the suggested fix.
-fn with_restore_flag(flag: Option<&str>, mut finding: v1::Finding) -> v1::Finding {
-    finding.remedy = finding.remedy.replace(TO_CLUSTER, flag.unwrap_or(TO_CLUSTER));
+/// Substitutes this controller's `restore` flag and the backup in the suggested fix.
+fn with_command(
+    flag: Option<&str>,
+    point: Option<Sequence>,
+    mut finding: v1::Finding,
+) -> v1::Finding {
+    let remedy = finding.remedy.replace(TO_CLUSTER, flag.unwrap_or(TO_CLUSTER));
+    let number = point.map_or("NUMBER".to_owned(), |point| point.to_string());
+    finding.remedy = remedy.replace("NUMBER", &number);
     finding
 }
 
@@ -147,10 +153,10 @@ pub(crate) fn given_up(
     );
     let mut finding = raise_as(&kinds::CONTROLLER_RESTORED, Severity::Critical, subject, message);
     finding.remedy =
-        "restore the missing objects from that backup with `strongroom restore --to-kubernetes \
-         --point ID`, then run `strongroom finding clear`"
+        "restore the missing objects from that backup with `strongroom restore --cluster NAME \
+         --point NUMBER --to-kubernetes`, then run `strongroom finding clear`"
             .to_owned();
-    with_restore_flag(flag, finding)
+    with_command(flag, Some(from), finding)
 }
 
 /// Builds the finding for a failed or partial restore. The detailed reason may name objects, so it
@@ -163,7 +169,7 @@ pub(crate) fn not_restored(
 ) -> v1::Finding {
     let message =
         format!("cannot restore all of the controller's objects from backup {from}: {code}");
-    with_restore_flag(flag, raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message))
+    with_command(flag, Some(from), raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message))
 }
 
 /// Builds the finding for a resilience weakness.

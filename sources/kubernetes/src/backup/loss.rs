@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bundle::{Item, ItemKind};
 use point::source::loss::{Comparison, Damage, GroupScope, Groups, LossRules, compare};
+use point::source::loss_scope::ItemPlace;
 use serde::Deserialize;
 
 use crate::objects::name::ObjectName;
@@ -12,6 +13,8 @@ use crate::objects::name::ObjectName;
 pub(crate) const RULES: LossRules = LossRules {
     comparison,
     groups,
+    place,
+    target_flag: Some("--to-kubernetes"),
     is_stream: false,
     is_terminating: crate::objects::terminating::is_marked,
     containers,
@@ -71,6 +74,15 @@ fn groups(path: &[u8]) -> Groups {
         groups.push((name.into_bytes(), GroupScope::Broad));
     }
     groups
+}
+
+fn place(path: &[u8]) -> ItemPlace {
+    let Some(ObjectName { kind, namespace, name }) = ObjectName::parse(path) else {
+        return ItemPlace::default();
+    };
+    let area = namespace.or(kind.is("", "Namespace").then_some(name)).unwrap_or_default();
+    let group = if kind.group.is_empty() { "core" } else { &kind.group };
+    ItemPlace { area, kind: format!("{group}/{}", kind.kind) }
 }
 
 /// Returns the object's namespace, and its CRD under each regular plural of its kind.

@@ -2,6 +2,7 @@
 //! servers need in addition to a snapshot.
 
 use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
+use point::source::loss_scope::ItemPlace;
 use proto_types::count;
 use serde::{Deserialize, Serialize};
 use source_http::{SnapshotEntryRecord, is_record_of};
@@ -17,6 +18,8 @@ pub(super) const FOLDER: &str = "kv/";
 pub(super) const LOSS_RULES: LossRules = LossRules {
     comparison: |item| is_record_of(item, Product::Consul).then_some(Comparison::Value),
     groups: |path| top_folder(path, FOLDER, GroupScope::Folder),
+    place: |path| ItemPlace::in_top_folder(path, FOLDER),
+    target_flag: Some("--to-consul"),
     ..FILE_RULES
 };
 

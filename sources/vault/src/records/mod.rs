@@ -20,6 +20,7 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
         has_value.then_some(Comparison::Value)
     },
     groups: |path| top_folder(path, "", GroupScope::Broad),
+    target_flag: Some("--to-vault"),
     ..FILE_RULES
 };
 

@@ -11,7 +11,7 @@ pub(crate) async fn run(context: &Context) -> Result<()> {
         let mut text = format!("Sent from {}:\n", view.coordinator);
         for receiver in &view.receivers {
             text.push_str(&match &receiver.error {
-                None => format!("  {}: delivered\n", receiver.name),
+                None => format!("  {}: accepted\n", receiver.name),
                 Some(error) => format!("  {}: failed: {error}\n", receiver.name),
             });
         }

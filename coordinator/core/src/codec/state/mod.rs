@@ -124,6 +124,7 @@ pub fn write_state_rest(state: &State, out: &mut dyn Write) -> std::io::Result<(
     writer.entries(StateRow::Receiver, &state.notifications.receivers)?;
     writer.entries(StateRow::Notification, &state.notifications.events)?;
     writer.values(StateRow::Unprotected, &state.notifications.unprotected)?;
+    writer.entries(StateRow::VerdictReasons, &state.notifications.reasons)?;
     access::write(state, &mut writer)?;
     let rows = writer.rows;
     writer.row(StateRow::End(WireEnd { rows }))?;
@@ -478,12 +479,13 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
             return Err(contradiction("a row needs a higher feature level"));
         }
         StateRow::Receiver(row) => insert_row(&mut state.notifications.receivers, row)?,
-        StateRow::Notification(_) | StateRow::Unprotected(_)
+        StateRow::Notification(_) | StateRow::Unprotected(_) | StateRow::VerdictReasons(_)
             if !state.notifications.is_enabled() =>
         {
             return Err(contradiction("a notification has no receiver"));
         }
         StateRow::Notification(row) => insert_row(&mut state.notifications.events, row)?,
+        StateRow::VerdictReasons(row) => insert_row(&mut state.notifications.reasons, row)?,
         StateRow::Unprotected(row) => {
             if state.notifications.unprotected.insert(ROW.decode(row)?).is_some() {
                 return Err(contradiction("duplicate row"));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto_types::{BundleId, LeaseId, Level, SessionId};
 
-use crate::codec::commands::{WireAgent, WireClockJump, WireFindingKey};
+use crate::codec::commands::{WireAgent, WireClockJump, WireFindingKey, WireLoss};
 use crate::codec::commit::WireProof;
 use crate::codec::convert::{FieldLocation, WireEntry, WireValue};
 use crate::codec::keys::WireRecoveryKey;
@@ -36,6 +36,7 @@ wire_oneof! {
         Notification: message notifications::WireNotificationEntry = 162,
         // The ID of a cluster whose last recorded verdict is "unprotected".
         Unprotected: bytes Vec<u8> = 163,
+        VerdictReasons: message notifications::WireVerdictReasons = 164,
         Node: message WireNode = 9,
         Change: message WireVoterChange = 10,
         End: message WireEnd = 15,
@@ -211,6 +212,7 @@ wire_messages! {
         string message = 5;
         string remedy = 6;
         repeated<uint64> held = 7;
+        message<WireLoss> loss = 8;
     }
 
     message WireAcceptedFinding for FindingKey as "accepted finding row" {

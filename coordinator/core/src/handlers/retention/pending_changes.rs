@@ -13,6 +13,7 @@ use crate::command::{DecideChange, PerformChange, RequestChange, SetChangeDelay}
 use crate::handlers::context::ApplyContext;
 use crate::handlers::pending_queue;
 use crate::handlers::pending_queue::{begin, end, require_admin};
+use crate::levels::LOSS_LEVEL;
 use crate::limits::{CHANGE_DELAY_FLOOR_MS, CHANGE_DELAY_MS_MAX};
 use crate::model::{
     AccessProblem, AuditSender, ChangeDelay, Field, Outcome, PendingChange, PendingChangeRow,
@@ -90,6 +91,9 @@ pub(crate) fn decide(
     let approved_by = Some(name.to_owned());
     let row = PendingChangeRow { approved_by, due, ..row.as_ref().clone() };
     state.pending_changes.insert(change_id, Arc::new(row));
+    if state.level >= LOSS_LEVEL {
+        pending_queue::announce_approval(state, change_id, name);
+    }
     Ok(Outcome::ChangeDecided { approved: true, due })
 }
 

@@ -4,7 +4,8 @@
 use proto_types::verdict::EMPTIED_FINDINGS;
 use proto_types::{ClusterId, LogTime, Sequence};
 
-use crate::levels::PROTECTION_LEVEL;
+use crate::levels::{LOSS_LEVEL, PROTECTION_LEVEL};
+use crate::limits::HELD_PER_FINDING_MAX;
 use crate::model::{Finding, FindingKey, FindingScope, Hold};
 use crate::state::State;
 
@@ -21,9 +22,11 @@ impl State {
             .map(|((_, sequence), hold)| (*sequence, hold))
     }
 
-    /// Whether a timed hold or an open finding holds any backup of the cluster.
+    /// Whether a timed hold or an open finding holds any backup of the cluster. Routine losses do not
+    /// count, because a cluster in use always has some.
     pub(crate) fn has_holds(&self, cluster: &ClusterId, now: LogTime) -> bool {
-        self.held_until(cluster, now).is_some() || self.finding_holds(cluster).next().is_some()
+        self.held_until(cluster, now).is_some()
+            || self.finding_holds(cluster).any(|(.., finding)| !finding.is_routine_loss())
     }
 
     /// Returns the latest expiry time among a cluster's active holds, or `None` if there are none.
@@ -40,6 +43,22 @@ impl State {
         } else {
             finding.held.clone()
         }
+    }
+
+    /// Bounds the sorted holds of a finding. From level 10 on, only numbers without a backup are dropped.
+    pub(crate) fn limit_holds(&self, key: &FindingKey, held: &mut Vec<Sequence>) {
+        match key.scope {
+            _ if held.len() <= HELD_PER_FINDING_MAX => {}
+            FindingScope::Cluster(id) if self.level >= LOSS_LEVEL => {
+                held.retain(|sequence| self.point(&id, *sequence).is_some());
+            }
+            _ => held.truncate(HELD_PER_FINDING_MAX),
+        }
+    }
+
+    /// Returns whether a loss has held its backups for long enough.
+    pub fn has_expired(&self, finding: &Finding, now: LogTime) -> bool {
+        !self.time_is_frozen() && finding.expires().is_some_and(|at| at <= now)
     }
 
     /// Every backup of a cluster that an open finding holds, with that finding.

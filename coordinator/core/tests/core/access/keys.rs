@@ -370,6 +370,7 @@ fn invariant_b6_each_lost_key_holds_the_previous_lineage() {
             scope: FindingScope::Cluster(cluster(1)),
             kind: "key-lineage-begun".to_owned(),
             subject: String::new(),
+            loss: 0,
         };
         let clear = Command::ClearFinding(coordinator_core::ClearFinding { key });
         let agent = coordinator_core::Actor::Agent(cluster(1));

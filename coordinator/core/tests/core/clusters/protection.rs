@@ -143,10 +143,12 @@ fn cleared_failure_is_remembered_from_level_9() {
         };
         assert!(is_protected(&world.state));
         let (scope, kind) = (FindingScope::Cluster(cluster(1)), "source-out-of-reach".to_owned());
-        let key = FindingKey { scope, kind, subject: "directory".to_owned() };
+        let key = FindingKey { scope, kind, subject: "directory".to_owned(), loss: 0 };
         let (message, remedy) = ("m".to_owned(), "r".to_owned());
         let (severity, held) = (Severity::Critical, Vec::new());
-        world.ok(RaiseFinding { key: key.clone(), severity, message, remedy, held }.into());
+        world
+            .ok(RaiseFinding { key: key.clone(), severity, message, remedy, held, loss: None }
+                .into());
         admin(&mut world, "ann", Command::ClearFinding(ClearFinding { key }));
         let reopened = round_trip(&world.state);
         assert_eq!(is_protected(&reopened), level == 8);

@@ -22,7 +22,7 @@ fn cluster_text(row: &coordinator_core::Cluster, is_revoked: bool) -> String {
 }
 
 fn finding_text(row: &coordinator_core::Finding) -> String {
-    format!("{:?} {:?} {} {}", row.severity, row.since, row.message, row.remedy)
+    format!("{:?} {:?} {} {} {:?}", row.severity, row.since, row.message, row.remedy, row.loss)
 }
 
 fn client_view(state: &State) -> Option<ClientStateView> {

@@ -231,11 +231,13 @@ fn entries_at_their_bounds_stay_under_4_kib() {
                 scope: FindingScope::Cluster(cluster(1)),
                 kind: "x".repeat(64),
                 subject: "x".repeat(256),
+                loss: 0,
             },
             severity: Severity::Info,
             message: "x".repeat(1_024),
             remedy: "x".repeat(1_024),
             held: Vec::new(),
+            loss: None,
         }),
     ];
     for command in commands {

@@ -77,8 +77,12 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     in_bucket.bundle('c').in_bucket = true;
     let mut statement = CommitDraft::unchanged(&world, 1);
     statement.commit.proofs.clear();
-    let key =
-        |scope| FindingKey { scope, kind: "key-missing".to_owned(), subject: "store".to_owned() };
+    let key = |scope| FindingKey {
+        scope,
+        kind: "key-missing".to_owned(),
+        subject: "store".to_owned(),
+        loss: 0,
+    };
     let mut unlabelled = crate::scenario::register_cluster(2);
     unlabelled.labels.clear();
     unlabelled.kube_system_uid = None;
@@ -120,6 +124,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 message: "the key is gone".to_owned(),
                 remedy: "bring it back".to_owned(),
                 held: Vec::new(),
+                loss: None,
             }),
         ),
         ("clear_finding", Command::ClearFinding(ClearFinding { key: key(FindingScope::Fleet) })),
@@ -249,6 +254,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     let numbered = numbered.chain(crate::access::grants::commands().into_iter().zip(15_001..));
     let numbered =
         numbered.chain(crate::access::cluster_limits::commands().into_iter().zip(15_101..));
+    let numbered = numbered.chain(crate::retention::losses::commands().into_iter().zip(31_001..));
     let numbered = numbered.chain(crate::access::sso::commands().into_iter().zip(21_001..));
     let numbered = numbered.chain([(
         ("record_cluster_uids", crate::access::enrollment::record_uids(&["a-1"])),
@@ -792,6 +798,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let (access, limits) = (crate::access::grants::state(), crate::access::cluster_limits::state());
     let samples = [
         ("state", &state),
+        ("state-losses", &crate::retention::losses::state()),
         ("state-members", &members),
         ("state-restoring", &restoring),
         ("state-restored", &restored),

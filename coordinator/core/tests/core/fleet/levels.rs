@@ -48,7 +48,7 @@ fn level_never_falls_and_needs_no_fleet() {
 
 /// Each feature level, with the names of the request samples that require it.
 #[rustfmt::skip]
-const SAMPLE_LEVELS: [(u16, &str); 6] = [
+const SAMPLE_LEVELS: [(u16, &str); 7] = [
     (1, "init_fleet register_cluster register_cluster-plain acquire_epoch open_upload \
          open_upload-first renew_lease end_upload commit_point-unchanged commit_point-changed \
          commit_point-bucket open_read_lease end_read_lease expire_leases expire_sessions \
@@ -79,6 +79,7 @@ const SAMPLE_LEVELS: [(u16, &str); 6] = [
          set_cluster_limit-none"),
     (9, "set_receivers record_verdicts record_delivery sso_login reset_sso_user \
          record_readability record_cluster_uids finish_restore-claimed"),
+    (10, "raise_finding-loss clear_finding-loss record_verdicts-reasons"),
 ];
 
 /// A released command never changes its level, because older versions read exactly this set of
@@ -92,7 +93,7 @@ fn level_of_each_command_is_frozen() {
         assert_eq!(request.command.level(), Level::new(*level), "{name}");
         // Level 1 commands have tags up to 35, and have none of the later fields or values.
         let is_extended =
-            ["-carried", "-held", "-origin", "-read"].iter().any(|it| name.ends_with(it));
+            ["-carried", "-held", "-origin", "-read", "-loss"].iter().any(|it| name.ends_with(it));
         let is_old = command_tag(&tag) <= 35 && !is_extended;
         assert_eq!(request.command.level() == ONE, is_old, "{name}");
     }

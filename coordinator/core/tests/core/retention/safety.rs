@@ -17,7 +17,7 @@ fn upgrade(world: &mut CoreTestWorld) {
 }
 
 /// Returns a world with one backup of 7 items and a policy that keeps `days` daily backups.
-fn keeping_days(days: u64) -> CoreTestWorld {
+pub(super) fn keeping_days(days: u64) -> CoreTestWorld {
     let mut world = CoreTestWorld::with_first_point();
     activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, days)]));
     upgrade(&mut world);
@@ -25,7 +25,7 @@ fn keeping_days(days: u64) -> CoreTestWorld {
 }
 
 /// Commits a full backup of `items` items, `hours` later.
-fn back_up(world: &mut CoreTestWorld, hours: u64, items: u64) {
+pub(super) fn back_up(world: &mut CoreTestWorld, hours: u64, items: u64) {
     world.now_ms += hours * HOUR_MS;
     let lease = world.open(1);
     let mut commit = CommitDraft::repack(world, 1, lease).build();
@@ -47,6 +47,7 @@ fn key(kind: &str) -> FindingKey {
         scope: FindingScope::Cluster(cluster(1)),
         kind: kind.to_owned(),
         subject: "conf".into(),
+        loss: 0,
     }
 }
 
@@ -57,6 +58,7 @@ fn raise(kind: &str, message: &str, held: &[u64]) -> Command {
         message: message.to_owned(),
         remedy: "restore it".to_owned(),
         held: held.iter().copied().map(seq).collect(),
+        loss: None,
     })
 }
 

@@ -1,23 +1,101 @@
-//! Decides which backup precedes the deletion of a selection. Performs no I/O.
+//! Names the last good backup of a selection. `--at before-deletion`, `changes`, `find` and the UI all
+//! display the answer of [`last_good_backup`]. Performs no I/O.
 //!
 //! A deletion removes at least half of the selected items, in one backup or in a series. Smaller
 //! removals are routine, such as a finished Job. All slices of backups are ordered newest first.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use bundle::{Item, Piece};
+use point::point_store::PointInfo;
+use point::source::loss::Comparison;
+use proto::v1;
 use proto_types::LogTime;
 
 /// A longer pause between two removals ends a series.
 const PAUSE_MILLIS_MAX: u64 = 5 * 60_000;
 /// A selection that has existed again for this long is no longer considered deleted.
-const RECREATED_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
+pub(crate) const RECREATED_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
 
 /// A selected item whose deletion has not begun. Names and contents are hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LiveItem {
     pub(crate) content: u64,
     pub(crate) namespace: Option<u64>,
+    /// Whether it is only restored if it has the same content again. Controllers rewrite or
+    /// replace most kinds of objects.
+    pub(crate) has_data: bool,
+}
+
+impl LiveItem {
+    pub(crate) fn of(item: &Item, namespace: Option<u64>) -> Self {
+        let has_data = sources::kind_of_object(item).is_none_or(|kind| {
+            matches!((kind.loss.comparison)(item), Some(Comparison::Document(_)))
+        });
+        Self { content: content_hash(item), namespace, has_data }
+    }
+}
+
+pub(crate) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Returns a hash that is equal for items with equal contents, wherever they are stored.
+pub(crate) fn content_hash(item: &Item) -> u64 {
+    let blob = |piece: &Piece| match piece {
+        Piece::Blob { id, .. } => Some(*id),
+        Piece::Hole { .. } => None,
+    };
+    let blobs: Vec<_> = item.content.iter().map(blob).collect();
+    // A record is described by its attributes.
+    let attributes: Vec<_> = item.xattrs.iter().map(|attribute| &attribute.value).collect();
+    hash((item.size, blobs, &item.link_target, attributes))
+}
+
+/// The ranges of backups in which the agent saw a loss that is still open: the last good backup, and
+/// the first that shows the whole loss, if that is known.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LossSpans(Vec<(u64, Option<u64>)>);
+
+impl LossSpans {
+    pub(crate) fn of(findings: &[v1::Finding]) -> Self {
+        let spans = findings.iter().filter(|it| is_open_loss(it)).filter_map(|finding| {
+            let end = finding.loss.as_ref().map(|loss| loss.end_point).filter(|end| *end > 0);
+            Some((*finding.held_points.iter().min()?, end))
+        });
+        Self(spans.collect())
+    }
+
+    /// Returns the oldest backup that a loss holds.
+    pub(crate) fn first(&self) -> Option<u64> {
+        self.0.iter().map(|span| span.0).min()
+    }
+
+    pub(crate) fn state(&self, backup: &PointInfo, contents: Arc<PartContents>) -> PartState {
+        let number = backup.sequence.get();
+        let is_within =
+            |(first, end): &(u64, Option<u64>)| (*first..end.unwrap_or(u64::MAX)).contains(&number);
+        let spans = || self.0.iter().filter(|span| is_within(span));
+        let precedes_loss = spans().any(|(first, end)| *first == number && end.is_some())
+            && spans().all(|(first, end)| *first == number || end.is_none());
+        PartState {
+            taken: backup.taken_ms,
+            is_in_loss: spans().next().is_some(),
+            precedes_loss,
+            contents,
+        }
+    }
+}
+
+/// Returns whether a finding reports data that a source still lacks.
+pub(crate) fn is_open_loss(finding: &v1::Finding) -> bool {
+    !finding.subject.is_empty()
+        && !finding.held_points.is_empty()
+        && finding.severity() != v1::Severity::Info
 }
 
 /// The live items of one part of a selection, such as a namespace or a pattern.
@@ -34,9 +112,10 @@ pub(crate) struct PartContents {
 #[derive(Debug, Clone)]
 pub(crate) struct PartState {
     pub(crate) taken: LogTime,
-    /// Whether an open finding reports a loss that began with this backup or an earlier one. Such a
-    /// loss may be slow, so pauses do not end a series.
-    pub(crate) is_in_loss: bool,
+    /// Whether a loss continues after this backup. It may be slow, so pauses do not end a series.
+    is_in_loss: bool,
+    /// Whether it is the last good backup of a recorded loss, at which a series therefore starts.
+    precedes_loss: bool,
     pub(crate) contents: Arc<PartContents>,
 }
 
@@ -51,7 +130,7 @@ pub(crate) struct Removal {
     is_final: bool,
 }
 
-/// The result of [`choose`].
+/// The result of [`last_good_backup`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TimelineChoice {
     /// No backup has the selection.
@@ -71,7 +150,7 @@ pub(crate) fn is_known(states: &[PartState]) -> bool {
 
 /// Chooses the newest backup that has every part and precedes their deletions. Unless `needs_all`
 /// is set, parts that never existed are ignored.
-pub(crate) fn choose(parts: &[Vec<PartState>], needs_all: bool) -> TimelineChoice {
+pub(crate) fn last_good_backup(parts: &[Vec<PartState>], needs_all: bool) -> TimelineChoice {
     let known: Vec<_> = parts.iter().filter(|states| is_known(states)).collect();
     if known.is_empty() || needs_all && known.len() < parts.len() {
         return TimelineChoice::NeverExisted;
@@ -133,6 +212,30 @@ fn last_deletion(states: &[PartState], others: &mut Vec<Removal>) -> Option<Remo
     None
 }
 
+/// Returns the recent deletions before `latest` whose data never came back, newest first.
+pub(crate) fn earlier_deletions(states: &[PartState], latest: Removal) -> Vec<Removal> {
+    let items = |index: usize| &states[index].contents.items;
+    let (mut found, mut after) = (Vec::new(), latest.before);
+    while after + 1 < states.len() {
+        if Step::to(after, states).removed == 0 {
+            after += 1;
+            continue;
+        }
+        let (before, is_final) = start_of_series(states, after);
+        let is_recent = states[before].is_in_loss
+            || states[0].taken.millis_since(states[after].taken) <= RECREATED_MILLIS_MAX;
+        if is_recent && 2 * items(after).len() <= items(before).len() {
+            let is_lost = |(name, item): &(&u64, &LiveItem)| {
+                item.has_data && !(0..=after).any(|index| items(index).get(name) == Some(item))
+            };
+            let lost = items(before).iter().filter(is_lost).count();
+            found.extend((lost > 0).then_some(Removal { before, after, lost, is_final }));
+        }
+        after = before;
+    }
+    found
+}
+
 /// Returns the backup before the series of removals that ends in the backup `after`, and whether
 /// the start of the series was reached.
 fn start_of_series(states: &[PartState], after: usize) -> (usize, bool) {
@@ -152,6 +255,9 @@ fn start_of_series(states: &[PartState], after: usize) -> (usize, bool) {
         }
         if step.deletes_namespace {
             before_namespace = Some(index + 1);
+        }
+        if step.removed > 0 && states[index + 1].precedes_loss {
+            return (before, true);
         }
     }
     // The few items that were removed before their namespace are not part of its deletion.
@@ -192,6 +298,7 @@ mod tests {
     /// Parses backups, oldest first and a second apart. A letter is an item, and its upper case is
     /// another version. `n` is the namespace, `-` is nothing, and `~` is a terminating item. `+`
     /// adds an hour before the backup, `*` adds 30 days, and `!` marks the start of a reported loss.
+    /// `^` marks the last good backup of a recorded one.
     fn states(text: &str) -> Vec<PartState> {
         let (mut millis, mut is_in_loss) = (0, false);
         let state = |word: &str| {
@@ -199,7 +306,7 @@ mod tests {
             millis += 30 * 24 * 3_600_000 * u64::from(word.contains('*'));
             is_in_loss |= word.contains('!');
             let item = |name: u8| {
-                let item = LiveItem { content: name.into(), namespace: Some(0) };
+                let item = LiveItem { content: name.into(), namespace: Some(0), has_data: true };
                 (u64::from(name.to_ascii_lowercase()), item)
             };
             let items: HashMap<_, _> =
@@ -209,7 +316,8 @@ mod tests {
                 namespaces: word.contains('n').then_some(0).into_iter().collect(),
                 items,
             };
-            PartState { taken: LogTime::from_millis(millis), is_in_loss, contents: contents.into() }
+            let (taken, precedes_loss) = (LogTime::from_millis(millis), word.contains('^'));
+            PartState { taken, is_in_loss, precedes_loss, contents: contents.into() }
         };
         let mut states: Vec<_> = text.split(' ').map(state).collect();
         states.reverse();
@@ -220,7 +328,7 @@ mod tests {
     fn chosen(parts: &[&str], needs_all: bool) -> String {
         let parts: Vec<_> = parts.iter().map(|text| states(text)).collect();
         let number = |index: usize| parts[0].len() - index;
-        match choose(&parts, needs_all) {
+        match last_good_backup(&parts, needs_all) {
             TimelineChoice::Deleted { index, .. } => format!("deleted {}", number(index)),
             TimelineChoice::NotDeleted { index, largest: None } => format!("{}", number(index)),
             TimelineChoice::NotDeleted { index, largest: Some(it) } => {
@@ -249,6 +357,7 @@ mod tests {
             ("one item, then the namespace", "nabcd nabc -", "deleted 2"),
             ("a pause", "abcd abc +-", "deleted 2"),
             ("a slow loss with a finding", "abcde !abcd +abc +ab +a +-", "deleted 2"),
+            ("a series with a recorded start", "abcdef ^abcde abc -", "deleted 2"),
             ("an edit", "abcd abc Abc -", "deleted 3"),
             ("routine removals", "nabcj nabck nabc", "3, more in 2"),
             ("replaced items", "ab cd", "2, more in 1"),
@@ -275,9 +384,31 @@ mod tests {
     }
 
     #[test]
+    fn earlier_deletions_are_named_unless_their_data_came_back() {
+        for (backups, expected) in [
+            ("nabc - nA -", vec![1]),
+            ("nabc - nA - nB -", vec![3, 1]),
+            ("nabc - nabc nAbc -", vec![]),
+            ("nabc - *nA -", vec![]),
+            ("!nabc - *nA -", vec![1]),
+            ("nabcj +nabc +-", vec![]),
+        ] {
+            let states = states(backups);
+            let choice = last_good_backup(std::slice::from_ref(&states), false);
+            let TimelineChoice::Deleted { deletion, .. } = choice else { panic!("{backups}") };
+            let earlier = earlier_deletions(&states, deletion).into_iter();
+            assert_eq!(
+                Vec::from_iter(earlier.map(|it| states.len() - it.before)),
+                expected,
+                "{backups}"
+            );
+        }
+    }
+
+    #[test]
     fn a_series_at_the_oldest_backup_is_not_final() {
         for (backups, expected) in [("abc ab -", false), ("Abc abc ab -", true)] {
-            let choice = choose(&[states(backups)], false);
+            let choice = last_good_backup(&[states(backups)], false);
             assert!(
                 matches!(choice, TimelineChoice::Deleted { is_final, .. } if is_final == expected),
                 "{backups}: {choice:?}"

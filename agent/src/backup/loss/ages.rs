@@ -1,0 +1,93 @@
+//! Remembers when each name first appeared in a backup, to tell the deletion of short-lived items from
+//! an accident. A name without an entry is old. Performs no I/O.
+
+use std::collections::{BTreeMap, HashSet};
+
+use bundle::Item;
+use point::source::loss_scope::NAMESPACE_KIND;
+use serde::{Deserialize, Serialize};
+
+use super::transition::{ItemChange, SourceTransition};
+
+const DAY_MILLIS: u64 = 86_400_000;
+/// How long the name of a deleted item is remembered if the item was old.
+const OLD_NAME_MILLIS: u64 = 90 * DAY_MILLIS;
+const NAMES_MAX: usize = 20_000;
+
+/// The ages of a source's young items, and of its deleted ones, whose names may return.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NameAges {
+    /// For each name, when it first appeared, and when it was deleted. Either is 0 if unknown.
+    names: BTreeMap<u64, (u64, u64)>,
+    /// Whether the last backup had all of the source's items. Otherwise, an added item may be old.
+    pub(super) was_complete: bool,
+    /// Until this time, an added item may be an old one whose name did not fit into `names`.
+    unknown_until_ms: u64,
+}
+
+const fn is_short(first_ms: u64, end_ms: u64) -> bool {
+    first_ms > 0 && end_ms.saturating_sub(first_ms) < DAY_MILLIS
+}
+
+impl NameAges {
+    /// Records a step. Returns the names of the removed items whose removal is routine.
+    pub(super) fn record(
+        &mut self,
+        step: &SourceTransition<'_>,
+        changes: &[ItemChange<'_>],
+    ) -> HashSet<u64> {
+        let is_young = |item: &Item| {
+            self.names.get(&step.name(item)).is_some_and(|it| is_short(it.0, step.at_ms))
+        };
+        let deleted = || changes.iter().filter(|it| it.new.is_none()).filter_map(|it| it.old);
+        // An old namespace is lost as a whole, including what was recently added to it.
+        let old_namespaces: HashSet<String> = deleted()
+            .filter(|item| !is_young(item))
+            .filter_map(|item| Some(step.place(item)).filter(|it| it.kind == NAMESPACE_KIND))
+            .map(|place| place.area)
+            .collect();
+        let is_routine = |item: &&Item| {
+            step.is_temporary(item)
+                || is_young(item) && !old_namespaces.contains(&step.place(item).area)
+        };
+        let routine = deleted().filter(is_routine).map(|item| step.name(item)).collect();
+
+        let is_known = self.was_complete && step.at_ms >= self.unknown_until_ms;
+        for change in changes {
+            match (change.old, change.new) {
+                (Some(old), None) => self.names.entry(step.name(old)).or_default().1 = step.at_ms,
+                (None, Some(new)) => {
+                    let first_ms = if is_known { step.appeared_ms } else { 0 };
+                    self.names.entry(step.name(new)).or_insert((first_ms, 0)).1 = 0;
+                }
+                _ => {}
+            }
+        }
+        self.forget(step);
+        routine
+    }
+
+    fn forget(&mut self, step: &SourceTransition<'_>) {
+        self.names.retain(|_, &mut (first_ms, deleted_ms)| match deleted_ms {
+            0 => is_short(first_ms, step.at_ms),
+            _ if is_short(first_ms, deleted_ms) => step.is_recent(deleted_ms),
+            _ => step.at_ms.saturating_sub(deleted_ms) < OLD_NAME_MILLIS,
+        });
+        if self.names.len() <= NAMES_MAX {
+            return;
+        }
+        // Short-lived names go first, then those in use, which become old.
+        let rank = |&(first_ms, deleted_ms): &(u64, u64)| match deleted_ms {
+            0 => (1, first_ms),
+            _ if is_short(first_ms, deleted_ms) => (0, deleted_ms),
+            _ => (2, deleted_ms),
+        };
+        let mut all: Vec<_> = std::mem::take(&mut self.names).into_iter().collect();
+        all.sort_by_key(|(_, times)| rank(times));
+        self.names = all.split_off(all.len() - NAMES_MAX).into_iter().collect();
+        if all.last().is_some_and(|(_, times)| rank(times).0 == 2) {
+            self.unknown_until_ms = step.at_ms + step.config.window_millis();
+        }
+    }
+}

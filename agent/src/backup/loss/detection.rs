@@ -1,0 +1,253 @@
+//! Sorts a source's lost items into incidents. One command is one incident, however many backups it
+//! spans, and an open incident does not absorb the next accident. Performs no I/O.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use point::source::loss::{Damage, GroupScope};
+
+use super::burst::GAP_MILLIS;
+use super::incident::LossIncident;
+use super::ledger::{SourceLedger, series_of};
+use super::rotation;
+use super::threshold::{self, GroupId, LostItem, ONSET_MILLIS};
+use super::transition::SourceTransition;
+
+/// How long after its last overwrite a command's edits can still reach a backup.
+const TRAILING_MILLIS: u64 = 5000;
+
+/// The groups that reached a threshold, and the backups from before their losses.
+struct MassLoss {
+    groups: Vec<GroupId>,
+    first: u64,
+    last: u64,
+    /// The number of the source's items that remain of the backup `last`.
+    intact: u64,
+}
+
+impl LostItem {
+    const fn is_overwritten(&self) -> bool {
+        !matches!(self.damage, Damage::Deleted)
+    }
+
+    const fn is_object(&self) -> bool {
+        !self.place.kind.is_empty()
+    }
+}
+
+impl LossIncident {
+    /// Returns whether the held backups have the item, and the incident can still grow.
+    fn can_take(&self, lost: &LostItem) -> bool {
+        !self.is_undone
+            && !self.is_in_bytes
+            && (lost.is_routine || !self.is_routine)
+            && self.backups.last().is_some_and(|held| lost.modified <= *held)
+    }
+
+    fn take(&mut self, lost: &mut LostItem, end: u64) {
+        self.count(lost.damage);
+        self.scope.add(&lost.place);
+        self.scope.has_overwrites |= lost.is_overwritten();
+        (self.end, self.last_ms) = (end, self.last_ms.max(lost.at_ms));
+        (lost.is_settled, lost.incident) = (true, self.opened_in);
+        lost.awaited_by = (!lost.is_routine).then_some(self.is_overwrite);
+    }
+}
+
+impl SourceLedger {
+    /// Adds the step's lost items to open incidents, or opens new ones.
+    pub(super) fn detect(&mut self, step: &SourceTransition<'_>) {
+        let is_active = |it: &LossIncident| it.is_active(step.at_ms);
+        let has_area =
+            |it: &LossIncident, lost: &LostItem| it.scope.areas.contains_key(&lost.place.area);
+        self.extend(step, |it, lost| {
+            is_active(it) && has_area(it, lost) && it.is_overwrite == lost.is_overwritten()
+        });
+        let start_ms = self.start_of_command(step);
+        let is_sudden = |lost: &LostItem| lost.at_ms >= start_ms;
+        self.open_if_mass_loss(step, start_ms, false, |it| is_sudden(it) && !it.is_routine);
+        self.extend(step, |it, lost| {
+            let is_near = has_area(it, lost) || lost.is_object() && lost.place.area.is_empty();
+            let is_same_trend = it.is_slow
+                && step.is_recent(it.at_ms)
+                && it.is_overwrite == lost.is_overwritten()
+                && lost.groups.iter().any(|group| it.groups.contains(group));
+            is_active(it) && is_near || is_same_trend && !lost.is_routine
+        });
+        // Passwords that change one by one over days are being rotated.
+        let is_rotated = |lost: &LostItem| {
+            lost.is_object()
+                && lost.damage == Damage::Replaced
+                && step.at_ms.saturating_sub(lost.at_ms) > ONSET_MILLIS
+        };
+        self.open_if_mass_loss(step, start_ms, false, |it| !it.is_routine && !is_rotated(it));
+        self.open_if_mass_loss(step, start_ms, true, |it| it.is_routine || is_sudden(it));
+    }
+
+    /// Moves the end of an overwrite to this step, if the same command has edited more objects.
+    pub(super) fn add_trailing_edits(&mut self, step: &SourceTransition<'_>) {
+        for incident in self.incidents.iter_mut().filter(|it| it.scope.has_edits && !it.is_undone) {
+            if step.at_ms.saturating_sub(incident.last_ms) <= TRAILING_MILLIS
+                && incident.scope.areas.keys().any(|area| self.bursts.has_changed(step, area))
+            {
+                (incident.end, incident.is_current) = (step.to, false);
+            }
+        }
+    }
+
+    /// Returns the time of the first loss in the series that, without a pause, ends with this step.
+    fn start_of_command(&self, step: &SourceTransition<'_>) -> u64 {
+        let times: BTreeSet<u64> = self.pending().map(|lost| lost.at_ms).collect();
+        let mut start_ms = step.at_ms;
+        for at_ms in times.into_iter().rev() {
+            if start_ms.saturating_sub(at_ms) > GAP_MILLIS {
+                break;
+            }
+            start_ms = start_ms.min(at_ms);
+        }
+        start_ms
+    }
+
+    fn pending(&self) -> impl Iterator<Item = &LostItem> {
+        self.lost.iter().filter(|lost| !lost.is_settled)
+    }
+
+    /// Adds each of the step's lost items to the newest incident that it `continues`.
+    fn extend(
+        &mut self,
+        step: &SourceTransition<'_>,
+        continues: impl Fn(&LossIncident, &LostItem) -> bool,
+    ) {
+        for lost in self.lost.iter_mut().filter(|it| !it.is_settled && it.last_good == step.from) {
+            let mut open = self.incidents.iter_mut().rev();
+            if let Some(incident) = open.find(|it| it.can_take(lost) && continues(it, lost)) {
+                incident.take(lost, step.to);
+            }
+        }
+    }
+
+    /// Opens an incident if the pending items that `counts` accepts reach a threshold.
+    fn open_if_mass_loss(
+        &mut self,
+        step: &SourceTransition<'_>,
+        start_ms: u64,
+        is_routine: bool,
+        counts: impl Fn(&LostItem) -> bool,
+    ) {
+        let pending: Vec<&LostItem> = self.pending().filter(|it| counts(it)).collect();
+        let Some(MassLoss { groups, first, last, intact }) =
+            self.find_mass_loss(step, pending, is_routine)
+        else {
+            return;
+        };
+        let is_held = |it: &LostItem| it.is_in(first) || it.is_in(last);
+        let is_core = |it: &LostItem| {
+            counts(it) && is_held(it) && it.groups.iter().any(|group| groups.contains(group))
+        };
+        let core: Vec<&LostItem> = self.pending().filter(|it| is_core(it)).collect();
+        let is_overwrite = 2 * core.iter().filter(|it| it.is_overwritten()).count() > core.len();
+        let areas: HashSet<String> = core.iter().map(|it| it.place.area.clone()).collect();
+        // An item that had just begun to terminate may own the lost ones, and a restore would then
+        // skip them.
+        let owners: HashSet<u64> = self.terminating.iter().map(|it| step.hash([&it[..]])).collect();
+        let is_member = |it: &LostItem| {
+            let is_alike = it.is_overwritten() == is_overwrite && it.is_routine == is_routine;
+            let is_of_command = match it.at_ms >= start_ms {
+                true if areas.contains(&it.place.area) => is_held(it) || is_alike,
+                true => {
+                    is_alike
+                        && (it.last_good == step.from || it.is_object() && it.place.area.is_empty())
+                }
+                false => false,
+            };
+            let is_owner = owners.contains(&it.name)
+                && is_alike
+                && step.at_ms.saturating_sub(it.at_ms) <= ONSET_MILLIS;
+            !it.is_settled
+                && (it.is_routine || !is_routine)
+                && (is_core(it) || is_of_command || is_owner)
+        };
+        let members: Vec<&mut LostItem> = self.lost.iter_mut().filter(|it| is_member(it)).collect();
+        let Some(earliest) = members.iter().map(|it| it.last_good).min() else { return };
+        let first = if is_routine { earliest } else { first.min(earliest) };
+        // The command that overwrote the items may have edited others first.
+        let modified = members.iter().map(|it| it.modified).max().unwrap_or(0);
+        let burst_start = members.iter().filter_map(|it| it.burst_start).min();
+        let first = burst_start.map_or(first, |start| start.max(modified).min(first));
+        let mut incident = LossIncident {
+            is_overwrite,
+            is_routine,
+            is_slow: members.iter().any(|it| step.at_ms.saturating_sub(it.at_ms) > ONSET_MILLIS),
+            backups: [first, if modified <= first { first } else { last }].into(),
+            groups: groups.clone(),
+            ..LossIncident::opened(step)
+        };
+        members.into_iter().for_each(|lost| incident.take(lost, step.to));
+        incident.total += intact;
+        incident.scope.has_edits = is_overwrite && !incident.is_slow;
+        self.incidents.push(incident);
+    }
+
+    fn find_mass_loss(
+        &self,
+        step: &SourceTransition<'_>,
+        mut pending: Vec<&LostItem>,
+        is_routine: bool,
+    ) -> Option<MassLoss> {
+        let new =
+            pending.iter().filter(|it| it.last_good == step.from && it.is_routine == is_routine);
+        let mut members: HashMap<GroupId, (Vec<_>, Vec<&LostItem>)> =
+            new.flat_map(|it| &it.groups).map(|group| (*group, Default::default())).collect();
+        if members.is_empty() || !threshold::is_reachable(&pending, step.config) {
+            return None;
+        }
+        self.discard_trimmed(step, &mut pending);
+        for item in step.items() {
+            let size = if rotation::is_log(&item.key.path) { 0 } else { item.size };
+            let since = self.history(step.name(item)).since;
+            for group in step.groups(item) {
+                members.entry(group).and_modify(|(intact, _)| intact.push((since, size)));
+            }
+        }
+        for lost in &pending {
+            for group in &lost.groups {
+                members.entry(*group).and_modify(|(_, all)| all.push(lost));
+            }
+        }
+        let is_sudden =
+            pending.iter().all(|it| step.at_ms.saturating_sub(it.at_ms) <= ONSET_MILLIS);
+        let open = self.incidents.iter().filter(|it| !it.is_undone && !it.is_routine);
+        let open: Vec<_> = open.filter(|it| is_sudden && step.is_recent(it.at_ms)).collect();
+        let (mut groups, mut backups) = (Vec::new(), BTreeSet::new());
+        for (group, (intact, lost)) in &members {
+            let has_open_loss = open.iter().any(|it| it.groups.contains(group));
+            let held =
+                threshold::backups_to_hold(group.0, has_open_loss, intact, lost, step.config);
+            groups.extend(held.first().map(|_| *group));
+            backups.extend(held);
+        }
+        let (first, last) = (*backups.first()?, *backups.last()?);
+        let intact = members.get(&(GroupScope::Source, 0)).into_iter().flat_map(|it| &it.0);
+        let intact = intact.filter(|(since, _)| *since <= last).count() as u64;
+        Some(MassLoss { groups, first, last, intact })
+    }
+
+    /// Drops the deletions that only trim a series: each has a recent successor, and most of the
+    /// series remains.
+    fn discard_trimmed(&self, step: &SourceTransition<'_>, pending: &mut Vec<&LostItem>) {
+        // By series, the first backup of each deleted member and of each remaining one.
+        let mut all: HashMap<u64, (Vec<u64>, Vec<u64>)> = HashMap::new();
+        for (series, since) in pending.iter().filter_map(|it| Some((it.series?, it.since))) {
+            all.entry(series).or_default().0.push(since);
+        }
+        for item in step.items() {
+            let since = || self.history(step.name(item)).since;
+            all.entry(series_of(step, item)).and_modify(|(_, kept)| kept.push(since()));
+        }
+        all.retain(|_, (deleted, kept)| {
+            let newest = deleted.iter().max();
+            let successors = kept.iter().filter(|since| Some(*since) > newest).count();
+            successors >= deleted.len() && kept.len() > deleted.len()
+        });
+        pending.retain(|lost| lost.series.is_none_or(|series| !all.contains_key(&series)));
+    }
+}

@@ -1,0 +1,372 @@
+//! A month in the life of one cluster, with default thresholds and nobody clearing anything.
+//!
+//! Ordinary life must send no notification. Each accident must send one, whose command brings back
+//! exactly what was lost, days later and after retention has run.
+
+mod clusters;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use tests::wait::until_with_timeout;
+use tests::{Fleet, TestFleetSettings, text};
+
+use self::clusters::{Cluster, RealCluster, SimulatedCluster};
+use super::installation::recommended;
+use crate::monitoring::notifications::Receivers;
+
+/// The only settings that differ from the defaults.
+const AGENT_SETTINGS: &str =
+    "[loss_detection]\ntemporary_namespaces = [\"preview-*\"]\ndisclose_namespaces = true\n";
+const APPLICATIONS: [&str; 4] = ["shop", "bank", "mail", "wiki"];
+const COMPONENTS: [&str; 6] = ["api", "cache", "db", "jobs", "queue", "web"];
+const DEADLINE: Duration = Duration::from_secs(300);
+
+/// The one value of each object that the test created, by the object's path in a backup.
+type Objects = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Accident {
+    Deletion,
+    Overwrite,
+    /// The namespace is deleted, GitOps recreates it with new passwords, and it is deleted again.
+    DoubleDeletion,
+}
+
+/// A loss that has been notified, and not yet restored.
+struct OpenLoss {
+    namespace: &'static str,
+    lost: Objects,
+    command: String,
+    last_good: u64,
+    due_day: u64,
+    /// Whether the user wants this version back in the cluster.
+    is_wanted: bool,
+}
+
+struct Month<C> {
+    cluster: C,
+    receivers: Receivers,
+    random: fastrand::Rng,
+    objects: Objects,
+    losses: Vec<OpenLoss>,
+    notified: usize,
+    hours: u64,
+}
+
+/// Returns the manifest of an object with its value.
+fn manifest(path: &str, value: &str) -> Value {
+    let parts: Vec<&str> = path.split('/').collect();
+    let (group, kind, name) = (parts[0], parts[1], parts[parts.len() - 1]);
+    let pod = json!({
+        "metadata": {"labels": {"app": name}},
+        "spec": {"containers": [{"name": "app", "image": value}], "restartPolicy": "Always"},
+    });
+    let mut object = match kind {
+        "Secret" => json!({"data": {"value": STANDARD.encode(value)}}),
+        "ConfigMap" => json!({"data": {"value": value}}),
+        "Deployment" => {
+            json!({"spec": {"selector": {"matchLabels": {"app": name}}, "template": pod}})
+        }
+        "Job" => {
+            json!({"spec": {"template": {"spec": {"containers": pod["spec"]["containers"], "restartPolicy": "Never"}}}})
+        }
+        _ => json!({}),
+    };
+    object["apiVersion"] =
+        json!(if group == "core" { "v1".to_owned() } else { format!("{group}/v1") });
+    object["kind"] = json!(kind);
+    object["metadata"] = json!({"name": name, "labels": {"month": "true"}});
+    if kind != "Namespace" {
+        object["metadata"]["namespace"] = json!(parts[2]);
+    }
+    object
+}
+
+/// Returns the value of an object that the test created.
+fn value_of(object: &Value) -> Option<String> {
+    object["metadata"]["labels"]["month"].as_str()?;
+    let value = match object["kind"].as_str()? {
+        "Secret" => {
+            return String::from_utf8(STANDARD.decode(object["data"]["value"].as_str()?).ok()?)
+                .ok();
+        }
+        "ConfigMap" => &object["data"]["value"],
+        "Deployment" | "Job" => &object["spec"]["template"]["spec"]["containers"][0]["image"],
+        _ => return Some(String::new()),
+    };
+    value.as_str().map(str::to_owned)
+}
+
+fn is_in(path: &str, namespace: &str) -> bool {
+    path.split('/').nth(2) == Some(namespace)
+}
+
+/// Reads the objects that a restore wrote to a directory.
+fn read_objects(root: &Path, directory: &Path, objects: &mut Objects) {
+    for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            read_objects(root, &path, objects);
+        } else if let Some(value) =
+            value_of(&serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap())
+        {
+            objects.insert(text(path.strip_prefix(root).unwrap()).to_owned(), value);
+        }
+    }
+}
+
+/// Starts a coordinator with the default policy and a receiver with the default filter.
+async fn start_fleet(receivers: &Receivers) -> Fleet {
+    receivers.respond_with("ops", 200);
+    let extra =
+        format!("[[notify]]\nurl = '{}'\n[retention]\ngrace_seconds = 0\n", receivers.url("ops"));
+    let mut fleet = Fleet::prepare(TestFleetSettings { extra, ..TestFleetSettings::single() });
+    let policy = "policies: [{name: all, clusters: {}, keep: {last: 10, within: 2d, daily: 30}}]";
+    std::fs::write(fleet.node(1).directory().join("policy.yaml"), policy).unwrap();
+    fleet.node(1).edit_config("[raft]", "policy = \"policy.yaml\"\n[raft]");
+    fleet.start_and_wait().await;
+    fleet
+}
+
+impl<C: Cluster> Month<C> {
+    fn word(&mut self) -> String {
+        (0..12).map(|_| self.random.lowercase()).collect()
+    }
+
+    async fn put(&mut self, path: String) {
+        let value = match path.split('/').nth(1) {
+            Some("Namespace") => String::new(),
+            Some("ConfigMap") => format!("{} {} {}", self.word(), self.word(), self.word()),
+            _ => self.word(),
+        };
+        self.cluster.put(&path, &value).await;
+        self.objects.insert(path, value);
+    }
+
+    async fn deploy(&mut self, namespace: &str, components: &[&str]) {
+        self.put(format!("core/Namespace/{namespace}")).await;
+        for name in components {
+            for kind in ["core/ConfigMap", "core/Secret", "apps/Deployment"] {
+                self.put(format!("{kind}/{namespace}/{name}")).await;
+            }
+        }
+    }
+
+    /// Deletes a namespace, and returns its objects.
+    async fn delete_namespace(&mut self, name: &str) -> Objects {
+        self.cluster.delete_namespace(name).await;
+        self.objects.extract_if(.., |path, _| is_in(path, name)).collect()
+    }
+
+    async fn skip_hours(&mut self, hours: u64) {
+        self.hours += hours;
+        self.cluster.set_clocks_ahead(self.hours).await;
+    }
+
+    async fn ordinary_day(&mut self, day: u64) {
+        for namespace in APPLICATIONS {
+            let [rolled_out, rotated] = [(); 2].map(|()| self.random.choice(COMPONENTS).unwrap());
+            // A password that is rotated after an overwrite is a new value, which the restore replaces.
+            let is_overwritten = self.losses.iter().any(|loss| loss.namespace == namespace);
+            if self.objects.contains_key(&format!("core/Namespace/{namespace}")) {
+                self.put(format!("apps/Deployment/{namespace}/{rolled_out}")).await;
+                if !is_overwritten && self.random.bool() {
+                    self.put(format!("core/Secret/{namespace}/{rotated}")).await;
+                }
+            }
+        }
+        self.cluster.back_up().await;
+
+        let (run, preview) = (format!("ci-{}", self.word()), format!("preview-{}", self.word()));
+        let size = self.random.usize(2..=COMPONENTS.len());
+        self.deploy(&run, &COMPONENTS[..size]).await;
+        let jobs: Vec<String> = (0..6).map(|_| self.word()).collect();
+        let jobs = jobs
+            .iter()
+            .flat_map(|it| ["batch/Job", "core/Secret"].map(|kind| format!("{kind}/runners/{it}")));
+        let jobs: Vec<String> = jobs.collect();
+        for path in &jobs {
+            self.put(path.clone()).await;
+        }
+        self.cluster.back_up().await;
+        self.delete_namespace(&run).await;
+        for path in &jobs {
+            self.cluster.delete(path).await;
+            self.objects.remove(path);
+        }
+        self.cluster.back_up().await;
+
+        if day.is_multiple_of(2) {
+            let earlier =
+                self.objects.keys().find_map(|it| it.strip_prefix("core/Namespace/preview-"));
+            if let Some(earlier) = earlier.map(|it| format!("preview-{it}")) {
+                self.delete_namespace(&earlier).await;
+            }
+            self.deploy(&preview, &COMPONENTS[..3]).await;
+            self.cluster.back_up().await;
+        }
+    }
+
+    /// Returns the cluster's messages that report a problem, each as its events.
+    fn openings(&self) -> Vec<Vec<Value>> {
+        let is_opening = |event: &Value| {
+            event["cluster"] == self.cluster.name()
+                && ["finding.opened", "cluster.unprotected"].iter().any(|it| event["type"] == *it)
+        };
+        let messages = self.receivers.messages("ops").into_iter();
+        messages.filter(|events| events.iter().any(is_opening)).collect()
+    }
+
+    async fn lose(
+        &mut self,
+        namespace: &'static str,
+        accident: Accident,
+        due_day: u64,
+        is_wanted: bool,
+    ) {
+        let last_good = self.cluster.back_up().await;
+        let (lost, expected) = if accident == Accident::Overwrite {
+            let is_data = |path: &String| path.contains("/Secret/") || path.contains("/ConfigMap/");
+            let mut lost = self.objects.clone();
+            lost.retain(|path, _| is_in(path, namespace) && is_data(path));
+            for path in lost.keys() {
+                self.put(path.clone()).await;
+            }
+            (lost, format!("in namespace {namespace} were overwritten at "))
+        } else {
+            (
+                self.delete_namespace(namespace).await,
+                format!(": namespace {namespace} was deleted at "),
+            )
+        };
+        self.cluster.back_up().await;
+        let next = async || self.openings().get(self.notified).cloned();
+        let events = until_with_timeout(DEADLINE, "the accident is notified", next).await;
+        self.notified += 1;
+        let opened: Vec<&Value> =
+            events.iter().filter(|it| it["type"] == "finding.opened").collect();
+        let [event] = opened[..] else { panic!("{accident:?} in {namespace}: {events:#?}") };
+        let summary = event["details"]["summary"].as_str().unwrap();
+        assert!(summary.starts_with(self.cluster.name()) && summary.contains(&expected), "{event}");
+        assert_eq!(event["severity"], "critical");
+        let status = self.cluster.cli().json(&["status"]).await;
+        let is_protected = status["clusters"][0]["verdict"]["protected"] == true;
+        let has_overwrite = self.losses.iter().any(|it| it.command.ends_with("overwrite"));
+        assert_eq!(is_protected, accident != Accident::Overwrite && !has_overwrite, "{status}");
+        assert_eq!(status["clusters_with_loss"], json!([self.cluster.name()]));
+        let command = recommended(event["details"]["remedy"].as_str().unwrap(), "restore");
+        self.losses.push(OpenLoss { namespace, lost, command, last_good, due_day, is_wanted });
+    }
+
+    async fn accident(&mut self, accident: Accident, due_day: u64) {
+        let mut intact = APPLICATIONS.to_vec();
+        intact.retain(|name| self.losses.iter().all(|loss| loss.namespace != *name));
+        let namespace = self.random.choice(intact).unwrap();
+        self.lose(namespace, accident, due_day, true).await;
+        if accident == Accident::DoubleDeletion {
+            self.skip_hours(1).await;
+            self.deploy(namespace, &COMPONENTS[..4]).await;
+            self.lose(namespace, accident, due_day, false).await;
+        }
+    }
+
+    async fn restore(&mut self, loss: OpenLoss) {
+        let (cli, name, kek) =
+            (self.cluster.cli(), self.cluster.name().to_owned(), self.cluster.kek());
+        until_with_timeout(DEADLINE, "retention has pruned backups since the loss", async || {
+            let list = cli.json(&["backup", "list", &name, "--limit", "0"]).await;
+            let numbers =
+                list.as_array().unwrap().iter().map(|it| it["sequence"].as_u64().unwrap());
+            let later: Vec<u64> = numbers.filter(|it| *it > loss.last_good).collect();
+            (later[0] - loss.last_good > later.len() as u64).then_some(())
+        })
+        .await;
+        let words: Vec<&str> = loss.command.split(' ').skip(1).collect();
+        let to = tempfile::tempdir().unwrap();
+        let target = to.path().join("objects");
+        let directory = ["--to", text(&target), "--kek", text(&kek)];
+        cli.json(&[&words[..4], &directory].concat()).await;
+        let mut restored = Objects::new();
+        read_objects(&target, &target, &mut restored);
+        assert_eq!(restored, loss.lost, "{}", loss.command);
+        if loss.is_wanted {
+            self.cluster.restore(&words, &restored).await;
+            self.objects.extend(restored);
+            assert_eq!(self.cluster.objects().await, self.objects, "{}", loss.command);
+            self.cluster.back_up().await;
+        }
+    }
+
+    async fn run(
+        cluster: C,
+        receivers: Receivers,
+        seed: u64,
+        days: u64,
+        accidents: &[(u64, Accident)],
+    ) {
+        let (random, objects) = (fastrand::Rng::with_seed(seed), Objects::new());
+        let mut month =
+            Self { cluster, receivers, random, objects, losses: Vec::new(), notified: 0, hours: 0 };
+        for namespace in APPLICATIONS {
+            month.deploy(namespace, &COMPONENTS).await;
+        }
+        month.deploy("runners", &[]).await;
+        month.cluster.back_up().await;
+        for day in 1..=days {
+            // A stopped fleet accepts a jump of less than a day.
+            month.skip_hours(22).await;
+            month.ordinary_day(day).await;
+            let due: Vec<OpenLoss> = month.losses.extract_if(.., |it| it.due_day == day).collect();
+            for loss in due {
+                month.restore(loss).await;
+            }
+            month.skip_hours(2).await;
+            for (_, accident) in accidents.iter().filter(|it| it.0 == day) {
+                month.accident(*accident, day + 4).await;
+            }
+        }
+        assert!(month.losses.is_empty());
+        // The last accident is notified after any false alarm before it.
+        month.accident(Accident::Deletion, days).await;
+        assert_eq!(month.openings().len(), month.notified, "seed {seed}: {:#?}", month.openings());
+
+        let findings = month.cluster.cli().json(&["finding", "list"]).await;
+        let findings = findings.as_array().unwrap().iter().filter(|it| it["loss"].is_object());
+        let (routine, real): (Vec<&Value>, Vec<_>) =
+            findings.partition(|it| it["loss"]["routine"] == true);
+        assert!(!routine.is_empty() && routine.iter().all(|it| it["severity"] == "info"));
+        let open = real.iter().filter(|it| it["severity"] == "warning").count();
+        let replacements = accidents.iter().filter(|it| it.1 == Accident::DoubleDeletion).count();
+        assert_eq!((real.len(), open), (month.notified, replacements + 1), "{real:#?}");
+    }
+}
+
+#[tests::simulated(second_tier)]
+async fn month_in_the_life_notifies_and_undoes_only_accidents() {
+    use Accident::{Deletion, DoubleDeletion, Overwrite};
+    let seed = tests::seed::seed();
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut kinds = [Deletion, Deletion, Overwrite, Overwrite, DoubleDeletion, Deletion];
+    random.shuffle(&mut kinds);
+    let accidents =
+        kinds.into_iter().zip(0..).map(|(kind, slot)| (2 + 4 * slot + random.u64(..4), kind));
+    let accidents: Vec<_> = accidents.collect();
+    let receivers = Receivers::start().await;
+    let cluster = SimulatedCluster::start(start_fleet(&receivers).await).await;
+    Month::run(cluster, receivers, seed, 30, &accidents).await;
+}
+
+#[tests::second_tier]
+async fn week_in_a_real_cluster_notifies_and_undoes_only_accidents() {
+    let test = "week_in_a_real_cluster_notifies_and_undoes_only_accidents";
+    let receivers = Receivers::start().await;
+    let Some(cluster) = RealCluster::start(test, start_fleet(&receivers).await).await else {
+        return;
+    };
+    let accidents = [(1, Accident::DoubleDeletion), (2, Accident::Overwrite)];
+    Month::run(cluster, receivers, tests::seed::seed(), 6, &accidents).await;
+}
