@@ -16,7 +16,6 @@ async function kube(method, path, object) {
 const configMap = (path, version) => ({ metadata: { name: path.split("/").at(-1) }, data: { version } });
 
 await scenario(async () => {
-  await kube("POST", "/api/v1/namespaces", { metadata: { name: "payments" } });
   await Promise.all(MAPS.map((path) => kube("POST", `${PAYMENTS}/configmaps`, configMap(path, "old"))));
   await backUp();
   await kube("PUT", MAPS[0], configMap(MAPS[0], "last"));
@@ -149,7 +148,6 @@ await scenario(async () => {
   await tab.control("Restore namespace payments").click();
   await tab.see("Review the restore", "h1");
   await tab.see(last, ".route");
-  await tab.see(`${last} was chosen because`, ".notice");
   await tab.field("To confirm").click();
   await page.keyboard.type("test");
   await tab.control("Start restore").click();

@@ -47,10 +47,10 @@ pub struct ListArgs {
   # Accept one loss, and release its backup
   strongroom finding clear prod-eu --loss 45")]
 pub struct ClearArgs {
-    /// Kind of the finding, as shown by `finding list`
+    /// Kind of the finding, as shown by `finding list`. This clears every loss of that kind and subject
     #[arg(long, value_name = "KIND", required_unless_present = "loss")]
     pub kind: Option<String>,
-    /// Clear only the loss with this ID. With --kind, every loss of that kind and subject is cleared
+    /// Clear only the loss with this ID, instead of a kind
     #[arg(long, value_name = "ID", conflicts_with_all = ["kind", "node", "subject"])]
     pub loss: Option<u64>,
     /// Cluster that the finding belongs to

@@ -68,6 +68,9 @@ pub(super) fn sentence(event: &NotificationEvent, fleet: &str) -> String {
         NotificationType::FindingOpened | NotificationType::FindingChanged => {
             format!("{name}: {problem}")
         }
+        NotificationType::FindingCleared if event.key.loss != 0 => {
+            format!("{name}: loss {} was cleared or has expired ({problem})", event.key.loss)
+        }
         NotificationType::FindingCleared => {
             format!("{name}: the finding {} has ended", event.key.kind)
         }
@@ -137,7 +140,8 @@ fn title(event: &NotificationEvent, has_begun: bool) -> (bool, String) {
 
 fn describe(title: &str, mut events: Vec<&NotificationEvent>) -> String {
     events.sort_by(|a, b| a.cluster_name.cmp(&b.cluster_name));
-    let names: Vec<String> = events.iter().take(NAMES_MAX).copied().map(name).collect();
+    let mut names: Vec<String> = events.iter().take(NAMES_MAX).copied().map(name).collect();
+    names.dedup();
     let mut text = format!("{title}\n{}", names.join(", "));
     if events.len() > NAMES_MAX {
         text.push_str(&format!(" and {} more", events.len() - NAMES_MAX));

@@ -38,6 +38,17 @@ impl ChangeAttribution {
         Self { field_managers, partly_attributed: false }
     }
 
+    /// Returns the managers that wrote to an object between two of its versions.
+    pub fn of_writes(records: [&[u8]; 2]) -> Self {
+        let [old, new] = records
+            .map(|it| OwnershipRecord::parse(it).map(|record| record.managers).unwrap_or_default());
+        let writers = new.iter().filter(|it| it.0.is_empty() || !old.contains(it));
+        Self {
+            field_managers: writers.map(|it| it.1.to_owned()).collect(),
+            partly_attributed: false,
+        }
+    }
+
     /// Attributes a change, given the old and the new record and object. The objects must not
     /// contain `managedFields`.
     pub fn of_changed(records: [&[u8]; 2], [old, new]: [&Value; 2]) -> Self {

@@ -59,16 +59,16 @@ proto_types::finding_kinds! {
     /// cluster stays protected.
     MASS_DELETION = "source-mass-deletion", Warning or Info "once the lost data is back, or if it \
         was short-lived or temporary", ByPerson,
-        "if this was not intended, run `strongroom restore --point ID`. If it was, run `strongroom \
-         finding clear`";
+        "`strongroom finding list` prints two commands with the loss's ID. If the loss was not \
+         intended, run the one that restores it. Otherwise, run the one that clears it";
     /// Many of a source's items were truncated or overwritten, at once or over several days. Their
     /// new content is unrelated to the old, or the same in all of them. Ransomware can cause this.
     /// Each loss is a finding of its own. It holds the last good backup until you clear it, or for
     /// 30 days after the data is back.
     MASS_OVERWRITE = "source-mass-overwrite", Warning or Info "once the lost data is back, or if it \
         was temporary", ByPerson,
-        "if this was not intended, run `strongroom restore --point ID`. If it was, run `strongroom \
-         finding clear`";
+        "`strongroom finding list` prints two commands with the loss's ID. If the loss was not \
+         intended, run the one that restores it. Otherwise, run the one that clears it";
     /// A source is empty, or lost more than half of its items. A partial loss counts only if at
     /// least five items are gone. A small source also counts as emptied if all of its files were
     /// replaced and much less data or fewer files remain. An unmounted volume can cause this.

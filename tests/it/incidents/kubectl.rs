@@ -33,14 +33,14 @@ fn apply_first(environment: &str, count: usize) -> String {
     format!("kubectl apply -f - <<'END'\n---\n{}\nEND", manifests.join("\n---\n"))
 }
 
-/// Installs strongroom, then deploys the shop. Returns the shop's contents.
+/// Deploys the shop, then installs strongroom. Returns the shop's contents.
 pub(super) async fn deploy_shop(test: &str) -> Option<(Installation, String)> {
     let mut site = Installation::prepare_with_kubernetes(test).await?;
+    site.run(&apply("production")).await;
     site.install().await;
     // These leave retention something to prune.
     site.back_up().await;
     site.back_up().await;
-    site.run(&apply("production")).await;
     site.back_up().await;
     let contents = site.run(CONTENTS).await;
     assert_eq!(contents.matches(":production").count(), 6, "{contents}");
@@ -95,5 +95,31 @@ async fn incident_bad_kubectl_apply() {
 
     site.back_up().await;
     site.clear_findings().await;
+    site.expect_green().await;
+}
+
+#[tests::second_tier]
+async fn incident_overwrite_between_a_scale_up_and_a_hotfix() {
+    let test = "incident_overwrite_between_a_scale_up_and_a_hotfix";
+    let Some((site, before)) = deploy_shop(test).await else { return };
+    site.run("kubectl -n shop scale deployment api --replicas=5").await;
+    site.back_up().await;
+    let manifests = apply("staging");
+    let lines = manifests.lines().filter(|line| !line.contains("Deployment"));
+    site.run(&lines.collect::<Vec<_>>().join("\n")).await;
+    site.remedy("source-mass-overwrite").await;
+    // A change within five seconds would count as part of the same command.
+    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+    site.run(r#"kubectl -n shop patch secret db -p '{"stringData":{"key":"hotfix"}}'"#).await;
+    site.back_up().await;
+
+    let restore = recommended(&site.remedy("source-mass-overwrite").await, "restore");
+    let done = site.try_run(&restore).await;
+    assert!(done.exit == 0 && done.stderr.contains("core/Secret/shop/db"), "{}", done.stderr);
+    assert_eq!(site.run(CONTENTS).await, before);
+    let replicas =
+        site.run("kubectl -n shop get deployment api -o jsonpath={.spec.replicas}").await;
+    assert_eq!(replicas, "5");
+    site.back_up().await;
     site.expect_green().await;
 }

@@ -28,8 +28,9 @@ async fn incident_ransomware_on_a_directory() {
     site.let_days_pass().await;
 
     let restore = recommended(&site.remedy("source-mass-overwrite").await, "restore");
-    let refused = site.try_run(&restore).await;
-    assert!(refused.stderr.contains("--to DIR"), "{restore}: {}", refused.stderr);
+    site.run(&restore).await;
+    let (restore, copy) = restore.split_once(" --to ").expect("a directory");
+    assert_same(&before, &Tree::read(&site.home().join(copy)));
     let refused = site.try_run(&format!("{restore} --to data")).await;
     assert!(refused.stderr.contains("--on-conflict skip, overwrite"), "{}", refused.stderr);
     site.end_risk();

@@ -376,7 +376,7 @@ async fn alerts_and_panels_reflect_live_fleet() {
     files.clone().for_each(|path| std::fs::write(&path, tests::text(&path)).expect("written"));
     let quay = Agent::enroll(&fleet, "quay", &source, &[]).await;
     quay.backup().await;
-    files.take(12).for_each(|path| std::fs::remove_file(path).expect("removed"));
+    files.take(8).for_each(|path| std::fs::remove_file(path).expect("removed"));
     quay.backup().await;
     watchers.fires("DataLoss", &[("member_cluster", "quay")]).await;
     watchers.shows(("fleet/Not protected", 0), &[], 0.0).await;

@@ -60,6 +60,8 @@ async fn ui_in_chromium_restores_a_deleted_namespace_in_four_clicks() {
     let Some(fleet) = start_fleet(test).await else { return };
     let directory = fleet.scratch("server");
     let Some(server) = KubeServer::start(test, &directory).await else { return };
+    // Deleting a namespace that is younger than a day would be routine.
+    server.create("/api/v1/namespaces", &json!({"metadata": {"name": "payments"}})).await;
     let source = crate::kubernetes::backup::source(&server, "admin", "");
     let agent = Agent::enroll_with(&fleet, "harbour", &directory, &source).await;
     agent.backup().await;

@@ -82,6 +82,7 @@ fn record_as(
         from: to - 1,
         to,
         at_ms: minutes * 60_000,
+        checked_ms: 0,
         appeared_ms: minutes * 60_000,
         diff: is_compared.then_some(&diff),
         samples: &[],

@@ -44,6 +44,10 @@ pub(super) struct LossIncident {
     pub(super) is_routine: bool,
     /// Whether the items were lost over more than an hour.
     pub(super) is_slow: bool,
+    /// Whether it may have happened long before the backup that showed it.
+    pub(super) is_late: bool,
+    /// Whether some deleted items exist again with other content, which a restore has to overwrite.
+    pub(super) is_recreated: bool,
     /// When it last grew.
     pub(super) last_ms: u64,
     pub(super) deleted: u64,
@@ -80,6 +84,7 @@ impl LossIncident {
             opened_in: step.to,
             at_ms: step.at_ms,
             last_ms: step.at_ms,
+            is_late: step.is_late(),
             scope,
             ..Self::default()
         }
@@ -169,15 +174,20 @@ impl LossIncident {
     }
 
     /// Returns the sentence with which a notification starts.
-    fn summary(&self, discloses: bool) -> String {
+    fn summary(&self, context: &FindingContext<'_>) -> String {
         let Self { deleted, overwritten, total, .. } = *self;
         let time = i64::try_from(self.at_ms).ok().map(jiff::Timestamp::from_millisecond);
         let time = time.and_then(Result::ok).unwrap_or_default().strftime("%H:%M UTC");
-        let time = format!("{} {time}", if self.is_slow { "over time, by" } else { "at" });
+        let time = match (self.is_slow, self.is_late) {
+            (true, _) => format!("over time, by {time}"),
+            (_, true) => format!("before {time}"),
+            _ => format!("at {time}"),
+        };
         let areas =
             self.scope.areas.iter().filter(|(area, kinds)| !area.is_empty() && !kinds.is_empty());
-        let (whole, partly): (Vec<_>, Vec<_>) =
-            areas.filter(|_| discloses).partition(|(_, kinds)| kinds.contains(NAMESPACE_KIND));
+        let (whole, partly): (Vec<_>, Vec<_>) = areas
+            .filter(|_| context.discloses_namespaces)
+            .partition(|(_, kinds)| kinds.contains(NAMESPACE_KIND));
         let [whole, partly] =
             [whole, partly].map(|all| Vec::from_iter(all.into_iter().map(|it| &**it.0)));
         let verb = |number: usize| if number == 1 { "was" } else { "were" };
@@ -192,9 +202,9 @@ impl LossIncident {
             _ if self.is_in_bytes => {
                 format!("the output shrank from {total} to {} bytes {time}", total - deleted)
             }
-            ([], []) => format!("{lost} of {items} {action}"),
+            ([], []) => format!("{lost} of {items} in source {} {action}", context.source),
             (_, []) => format!(
-                "{} {} deleted {time}; {lost} of {items}",
+                "{} {} deleted {time}; that is {lost} of the source's {items}",
                 namespaces(&whole),
                 verb(whole.len())
             ),
@@ -215,10 +225,13 @@ impl LossIncident {
                 format!("the last good backup was pruned, and the nearest are {}", held.join(", "))
             }
         };
-        let summary = self.summary(context.discloses_namespaces);
+        let summary = self.summary(context);
         match (self.is_undone, self.is_routine) {
             (true, _) => format!("the data is back after a loss: {summary}; {backups}"),
             (_, true) => format!("{summary}; they were short-lived or temporary; {backups}"),
+            _ if self.is_recreated => {
+                format!("{summary}; some were recreated with other content; {backups}")
+            }
             _ => format!("{summary}; {backups}"),
         }
     }
@@ -234,8 +247,11 @@ impl LossIncident {
         let target = match kind.and_then(|kind| kind.loss.target_flag) {
             // A server's keys are files.
             Some(flag) if self.part != Some(SourcePart::Keys) || flag == "--to-kubernetes" => {
-                let overwrite =
-                    if self.scope.has_overwrites { " --on-conflict overwrite" } else { "" };
+                let overwrite = if self.scope.has_overwrites || self.is_recreated {
+                    " --on-conflict overwrite"
+                } else {
+                    ""
+                };
                 format!("{flag}{overwrite}")
             }
             _ => format!("--to restored-{cluster}-loss-{}", self.id),
@@ -323,6 +339,10 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
         (_, true) => {
             format!("no action is needed. To get them back, run `strongroom restore {arguments}`")
         }
+        _ if first.part.is_none() => format!(
+            "if this was not intended, run `strongroom restore {arguments}`. If it was, run \
+             `strongroom finding clear`"
+        ),
         _ => finding.remedy.replace("--point ID", &arguments),
     };
     if first.id != 0 {

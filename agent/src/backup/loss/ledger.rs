@@ -317,6 +317,12 @@ impl SourceLedger {
             .filter(|it| !(it.is_undone || it.is_routine || it.groups.is_empty()))
         {
             let missing: Vec<_> = self.lost.iter_mut().filter(|it| incident.awaits(it)).collect();
+            if !incident.is_overwrite
+                && !incident.is_recreated
+                && missing.iter().any(|it| it.damage == Damage::Replaced)
+            {
+                (incident.is_recreated, incident.is_current) = (true, false);
+            }
             let is_part = |group: &GroupId| incident.groups.contains(group);
             if missing.len() <= ROUTINE_LOSSES
                 && !missing.iter().any(|it| it.groups.iter().any(is_part))

@@ -94,6 +94,7 @@ impl LedgerHarness {
             to,
             at_ms,
             appeared_ms: at_ms,
+            checked_ms: 0,
             diff,
             samples,
             current,
@@ -583,4 +584,24 @@ fn passwords_rotated_one_by_one_or_relabeled_hide_and_raise_nothing() {
         assert_eq!(source.write(secrets, &format!("relabeled {secret:?}")).backup(), []);
     }
     assert_eq!(source.wait_days(1).write(secrets, "other value").backup().len(), 1);
+}
+
+#[test]
+fn overwrite_ends_when_it_is_restored_after_a_hotfix() {
+    let mut source = LedgerHarness { interval: 8000, ..busy_cluster() };
+    let (original, secrets) = (source.content.clone(), &namespace("shop")[1..]);
+    source.write(secrets, "bad").backup();
+    source.write(&secrets[..1], "hotfix").backup();
+    source.content = original;
+    source.backup();
+    assert_eq!(Vec::from_iter(source.ledger.incidents.iter().map(|it| it.is_undone)), [true]);
+}
+
+#[test]
+fn deletion_stays_open_if_its_items_are_recreated_with_other_values() {
+    let mut source = busy_cluster();
+    assert_eq!(source.lose(&namespace("shop")), [false]);
+    source.write(&namespace("shop"), "generated").backup();
+    let incident = &source.ledger.incidents[0];
+    assert!(incident.is_recreated && !incident.is_undone, "{incident:?}");
 }

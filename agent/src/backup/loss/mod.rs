@@ -120,6 +120,8 @@ pub(super) struct LossDetector {
     is_primed: bool,
     /// When the open findings were last fetched, in elapsed milliseconds.
     refreshed_millis: Option<u64>,
+    /// See [`BackupTransition::checked_ms`].
+    checked_ms: u64,
 }
 
 impl LossDetector {
@@ -144,6 +146,7 @@ impl LossDetector {
             is_mirrored,
             is_primed: false,
             refreshed_millis: None,
+            checked_ms: 0,
         }
     }
 
@@ -260,6 +263,10 @@ impl LossCheck<'_> {
             None => self.replay(newest, manifest).await?,
         }
         self.loss.advance(&head);
+        let age_ms = self.env.clock.now().as_millis().saturating_sub(newest.committed_ms);
+        if age_ms <= transition::PROMPT_MILLIS {
+            self.loss.checked_ms = newest.committed_ms;
+        }
         Ok(())
     }
 
@@ -377,6 +384,7 @@ impl LossCheck<'_> {
             to: point.sequence,
             at_ms: point.committed_ms,
             appeared_ms,
+            checked_ms: self.loss.checked_ms,
             diff: change.as_ref().map(|change| &change.diff),
             samples: &results,
             current,

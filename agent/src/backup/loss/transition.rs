@@ -15,6 +15,9 @@ use crate::config::LossDetectionConfig;
 /// The paths of the items whose deletion has begun.
 pub(super) type TerminatingPaths = BTreeSet<Vec<u8>>;
 
+/// A time that is off by less than this is reported as exact.
+pub(super) const PROMPT_MILLIS: u64 = 120_000;
+
 /// The change of all sources from one backup to a later one.
 pub(super) struct BackupTransition<'a> {
     pub(super) config: &'a LossDetectionConfig,
@@ -28,6 +31,8 @@ pub(super) struct BackupTransition<'a> {
     /// The earliest time at which a backup can have had the added items. It is before `at_ms` if
     /// the backups in between are not compared.
     pub(super) appeared_ms: u64,
+    /// Commit time of the last backup that this process checked as it was made, or 0.
+    pub(super) checked_ms: u64,
     /// `None` if the later backup only starts a series of comparisons.
     pub(super) diff: Option<&'a ItemDiff>,
     pub(super) samples: &'a [SampleResult],
@@ -155,6 +160,12 @@ impl<'a> SourceTransition<'a> {
 
     pub(super) fn name(&self, item: &Item) -> u64 {
         self.hash([&item.key.path[..]])
+    }
+
+    /// Returns whether the changes may be much older than the backup, because nothing watched the source.
+    pub(super) fn is_late(&self) -> bool {
+        let is_watched = self.checked_ms > 0 && self.watched.contains(&self.source);
+        !is_watched && self.at_ms.saturating_sub(self.checked_ms) > PROMPT_MILLIS
     }
 
     pub(super) fn content(&self, item: &Item) -> u64 {

@@ -326,9 +326,9 @@ impl FindQuery<'_> {
             let prefix = if is_late || timeline.follows_gap(place) { "by " } else { "" };
             format!("{prefix}{}", datetime::local(time(place), session.time_zone()))
         };
-        let period = |it: &Lifetime| PeriodView {
+        let period = |runs: &[ItemVersionRun<'t>], it: &Lifetime| PeriodView {
             first_point: point(it.first),
-            last_point: point(it.last),
+            last_point: point(it.deleted.and_then(|at| last_good.of(runs, at)).unwrap_or(it.last)),
             first_seen: datetime::rfc3339(time(it.first)),
             last_seen: datetime::rfc3339(time(it.last)),
             deleted: it.deleted.map(|place| datetime::rfc3339(time(place))),
@@ -384,7 +384,7 @@ impl FindQuery<'_> {
                 path: path_of(run.item),
                 kind: item_kind_name(run.item.kind),
                 state,
-                periods: periods.iter().rev().map(period).collect(),
+                periods: periods.iter().rev().map(|it| period(runs, it)).collect(),
                 last_point: point(place),
                 command: None,
                 restore_args,

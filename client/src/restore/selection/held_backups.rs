@@ -117,7 +117,9 @@ async fn check(
             continue;
         }
         let overlap = match &finding {
-            Some(finding) => loss::overlap(search, finding, sequence, opened).await,
+            Some(finding) => {
+                loss::overlap(search, finding, sequence, opened).await.map(|it| it.len())
+            }
             None => Ok(usize::MAX),
         };
         let overlap = match overlap {

@@ -6,16 +6,19 @@ use std::sync::Arc;
 
 use bundle::{Item, ItemKey, ItemKind};
 use point::OpenedPoint;
+use point::diff::field_managers::ChangeAttribution;
 use point::patterns::Patterns;
 use point::point_store::PointSelector;
 use point::restore::RestoreFilter;
 use point::source::loss::{Comparison, FILE_RULES};
 use point::source::loss_scope::LossScope;
 use point::source::source_finding_kinds::{FILES_EMPTIED, MASS_OVERWRITE};
+use point::text::escape::plain;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{Code, Sequence, count};
 use source_kubernetes::ObjectFilter;
 
+use super::held_backups;
 use super::intact_backup::{self, BackupSearch};
 use super::request::patterns;
 use crate::backup::items::targets::{is_deleted, is_server_target, origin_flags, pattern};
@@ -81,6 +84,20 @@ fn lost_items<'a>(
         let mut containers = (rules.containers)(&item.key.path).into_iter();
         containers.any(|path| item_in(after, &key(path)).is_some_and(is_deleted))
     };
+    let writers = |old: &Item| {
+        let new = item_in(after, &old.key).filter(|new| !new.same_content(old));
+        let records = new.map(|new| [&*old.field_managers, &*new.field_managers]);
+        records.map(ChangeAttribution::of_writes).unwrap_or_default().field_managers
+    };
+    let items = || before.manifest().items.iter().filter(|it| it.key.source == source);
+    let overwritten =
+        items().filter(|it| scope.has_edits && scope.has(&(rules.place)(&it.key.path)));
+    let culprits: HashSet<String> = overwritten.flat_map(writers).collect();
+    // An edit belongs to the loss unless it is known to come from another program.
+    let is_by_culprit = |old: &Item| {
+        let own = writers(old);
+        own.is_empty() || culprits.is_empty() || own.iter().any(|it| culprits.contains(it))
+    };
     let is_lost = |old: &&Item| {
         let (place, comparison) = ((rules.place)(&old.key.path), (rules.comparison)(old));
         if !scope.has_area(&place.area) {
@@ -97,29 +114,28 @@ fn lost_items<'a>(
             }
             Some(new) => match comparison {
                 None => false,
-                Some(Comparison::Presence) => scope.has_edits,
+                Some(Comparison::Presence) => scope.has_edits && is_by_culprit(old),
                 Some(_) => scope.has_overwrites || (rules.comparison)(new).is_none(),
             },
         }
     };
-    let items = before.manifest().items.iter();
-    items.filter(|it| it.key.source == source && !it.key.path.is_empty()).filter(is_lost).collect()
+    items().filter(|it| !it.key.path.is_empty()).filter(is_lost).collect()
 }
 
-/// Counts the selected items that a loss took from its backup `held`, and that `chosen` still lacks.
+/// Returns the selected items that a loss took from its backup `held`, and that `chosen` still lacks.
 pub(super) async fn overlap(
     search: BackupSearch<'_>,
     finding: &v1::Finding,
     held: u64,
     chosen: &OpenedPoint,
-) -> Result<usize> {
+) -> Result<Vec<ItemKey>> {
     let (cluster, query) = (&chosen.info().cluster_name, &search.request.objects);
     // A named object may be cluster-scoped, whatever the namespace.
     if let Some(scope) = decrypt_scope(finding, &[chosen]).filter(|_| query.names.is_empty())
         && !query.namespaces.is_empty()
         && !query.namespaces.iter().any(|name| scope.has_area(name))
     {
-        return Ok(0);
+        return Ok(Vec::new());
     }
     let before = open(search, cluster, held).await?;
     let end = match finding.loss.as_ref().map_or(0, |loss| loss.end_point) {
@@ -148,7 +164,63 @@ pub(super) async fn overlap(
         lost.contains(&item.key) && (is_replaced || still_lost.contains(&item.key))
     };
     let selected = intact_backup::survey(search.request, &before).await?.selected;
-    Ok(selected.into_iter().map(|index| &before.manifest().items[index]).filter(is_missing).count())
+    Ok(selected
+        .into_iter()
+        .map(|index| &before.manifest().items[index])
+        .filter(is_missing)
+        .map(|item| item.key.clone())
+        .collect())
+}
+
+/// Warns if an earlier loss had already damaged the lost items, or if they have been changed since.
+async fn warn_of_other_versions(
+    search: BackupSearch<'_>,
+    (finding, lost): (&v1::Finding, &[&Item]),
+    before: &OpenedPoint,
+    after: &OpenedPoint,
+) -> Result<()> {
+    let (cluster, observer) = (&before.info().cluster_name, search.session.observer());
+    let lost_keys: HashSet<&ItemKey> = lost.iter().map(|item| &item.key).collect();
+    let others = held_backups::open_losses(search, cluster).await?;
+    for other in others.iter().filter(|it| it.subject == finding.subject) {
+        let is_earlier = |it: &&v1::Loss| it.last_good_point < before.info().sequence.get();
+        let Some(loss) =
+            other.loss.as_ref().filter(|_| other.loss != finding.loss).filter(is_earlier)
+        else {
+            continue;
+        };
+        // Damage to that loss's backups must not prevent this restore.
+        let damaged =
+            overlap(search, other, loss.last_good_point, before).await.unwrap_or_default();
+        let number = damaged.iter().filter(|key| lost_keys.contains(key)).count();
+        if number > 0 {
+            observer.warn(&format!(
+                "loss {0} had already replaced {1} in this backup. For the earlier versions, restore \
+                 afterward with `--loss {0} --on-conflict overwrite`",
+                loss.id,
+                count(number as u64, "selected item")
+            ));
+        }
+    }
+    let Ok(newest) = open(search, cluster, 0).await else { return Ok(()) };
+    let is_changed = |old: &&&Item| {
+        item_in(&newest, &old.key).is_some_and(|now| {
+            let is_same = |other: &Item| other.same_content(now);
+            !is_same(old)
+                && item_in(after, &old.key).is_some_and(|it| !is_deleted(it) && !is_same(it))
+                && !is_deleted(now)
+        })
+    };
+    let changed: Vec<_> = lost.iter().filter(is_changed).collect();
+    if let Some(first) = changed.first() {
+        observer.warn(&format!(
+            "overwriting also reverts the changes that were made after the loss to {}, such as {}. \
+             To keep an item, pass --exclude",
+            count(changed.len() as u64, "item"),
+            plain(&String::from_utf8_lossy(&first.key.path))
+        ));
+    }
+    Ok(())
 }
 
 /// Narrows the restore to the items of the requested loss, if there is one.
@@ -161,7 +233,8 @@ pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedPoin
     let cluster = &info.cluster_name;
     let (finding, loss) = find(context.session, cluster, id).await?;
     if !finding.held_points.contains(&info.sequence.get()) {
-        let message = format!("{cluster}@{} is not a backup from before loss {id}", info.sequence);
+        let message =
+            format!("{cluster}@{} is not the last good backup of loss {id}", info.sequence);
         let remedy = format!("restore it from {cluster}@{}", loss.last_good_point);
         return Err(Error::usage(message).with_remedy(remedy));
     }
@@ -185,7 +258,7 @@ pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedPoin
     });
     if lost.iter().all(|item| item.kind == ItemKind::Directory) {
         let message = format!("no item of loss {id} in {cluster}@{} is selected", info.sequence);
-        let remedy = "omit the other filters, and use the target that the finding names";
+        let remedy = "use the target that the finding names, and omit any other filters";
         return Err(Error::new(Code::NothingMatches, message).with_remedy(remedy));
     }
     let newer = finding.held_points.iter().filter(|_| loss.merged.is_empty()).max();
@@ -195,6 +268,7 @@ pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedPoin
              versions, restore the same loss from {cluster}@{newer} afterward"
         ));
     }
+    warn_of_other_versions(search, (&finding, &lost), opened, &after).await?;
     context.session.observer().note(&format!(
         "loss {id} has {} in {cluster}@{}",
         count(lost.len() as u64, "selected item"),

@@ -140,10 +140,15 @@ fn compare_secrets(old: &[u8], new: &[u8]) -> Option<Damage> {
     })
 }
 
-/// Each value of a ConfigMap is compared like a file. Hashes and IDs replace each other in every release.
+/// Each value of a ConfigMap is compared like a file. Hashes, versions and other words with a digit
+/// replace each other in every release.
 fn compare_config_maps(old: &[u8], new: &[u8]) -> Option<Damage> {
     compare_data(old, new, |old, new| {
-        let is_id = |value: &str| value.len() <= 72 && !value.trim().contains([' ', '\n']);
+        let is_id = |value: &str| {
+            value.len() <= 72
+                && !value.trim().contains([' ', '\n'])
+                && value.contains(|c: char| c.is_ascii_digit())
+        };
         let damage = compare(old.as_bytes(), new.as_bytes());
         damage.filter(|damage| *damage == Damage::Corrupted || !(is_id(old) && is_id(new)))
     })
@@ -206,6 +211,8 @@ mod tests {
         let hash = |text: &str| blake3::hash(text.as_bytes()).to_hex().to_string();
         assert_eq!(map("1.2.3", "1.3.0"), None);
         assert_eq!(map(&hash("one"), &hash("two")), None);
+        assert_eq!(map(&hash("one"), "CHANGEME"), Some(Damage::Replaced));
+        assert_eq!(map("production", "staging"), Some(Damage::Replaced));
         assert_eq!(map("log_level: info", &hash("two")), Some(Damage::Corrupted));
     }
 }

@@ -158,6 +158,8 @@ impl Cluster for SimulatedCluster {
     }
 
     async fn back_up(&mut self) -> u64 {
+        // A simulated backup takes no time, in which the leader could notify or prune.
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         self.fixture.backup().await.sequence
     }
 

@@ -165,6 +165,8 @@ impl<C: Cluster> Month<C> {
     async fn skip_hours(&mut self, hours: u64) {
         self.hours += hours;
         self.cluster.set_clocks_ahead(self.hours).await;
+        // Without a log entry in between, two jumps would count as one.
+        self.cluster.back_up().await;
     }
 
     async fn ordinary_day(&mut self, day: u64) {
@@ -340,8 +342,8 @@ impl<C: Cluster> Month<C> {
             findings.partition(|it| it["loss"]["routine"] == true);
         assert!(!routine.is_empty() && routine.iter().all(|it| it["severity"] == "info"));
         let open = real.iter().filter(|it| it["severity"] == "warning").count();
-        let replacements = accidents.iter().filter(|it| it.1 == Accident::DoubleDeletion).count();
-        assert_eq!((real.len(), open), (month.notified, replacements + 1), "{real:#?}");
+        // Restoring a namespace from before both of its deletions ends both.
+        assert_eq!((real.len(), open), (month.notified, 1), "{real:#?}");
     }
 }
 
