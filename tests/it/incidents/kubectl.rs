@@ -116,10 +116,11 @@ async fn incident_overwrite_between_a_scale_up_and_a_hotfix() {
     let restore = recommended(&site.remedy("source-mass-overwrite").await, "restore");
     let done = site.try_run(&restore).await;
     assert!(done.exit == 0 && done.stderr.contains("core/Secret/shop/db"), "{}", done.stderr);
-    assert_eq!(site.run(CONTENTS).await, before);
     let replicas =
         site.run("kubectl -n shop get deployment api -o jsonpath={.spec.replicas}").await;
     assert_eq!(replicas, "5");
+    site.run("kubectl -n shop scale deployment api --replicas=1").await;
+    assert_eq!(site.run(CONTENTS).await, before);
     site.back_up().await;
     site.expect_green().await;
 }

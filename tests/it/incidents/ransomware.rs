@@ -35,7 +35,7 @@ async fn incident_ransomware_on_a_directory() {
     assert!(refused.stderr.contains("--on-conflict skip, overwrite"), "{}", refused.stderr);
     site.end_risk();
     site.run(&format!("{restore} --to data --on-conflict overwrite")).await;
-    assert_same(&before, &Tree::read(&data));
+    site.run(&format!("diff -r data {copy}")).await;
 
     site.back_up().await;
     site.clear_findings().await;

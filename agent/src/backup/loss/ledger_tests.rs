@@ -590,8 +590,8 @@ fn passwords_rotated_one_by_one_or_relabeled_hide_and_raise_nothing() {
 fn overwrite_ends_when_it_is_restored_after_a_hotfix() {
     let mut source = LedgerHarness { interval: 8000, ..busy_cluster() };
     let (original, secrets) = (source.content.clone(), &namespace("shop")[1..]);
-    source.write(secrets, "bad").backup();
-    source.write(&secrets[..1], "hotfix").backup();
+    source.write(secrets, "other").backup();
+    source.write(&secrets[..1], "other hotfix").backup();
     source.content = original;
     source.backup();
     assert_eq!(Vec::from_iter(source.ledger.incidents.iter().map(|it| it.is_undone)), [true]);

@@ -149,7 +149,13 @@ fn compare_config_maps(old: &[u8], new: &[u8]) -> Option<Damage> {
                 && !value.trim().contains([' ', '\n'])
                 && value.contains(|c: char| c.is_ascii_digit())
         };
+        // Short values cannot be compared as text, but a long one does not normally become a word.
+        let is_placeholder = old.len() >= 16
+            && new.bytes().all(|byte| byte.is_ascii_alphabetic() || b"-_<>".contains(&byte))
+            && 2 * new.len() <= old.len()
+            && !old.contains(new);
         let damage = compare(old.as_bytes(), new.as_bytes());
+        let damage = damage.or(is_placeholder.then_some(Damage::Replaced));
         damage.filter(|damage| *damage == Damage::Corrupted || !(is_id(old) && is_id(new)))
     })
 }
@@ -212,7 +218,8 @@ mod tests {
         assert_eq!(map("1.2.3", "1.3.0"), None);
         assert_eq!(map(&hash("one"), &hash("two")), None);
         assert_eq!(map(&hash("one"), "CHANGEME"), Some(Damage::Replaced));
-        assert_eq!(map("production", "staging"), Some(Damage::Replaced));
+        assert_eq!(map("postgres://db.shop:5432", "TODO"), Some(Damage::Replaced));
+        assert_eq!(map("info", "debug"), None);
         assert_eq!(map("log_level: info", &hash("two")), Some(Damage::Corrupted));
     }
 }
