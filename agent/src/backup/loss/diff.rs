@@ -82,6 +82,8 @@ pub(super) struct SampleResult {
     pub(super) damage: Damage,
     /// See [`LossRules::rotation_id`].
     pub(super) rotation: Option<[u8; 32]>,
+    /// The IDs of the old and the new values. Unlike the content, they ignore metadata.
+    pub(super) values: Option<[[u8; 32]; 2]>,
 }
 
 impl Sample<'_> {
@@ -93,7 +95,9 @@ impl Sample<'_> {
         };
         let rotation = (self.rules.rotation_id)(&self.old.key.path, old, new);
         let rotation = rotation.filter(|_| damage == Damage::Replaced);
-        Some(SampleResult { represents: self.represents.clone(), damage, rotation })
+        let id = |content| (self.rules.rotation_id)(&self.old.key.path, content, content);
+        let values = id(old).zip(id(new)).map(Into::into);
+        Some(SampleResult { represents: self.represents.clone(), damage, rotation, values })
     }
 }
 

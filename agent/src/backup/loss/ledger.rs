@@ -77,6 +77,7 @@ struct LossCandidate<'a> {
     item: &'a Item,
     damage: Damage,
     is_truncated: bool,
+    values: Option<u64>,
     history: ItemHistory,
 }
 
@@ -228,8 +229,17 @@ impl SourceLedger {
         changes: &[ItemChange<'a>],
     ) -> Vec<LossCandidate<'a>> {
         let sampled = self.sampled_damage(step);
-        let earlier: HashMap<(u64, u64), (u64, u64)> =
-            self.lost.iter().map(|it| ((it.name, it.content), (it.since, it.last_good))).collect();
+        let mut earlier: HashMap<(u64, u64), (u64, u64)> = HashMap::new();
+        for lost in &self.lost {
+            let ids = [lost.content].into_iter().chain(lost.values);
+            earlier.extend(ids.map(|id| ((lost.name, id), (lost.since, lost.last_good))));
+        }
+        // The first item that a sample represents is the one that was read.
+        let values: HashMap<usize, [u64; 2]> = (step.samples.iter())
+            .filter_map(|it| {
+                Some((*it.represents.first()?, it.values?.map(|id| step.hash([&id[..]]))))
+            })
+            .collect();
         let edit_of = |change: &ItemChange<'_>| {
             let (old, new) = change.old.zip(change.new).filter(|(old, _)| step.is_file(old))?;
             Some((step.content(old), step.content(new)))
@@ -248,14 +258,24 @@ impl SourceLedger {
             let Some(new) = change.new else {
                 loss_candidates.extend(change.old.map(|item| {
                     let history = self.recent.remove(&step.name(item)).unwrap_or_default();
-                    LossCandidate { item, damage: Damage::Deleted, is_truncated: false, history }
+                    LossCandidate {
+                        item,
+                        damage: Damage::Deleted,
+                        is_truncated: false,
+                        values: None,
+                        history,
+                    }
                 }));
                 continue;
             };
             let (name, content, edit) = (step.name(new), step.content(new), edit_of(change));
             let (history, comparison) = (self.history(name), (step.rules.comparison)(new));
             let (mut since, mut changes) = (history.since, history.changes);
-            if let Some((earlier_since, last_good)) = earlier.get(&(name, content)) {
+            let values = change.index.and_then(|index| values.get(&index)).copied();
+            let same_values = || earlier.get(&(name, values?[1]));
+            if let Some((earlier_since, last_good)) =
+                earlier.get(&(name, content)).or_else(same_values)
+            {
                 since = *earlier_since;
                 restored.insert(name, *last_good);
                 // An accident that was undone does not make the next one routine.
@@ -280,7 +300,14 @@ impl SourceLedger {
                     .or((is_truncated || is_identical).then_some(Damage::Replaced));
                 if let Some(damage) = damage {
                     since = step.to;
-                    loss_candidates.push(LossCandidate { item, damage, is_truncated, history });
+                    let values = values.map(|[old, _]| old);
+                    loss_candidates.push(LossCandidate {
+                        item,
+                        damage,
+                        is_truncated,
+                        values,
+                        history,
+                    });
                 }
             } else {
                 since = step.to;
@@ -435,7 +462,7 @@ impl SourceLedger {
         routine: &HashSet<u64>,
     ) {
         let known: HashSet<(u64, u64)> = self.lost.iter().map(|it| (it.name, it.content)).collect();
-        for LossCandidate { item, mut damage, is_truncated, history } in loss_candidates {
+        for LossCandidate { item, mut damage, is_truncated, values, history } in loss_candidates {
             let (name, content) = (step.name(item), step.content(item));
             // A replay may start before the last recorded backup.
             if known.contains(&(name, content)) {
@@ -453,6 +480,7 @@ impl SourceLedger {
             self.lost.push(LostItem {
                 name,
                 content,
+                values,
                 groups: step.groups(item),
                 damage,
                 since: history.since,

@@ -137,7 +137,7 @@ impl LedgerHarness {
                 "token" => (Damage::Replaced, Some([0; 32])),
                 _ => return None,
             };
-            Some(SampleResult { represents: vec![index], damage, rotation })
+            Some(SampleResult { represents: vec![index], damage, rotation, values: None })
         };
         let sampled = diff.samples("s", &self.kind.loss, &current);
         let is_sampled = |old: &Item| sampled.iter().any(|it| it.old.key == old.key);

@@ -24,6 +24,9 @@ pub(super) type GroupId = (GroupScope, u64);
 pub(super) struct LostItem {
     pub(super) name: u64,
     pub(super) content: u64,
+    /// The hash of an overwritten document's values. A restore may not reproduce its metadata.
+    #[serde(default)]
+    pub(super) values: Option<u64>,
     pub(super) groups: Vec<GroupId>,
     pub(super) damage: Damage,
     /// The first and the last backup that contain it.
