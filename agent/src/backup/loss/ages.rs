@@ -41,7 +41,7 @@ impl NameAges {
             self.names.get(&step.name(item)).is_some_and(|it| is_short(it.0, step.at_ms))
         };
         let deleted = || changes.iter().filter(|it| it.new.is_none()).filter_map(|it| it.old);
-        // An old namespace is lost as a whole, including what was recently added to it.
+        // The loss of an old namespace includes the items that were recently added to it.
         let old_namespaces: HashSet<String> = deleted()
             .filter(|item| !is_young(item))
             .filter_map(|item| Some(step.place(item)).filter(|it| it.kind == NAMESPACE_KIND))

@@ -234,10 +234,13 @@ impl SourceLedger {
             let ids = [lost.content].into_iter().chain(lost.values);
             earlier.extend(ids.map(|id| ((lost.name, id), (lost.since, lost.last_good))));
         }
-        // The first item that a sample represents is the one that was read.
+        // Only the middle one of the items that a sample represents was read.
         let values: HashMap<usize, [u64; 2]> = (step.samples.iter())
             .filter_map(|it| {
-                Some((*it.represents.first()?, it.values?.map(|id| step.hash([&id[..]]))))
+                Some((
+                    *it.represents.get(it.represents.len() / 2)?,
+                    it.values?.map(|id| step.hash([&id[..]])),
+                ))
             })
             .collect();
         let edit_of = |change: &ItemChange<'_>| {

@@ -1,7 +1,7 @@
-//! A month in the life of one cluster, with default thresholds and nobody clearing anything.
+//! A month in the life of one cluster, with default thresholds and no finding ever cleared.
 //!
-//! Ordinary life must send no notification. Each accident must send one, whose command brings back
-//! exactly what was lost, days later and after retention has run.
+//! Ordinary life must send no notification. Each accident must send one, whose command restores
+//! exactly the lost items, days later and after retention has run.
 
 mod clusters;
 
