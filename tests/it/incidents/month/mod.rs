@@ -249,8 +249,10 @@ impl<C: Cluster> Month<C> {
         let next = async || self.openings().get(self.notified).cloned();
         let events = until_with_timeout(DEADLINE, "the accident is notified", next).await;
         self.notified += 1;
-        let opened: Vec<&Value> =
-            events.iter().filter(|it| it["type"] == "finding.opened").collect();
+        let opened: Vec<&Value> = events
+            .iter()
+            .filter(|it| it["type"] == "finding.opened" && it["cluster"] == self.cluster.name())
+            .collect();
         let [event] = opened[..] else { panic!("{accident:?} in {namespace}: {events:#?}") };
         let summary = event["details"]["summary"].as_str().unwrap();
         assert!(summary.starts_with(self.cluster.name()) && summary.contains(&expected), "{event}");
