@@ -212,7 +212,7 @@ fn last_deletion(states: &[PartState], others: &mut Vec<Removal>) -> Option<Remo
     None
 }
 
-/// Returns the recent deletions before `latest` whose data never came back, newest first.
+/// Returns the recent deletions before `latest` whose data was never restored, newest first.
 pub(crate) fn earlier_deletions(states: &[PartState], latest: Removal) -> Vec<Removal> {
     let items = |index: usize| &states[index].contents.items;
     let (mut found, mut after) = (Vec::new(), latest.before);

@@ -91,7 +91,7 @@ impl<'a, 't> LastGoodBackups<'a, 't> {
         Self { timeline, losses, namespaces }
     }
 
-    /// Returns the item's last good backup as of the backup `from`. A Namespace stands for its contents
+    /// Returns the item's last good backup as of the backup `from`. A Namespace represents its contents
     /// too. A restore skips the objects of a terminating namespace, so they count as deleted.
     pub(super) fn of(&self, runs: &ItemRuns<'t>, from: usize) -> Option<usize> {
         let item = runs.first()?.item;
@@ -110,7 +110,7 @@ impl<'a, 't> LastGoodBackups<'a, 't> {
         }
         let contents = namespace.filter(|_| own.is_some()).into_iter().flat_map(|it| &it.1);
         let items: Vec<&ItemRuns<'_>> = contents.copied().chain([runs]).collect();
-        // Nothing changes within a run, so its two ends stand for it.
+        // Nothing changes within a run, so its two ends represent it.
         let ends = items.iter().copied().chain([namespace_runs]).flatten();
         let ends =
             ends.flat_map(|run| [run.last, run.first]).chain([from]).filter(|it| *it >= from);

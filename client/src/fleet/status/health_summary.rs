@@ -297,7 +297,7 @@ impl HealthSummary {
         });
         let is_routine = |it: &&FindingView| it.loss.as_ref().is_some_and(|loss| loss.routine);
         needs.extend(findings.filter(|it| !is_routine(it)).map(|it| finding_problem(it, zone)));
-        // A cluster in use has routine losses all the time, so its newest stands for the others.
+        // A cluster in use has routine losses all the time, so only the newest is shown.
         for own in by_cluster.values() {
             let routine: Vec<&FindingView> = own.iter().copied().filter(is_routine).collect();
             if let Some(newest) = routine.iter().max_by_key(|it| it.since_ms) {
