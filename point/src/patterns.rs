@@ -29,6 +29,8 @@ pub struct Patterns {
     directory_patterns: Vec<usize>,
     /// Additional globs, each with the index of the pattern that it counts as.
     aliases: Vec<(usize, String)>,
+    /// Paths that match without anything beneath them.
+    exact: BTreeSet<Vec<u8>>,
 }
 
 /// How a pattern is interpreted.
@@ -135,11 +137,20 @@ impl Default for Patterns {
             directories: None,
             directory_patterns: Vec::new(),
             aliases: Vec::new(),
+            exact: BTreeSet::new(),
         }
     }
 }
 
 impl Patterns {
+    /// Returns a set that matches these paths, and nothing beneath them. It has no globs.
+    pub fn exact<'a>(paths: impl IntoIterator<Item = &'a String>) -> Self {
+        Self {
+            exact: paths.into_iter().map(|it| it.as_bytes().to_vec()).collect(),
+            ..Self::default()
+        }
+    }
+
     /// Parses patterns. A leading `/` or `./` is ignored, because all paths are relative to a root.
     /// A pattern without `/` matches a name at any depth.
     ///
@@ -228,7 +239,8 @@ impl Patterns {
         let directories =
             detects_directories.then(|| directories.build().map(Box::new).map_err(error));
         let directories = directories.transpose()?;
-        Ok(Self { globs, set, readings, shown, directories, directory_patterns, aliases })
+        let exact = BTreeSet::new();
+        Ok(Self { globs, set, readings, shown, directories, directory_patterns, aliases, exact })
     }
 
     /// Returns the same patterns, each of which also matches the globs that `expand` returns for
@@ -269,6 +281,9 @@ impl Patterns {
 
     /// Returns whether any pattern matches this path, relative to the root.
     pub fn matches(&self, path: &[u8]) -> bool {
+        if self.exact.contains(path) {
+            return true;
+        }
         !self.globs.is_empty()
             && (self.set.is_match(OsStr::from_bytes(path)) || self.shown_as(path).next().is_some())
     }
@@ -359,7 +374,7 @@ impl Patterns {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.globs.is_empty()
+        self.exact.is_empty() && self.globs.is_empty()
     }
 
     /// Returns the patterns as written.

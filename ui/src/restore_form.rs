@@ -39,8 +39,9 @@ const FLAG_FIELDS: [&str; 15] = [
     "on-conflict",
 ];
 /// The checkboxes that are passed as the flag of the same name.
-const SWITCH_FIELDS: [&str; 6] = [
+const SWITCH_FIELDS: [&str; 7] = [
     "prune",
+    "allow-data-loss",
     "include-secrets",
     "allow-pod-restart",
     "allow-running-vault",

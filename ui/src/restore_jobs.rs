@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use client::backup::{BackupLocation, BackupRef, PointView};
 use client::restore::{
-    self, ConflictPolicy, RestoreSummary, UndoRequest, UndoSummary, list_contexts,
+    self, ConflictPolicy, RestoreSummary, UndoAction, UndoRequest, UndoSummary, list_contexts,
 };
 use client::{Error, Observer, Result};
 use proto_types::{Code, LogTime};
@@ -91,7 +91,9 @@ impl UndoJob {
     fn status(&self) -> Option<&'static str> {
         match self.run.get()?.summary.get() {
             None => Some("running"),
-            Some(summary) if summary.error.is_none() => Some("undone"),
+            Some(summary) if summary.error.is_none() && summary.count(UndoAction::Keep) == 0 => {
+                Some("undone")
+            }
             Some(summary) => summary.changed.then_some("partly undone"),
         }
     }

@@ -3,6 +3,7 @@
 
 use client::Error;
 use client::restore::RestoreSummary;
+use point::restore::SafetyCopy;
 
 use crate::activity::ActivitySnapshot;
 
@@ -14,6 +15,8 @@ const SECRETS_OMITTED: &str = "only with --include-secrets";
 pub(crate) struct RestoreNotices {
     /// Each with its tone, warnings first.
     pub(crate) messages: Vec<(&'static str, String)>,
+    /// The notes of a result that need no action, which are shown on request.
+    pub(crate) others: Vec<String>,
     /// The backups that the messages and the error recommend instead.
     pub(crate) recommended: Vec<RecommendedBackup>,
     /// Whether Secrets are left out of YAML files.
@@ -37,6 +40,7 @@ impl RestoreNotices {
         let advice = error.and_then(Error::cli_remedy).and_then(|it| split_recommendation(it).1);
         let mut notices = Self {
             messages: Vec::new(),
+            others: Vec::new(),
             recommended: advice.into_iter().collect(),
             omits_secrets: error.is_some_and(selects_only_secrets),
         };
@@ -52,6 +56,26 @@ impl RestoreNotices {
             }
         }
         notices
+    }
+
+    /// Adds the notes of a result, and moves to `others` the messages that need no action or that
+    /// the preview showed.
+    pub(crate) fn add_result(&mut self, result: &RestoreSummary, preview: &Self) {
+        let is_known = |it: &mut (&str, String)| {
+            it.0 != "warn" || preview.messages.iter().any(|shown| shown.1 == it.1)
+        };
+        self.others.extend(self.messages.extract_if(.., is_known).map(|(_, text)| text));
+        for report in result.targets.iter().flat_map(|target| &target.report) {
+            self.messages.extend(report.notes.iter().map(|note| ("neutral", note.clone())));
+            let remarks = report.remarks.iter();
+            self.others.extend(remarks.map(|it| it.replace(" To check it, pass --wait.", "")));
+            self.others.extend(report.kept.iter().map(|copy| match copy {
+                SafetyCopy::Point(id) => format!("The overwritten data is saved in backup {id}."),
+                SafetyCopy::File(path) => {
+                    format!("The overwritten data is saved, encrypted, in `{}`.", path.display())
+                }
+            }));
+        }
     }
 }
 

@@ -82,7 +82,13 @@ fn target_rows(target: &TargetSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
     let mut rows = rows(target);
     for extra in &target.extras {
         if !extra.is_deleted {
-            let note = format!("not in the backup, and kept: {}", extra.reason);
+            let reason = match extra.reason.ends_with(" --prune") {
+                true => {
+                    "to delete it, choose Change options, name its namespace, and allow deletions"
+                }
+                false => &extra.reason,
+            };
+            let note = format!("not in the backup, and kept: {reason}");
             rows.push(ItemRow::without_diff("warn", "extra", &extra.path, &note));
         } else if !is_confirmed {
             rows.push(ItemRow::without_diff("bad", "delete", &extra.path, &extra.reason));

@@ -233,9 +233,11 @@ fn try_parse_with(
     }
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given_args = arg_kinds::classify_args(command, &matches);
-    if let Command::Restore(restore) = &mut cli.command {
-        restore.words =
-            arguments.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let words = || arguments.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+    match &mut cli.command {
+        Command::Restore(restore) => restore.words = words(),
+        Command::Undo(undo) => undo.words = words(),
+        _ => {}
     }
     Ok(cli)
 }

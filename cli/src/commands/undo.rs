@@ -4,10 +4,13 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use client::restore::agent_reinstall::RepeatedArgs;
-use client::restore::{ConflictPolicy, UndoObserver, UndoReport, UndoRequest, journaled_restores};
+use client::restore::{
+    ConflictPolicy, UndoObserver, UndoOptions, UndoReport, UndoRequest, journaled_restores,
+};
 use client::{Error, Result};
 
 use super::flags::key_args::KeyArgs;
+use super::restore::undo_access::{ServerAccessArgs, credential_args};
 use crate::context::Context;
 use crate::terminal::prompt;
 use crate::views::undo::{journal_rows, plan_lines, result_lines};
@@ -42,6 +45,9 @@ pub struct UndoArgs {
         value_name = "POLICY"
     )]
     on_conflict: OnChange,
+    /// Allow changes after which the cluster deletes volumes, or fields of custom resources
+    #[arg(long, conflicts_with = "list")]
+    allow_data_loss: bool,
     /// Path to the kubeconfig [default: the one that the restore used]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
@@ -50,6 +56,11 @@ pub struct UndoArgs {
     context: Option<String>,
     #[command(flatten, next_help_heading = "Keys")]
     key: KeyArgs,
+    #[command(flatten)]
+    servers: ServerAccessArgs,
+    /// The command line without the program name, for the commands that messages recommend.
+    #[arg(skip)]
+    pub(crate) words: Vec<String>,
 }
 
 /// How to handle an item that has changed since the restore.
@@ -99,6 +110,13 @@ impl UndoPrinter<'_> {
 }
 
 impl UndoObserver for UndoPrinter<'_> {
+    fn options(&self, targets: &[(&str, &str)]) -> Result<UndoOptions> {
+        let mut options = UndoOptions::default();
+        options.allows_data_loss = self.arguments.allow_data_loss;
+        options.servers = self.arguments.servers.read(targets, options.allows_data_loss)?;
+        Ok(options)
+    }
+
     fn planned(&self, report: &UndoReport) -> Result<()> {
         if self.context.screen.is_json() {
             Ok(())
@@ -128,6 +146,7 @@ impl UndoObserver for UndoPrinter<'_> {
     }
 
     fn repeated_args(&self) -> RepeatedArgs {
-        RepeatedArgs { fleet: self.context.fleet_args(), key: self.arguments.key.to_args() }
+        let key = [self.arguments.key.to_args(), credential_args(&self.arguments.words)].concat();
+        RepeatedArgs { fleet: self.context.fleet_args(), key }
     }
 }

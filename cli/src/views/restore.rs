@@ -13,7 +13,7 @@ use proto_types::ByteCount;
 use super::diff::diff_text;
 use crate::output::count;
 
-/// Maximum number of plan lines printed. `--dry-run` prints all lines.
+/// Maximum number of plan lines printed, apart from those that delete. `--dry-run` prints all lines.
 const LINES_MAX: usize = 20;
 /// Maximum number of changes printed in one plan line. `--diff` prints all changes.
 const CHANGES_MAX: usize = 20;
@@ -26,6 +26,8 @@ struct PlanLine {
     path: String,
     reason: String,
     wave: usize,
+    /// Whether the line shows a deletion or a loss of data, which is never left out.
+    is_destructive: bool,
 }
 
 impl PlanLine {
@@ -43,6 +45,7 @@ impl PlanLine {
             path: if path.is_empty() { ".".to_owned() } else { plain(path) },
             reason,
             wave: 0,
+            is_destructive: matches!(label, "delete" | "recreate"),
         }
     }
 }
@@ -68,10 +71,9 @@ pub(crate) fn plan_lines(
     };
     let line = |planned: PlannedItemView<'_>| {
         let (label, path) = (action_label(planned.action), String::from_utf8_lossy(planned.path));
-        PlanLine {
-            wave: planned.wave,
-            ..PlanLine::new(label, &path, reason_text(&planned), validation)
-        }
+        let line = PlanLine::new(label, &path, reason_text(&planned), validation);
+        let is_destructive = line.is_destructive || planned.is_data_loss_conflict();
+        PlanLine { wave: planned.wave, is_destructive, ..line }
     };
     let mut lines: Vec<PlanLine> = part.planned().filter(is_shown).map(line).collect();
     let (mut deletions, mut kept) = (0, Vec::new());
@@ -101,11 +103,15 @@ fn list_lines(lines: Vec<PlanLine>, all: bool) -> String {
     let limit = if all { usize::MAX } else { LINES_MAX };
     let lines =
         collapse_skipped(lines, |line| (!all && line.label == "skip").then(|| line.reason.clone()));
-    let mut text = String::new();
-    for (PlanLine { label, path, reason, .. }, others) in lines.iter().take(limit) {
-        text += &format!("  {label:<9} {path}{} ({reason})\n", and_more(*others));
+    let (mut text, mut shown, mut hidden) = (String::new(), 0, 0);
+    for (PlanLine { label, path, reason, is_destructive, .. }, others) in &lines {
+        shown += usize::from(!is_destructive);
+        match *is_destructive || shown <= limit {
+            true => text += &format!("  {label:<9} {path}{} ({reason})\n", and_more(*others)),
+            false => hidden += 1 + others,
+        }
     }
-    match lines.iter().skip(limit).map(|(_, others)| 1 + others).sum::<usize>() {
+    match hidden {
         0 => text,
         more => format!("{text}  ... and {more} more; use --dry-run to list all\n"),
     }
@@ -248,13 +254,35 @@ fn preview_lines(plan: &RestorePlan<'_>) -> String {
         text +=
             &format!("the restore would fail for {items}, marked FAILED or REFUSED in the plan\n");
     }
-    if plan.conflicts() > 0 {
-        let conflicts = count(plan.conflicts(), "conflict");
-        text += &format!(
-            "the restore would fail because of {conflicts}; use --on-conflict to skip or overwrite\n"
-        );
-    }
-    text
+    text + &conflict_lines("restore", plan.conflicts(), plan.data_loss_conflicts().len() as u64)
+}
+
+/// Tells how to resolve the conflicts in a preview, of which `losses` would lose data.
+pub(super) fn conflict_lines(action: &str, conflicts: u64, losses: u64) -> String {
+    let groups = [
+        (conflicts - losses, "; use --on-conflict to skip or overwrite"),
+        (
+            losses,
+            " that would lose data; pass --allow-data-loss to accept that, or --on-conflict skip",
+        ),
+    ];
+    let line = |(number, advice): (u64, &str)| {
+        format!("the {action} would fail because of {}{advice}\n", count(number, "conflict"))
+    };
+    groups.into_iter().filter(|(number, _)| *number > 0).map(line).collect()
+}
+
+/// Renders the data that the restored items lack. It ends the result, where it is seen.
+pub(crate) fn missing_data_lines(
+    plan: &RestorePlan<'_>,
+    outputs: &[RestoreTargetOutput],
+    asked: RestoreOutputOptions,
+) -> String {
+    let reports = plan.validated_parts().zip(outputs);
+    let reports =
+        reports.filter_map(|((_, it), output)| output.report.as_ref().or(it.report.as_ref()));
+    let prefix = if asked.is_dry_run { "expected result: " } else { "" };
+    reports.flat_map(|it| &it.missing_data).map(|text| format!("{prefix}{text}\n")).collect()
 }
 
 /// Renders the steps that protect a restored cluster again. The last line is the command to run.
@@ -292,11 +320,15 @@ fn difference_lines(difference: &ItemDifference) -> String {
     format!("{action} {path}\n{changes}{}", diff_text(&rendered, 2, "-o wide"))
 }
 
-/// Renders item outcomes.
+/// Renders item outcomes. The summary counts the equal items.
 fn item_lines(report: &TargetReport) -> String {
-    let items = collapse_skipped(report.items.iter().collect(), |item: &&ItemReport| {
-        (item.outcome == ItemOutcome::Skipped).then(|| item.note.clone())
-    });
+    let is_shown = |item: &&ItemReport| {
+        item.outcome != ItemOutcome::Unchanged || !item.note.is_empty() || crate::output::is_wide()
+    };
+    let items =
+        collapse_skipped(report.items.iter().filter(is_shown).collect(), |item: &&ItemReport| {
+            (item.outcome == ItemOutcome::Skipped).then(|| item.note.clone())
+        });
     let line = |(item, others): (&ItemReport, usize)| {
         let (label, path) = (outcome_label(item.outcome), plain(&item.path) + &and_more(others));
         match item.note.as_str() {
@@ -316,7 +348,7 @@ fn report_lines(
     skipped: u64,
     terminating: u64,
 ) -> String {
-    let mut text = match &report.kept {
+    let saved = match &report.kept {
         Some(SafetyCopy::Point(point)) => {
             format!("the overwritten data is saved in backup {}\n", plain(point))
         }
@@ -331,7 +363,7 @@ fn report_lines(
         0 => String::new(),
         deleted => format!("{} deleted, ", count(deleted, "item")),
     };
-    text.push_str(&format!(
+    let mut text = format!(
         "restored {} to {}: {} written, {deleted}{} compared{}\n",
         plain(point),
         plain(to),
@@ -345,9 +377,15 @@ fn report_lines(
             0 => ", all equal".to_owned(),
             bad => format!(", {bad} with problems"),
         }
-    ));
-    text.extend(report.notes.iter().map(|note| format!("{note}\n")));
-    text
+    );
+    let (remarks, is_wide) = (&report.remarks, crate::output::is_wide());
+    let notes = report.notes.iter().chain(remarks.iter().filter(|_| is_wide));
+    text.extend(notes.map(|note| format!("{note}\n")));
+    if !is_wide && !remarks.is_empty() {
+        let notes = count(remarks.len() as u64, "other note");
+        text += &format!("{notes}, which -o wide shows\n");
+    }
+    text + &saved
 }
 
 /// Formats the number of differing items that `--on-conflict skip` left unchanged.

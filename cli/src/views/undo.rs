@@ -1,13 +1,14 @@
 //! Text output for the plan and the result of an undo, and for the restores in the journal.
 
-use client::restore::{JournalState, JournaledRestore, UndoAction, UndoReport, UndoTargetView};
+use client::restore::{JournaledRestore, UndoAction, UndoReport, UndoTargetView};
 use jiff::tz::TimeZone;
 use point::text::escape::plain;
 
 use super::local;
-use crate::output::{TextTable, count};
+use super::restore::conflict_lines;
+use crate::output::TextTable;
 
-/// Maximum number of reverted and of deleted items in a plan. `--dry-run` prints all of them.
+/// Maximum number of reverted items in a plan. `--dry-run` prints all of them.
 const LINES_MAX: usize = 20;
 
 pub(crate) fn journal_rows(restores: &[JournaledRestore], zone: &TimeZone) -> String {
@@ -39,7 +40,7 @@ fn target_lines(target: &UndoTargetView, all: bool) -> String {
         (UndoAction::Conflict, "CONFLICT", usize::MAX),
         (UndoAction::Keep, "keep", usize::MAX),
         (UndoAction::Revert, "revert", limit),
-        (UndoAction::Delete, "delete", limit),
+        (UndoAction::Delete, "delete", usize::MAX),
     ] {
         for item in items(action).take(limit) {
             text += &format!("  {label:<9} {} ({})\n", plain(&item.path), plain(&item.reason));
@@ -62,38 +63,20 @@ fn target_lines(target: &UndoTargetView, all: bool) -> String {
         );
     }
     text.extend(target.warnings.iter().map(|warning| format!("  warning: {}\n", plain(warning))));
-    text.extend(
-        target
-            .command
-            .iter()
-            .map(|it| format!("  to restore its safety file, run `{}`\n", plain(it))),
-    );
     text
 }
 
 pub(crate) fn result_lines(report: &UndoReport, is_dry_run: bool) -> String {
     let items = |action| report.items(action).count() as u64;
     let mut text = String::new();
-    for target in &report.targets {
-        for item in &target.failed {
-            text += &format!("  FAILED    {} ({})\n", plain(&item.path), plain(&item.note));
-        }
-        for file in &target.safety_files {
-            text += &format!(
-                "the data that the undo replaced is saved, encrypted, in {}\n",
-                plain(file)
-            );
-        }
+    for item in report.targets.iter().flat_map(|target| &target.failed) {
+        text += &format!("  FAILED    {} ({})\n", plain(&item.path), plain(&item.note));
     }
     if is_dry_run {
+        let losses = report.items(UndoAction::Conflict).filter(|it| it.data_loss).count() as u64;
         text += "preview only: nothing was changed\n";
-        if let conflicts @ 1.. = items(UndoAction::Conflict) {
-            let conflicts = count(conflicts, "conflict");
-            text += &format!(
-                "the undo would fail because of {conflicts}; use --on-conflict to skip or overwrite\n"
-            );
-        }
-    } else if report.restore.state == JournalState::Undone {
+        text += &conflict_lines("undo", items(UndoAction::Conflict), losses);
+    } else if report.is_complete {
         text += &format!(
             "undid restore {}: {} reverted, {} deleted, {} kept\n",
             report.restore.id,
@@ -101,6 +84,15 @@ pub(crate) fn result_lines(report: &UndoReport, is_dry_run: bool) -> String {
             items(UndoAction::Delete),
             items(UndoAction::Keep)
         );
+    }
+    for target in &report.targets {
+        text.extend(target.notes.iter().map(|note| format!("{note}\n")));
+        for file in &target.safety_files {
+            text += &format!(
+                "the data that the undo replaced is saved, encrypted, in {}\n",
+                plain(file)
+            );
+        }
     }
     text
 }

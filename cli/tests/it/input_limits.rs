@@ -107,8 +107,13 @@ vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys 
 
 /// Flags that are read only once a backup has such a source, a bucket has a fleet, or a journal has a cluster. They share their readers with the `ca`
 /// key of a source, which `tests/it/agent/sources/source_errors.rs` covers, and with `fleet renew`.
-const READ_LATER: [&str; 6] = [
+const READ_LATER: [&str; 11] = [
     "undo: kubeconfig",
+    "undo: vault_token_file",
+    "undo: vault_keys",
+    "undo: consul_token_file",
+    "undo: neuvector_key_file",
+    "undo: neuvector_password_file",
     "restore: vault_ca",
     "restore: consul_ca",
     "restore: neuvector_ca",

@@ -31,6 +31,7 @@ pub(crate) struct RestoreAudit<'a> {
     backup: &'a PointInfo,
     targets: Vec<i32>,
     is_dry_run: bool,
+    pub(super) is_undo: bool,
     counts: Cell<Option<RestoreCounts>>,
     has_succeeded: Cell<bool>,
     has_missed_entry: Cell<bool>,
@@ -61,6 +62,7 @@ impl<'a> RestoreAudit<'a> {
             backup,
             targets: kinds.map(|kind| RestoreTargetKind::of_name(kind).into()).collect(),
             is_dry_run,
+            is_undo: false,
             counts: Cell::default(),
             has_succeeded: Cell::default(),
             has_missed_entry: Cell::default(),
@@ -97,14 +99,14 @@ impl<'a> RestoreAudit<'a> {
             add_counts(&mut counts, part, output.report.as_ref());
         }
         self.set_result(
-            counts,
+            Some(counts),
             matches!(outcome.verdict, RestoreVerdict::Restored | RestoreVerdict::Previewed),
         );
     }
 
     /// Keeps the values that [`Self::record_result`] reports.
-    pub(super) fn set_result(&self, counts: RestoreCounts, has_succeeded: bool) {
-        self.counts.set(Some(counts));
+    pub(super) fn set_result(&self, counts: Option<RestoreCounts>, has_succeeded: bool) {
+        self.counts.set(counts);
         self.has_succeeded.set(has_succeeded);
     }
 
@@ -131,6 +133,7 @@ impl<'a> RestoreAudit<'a> {
             usage: Some(Usage::Restore(v1::RestoreUse {
                 targets: self.targets.clone(),
                 dry_run: self.is_dry_run,
+                undo: self.is_undo,
                 counts,
                 result: result.into(),
                 error_code: code.map(|code| code.as_str().to_owned()).unwrap_or_default(),

@@ -57,9 +57,13 @@ pub use self::undo::journal::{
 };
 use self::undo::journal_writer::JournalWriter;
 pub use self::undo::reviewed::{UndoSummary, summarize_undo};
-pub use self::undo::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, undo};
+pub use self::undo::{UndoObserver, UndoOptions, UndoReport, UndoRequest, UndoTargetView, undo};
+pub use crate::backup::items::targets::ServerAccess;
 use crate::backup::{BackupLocation, PointKey, TrustView, require_intact};
 use crate::{Client, Error, ProgressUnit, Result, Session};
+
+/// If a confirmation takes longer than this, the targets are inspected again.
+const PLAN_FRESH_MILLIS: u64 = 1000;
 
 /// Follows the stages of a restore. Every method has a default, and `()` uses all of them.
 pub trait RestoreObserver {
@@ -71,6 +75,11 @@ pub trait RestoreObserver {
         _plan: &RestorePlan<'_>,
         _notes: &[String],
     ) -> Result<()> {
+        Ok(())
+    }
+
+    /// Asks whether to apply a plan that has no conflicts. An error cancels the restore.
+    fn confirm(&self, _plan: &RestorePlan<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -128,6 +137,11 @@ pub trait RestoreObserver {
     /// Returns the arguments to repeat in the commands that install the agent.
     fn repeated_args(&self) -> RepeatedArgs {
         RepeatedArgs::default()
+    }
+
+    /// Returns the flags with the servers' credentials, to repeat in the undo command.
+    fn credential_args(&self) -> Vec<String> {
+        Vec::new()
     }
 }
 
@@ -224,10 +238,11 @@ impl<'a> RestoreContext<'a> {
                     plan.preview(mode == RestoreMode::Diff).await?
                 }
                 RestoreMode::Apply => {
-                    let log = log.insert(WriteLog::default());
-                    let journal = JournalWriter::new(&self, &opened);
+                    let plan = self.confirm(&opened, plan).await?;
+                    let log = &*log.insert(WriteLog::default());
+                    let journal = JournalWriter::new(&self, &opened, log);
                     let outcome = self.write_targets(&opened, plan, &audit, log, &journal).await;
-                    undo = journal.finish(outcome.as_ref().ok(), log);
+                    undo = journal.finish(outcome.as_ref().ok()).await;
                     outcome?
                 }
             };
@@ -302,6 +317,26 @@ impl<'a> RestoreContext<'a> {
         bar.finish();
         validated?;
         Ok(plan)
+    }
+
+    /// Returns the plan once it is confirmed. After a wait, it plans again, and fails unless the
+    /// shown plan covers the new one.
+    async fn confirm<'p>(
+        &'p self,
+        opened: &'p OpenedPoint,
+        plan: RestorePlan<'p>,
+    ) -> Result<RestorePlan<'p>> {
+        let clock = &self.session.env().clock;
+        let asked = clock.elapsed_millis();
+        if plan.conflicts() == 0 {
+            self.observer.confirm(&plan)?;
+        }
+        if clock.elapsed_millis().saturating_sub(asked) <= PLAN_FRESH_MILLIS {
+            return Ok(plan);
+        }
+        let fresh = Box::pin(self.plan(opened)).await?;
+        PlanReview::of(&plan).await?.check(&PlanReview::of(&fresh).await?)?;
+        Ok(fresh)
     }
 
     /// Saves the data that the plan replaces, writes the targets, and compares them with the backup.

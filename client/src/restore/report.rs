@@ -179,6 +179,9 @@ pub struct ItemView {
     /// Whether the item is deleted and created again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub recreate: bool,
+    /// Whether this is a conflict that only `--allow-data-loss` resolves.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub data_loss: bool,
     /// The reason why the target would reject the write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
@@ -222,6 +225,9 @@ pub struct ReportView {
     pub readiness: Option<ReadinessReport>,
     pub compared: u64,
     pub bytes_written: u64,
+    /// The notes that the user may have to act on, and then the others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     #[serde(flatten)]
     pub details: Map<String, Value>,
 }
@@ -315,6 +321,7 @@ impl TargetView {
                 bytes: planned.bytes,
                 parent_only: planned.is_companion,
                 recreate: validation.recreated.contains(&path),
+                data_loss: planned.is_data_loss_conflict(),
                 failure: validation.failures.get(&path).cloned(),
                 path,
             }
@@ -374,6 +381,7 @@ impl ReportView {
             },
             compared: report.compared,
             bytes_written: report.bytes_written,
+            notes: [&report.notes[..], &report.remarks].concat(),
             details: report.details.clone(),
         }
     }

@@ -36,6 +36,8 @@ pub struct TargetSummary {
     /// The kubeconfig context, if the target has one.
     pub context: Option<String>,
     pub totals: PlanTotals,
+    /// The number of conflicts that only `--allow-data-loss` resolves.
+    pub data_loss_conflicts: u64,
     /// The items that differ from the backup, with secret values hidden. Only a preview has them.
     pub differences: Vec<ItemDifference>,
     /// Set if a restore ran to its end.
@@ -174,6 +176,8 @@ impl RestoreObserver for SummaryRecorder<'_> {
                 destination: part.destination(),
                 context: part.context().map(str::to_owned),
                 totals: PlanTotals::of(part.planned()),
+                data_loss_conflicts: part.planned().filter(|it| it.is_data_loss_conflict()).count()
+                    as u64,
                 differences: Vec::new(),
                 report: None,
                 validation: validation.clone(),

@@ -52,6 +52,13 @@ pub enum RestoreError {
         /// Whether no conflict policy can overwrite that item.
         is_fixed: bool,
     },
+    /// The plan has writes after which the target would delete data.
+    #[error(
+        "restoring {} would make the cluster delete data, for example {example}; nothing was \
+         changed",
+        proto_types::count(*count, "item")
+    )]
+    DataLoss { count: u64, example: String },
     /// The items at these paths are no longer as the user reviewed them.
     #[error("the target has changed since the preview: {}; nothing was changed", examples(.0))]
     ChangedSinceReview(Vec<String>),
@@ -148,7 +155,9 @@ impl RestoreError {
             Self::Point(error) => error.code(),
             Self::UnknownPolicy { .. } => Code::InvalidArgument,
             Self::NothingMatches | Self::NothingFor { .. } => Code::NothingMatches,
-            Self::Conflicts { .. } | Self::ChangedSinceReview(_) => Code::Conflict,
+            Self::Conflicts { .. } | Self::DataLoss { .. } | Self::ChangedSinceReview(_) => {
+                Code::Conflict
+            }
             Self::Target { code, .. } => *code,
             Self::Fenced(_) => Code::StaleEpoch,
             Self::Unfinished { source, .. } => source.code(),
@@ -193,9 +202,10 @@ impl RestoreError {
                 let error = error.with_flags_in(reason.map_or("", |(_, reason)| reason));
                 Some(unchanged(error).with_flags_in(&format!(". {}", advice(*is_fixed))))
             }
-            Self::ChangedSinceReview(_) | Self::SafetyEncrypt(_) | Self::SafetyWrite(_) => {
-                Some(unchanged(error))
-            }
+            Self::DataLoss { .. }
+            | Self::ChangedSinceReview(_)
+            | Self::SafetyEncrypt(_)
+            | Self::SafetyWrite(_) => Some(unchanged(error)),
             Self::Target { source, .. } => source.downcast_ref::<ApiError>().cloned(),
             Self::Unfinished { source, .. } => source.api_error(),
             _ => None,
@@ -211,6 +221,10 @@ impl RestoreError {
             Self::NothingMatches => {
                 Some("list the backup's contents with `strongroom backup show BACKUP --kek FILE`")
             }
+            Self::DataLoss { .. } => Some(
+                "to keep the data, leave those items out with --exclude, or keep their current \
+                 values with --transform; to accept the loss, pass --allow-data-loss",
+            ),
             Self::ChangedSinceReview(_) => {
                 Some("preview the restore again, and review the new plan")
             }

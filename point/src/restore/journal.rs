@@ -1,6 +1,9 @@
 //! The data that a restore records so that it can be undone. Each target encodes its own records,
 //! which are stored as the items of a safety file.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bundle::ItemKind;
 use futures::future::LocalBoxFuture;
 use proto_types::Code;
@@ -8,9 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
-use super::{RestoreError, SafetyCopy, TargetRestore, contents};
+use super::{RestoreAction, RestoreError, SafetyCopy, TargetRestore, contents};
 use crate::opened::OpenedPoint;
-use crate::source::{MemoryEntries, StorageClass};
+use crate::source::{MemoryEntries, Source, StorageClass};
 
 /// The path of the item that lists a target's changes.
 const INDEX_ITEM: &[u8] = b"undo.json";
@@ -40,9 +43,27 @@ pub struct JournalRecord {
     pub needs_safety_file: bool,
     /// The target's name, if [`TargetRestore::destination`] depends on the working directory.
     pub destination: Option<String>,
+    /// For a server, the items as the restore writes them, in the format of its safety files.
+    pub written: Option<Arc<dyn Source>>,
 }
 
 impl JournalRecord {
+    /// Returns the record of a restore of individual items into a server. Its index tells for each
+    /// written path whether the item existed.
+    pub fn of_server_items(
+        part: &dyn TargetRestore,
+        written: impl Source + 'static,
+    ) -> Result<Self, RestoreError> {
+        let writes = part.planned().filter(|item| item.action.writes());
+        let existed: BTreeMap<_, _> = writes
+            .map(|it| (String::from_utf8_lossy(it.path), it.action == RestoreAction::Overwrite))
+            .collect();
+        let written: Option<Arc<dyn Source>> = Some(Arc::new(written));
+        let mut record = Self { needs_safety_file: true, written, ..Self::default() };
+        record.set_index(&existed)?;
+        Ok(record)
+    }
+
     /// Stores the list of changes.
     pub fn set_index(&mut self, index: &impl Serialize) -> Result<(), RestoreError> {
         let bytes = serde_json::to_vec(index).map_err(|error| RestoreError::Target {

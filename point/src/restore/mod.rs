@@ -19,6 +19,7 @@ mod review;
 mod run;
 mod safety;
 mod selected_items;
+mod server_undo;
 mod source_assignment;
 mod target;
 mod undo;
@@ -38,7 +39,7 @@ pub use error::RestoreError;
 pub use item_selection::{RestoreFilter, RestoreItemSelection, qualified_path};
 pub use journal::{JournalRecord, RestoreJournal};
 pub use plan::{
-    ConflictPolicy, DanglingLink, ExtraItem, ItemDifference, OmissionReason, PlanTotals,
+    ConflictPolicy, DATA_LOSS, DanglingLink, ExtraItem, ItemDifference, OmissionReason, PlanTotals,
     PlannedItemView, RestoreAction,
 };
 pub use report::{
@@ -48,13 +49,16 @@ pub use review::{PlanReview, ReviewedState, TargetReview};
 pub use run::{RestoreMode, RestoreOutcome, RestoreTargetOutput};
 pub use safety::{SafetyFile, hold};
 pub use selected_items::{SelectionSurvey, TerminatingItem};
+pub use server_undo::ServerUndo;
 pub use target::{
     Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
-pub use undo::{TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState, UndoOutcome};
+pub use undo::{
+    RestoreUndo, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState, UndoOutcome,
+};
 pub use validation::PlanValidation;
 pub use verdict::{RestoreVerdict, incomplete_sources, is_empty_backup};
-pub use write_log::{RestoreWrites, WriteLog, WriteResult, WrittenItem};
+pub use write_log::{CreatedIds, RestoreWrites, WriteLog, WriteResult, WrittenItem};
 
 /// The plan of a restore across all of its targets.
 pub struct RestorePlan<'p> {
@@ -272,7 +276,20 @@ impl<'p> RestorePlan<'p> {
         })
     }
 
+    /// Returns the conflicts that only `--allow-data-loss` resolves, each with its reason.
+    pub fn data_loss_conflicts(&self) -> Vec<String> {
+        let items = self.parts().flat_map(|part| part.planned().map(move |item| (part, item)));
+        items
+            .filter(|(_, item)| item.is_data_loss_conflict())
+            .map(|(part, item)| format!("{} ({})", part.display_location(item.path), item.reason))
+            .collect()
+    }
+
     fn refuse_conflicts(&self) -> Result<(), RestoreError> {
+        let losses = self.data_loss_conflicts();
+        if let Some(example) = losses.first().cloned() {
+            return Err(RestoreError::DataLoss { count: losses.len() as u64, example });
+        }
         let (mut count, mut first) = (0, None::<(bool, String)>);
         for part in self.parts() {
             for planned in

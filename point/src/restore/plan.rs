@@ -68,6 +68,9 @@ pub enum OmissionReason {
     Ending,
 }
 
+/// The cause of a write after which the target would delete data that no safety file can hold.
+pub const DATA_LOSS: &str = "data-loss";
+
 /// The target-independent view of one item in a restore plan.
 #[derive(Debug, Clone, Copy)]
 pub struct PlannedItemView<'a> {
@@ -94,6 +97,13 @@ pub struct PlannedItemView<'a> {
     pub left_out: Option<OmissionReason>,
     /// Ordering group. Lower waves are restored first.
     pub wave: usize,
+}
+
+impl PlannedItemView<'_> {
+    /// Returns whether this is a conflict that overwriting does not resolve.
+    pub fn is_data_loss_conflict(&self) -> bool {
+        self.action == RestoreAction::Conflict && self.cause == Some(DATA_LOSS)
+    }
 }
 
 /// An item that exists at the target but is not in the backup.

@@ -70,8 +70,12 @@ pub struct TargetReport {
     pub bytes_written: u64,
     /// Target-specific fields of the machine-readable report.
     pub details: Map<String, Value>,
-    /// Target-specific notes for the user, one sentence each.
+    /// Notes that qualify the outcome, or that the user must act on, one sentence each.
     pub notes: Vec<String>,
+    /// Other notes, which are shown on request.
+    pub remarks: Vec<String>,
+    /// A sentence about the restored items whose data is not in the backup, such as volumes.
+    pub missing_data: Option<String>,
     /// Additional troubleshooting advice.
     pub advice: Vec<String>,
     /// The result of waiting for the restored items, if that was requested.

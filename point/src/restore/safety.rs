@@ -128,13 +128,24 @@ impl SafetyFile {
         target: &str,
         record: JournalRecord,
     ) -> Result<PathBuf, RestoreError> {
+        let source = Arc::new(MemorySource::new(Self::SOURCE, record.items));
+        Self::of_source(point, directory, target, source).await
+    }
+
+    /// Writes a safety file with the items of a source that is in memory, and returns its path.
+    #[proto::boxed]
+    pub async fn of_source(
+        point: &OpenedPoint,
+        directory: &Path,
+        target: &str,
+        source: Arc<dyn Source>,
+    ) -> Result<PathBuf, RestoreError> {
         let progress: Arc<dyn Progress> = Arc::new(NoProgress);
         let file = Self::begin(point, directory, OsStr::new(target), &progress).await?;
         let write = move || {
-            let source = MemorySource::new(Self::SOURCE, record.items);
             let (entries, _) =
-                list_all(&source).map_err(|e| RestoreError::SafetyEncrypt(e.into()))?;
-            let output = file.encrypt(Arc::new(source), entries)?;
+                list_all(&*source).map_err(|e| RestoreError::SafetyEncrypt(e.into()))?;
+            let output = file.encrypt(source, entries)?;
             file.finish(output)
         };
         point.env().blocking("create a safety file", write).await?

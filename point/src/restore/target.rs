@@ -20,6 +20,7 @@ use super::{
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
+use crate::source::KubeConnection;
 use crate::text::escape;
 
 /// The future of one restore step. It is not `Send`, so it can borrow from the calling thread.
@@ -55,6 +56,10 @@ pub trait RestoreTarget {
     fn supports_policy(&self, policy: ConflictPolicy) -> bool;
     /// Returns how well the item fits this target.
     fn fit(&self, item: &Item) -> TargetFit;
+    /// Returns the cluster through which a server is reached, for the undo journal.
+    fn kube_connection(&self) -> Option<&KubeConnection> {
+        None
+    }
     /// Inspects the target and plans an action for every selected item. Changes nothing.
     fn plan<'a>(
         &'a self,
@@ -193,6 +198,11 @@ pub trait TargetRestore {
     /// Returns the facts about the written items that the plan could not know, if there are any.
     fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
         Box::pin(async { Ok(None) })
+    }
+    /// Returns the step that deletes a planned item unless it has changed since planning, or `None`
+    /// if the target cannot delete it. An undo uses it for the items that a restore created.
+    fn deletion<'a>(&'a self, _path: &str) -> Option<LocalBoxFuture<'a, Result<(), String>>> {
+        None
     }
     /// Reads back every item that the plan did not skip and compares it with the backup.
     fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport>;

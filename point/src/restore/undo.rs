@@ -1,11 +1,17 @@
 //! The plan that reverses one target's part of a restore, and the decision for each item.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::{ConflictPolicy, ItemReport, RestoreRun, RestoreStep};
+use super::{
+    ConflictPolicy, CreatedIds, ItemReport, RestoreAction, RestoreError, RestorePlan, RestoreRun,
+    RestoreStep, TargetRestore,
+};
 use crate::opened::OpenedPoint;
+use crate::progress::NoProgress;
 use crate::source::KubeConnection;
 
 /// The inputs for planning the undo of one target.
@@ -17,8 +23,13 @@ pub struct UndoInputs<'p> {
     pub result: Option<&'p OpenedPoint>,
     /// The safety file, if the record needs it and it still exists.
     pub safety_file: Option<&'p OpenedPoint>,
+    pub created: &'p CreatedIds,
+    /// Whether the restore, or an earlier undo, stopped before its end.
+    pub is_interrupted: bool,
     /// The action for items that have changed since the restore.
     pub on_conflict: ConflictPolicy,
+    /// Whether to make writes after which the target deletes data.
+    pub allows_data_loss: bool,
     /// Overrides the kubeconfig and the context that the restore used.
     pub connection: &'p KubeConnection,
     /// The directory in which the undo saves the data that it replaces.
@@ -45,6 +56,77 @@ pub struct UndoOutcome {
     pub safety_files: Vec<PathBuf>,
     /// The planned changes that failed.
     pub failed: Vec<ItemReport>,
+    /// Notes that qualify the outcome, or that the user must act on.
+    pub notes: Vec<String>,
+}
+
+/// An undo that is planned, validated and run as a restore of the saved items.
+pub struct RestoreUndo<'p> {
+    plan: RestorePlan<'p>,
+    items: Vec<UndoItem>,
+}
+
+impl<'p> RestoreUndo<'p> {
+    /// Validates a planned restore. `others` are shown unless the plan has an item with their path.
+    #[proto::boxed]
+    pub async fn of(
+        restore: Box<dyn TargetRestore + 'p>,
+        others: Vec<UndoItem>,
+    ) -> Result<Self, RestoreError> {
+        let mut plan = RestorePlan::of(vec![restore]);
+        plan.validate(&RestoreRun::with_progress(Arc::new(NoProgress))).await?;
+        let mut items: BTreeMap<_, _> =
+            others.into_iter().map(|it| (it.path.clone(), it)).collect();
+        for (part, validation) in plan.validated_parts() {
+            let planned = part.planned().map(|item| {
+                let action = match item.action {
+                    RestoreAction::Unchanged => UndoAction::Unchanged,
+                    RestoreAction::Skip => UndoAction::Keep,
+                    RestoreAction::Conflict => UndoAction::Conflict,
+                    _ => UndoAction::Revert,
+                };
+                let mut reason = [&[item.reason.to_owned()], item.changes].concat().join("; ");
+                if item.action == RestoreAction::Refused {
+                    reason.insert_str(0, "this will fail: ");
+                }
+                let view = UndoItem::new(String::from_utf8_lossy(item.path), action, reason);
+                UndoItem { data_loss: item.is_data_loss_conflict(), ..view }
+            });
+            let extras = part.extras().into_iter().map(|extra| {
+                let action = if extra.is_deleted { UndoAction::Delete } else { UndoAction::Keep };
+                UndoItem::new(extra.path, action, extra.reason)
+            });
+            for mut item in planned.chain(extras) {
+                if let Some(failure) = validation.failures.get(&item.path) {
+                    item.reason += &format!("; this will fail: {failure}");
+                }
+                items.insert(item.path.clone(), item);
+            }
+        }
+        Ok(Self { plan, items: items.into_values().collect() })
+    }
+}
+
+impl TargetUndo for RestoreUndo<'_> {
+    fn items(&self) -> &[UndoItem] {
+        &self.items
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.plan.parts().flat_map(|part| part.warnings()).collect()
+    }
+
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, UndoOutcome> {
+        Box::pin(async move {
+            let mut outcome = UndoOutcome::default();
+            for report in self.plan.execute(run).await? {
+                outcome.safety_files.extend(report.safety_file().map(Path::to_owned));
+                outcome.failed.extend(report.items.into_iter().filter(|it| it.outcome.is_bad()));
+                outcome.notes.extend(report.notes.into_iter().chain(report.missing_data));
+            }
+            Ok(outcome)
+        })
+    }
 }
 
 /// The planned action for an item that a restore changed.
@@ -70,6 +152,9 @@ pub struct UndoItem {
     pub action: UndoAction,
     /// Human-readable reason for the action.
     pub reason: String,
+    /// Whether this is a conflict that only `--allow-data-loss` resolves.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub data_loss: bool,
 }
 
 /// The current state of an item that a restore planned to change.
@@ -84,6 +169,10 @@ pub enum UndoItemState {
 }
 
 impl UndoItem {
+    pub fn new(path: impl Into<String>, action: UndoAction, reason: impl Into<String>) -> Self {
+        Self { path: path.into(), action, reason: reason.into(), data_loss: false }
+    }
+
     /// Decides the action for an item. `existed` is whether it existed before the restore.
     pub fn decide(
         path: String,
@@ -106,7 +195,7 @@ impl UndoItem {
                 (change, how)
             }
         };
-        Self { path, action, reason }
+        Self::new(path, action, reason)
     }
 
     /// Leaves the item as it is.

@@ -15,7 +15,7 @@ pub struct PlanValidation {
     /// The reason why some or all writes could not be validated.
     pub unvalidated_reason: Option<String>,
     /// The report of the target's dry run.
-    pub(super) report: Option<TargetReport>,
+    pub report: Option<TargetReport>,
 }
 
 impl PlanValidation {

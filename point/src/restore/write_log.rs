@@ -2,6 +2,8 @@
 //! report which items it changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -35,9 +37,49 @@ pub struct WriteLog {
     items: Arc<Mutex<LoggedItems>>,
     is_frozen: Arc<AtomicBool>,
     target: Arc<str>,
+    /// The file for [`CreatedIds`]. It is dropped after an error, so that it is never marked as
+    /// complete.
+    created: Arc<Mutex<Option<File>>>,
+}
+
+/// The unique IDs that the target gave to the items that a restore created.
+#[derive(Debug, Default)]
+pub struct CreatedIds {
+    pub ids: BTreeSet<String>,
+    /// Whether the restore is known to have created no other item.
+    pub is_complete: bool,
+}
+
+impl CreatedIds {
+    const END: &str = "end";
+
+    /// Parses a file that a [`WriteLog`] wrote.
+    pub fn parse(text: &str) -> Self {
+        let mut ids: BTreeSet<String> = text.lines().map(str::to_owned).collect();
+        Self { is_complete: ids.remove(Self::END), ids }
+    }
 }
 
 impl WriteLog {
+    /// Appends the IDs of created items to `file` from now on, so that they survive a killed process.
+    pub fn log_created_to(&self, file: File) {
+        *lock(&self.created) = Some(file);
+    }
+
+    /// Records the unique ID of an item that this restore created.
+    pub fn add_created(&self, id: &str) {
+        let line = format!("{id}\n");
+        lock(&self.created).take_if(|file| file.write_all(line.as_bytes()).is_err());
+    }
+
+    /// Syncs the IDs, and marks them as complete if every write has a known result.
+    pub fn finish_created(&self) {
+        let is_synced = lock(&self.created).as_ref().is_some_and(|file| file.sync_all().is_ok());
+        if is_synced && self.snapshot().unknown.is_empty() {
+            self.add_created(CreatedIds::END);
+        }
+    }
+
     /// Returns a handle that attributes its entries to `destination`.
     pub(super) fn for_target(&self, destination: &str) -> Self {
         Self { target: destination.into(), ..self.clone() }

@@ -35,7 +35,9 @@ pub fn describe(request: &RecordBackupUseRequest) -> Result<(&'static str, Strin
         return Err(invalid("sequence: backup numbers start at 1"));
     }
     match &request.usage {
-        Some(Usage::Restore(restore)) => Ok(("restore", describe_restore(restore)?)),
+        Some(Usage::Restore(restore)) => {
+            Ok((if restore.undo { "undo" } else { "restore" }, describe_restore(restore)?))
+        }
         Some(Usage::Reveal(_)) => Ok(("reveal-secret", String::new())),
         None => Err(invalid("usage: missing, or unknown to this coordinator")),
     }
@@ -85,6 +87,7 @@ mod tests {
 
     fn failed(error_code: &str) -> RestoreUse {
         RestoreUse {
+            undo: false,
             targets: vec![RestoreTargetKind::of_name("vault").into(), 99],
             dry_run: true,
             counts: None,

@@ -7,7 +7,7 @@ use tests::{Agent, Cli, text};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
-    restore, restore_safety, show,
+    restore, restore_safety, show, undo,
 };
 
 /// Changes one object of each type, checks the plan of a full restore, and runs it.
@@ -137,6 +137,9 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
         (report["report"]["safety_file"].as_str().expect("a safety file"), fleet.scratch("safety"));
     restore_safety(&agent, safety, "--to-consul", &directory).await;
     assert_eq!(consul.get("app/binary").await, (json!("Mg=="), json!(0)));
+    let undone = undo(&agent, &report, &[]).await.success().json();
+    let keys = consul.call("GET", "kv/app/?keys", "").await.to_string();
+    assert!(keys.contains("app/binary") && !keys.contains("app/dir/"), "{keys} {undone}");
 
     Cli::finish(consul.command(&["snapshot", "restore", text(&out.join("consul.snap"))]))
         .await

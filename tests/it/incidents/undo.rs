@@ -1,6 +1,5 @@
 //! A restore of the wrong backup, which is then reversed with the command that it printed.
 
-use serde_json::Value;
 use tests::cli::CliOutput;
 use tests::host::tree::Tree;
 
@@ -121,11 +120,14 @@ async fn incident_wrong_restore_is_undone() {
         .await;
     assert!(saved.contains("hotfix"));
     let audit = site.json("strongroom audit list harbour --limit 0").await;
-    let is_result = |entry: &&Value| {
-        entry["act"] == "restore"
-            && entry["subject"]["text"].as_str().is_some_and(|it| it.starts_with("succeeded"))
+    let results = |act: &str, result: &str| -> Vec<String> {
+        let entries = audit.as_array().expect("a list").iter().filter(|entry| entry["act"] == act);
+        let texts = entries.filter_map(|entry| entry["subject"]["text"].as_str());
+        texts.filter(|text| text.starts_with(result)).map(str::to_owned).collect()
     };
-    assert_eq!(audit.as_array().expect("a list").iter().filter(is_result).count(), 2, "{audit}");
+    assert_eq!(["restore", "undo"].map(|act| results(act, "succeeded").len()), [1, 1], "{audit}");
+    let refused = results("undo", "failed");
+    assert!(refused.len() == 3 && !refused.concat().contains("overwritten"), "{audit}");
 
     // A restore is killed as soon as it has created its namespace.
     site.run(&format!(
@@ -134,7 +136,8 @@ async fn incident_wrong_restore_is_undone() {
          kill -KILL $restore || true; wait"
     ))
     .await;
-    let done = site.try_run("strongroom undo --yes -o json").await.success();
+    let done =
+        site.try_run("strongroom undo --yes --on-conflict overwrite -o json").await.success();
     assert!(planned(&done, "delete").starts_with("bulk"), "{}", done.stdout);
     site.run("kubectl wait --for=delete namespace/bulk --timeout=120s").await;
     assert_eq!(site.run(CONTENTS).await, friday);

@@ -625,3 +625,20 @@ async fn kubernetes_a_status_change_does_not_block_restore() {
     }
     assert_eq!(server.get(&path).await["spec"]["replicas"], 2);
 }
+
+#[tests::second_tier]
+async fn kubernetes_throttled_restore_slows_down_and_finishes() {
+    let test = "kubernetes_throttled_restore_slows_down_and_finishes";
+    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "").await else { return };
+    let maps = format!("{SHOP}/configmaps");
+    for number in 0..8 {
+        server.create(&maps, &json!({"metadata": {"name": format!("c{number}")}})).await;
+    }
+    let point = agent.backup().await.to_string();
+    server.request("DELETE", &maps, None).await.unwrap();
+    let busy = KubeProxyFault::Refuse(429, "too many requests".into());
+    proxy.add_after(8, &["POST", "/configmaps"], 60, busy);
+    restore_by(&agent, &proxy.kubeconfig(), &["--point", &point, "-n", "shop"]).await.success();
+    let restored = server.request("GET", &maps, None).await.unwrap();
+    assert_eq!(restored["items"].as_array().map(Vec::len), Some(8));
+}

@@ -4,6 +4,7 @@ mod agent_pod;
 mod auto_restore;
 pub(crate) mod backup;
 mod cluster_key;
+mod consequences;
 mod diffs;
 mod faults;
 mod field_managers;

@@ -149,6 +149,9 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
         .await
         .success();
     assert_eq!(state(&neuvector).await["server/ldap1"]["ldap"]["port"], 1);
+    let report = part(&[&chosen[..], &OVERWRITE].concat()).await.success().json();
+    let undone = crate::vault::backup::undo(&agent, &report, &[]).await.success().json();
+    assert_eq!(state(&neuvector).await["server/ldap1"]["ldap"]["port"], 1, "{undone}");
 
     // Encrypted fields are restored only if the live store Secret can decrypt them.
     let keys = neuvector.keys().await;

@@ -50,6 +50,15 @@ pub(crate) async fn restore_safety(agent: &Agent, safety: &str, to: &str, safety
     run_with_kek(agent, &[&["restore", "--from", safety, to][..], &flags].concat()).await.success();
 }
 
+/// Undoes the restore that printed `report`, in an environment that names other servers.
+pub(crate) async fn undo(agent: &Agent, report: &Value, flags: &[&str]) -> CliOutput {
+    let mut command = agent.cli.command(&["undo", report["undo"]["id"].as_str().expect("an ID")]);
+    command.args(["--yes", "--kek", text(&agent.kek())]).args(flags);
+    command.envs(["VAULT_ADDR", "CONSUL_HTTP_ADDR"].map(|name| (name, "http://other.invalid")));
+    command.envs(["VAULT_TOKEN", "CONSUL_HTTP_TOKEN"].map(|name| (name, "other")));
+    tests::Cli::finish(command).await
+}
+
 /// Runs a CLI command with the agent's cluster key.
 pub(crate) async fn run_with_kek(agent: &Agent, arguments: &[&str]) -> CliOutput {
     agent.cli.run(&[arguments, &["--kek", text(&agent.kek())]].concat()).await

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tests::text;
 
 use crate::vault::backup::{
-    back_up_complete, outcome, restore, restore_safety, run_with_kek, start_vault,
+    back_up_complete, outcome, restore, restore_safety, run_with_kek, start_vault, undo,
 };
 
 #[tests::second_tier]
@@ -89,9 +89,6 @@ async fn vault_secrets_restore_individually_without_touching_others() {
 
     let safety = report["report"]["safety_file"].as_str().expect("a safety file");
     let directory = agent.directory().join("safety");
-    let undo = ["undo", report["undo"]["id"].as_str().expect("an ID"), "--yes"];
-    let command = format!("--from {safety} --to-vault --on-conflict overwrite");
-    run_with_kek(&agent, &undo).await.assert_refused("undo", Code::Partial, &[&command]);
     let looked = run_with_kek(
         &agent,
         &["restore", "--from", safety, "--to", text(&directory.join("out")), "--diff"],
@@ -275,4 +272,46 @@ async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
         Code::NothingMatches,
         &["--to DIR"],
     );
+}
+
+#[tests::second_tier]
+async fn vault_restores_are_undone_at_the_address_in_the_journal() {
+    let test = "vault_restores_are_undone_at_the_address_in_the_journal";
+    let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
+    let paths = ["secret/a", "secret/a/b", "secret/created", "legacy/created", "legacy/edited"];
+    for path in paths {
+        vault.put(path, json!({"is": "old"})).await;
+    }
+    let point = back_up_complete(&agent).await;
+    for path in ["secret/metadata/created", "legacy/created", "legacy/edited"] {
+        vault.call("DELETE", path, Value::Null).await;
+    }
+    for path in &paths[..2] {
+        vault.put(path, json!({"is": "new"})).await;
+    }
+    let state = async || {
+        let values = futures::future::join_all(paths.map(|path| vault.get(path))).await;
+        Vec::from_iter(values.iter().map(|it| it["is"].as_str().unwrap_or("-"))).join(" ")
+    };
+    let (full, overwrite) =
+        (["--to-vault", "--on-conflict", "overwrite"], ["--on-conflict", "overwrite"]);
+    let some = [&full[..], &["--include", "secret/**", "--include", "legacy/**"]].concat();
+    let report = restore(&agent, point, &some).await.success().json();
+    for path in ["secret/a/b", "legacy/edited"] {
+        vault.put(path, json!({"is": "edited"})).await;
+    }
+    undo(&agent, &report, &[]).await.assert_refused("edits", Code::Conflict, &["2 items"]);
+    let flag = "--keep-sessions";
+    undo(&agent, &report, &[flag]).await.assert_refused(flag, Code::InvalidArgument, &[flag]);
+    undo(&agent, &report, &["--on-conflict", "skip"]).await.success();
+    assert_eq!(state().await, "new edited - - edited");
+    assert_eq!(undo(&agent, &report, &overwrite).await.success().json()["state"], "undone");
+    assert_eq!(state().await, "new new - - -");
+
+    let report = restore(&agent, point, &full).await.success().json();
+    vault.put("secret/a", json!({"is": "later"})).await;
+    undo(&agent, &report, &[]).await.assert_refused("full", Code::Conflict, &["later writes"]);
+    assert_eq!(state().await, "later old old old old");
+    undo(&agent, &report, &overwrite).await.success();
+    assert_eq!(state().await, "new new - - -");
 }

@@ -4,7 +4,7 @@ use askama::Template;
 use client::restore::{RestoreSummary, TargetSummary};
 use client::{Error, Result, shell};
 use point::progress::ReadinessState;
-use point::restore::SafetyCopy;
+use point::restore::TargetReport;
 use proto_types::Code;
 
 use super::restore;
@@ -66,6 +66,33 @@ fn changes_before_failure(error: &Error, is_confirmed: bool) -> String {
     }
 }
 
+/// Describes the result of a restore that succeeded.
+fn outcome(target: &TargetSummary, report: &TargetReport) -> String {
+    let (size, compared) = (text::size(report.bytes_written), text::count(report.compared, "item"));
+    let mut text =
+        format!("Wrote {size}, then compared {compared} with the backup and found no differences.");
+    for (verb, number, rest) in [
+        ("Skipped", target.totals.skip, ""),
+        ("Kept", target.kept_extras(), " that the backup lacks"),
+    ] {
+        if number > 0 {
+            text += &format!(" {verb} {}{rest}.", text::count(number, "item"));
+        }
+    }
+    text
+}
+
+/// Describes the data that the restored items lack, or will lack.
+fn missing_data(target: &TargetSummary, is_confirmed: &bool) -> Option<String> {
+    match is_confirmed {
+        true => target.report.as_ref()?.missing_data.clone(),
+        false => Some(format!(
+            "Expected result: {}",
+            target.validation.report.as_ref()?.missing_data.as_ref()?
+        )),
+    }
+}
+
 /// Explains the error for a backup of files, if the target takes other items.
 fn wrong_target(error: &Error, target: &str) -> Option<Error> {
     let has_only_files = error.cli_message().ends_with("; the backup contains .");
@@ -89,12 +116,14 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let failure = explained.as_ref().or(error).filter(|error| {
         error.code() != Code::NotReady && (run.is_some() || !selects_only_secrets(error))
     });
+    let writes = failure.and_then(Error::writes);
     let title = match (run, summary) {
         (None, None) => "Preparing the preview",
         (None, Some(_)) if failure.is_some() => "The preview failed",
         (None, Some(_)) => "Review the restore",
         (Some(_), None) if activity.readiness.is_empty() => "Restoring",
         (Some(_), None) => "Waiting for readiness",
+        (Some(_), Some(_)) if writes.is_some_and(|it| !it.is_empty()) => "Partly restored",
         (Some(_), Some(_)) if failure.is_some() => "The restore failed",
         (Some(_), Some(_)) if error.is_some() => "Restored, but not ready",
         (Some(_), Some(_)) => "Restore complete",
@@ -105,7 +134,12 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         (Some(_), Some(result)) => result_rows(result, job.preview.summary.get()),
     };
     let (rows, pager) = request.paginate(&all_rows, ITEMS_PER_PAGE);
-    let notices = summary.map(|summary| RestoreNotices::new(summary, activity, job.cluster()));
+    let mut notices = summary.map(|summary| RestoreNotices::new(summary, activity, job.cluster()));
+    if let (Some(notices), Some(result), Some(_)) = (&mut notices, summary, run) {
+        let shown =
+            |preview| RestoreNotices::new(preview, &job.preview.activity.snapshot(), job.cluster());
+        notices.add_result(result, &job.preview.summary.get().map(shown).unwrap_or_default());
+    }
     let awaited = activity.readiness.iter().take(ITEMS_PER_PAGE);
     let page = RestoreJobPage {
         request,
@@ -163,7 +197,7 @@ pub(crate) async fn confirm(request: &PageRequest) -> Result<Reply> {
 /// Previews the same items with the option or the backup that a button of the preview sets.
 pub(crate) async fn change_options(request: &PageRequest) -> Result<Reply> {
     let mut choices = request.state.restores.get(&request.id)?.choices.clone();
-    for name in ["on-conflict", "include-secrets"] {
+    for name in ["on-conflict", "include-secrets", "allow-data-loss"] {
         if let Some(value) = request.form.text(name) {
             choices.form = choices.form.with(name, value);
         }

@@ -28,6 +28,8 @@ struct UndoPage<'a> {
     /// The label and the number of items of each planned action.
     totals: Vec<(&'static str, usize)>,
     conflicts: usize,
+    /// Whether overwriting does not resolve every conflict.
+    has_data_loss: bool,
     activity: ActivitySnapshot,
     rows: &'a [ItemRow<'a>],
     pager: Pager,
@@ -69,6 +71,11 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         summary,
         totals,
         conflicts: count(UndoAction::Conflict),
+        has_data_loss: summary
+            .iter()
+            .flat_map(|it| &it.targets)
+            .flat_map(|it| &it.plan)
+            .any(|it| it.data_loss),
         activity: stage.activity.snapshot(),
         rows,
         pager,

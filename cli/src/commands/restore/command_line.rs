@@ -6,7 +6,16 @@ use client::shell::quoted;
 /// The flags that choose a backup. Each takes a value.
 const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
 /// The flags without a value that can precede a positional argument.
-const SWITCHES: [&str; 5] = ["--prune", "--dry-run", "--diff", "--shares", "--to-kubernetes"];
+const SWITCHES: [&str; 8] = [
+    "--prune",
+    "--yes",
+    "-y",
+    "--allow-data-loss",
+    "--dry-run",
+    "--diff",
+    "--shares",
+    "--to-kubernetes",
+];
 
 /// Removes the positional cluster or backup ID. The same word may also be a flag's value, as in `-n harbour`.
 pub(super) fn without_operand(mut args: Vec<String>, operand: Option<&String>) -> Vec<String> {

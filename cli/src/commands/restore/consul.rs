@@ -9,7 +9,8 @@ use source_vault::consul::restore::{ConsulOverrides, ConsulTarget};
 
 use super::server_env::{ServerEnvVars, variable};
 
-const VARIABLES: ServerEnvVars = ServerEnvVars {
+pub(super) const VARIABLES: ServerEnvVars = ServerEnvVars {
+    address: "CONSUL_HTTP_ADDR",
     token: "CONSUL_HTTP_TOKEN",
     ca: "CONSUL_CACERT",
     certificate: "CONSUL_CLIENT_CERT",
@@ -60,7 +61,7 @@ impl ConsulArgs {
             address: self
                 .consul_address
                 .clone()
-                .or_else(|| variable("CONSUL_HTTP_ADDR").map(with_scheme)),
+                .or_else(|| variable(VARIABLES.address).map(with_scheme)),
             tls: VARIABLES.tls(self.consul_ca.as_deref()),
             token: VARIABLES.token(self.consul_token_file.as_deref())?,
             overrides: ConsulOverrides {

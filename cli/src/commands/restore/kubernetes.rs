@@ -34,6 +34,12 @@ pub(crate) struct KubernetesArgs {
     /// Save and then delete the selected objects that are not in the backup. Requires -n
     #[arg(long)]
     pub(super) prune: bool,
+    /// Do not ask before --prune deletes objects
+    #[arg(long, short, requires = "prune")]
+    pub(super) yes: bool,
+    /// Allow writes after which the cluster deletes volumes, or fields of custom resources
+    #[arg(long)]
+    allow_data_loss: bool,
     /// Restore a namespace under another name (repeatable)
     #[arg(long, value_name = "FROM=TO")]
     map_namespace: Vec<String>,
@@ -117,6 +123,7 @@ impl KubernetesArgs {
             wait,
             extras,
             is_automatic: false,
+            allows_data_loss: self.allow_data_loss,
         })))
     }
 }

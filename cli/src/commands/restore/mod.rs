@@ -10,6 +10,7 @@ mod operands;
 mod point;
 mod server_env;
 pub(crate) mod targets;
+pub(crate) mod undo_access;
 mod vault;
 
 use std::cell::Cell;
@@ -36,8 +37,9 @@ use self::vault::VaultArgs;
 use super::flags::bucket_args::bucket_url;
 use super::flags::key_args::KeyArgs;
 use crate::context::Context;
+use crate::output::count;
 use crate::terminal::prompt;
-use crate::views::restore::{agent_lines, end_lines, plan_lines, write_lines};
+use crate::views::restore::{agent_lines, end_lines, missing_data_lines, plan_lines, write_lines};
 
 const BACKUP: &str = "Backup selection";
 const GENERAL: &str = "Items and conflicts";
@@ -273,6 +275,27 @@ impl RestoreObserver for RestorePrinter<'_> {
         self.context.screen.text(&text)
     }
 
+    fn confirm(&self, plan: &RestorePlan<'_>) -> Result<()> {
+        let (screen, kubernetes) = (&self.context.screen, &self.arguments.kubernetes);
+        let can_ask = screen.captured().is_none() && prompt::is_interactive();
+        let extras = plan.parts().filter(|_| kubernetes.prune && !kubernetes.yes && can_ask);
+        let deletions = extras.flat_map(|part| part.extras()).filter(|it| it.is_deleted).count();
+        if deletions == 0 {
+            return Ok(());
+        }
+        // JSON output comes only at the end, so the question includes the plan.
+        let parts = plan.validated_parts().filter(|_| screen.is_json());
+        let plan: String = parts.map(|(part, checked)| plan_lines(part, checked, false)).collect();
+        prompt::confirm(&format!(
+            "{plan}Restore, and delete {}?",
+            count(deletions as u64, "object")
+        ))
+    }
+
+    fn credential_args(&self) -> Vec<String> {
+        undo_access::credential_args(&self.arguments.words)
+    }
+
     fn writing(&self, log: &WriteLog) {
         crate::terminal::observer::report_writes_on_interrupt(log);
     }
@@ -298,6 +321,7 @@ impl RestoreObserver for RestorePrinter<'_> {
         self.context.screen.show(report, |report| {
             end_lines(&report.point, &outcome.plan, &outcome.outputs, asked)
                 + &report.undo.as_ref().map(|undo| undo.instruction() + "\n").unwrap_or_default()
+                + &missing_data_lines(&outcome.plan, &outcome.outputs, asked)
                 + &report.agent.as_ref().map(agent_lines).unwrap_or_default()
         })
     }
@@ -372,7 +396,7 @@ mod tests {
     /// The flags that the restore form of the UI does not set, grouped by the reason.
     const NOT_IN_THE_UI: [&str; 5] = [
         // The UI passes a backup ID and its own kubeconfig, and always previews.
-        "cluster at point kubeconfig dry-run diff",
+        "cluster at point kubeconfig dry-run diff yes",
         // It reads backups only from the coordinators.
         "from fingerprint partial",
         // The browser must not name a key or a program,

@@ -14,6 +14,7 @@ pub(super) fn variable(name: &str) -> Option<String> {
 
 /// The names of one product's environment variables.
 pub(super) struct ServerEnvVars {
+    pub(super) address: &'static str,
     pub(super) token: &'static str,
     pub(super) ca: &'static str,
     pub(super) certificate: &'static str,
@@ -30,6 +31,22 @@ impl ServerEnvVars {
             certificate: path(self.certificate),
             key: path(self.key),
             server_name: variable(self.server_name),
+        }
+    }
+
+    /// Returns the TLS settings and the token for the server `to`. The variables are ignored if they
+    /// name another server.
+    pub(super) fn access(
+        &self,
+        to: &str,
+        file: Option<&Path>,
+    ) -> Result<(TlsFiles, Option<Zeroizing<String>>)> {
+        let host =
+            |url: &str| url.rsplit("://").next().map(|it| it.trim_matches('/').to_lowercase());
+        let is_named = |named: String| to.split([',', ' ']).any(|url| host(url) == host(&named));
+        match variable(self.address).is_none_or(is_named) {
+            true => Ok((self.tls(None), self.token(file)?)),
+            false => Ok((TlsFiles::default(), file.map_or(Ok(None), |_| self.token(file))?)),
         }
     }
 

@@ -22,6 +22,7 @@ const TARGET_SPECIFIC_FLAGS: [(&[&str], &[&str]); 3] = [
     (
         &[
             "prune",
+            "allow_data_loss",
             "map_namespace",
             "map_storage_class",
             "map_image",

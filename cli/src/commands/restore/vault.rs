@@ -13,7 +13,8 @@ use vault_format::vault::UnsealKeySet;
 use super::server_env::{ServerEnvVars, variable};
 use crate::commands::backup_sources::vault::{SealArgs, read_all};
 
-const VARIABLES: ServerEnvVars = ServerEnvVars {
+pub(super) const VARIABLES: ServerEnvVars = ServerEnvVars {
+    address: "VAULT_ADDR",
     token: "VAULT_TOKEN",
     ca: "VAULT_CACERT",
     certificate: "VAULT_CLIENT_CERT",
@@ -74,7 +75,7 @@ impl VaultArgs {
         let mut addresses = self.vault_address.clone();
         // Flags take precedence over the environment.
         if addresses.is_empty() && self.app_binding.is_none() {
-            addresses.extend(variable("VAULT_ADDR"));
+            addresses.extend(variable(VARIABLES.address));
         }
         Ok(Some(Box::new(VaultTarget {
             addresses,

@@ -7,8 +7,9 @@ use proto_types::LogTime;
 use super::entry::{EntryView, non_empty};
 use crate::datetime;
 
-/// The action of a user's restore. Its text starts with the result.
+/// The actions of a user's restore and of its undo. Their texts start with the result.
 const RESTORE: &str = "restore";
+const UNDO: &str = "undo";
 
 impl EntryView {
     /// Returns the actor's role or kind, and name.
@@ -40,7 +41,9 @@ impl EntryView {
     /// Returns the outcome, with the error code if the request was refused.
     pub fn result(&self) -> String {
         match (&self.code, self.count) {
-            (None, _) if self.act == RESTORE => split_restore(&self.subject.text).0.to_owned(),
+            (None, _) if matches!(&*self.act, RESTORE | UNDO) => {
+                split_restore(&self.subject.text).0.to_owned()
+            }
             (None, _) => self.outcome.clone(),
             (Some(code), 1) => format!("refused {code}"),
             (Some(code), count) => format!("refused {code} {count} times"),
@@ -60,7 +63,7 @@ fn display_text(action: &str, text: &str, zone: &TimeZone, wide: bool) -> String
     let replace_prefix =
         |old: &str, new: &str| text.strip_prefix(old).map(|rest| format!("{new}{rest}"));
     let reworded = match action {
-        RESTORE => Some(restore_details(text)),
+        RESTORE | UNDO => Some(restore_details(text)),
         "open-agent-session" | "begin-restore" if !wide => Some(String::new()),
         "finish-restore" if !wide => text.split(',').next().map(str::to_owned),
         "finish-restore" => Some(text.replace("audit log before", "previous audit log")),

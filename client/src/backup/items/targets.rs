@@ -1,16 +1,20 @@
 //! Finds the `restore` flags and the pattern that restore a given item, for suggested commands and
 //! error hints. No other module of the client branches on the kind of a source.
 
-use std::path::Path;
+use std::mem::take;
 
 use bundle::{Item, ItemKind};
+use point::OpenedPoint;
 use point::point_store::PointInfo;
 use point::restore::{RestoreTarget, TargetUndo, UndoInputs};
 use point::text::escape::plain;
 use proto_types::Code;
-use source_http::is_record_of;
-use source_kubernetes::{ObjectName, is_marked_terminating};
+use source_http::{SnapshotOrigin, is_record_of};
+use source_kubernetes::{KubeConnection, ObjectName, is_marked_terminating};
 use source_neuvector::is_key;
+use source_neuvector::restore::NeuVectorTarget;
+use source_vault::consul::restore::ConsulTarget;
+use source_vault::restore::VaultTarget;
 use source_vault::{RestorableVersion, version_to_restore};
 use vault_format::Product;
 
@@ -157,10 +161,49 @@ pub(crate) async fn plan_undo<'p>(
     }
 }
 
-/// Returns the `restore` arguments that write a safety file back to a server.
-pub(crate) fn safety_file_args(kind: &str, file: &Path) -> Vec<String> {
-    let (file, target) = (file.to_string_lossy(), format!("--to-{kind}"));
-    ["--from", &*file, &target, "--on-conflict", "overwrite"].map(str::to_owned).into()
+/// The credentials with which an undo connects to servers. The addresses in them are ignored.
+#[derive(Default)]
+pub struct ServerAccess {
+    pub vault: VaultTarget,
+    pub consul: ConsulTarget,
+    pub neuvector: NeuVectorTarget,
+}
+
+impl ServerAccess {
+    /// Returns the target that reaches a server at the addresses in a safety file. `is_replaced` is
+    /// set if the restore may have changed the server's identity.
+    pub(crate) fn take_target(
+        &mut self,
+        kind: &str,
+        connection: KubeConnection,
+        is_replaced: bool,
+    ) -> Option<Box<dyn RestoreTarget>> {
+        Some(match kind {
+            "vault" => Box::new(VaultTarget {
+                addresses: Vec::new(),
+                app_binding: None,
+                connection,
+                may_be_another: is_replaced,
+                ..take(&mut self.vault)
+            }),
+            "consul" => {
+                self.consul.overrides.other_cluster = is_replaced;
+                Box::new(ConsulTarget { address: None, ..take(&mut self.consul) })
+            }
+            "neuvector" => Box::new(NeuVectorTarget {
+                addresses: Vec::new(),
+                connection,
+                ..take(&mut self.neuvector)
+            }),
+            _ => return None,
+        })
+    }
+}
+
+/// Returns whether a safety file finds its server through a cluster, and cannot verify that cluster.
+pub(crate) fn needs_context(file: &OpenedPoint) -> bool {
+    let mut origins = file.manifest().items.iter().filter_map(SnapshotOrigin::of);
+    origins.any(|origin| origin.app_binding.is_some())
 }
 
 /// Returns whether one of the targets is a directory.

@@ -18,6 +18,8 @@ use crate::{Error, Result, Session, datetime, shell};
 /// How long a journal is kept after its restore, or after an attempt to undo that.
 const LIFETIME_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
 const HEADER_FILE: &str = "restore-v1.json";
+/// Lists the UIDs of the created objects.
+pub(crate) const CREATED_FILE: &str = "created-v1.txt";
 /// Length of an ID in hexadecimal digits.
 const ID_DIGITS: usize = 8;
 
@@ -29,7 +31,7 @@ pub enum JournalState {
     /// The restore is running, or it stopped before its end.
     Unfinished,
     Restored,
-    /// An undo is running, or it stopped before its end.
+    /// An undo is running, stopped before its end, or kept items.
     PartlyUndone,
     Undone,
 }
@@ -58,6 +60,9 @@ pub(crate) struct JournalHeader {
     pub(crate) state: JournalState,
     /// Whether the backup came from the coordinators.
     pub(crate) is_audited: bool,
+    /// Whether the last undo ran to its end, and kept items.
+    #[serde(default)]
+    pub(crate) has_kept: bool,
     pub(crate) targets: Vec<JournalTarget>,
 }
 
@@ -72,6 +77,18 @@ pub(crate) struct JournalTarget {
     pub(crate) has_record: bool,
     /// The absolute path of the safety file, if the overwritten data is only there.
     pub(crate) safety_file: Option<PathBuf>,
+    /// The kubeconfig and the context through which a server was reached.
+    #[serde(default)]
+    pub(crate) kubeconfig: Option<PathBuf>,
+    #[serde(default)]
+    pub(crate) context: Option<String>,
+}
+
+impl JournalTarget {
+    /// Returns whether an undo has data with which to reverse the changes.
+    pub(crate) fn is_covered(&self) -> bool {
+        self.has_record || self.safety_file.is_some()
+    }
 }
 
 /// A restore in this machine's undo journal.
@@ -160,6 +177,7 @@ impl Journal {
             expires_ms: expiry(now),
             state: JournalState::Unfinished,
             is_audited,
+            has_kept: false,
             targets: Vec::new(),
         };
         Ok(Self { directory, header, lock })
@@ -212,14 +230,26 @@ impl Drop for Journal {
     }
 }
 
-/// Returns the path of a target's record from before the first write.
-pub(crate) fn record_path(directory: &Path, index: usize) -> PathBuf {
-    directory.join(format!("{index}.plan.strongroom"))
+/// An encrypted file that a journal can have for a target.
+#[derive(Clone, Copy)]
+pub(crate) enum JournalFile {
+    /// The record from before the first write.
+    Record,
+    /// The record from after the last write.
+    Result,
+    /// The items that were written to a server.
+    Written,
 }
 
-/// Returns the path of a target's record from after the last write.
-pub(crate) fn result_path(directory: &Path, index: usize) -> PathBuf {
-    directory.join(format!("{index}.result.strongroom"))
+impl JournalFile {
+    pub(crate) fn path(self, directory: &Path, index: usize) -> PathBuf {
+        let name = match self {
+            Self::Record => "plan",
+            Self::Result => "result",
+            Self::Written => "written",
+        };
+        directory.join(format!("{index}.{name}.strongroom"))
+    }
 }
 
 /// Lists the restores in the session's journal, newest first.

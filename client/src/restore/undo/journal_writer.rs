@@ -2,18 +2,23 @@
 //! without a writable home directory can still restore.
 
 use std::cell::RefCell;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use futures::future::LocalBoxFuture;
 use point::OpenedPoint;
 use point::restore::{
-    JournalRecord, RestoreJournal, RestoreOutcome, SafetyCopy, SafetyFile, TargetRestore, WriteLog,
+    JournalRecord, RestoreError, RestoreJournal, RestoreOutcome, SafetyCopy, SafetyFile,
+    TargetRestore, WriteLog,
 };
+use source_kubernetes::{KubeConnection, list_contexts};
 
-use super::journal::{self, Journal, JournalState, JournalTarget, UndoCommand};
-use crate::Result;
+use super::journal::{
+    CREATED_FILE, Journal, JournalFile, JournalState, JournalTarget, UndoCommand,
+};
 use crate::backup::store::reader::backup_id;
 use crate::restore::RestoreContext;
+use crate::{Error, Result};
 
 /// The targets that a restore changes, as [`RestoreJournal::before_writes`] gets them.
 type ChangedTargets<'a> = Vec<(usize, &'a dyn TargetRestore, Option<&'a SafetyCopy>)>;
@@ -21,46 +26,68 @@ type ChangedTargets<'a> = Vec<(usize, &'a dyn TargetRestore, Option<&'a SafetyCo
 pub(crate) struct JournalWriter<'a> {
     context: &'a RestoreContext<'a>,
     opened: &'a OpenedPoint,
+    log: &'a WriteLog,
     /// Set once the journal is durable.
     journal: RefCell<Option<Journal>>,
 }
 
 impl<'a> JournalWriter<'a> {
-    pub(crate) fn new(context: &'a RestoreContext<'a>, opened: &'a OpenedPoint) -> Self {
-        Self { context, opened, journal: RefCell::default() }
+    pub(crate) fn new(
+        context: &'a RestoreContext<'a>,
+        opened: &'a OpenedPoint,
+        log: &'a WriteLog,
+    ) -> Self {
+        Self { context, opened, log, journal: RefCell::default() }
     }
 
     /// Closes the journal, and returns the command that undoes the restore. If the restore changed
     /// nothing, the journal is deleted.
-    pub(crate) fn finish(
-        &self,
-        outcome: Option<&RestoreOutcome<'_>>,
-        log: &WriteLog,
-    ) -> Option<UndoCommand> {
+    pub(crate) async fn finish(&self, outcome: Option<&RestoreOutcome<'_>>) -> Option<UndoCommand> {
         let mut journal = self.journal.take()?;
-        if log.snapshot().is_empty() {
+        if self.log.snapshot().is_empty() {
             journal.remove();
             return None;
         }
-        if let Some(outcome) = outcome {
+        self.log.finish_created();
+        if let Err(error) = self.record_end(&mut journal, outcome).await {
+            self.warn("cannot update the undo journal", &error);
+        }
+        self.command(&journal)
+    }
+
+    async fn record_end(
+        &self,
+        journal: &mut Journal,
+        outcome: Option<&RestoreOutcome<'_>>,
+    ) -> Result<()> {
+        let (directory, writes) = (&journal.directory, self.log.snapshot());
+        for target in &mut journal.header.targets {
+            // A server's items have no UIDs, so the confirmed writes show which were created.
+            if JournalFile::Written.path(directory, target.index).exists() {
+                let written = writes.written.iter().filter(|item| item.to == target.to);
+                let mut record = JournalRecord::default();
+                record.set_index(&Vec::from_iter(written.map(|item| &item.path)))?;
+                self.store(record, JournalFile::Result, directory, target.index).await?;
+            }
             // A target that did not exist yet saves its data later than the others.
-            for target in journal.header.targets.iter_mut().filter(|target| !target.has_record) {
+            if let Some(outcome) = outcome.filter(|_| !target.has_record) {
                 let report = outcome.outputs.get(target.index).and_then(|it| it.report.as_ref());
                 target.safety_file = report.and_then(|it| it.safety_file()).map(absolute);
             }
-            if let Err(error) = journal.save(JournalState::Restored, self.opened.env().clock.now())
-            {
-                self.warn("cannot update the undo journal", &error);
-            }
         }
-        Some(self.command(&journal))
+        let now = self.opened.env().clock.now();
+        outcome.map_or(Ok(()), |_| journal.save(JournalState::Restored, now))
     }
 
-    fn command(&self, journal: &Journal) -> UndoCommand {
-        UndoCommand::new(&journal.header.id, &self.context.observer.repeated_args())
+    /// Returns the undo command, unless it could reverse nothing.
+    fn command(&self, journal: &Journal) -> Option<UndoCommand> {
+        let mut args = self.context.observer.repeated_args();
+        args.key.extend(self.context.observer.credential_args());
+        let is_covered = journal.header.targets.iter().any(JournalTarget::is_covered);
+        is_covered.then(|| UndoCommand::new(&journal.header.id, &args))
     }
 
-    fn warn(&self, consequence: &str, error: &crate::Error) {
+    fn warn(&self, consequence: &str, error: &Error) {
         self.context.session.observer().warn(&format!("{consequence}: {}", error.cli_message()));
     }
 
@@ -88,18 +115,25 @@ impl<'a> JournalWriter<'a> {
                 _ => None,
             };
             let to = record.as_ref().and_then(|record| record.destination.clone());
+            let target = self.context.request.targets.get(index);
+            let KubeConnection { kubeconfig, context } =
+                target.and_then(|it| it.kube_connection()).map(resolved).unwrap_or_default();
             journal.header.targets.push(JournalTarget {
                 index,
                 kind: part.target().to_owned(),
                 to: to.unwrap_or_else(|| part.destination()),
                 has_record: record.is_some(),
                 safety_file,
+                kubeconfig,
+                context,
             });
             if let Some(record) = record {
-                let path = journal::record_path(&journal.directory, index);
-                self.store(record, &journal.directory, &path).await?;
+                self.store(record, JournalFile::Record, &journal.directory, index).await?;
             }
         }
+        let path = journal.directory.join(CREATED_FILE);
+        let created = File::create(&path).map_err(|error| Error::io("create", &path, &error))?;
+        self.log.log_created_to(created);
         journal.save(JournalState::Unfinished, self.opened.env().clock.now())
     }
 
@@ -110,18 +144,40 @@ impl<'a> JournalWriter<'a> {
         part: &dyn TargetRestore,
     ) -> Result<()> {
         let Some(record) = part.journal_result().await? else { return Ok(()) };
-        self.store(record, directory, &journal::result_path(directory, index)).await
+        self.store(record, JournalFile::Result, directory, index).await
     }
 
     /// Encrypts a record with the keys of the restored backup.
-    async fn store(&self, record: JournalRecord, directory: &Path, path: &Path) -> Result<()> {
-        let file = SafetyFile::of_record(self.opened, directory, "journal", record).await;
-        let file = file.map_err(|error| {
-            // The error's own message is about a safety file, and says that the restore has stopped.
-            let cause = std::error::Error::source(&error).map(ToString::to_string);
-            crate::Error::new(error.code(), cause.unwrap_or_else(|| error.to_string()))
-        })?;
-        Ok(point::files::move_durably(&file, path)?)
+    async fn store(
+        &self,
+        mut record: JournalRecord,
+        role: JournalFile,
+        directory: &Path,
+        index: usize,
+    ) -> Result<()> {
+        let rename = |file: std::result::Result<PathBuf, RestoreError>, role: JournalFile| -> Result<()> {
+            let file = file.map_err(|error| {
+                // The error's own message is about a safety file, and says that the restore has stopped.
+                let cause = std::error::Error::source(&error).map(ToString::to_string);
+                Error::new(error.code(), cause.unwrap_or_else(|| error.to_string()))
+            })?;
+            Ok(point::files::move_durably(&file, &role.path(directory, index))?)
+        };
+        if let Some(items) = record.written.take() {
+            let file = SafetyFile::of_source(self.opened, directory, "journal", items).await;
+            rename(file, JournalFile::Written)?;
+        }
+        rename(SafetyFile::of_record(self.opened, directory, "journal", record).await, role)
+    }
+}
+
+/// Returns a connection that does not depend on the working directory or the current context.
+fn resolved(connection: &KubeConnection) -> KubeConnection {
+    let contexts = list_contexts(connection.kubeconfig.clone()).unwrap_or_default();
+    let current = contexts.into_iter().find(|it| it.is_current).map(|it| it.name);
+    KubeConnection {
+        kubeconfig: connection.kubeconfig.as_deref().map(absolute),
+        context: connection.context.clone().or(current),
     }
 }
 
@@ -136,7 +192,7 @@ impl RestoreJournal for JournalWriter<'_> {
             let Some(root) = root else { return };
             match self.begin(root, parts).await {
                 Ok(journal) => {
-                    self.context.observer.journaled(&self.command(&journal));
+                    self.command(&journal).inspect(|undo| self.context.observer.journaled(undo));
                     self.journal.replace(Some(journal));
                 }
                 Err(error) => {

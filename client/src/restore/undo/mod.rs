@@ -4,30 +4,25 @@
 pub(crate) mod journal;
 pub(crate) mod journal_writer;
 pub(crate) mod reviewed;
+mod target_files;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use point::OpenedPoint;
-use point::restore::{
-    ConflictPolicy, ItemReport, RestoreRun, TargetUndo, UndoAction, UndoInputs, UndoItem,
-};
-use point::source::KubeConnection;
-use point::text::escape::{self, plain};
+use point::restore::{ConflictPolicy, ItemReport, RestoreRun, TargetUndo, UndoAction, UndoItem};
+use point::text::escape::plain;
 use proto::fleet_client::FleetClient;
 use proto::v1::RestoreCounts;
 use proto_types::{Code, count};
 use serde::Serialize;
 
 use self::journal::{Journal, JournalState, JournalTarget, JournaledRestore, UndoCommand};
-use super::RestoreAudit;
-use crate::backup::items::targets::{plan_undo, safety_file_args};
-use crate::backup::{PointKey, open_safety_file};
+use self::target_files::{TargetFiles, missing_safety_file};
+use super::{PLAN_FRESH_MILLIS, RestoreAudit};
+use crate::backup::PointKey;
+use crate::backup::items::targets::ServerAccess;
 use crate::restore::agent_reinstall::RepeatedArgs;
-use crate::{Client, Error, Result, Session, shell};
-
-/// If the confirmation takes longer than this, the targets are inspected again.
-const PLAN_FRESH_MILLIS: u64 = 1000;
+use crate::{Client, Error, Result, Session};
 
 /// Describes an undo. By default, it reverses the last restore, and fails if an item has changed since.
 #[derive(Debug, Clone, Default)]
@@ -44,6 +39,15 @@ pub struct UndoRequest {
     pub context: Option<String>,
 }
 
+/// Further settings of an undo. See [`UndoObserver::options`].
+#[derive(Default)]
+#[non_exhaustive]
+pub struct UndoOptions {
+    /// Whether to make changes after which a cluster deletes volumes or fields.
+    pub allows_data_loss: bool,
+    pub servers: ServerAccess,
+}
+
 /// The plan of an undo and, once it has run, its result.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
@@ -52,6 +56,9 @@ pub struct UndoReport {
     pub restore: JournaledRestore,
     /// Whether the undo started to change the targets.
     pub changed: bool,
+    /// Whether the undo made all planned changes.
+    #[serde(skip)]
+    pub is_complete: bool,
     pub targets: Vec<UndoTargetView>,
 }
 
@@ -66,13 +73,21 @@ pub struct UndoTargetView {
     pub plan: Vec<UndoItem>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// For a target that undo does not cover, the command that restores its safety file.
+    /// Always `None`. Earlier releases did not undo restores into servers, and returned a command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
     /// The planned changes that failed.
     pub failed: Vec<ItemReport>,
     /// The files in which the undo saved the data that it replaced.
     pub safety_files: Vec<String>,
+    /// Notes on the result that the user may have to act on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+/// Returns whether two plans have the same action for every item.
+fn is_same_plan(one: &[UndoItem], other: &[UndoItem]) -> bool {
+    one.iter().map(|it| (&it.path, it.action)).eq(other.iter().map(|it| (&it.path, it.action)))
 }
 
 impl UndoReport {
@@ -101,6 +116,11 @@ impl UndoReport {
 
 /// Follows the stages of an undo. Every method has a default, and `()` uses all of them.
 pub trait UndoObserver {
+    /// Returns further settings. `targets` has the kind and the destination of each changed target.
+    fn options(&self, _targets: &[(&str, &str)]) -> Result<UndoOptions> {
+        Ok(UndoOptions::default())
+    }
+
     /// Shows the plan before anything is changed.
     fn planned(&self, _report: &UndoReport) -> Result<()> {
         Ok(())
@@ -136,8 +156,8 @@ impl Client {
 /// decrypted the restored backup, or a later cluster key.
 ///
 /// It fails with `CONFLICT` if items have changed since the restore, and with `PARTIAL` if a change
-/// fails or a target is not covered. Items that are never deleted do not make it fail. The future is
-/// not `Send`.
+/// fails or nothing was saved for a target. Kept items do not make it fail, and it can be repeated for
+/// them. The future is not `Send`.
 #[proto::boxed]
 pub async fn undo(
     session: &Session,
@@ -147,46 +167,68 @@ pub async fn undo(
 ) -> Result<UndoReport> {
     let mut journal = Journal::open(session, request.id.as_deref())?;
     let (restore, args) = (journal.header.view(), observer.repeated_args());
-    if restore.state == JournalState::Undone {
-        let message = format!("restore {} was already undone; nothing was changed", restore.id);
+    let already_undone = |except: &str| {
+        let message =
+            format!("restore {} was already undone{except}; nothing was changed", restore.id);
         let remedy = "to undo an earlier restore, pass its ID from `strongroom undo --list`";
-        return Err(Error::new(Code::NothingMatches, message).with_remedy(remedy));
+        Error::new(Code::NothingMatches, message).with_remedy(remedy)
+    };
+    if restore.state == JournalState::Undone {
+        return Err(already_undone(""));
     }
+    let targets = &journal.header.targets;
+    let mut options =
+        observer.options(&Vec::from_iter(targets.iter().map(|it| (&*it.kind, &*it.to))))?;
     let mut files = Vec::new();
-    for target in journal.header.targets.iter().filter(|target| target.has_record) {
-        files.push(TargetFiles::open(session, key, &journal, target, request.on_conflict).await?);
+    for target in targets.iter().filter(|target| target.is_covered()) {
+        files.push(
+            TargetFiles::open((session, key), (&journal, target), &request, &mut options).await?,
+        );
     }
-    let connection = KubeConnection { kubeconfig: request.kubeconfig, context: request.context };
-    let plan = || plan_targets(&files, request.on_conflict, &connection);
-    let mut parts = plan().await?;
-    let targets = views(&journal.header.targets, &parts, &args);
-    let mut report = UndoReport { restore, changed: false, targets };
+    let mut parts = plan_targets(&files).await?;
+    let targets = views(targets, &parts);
+    let mut report =
+        UndoReport { restore: restore.clone(), changed: false, is_complete: false, targets };
     warn_of_earlier_attempt(session, &report.restore, &args);
     observer.planned(&report)?;
 
     let audit = files.first().map(|file| {
         let kinds = files.iter().map(|file| &file.kind[..]);
         let connection = coordinators(session, journal.header.is_audited);
-        RestoreAudit::of_kinds(session, connection, file.record.info(), kinds, request.is_dry_run)
+        let mut audit = RestoreAudit::of_kinds(
+            session,
+            connection,
+            file.main.info(),
+            kinds,
+            request.is_dry_run,
+        );
+        audit.is_undo = true;
+        audit
     });
     let command = UndoCommand::new(&report.restore.id, &args).command;
     let steps = async {
         let Some(audit) = audit.as_ref().filter(|_| !request.is_dry_run) else { return Ok(()) };
         refuse_conflicts(&report, &command)?;
+        let has_kept = report.items(UndoAction::Keep).next().is_some();
+        if has_kept && journal.header.has_kept && report.counts().overwritten == 0 {
+            return Err(already_undone(", except for the items that the plan keeps"));
+        }
         let clock = &session.env().clock;
         let asked = clock.elapsed_millis();
         observer.confirm(&report)?;
-        if clock.elapsed_millis().saturating_sub(asked) > PLAN_FRESH_MILLIS
-            && plan().await?.iter().zip(&parts).any(|(now, shown)| now.items() != shown.items())
-        {
-            let message = "the target changed after the plan was shown; nothing was changed";
-            return Err(
-                Error::new(Code::Conflict, message).with_remedy(format!("run `{command}` again"))
-            );
+        if clock.elapsed_millis().saturating_sub(asked) > PLAN_FRESH_MILLIS {
+            let shown = std::mem::replace(&mut parts, plan_targets(&files).await?);
+            if !parts.iter().zip(shown).all(|(now, shown)| is_same_plan(now.items(), shown.items()))
+            {
+                let message = "the target changed after the plan was shown; nothing was changed";
+                let remedy = format!("run `{command}` again");
+                return Err(Error::new(Code::Conflict, message).with_remedy(remedy));
+            }
         }
         session.set_interrupt_message(
             "the undo was interrupted; run the same command again to resume",
         )?;
+        journal.header.has_kept = false;
         journal.save(JournalState::PartlyUndone, clock.now())?;
         audit.record_started(report.counts()).await;
         report.changed = true;
@@ -194,123 +236,65 @@ pub async fn undo(
         apply(session, &mut parts, &journal.header.targets, &mut report)
             .await
             .map_err(|error| error.and_remedy(&again))?;
-        journal.save(JournalState::Undone, clock.now())
+        journal.header.has_kept = has_kept;
+        let state = if has_kept { JournalState::PartlyUndone } else { JournalState::Undone };
+        journal.save(state, clock.now())
     };
     let done: Result<()> = steps.await;
     report.restore = journal.header.view();
+    report.is_complete = report.changed && done.is_ok();
     if let Some(audit) = &audit {
-        audit.set_result(report.counts(), done.is_ok());
+        let counts = report.counts();
+        let counts = match done.as_ref().map_err(Error::code) {
+            Err(_) if !report.changed => {
+                Some(RestoreCounts { failed: counts.failed, ..Default::default() })
+            }
+            Ok(()) | Err(Code::Partial) => Some(counts),
+            // It is not known which changes were made.
+            Err(_) => None,
+        };
+        audit.set_result(counts, done.is_ok());
         audit.record_result(done.as_ref().err().map(Error::code)).await;
     }
     let shown = observer.finished(&report);
     done.and(shown)?;
-    if !request.is_dry_run {
-        refuse_uncovered(&journal.header.targets, &report)?;
-    }
-    Ok(report)
-}
-
-/// The decrypted files of a target that has a record.
-struct TargetFiles {
-    kind: String,
-    record: OpenedPoint,
-    result: Option<OpenedPoint>,
-    safety_file: Option<OpenedPoint>,
-    safety_directory: PathBuf,
-}
-
-impl TargetFiles {
-    async fn open(
-        session: &Session,
-        key: &PointKey,
-        journal: &Journal,
-        target: &JournalTarget,
-        policy: ConflictPolicy,
-    ) -> Result<Self> {
-        let open = async |path: &Path| {
-            let opened = open_safety_file(session, path, key).await;
-            opened.map_err(|error| error.during("cannot read the undo journal"))
-        };
-        let record = open(&journal::record_path(&journal.directory, target.index)).await?;
-        let (mut result, mut safety_file) = (None, None);
-        let result_path = journal::result_path(&journal.directory, target.index);
-        if result_path.exists() {
-            result = Some(open(&result_path).await?);
-        }
-        let mut safety_directory = journal.directory.clone();
-        match &target.safety_file {
-            Some(path) if path.exists() => {
-                safety_file = Some(open_safety_file(session, path, key).await?);
-                // That directory had room for the same files.
-                safety_directory = path.parent().map_or(safety_directory, Path::to_owned);
-            }
-            Some(path) if policy != ConflictPolicy::Skip => {
-                let remedy = "move the file back, or pass --on-conflict skip to delete only the created files";
-                return Err(
-                    Error::new(Code::NothingMatches, missing_safety_file(path)).with_remedy(remedy)
-                );
-            }
-            _ => {}
-        }
-        Ok(Self { kind: target.kind.clone(), record, result, safety_file, safety_directory })
+    match journal.header.targets.iter().find(|it| !it.is_covered() && !request.is_dry_run) {
+        Some(target) => Err(Error::new(Code::Partial, not_covered(target))
+            .with_remedy("reverse those changes manually")),
+        None => Ok(report),
     }
 }
 
-async fn plan_targets<'p>(
-    files: &'p [TargetFiles],
-    on_conflict: ConflictPolicy,
-    connection: &'p KubeConnection,
-) -> Result<Vec<Box<dyn TargetUndo + 'p>>> {
+async fn plan_targets(files: &[TargetFiles]) -> Result<Vec<Box<dyn TargetUndo + '_>>> {
     let mut parts = Vec::new();
     for file in files {
-        let inputs = UndoInputs {
-            record: &file.record,
-            result: file.result.as_ref(),
-            safety_file: file.safety_file.as_ref(),
-            on_conflict,
-            connection,
-            safety_directory: &file.safety_directory,
-        };
-        parts.push(plan_undo(&file.kind, inputs).await?);
+        parts.push(file.plan().await?);
     }
     Ok(parts)
 }
 
-fn missing_safety_file(path: &Path) -> String {
-    format!("the safety file {}, which holds the overwritten data, is gone", escape::path(path))
+fn not_covered(target: &JournalTarget) -> String {
+    let to = plain(&target.to);
+    format!("the restore into {to} cannot be undone, because it had no earlier state to save")
 }
 
-/// Describes the targets. `parts` has one entry for each target with a record.
-fn views(
-    targets: &[JournalTarget],
-    parts: &[Box<dyn TargetUndo + '_>],
-    args: &RepeatedArgs,
-) -> Vec<UndoTargetView> {
+/// Describes the targets. `parts` has one entry for each covered target.
+fn views(targets: &[JournalTarget], parts: &[Box<dyn TargetUndo + '_>]) -> Vec<UndoTargetView> {
     let mut parts = parts.iter();
     let view = |target: &JournalTarget| {
-        let part = if target.has_record { parts.next() } else { None };
-        let mut warnings = part.map(|part| part.warnings()).unwrap_or_default();
-        let (file, gone) = match &target.safety_file {
-            Some(file) if !file.exists() => (None, Some(missing_safety_file(file))),
-            file => (file.as_ref().filter(|_| !target.has_record), None),
-        };
-        warnings.extend(gone);
-        if !target.has_record {
-            warnings.push(format!(
-                "undo does not cover {} targets, so the items that the restore created remain",
-                target.kind
-            ));
-        }
+        let part = if target.is_covered() { parts.next() } else { None };
+        let mut warnings = part.map_or_else(|| vec![not_covered(target)], |part| part.warnings());
+        let gone = target.safety_file.as_deref().filter(|file| !file.exists());
+        warnings.extend(gone.map(missing_safety_file));
         UndoTargetView {
             target: target.kind.clone(),
             to: target.to.clone(),
             plan: part.map(|part| part.items().to_vec()).unwrap_or_default(),
             warnings,
-            command: file.map(|file| {
-                shell::restore_command(&safety_file_args(&target.kind, file), &args.key)
-            }),
+            command: None,
             failed: Vec::new(),
             safety_files: Vec::new(),
+            notes: Vec::new(),
         }
     };
     targets.iter().map(view).collect()
@@ -345,15 +329,23 @@ fn coordinators(session: &Session, is_audited: bool) -> Option<Arc<FleetClient>>
 }
 
 fn refuse_conflicts(report: &UndoReport, command: &str) -> Result<()> {
-    let Some(first) = report.items(UndoAction::Conflict).next() else { return Ok(()) };
-    let items = count(report.items(UndoAction::Conflict).count() as u64, "item");
-    let message = format!(
-        "{items} changed after the restore, for example {}; nothing was changed",
-        plain(&first.path)
-    );
+    let conflicts = || report.items(UndoAction::Conflict);
+    let Some(first) = conflicts().min_by_key(|item| !item.data_loss) else { return Ok(()) };
+    let items =
+        count(conflicts().filter(|it| it.data_loss == first.data_loss).count() as u64, "item");
+    let example = plain(&format!("{} ({})", first.path, first.reason));
+    let (problem, other_choice) = match first.data_loss {
+        true => {
+            ("cannot be undone without losing data", "to accept the loss, pass --allow-data-loss")
+        }
+        false => (
+            "may have changed after the restore",
+            "to save them and undo them too, pass --on-conflict overwrite",
+        ),
+    };
+    let message = format!("{items} {problem}, for example {example}; nothing was changed");
     Err(Error::new(Code::Conflict, message).with_remedy(format!(
-        "to leave the changed items as they are, run `{command} --on-conflict skip`; to save them and undo \
-         them too, pass --on-conflict overwrite instead"
+        "to leave those items as they are, run `{command} --on-conflict skip`; {other_choice} instead"
     )))
 }
 
@@ -364,7 +356,7 @@ async fn apply(
     targets: &[JournalTarget],
     report: &mut UndoReport,
 ) -> Result<()> {
-    let views = report.targets.iter_mut().zip(targets).filter(|(_, target)| target.has_record);
+    let views = report.targets.iter_mut().zip(targets).filter(|(_, target)| target.is_covered());
     for (part, (view, _)) in parts.iter_mut().rev().zip(views.rev()) {
         let (bar, progress) = session.byte_progress();
         let outcome = part.apply(&RestoreRun::with_progress(progress)).await;
@@ -372,7 +364,7 @@ async fn apply(
         let outcome = outcome?;
         view.safety_files =
             outcome.safety_files.iter().map(|it| it.to_string_lossy().into_owned()).collect();
-        view.failed = outcome.failed;
+        (view.failed, view.notes) = (outcome.failed, outcome.notes);
     }
     let failed = || report.targets.iter().flat_map(|target| &target.failed);
     let Some(first) = failed().min_by_key(|item| item.wave) else { return Ok(()) };
@@ -381,25 +373,4 @@ async fn apply(
         format!("{items} could not be undone, for example {} ({})", first.path, first.note);
     Err(Error::new(Code::Partial, plain(&message))
         .with_remedy("fix the problems that the report lists"))
-}
-
-/// Fails if the restore changed a target that undo does not cover.
-fn refuse_uncovered(targets: &[JournalTarget], report: &UndoReport) -> Result<()> {
-    let views = report.targets.iter().zip(targets).filter(|(_, target)| !target.has_record);
-    let (mut kinds, mut steps) = (Vec::new(), Vec::new());
-    for (view, _) in views.rev() {
-        kinds.push(plain(&view.target));
-        steps.push(match &view.command {
-            Some(command) => format!("to put back the overwritten data, run `{command}` with the restore's connection flags"),
-            None => format!("there is no safety file for {}, so reverse those changes manually", plain(&view.to)),
-        });
-    }
-    if kinds.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "the changes to the {} target were not undone, because undo does not cover it",
-        kinds.join(" and the ")
-    );
-    Err(Error::new(Code::Partial, message).with_remedy(steps.join("; ")))
 }

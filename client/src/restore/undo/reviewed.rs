@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use point::restore::UndoAction;
 use proto_types::Code;
 
-use super::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, undo};
+use super::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, is_same_plan, undo};
 use crate::backup::PointKey;
 use crate::restore::agent_reinstall::RepeatedArgs;
 use crate::{Error, Result, Session};
@@ -61,8 +61,10 @@ struct UndoRecorder<'a> {
 impl UndoObserver for UndoRecorder<'_> {
     fn planned(&self, report: &UndoReport) -> Result<()> {
         let Some(preview) = self.preview else { return Ok(()) };
-        let previewed = preview.targets.iter().map(|target| &target.plan);
-        if previewed.eq(report.targets.iter().map(|target| &target.plan)) {
+        let mut pairs = preview.targets.iter().zip(&report.targets);
+        if preview.targets.len() == report.targets.len()
+            && pairs.all(|(shown, now)| is_same_plan(&shown.plan, &now.plan))
+        {
             return Ok(());
         }
         Err(Error::new(Code::Conflict, "the target has changed since the preview")

@@ -80,8 +80,7 @@ pub(super) fn plan(
             && mode != Some(directory.previous.mode)
         {
             let reason = "the restore changed its permissions".to_owned();
-            let item =
-                UndoItem { path: shown(&directory.path), action: UndoAction::Revert, reason };
+            let item = UndoItem::new(shown(&directory.path), UndoAction::Revert, reason);
             plan.insert(directory.path.clone(), PlannedEntry { item, found, is_changed: false });
         }
     }
@@ -141,7 +140,7 @@ fn temporary_files(
         let found = reader.state(&path)?.filter(|found| found.kind != EntryKind::Directory);
         if found.is_some() && name.rsplit('-').next().is_some_and(|end| suffixes.contains(end)) {
             let reason = "it is a partial file from an interrupted run".to_owned();
-            let item = UndoItem { path: name, action: UndoAction::Delete, reason };
+            let item = UndoItem::new(name, UndoAction::Delete, reason);
             plan.insert(path, PlannedEntry { item, found, is_changed: false });
         }
     }

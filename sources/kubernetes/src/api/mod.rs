@@ -11,14 +11,16 @@ pub(crate) mod pod_objects;
 mod pods;
 pub mod port_forward;
 mod protobuf;
-mod pruned_fields;
+pub(crate) mod pruned_fields;
 pub(crate) mod secret;
 pub(crate) mod storage_version;
 pub(crate) mod stored_versions;
+mod throttle;
 mod transport;
 pub(crate) mod watch_request;
 
 use std::io::IsTerminal;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::kube::api::{GetParams, ListParams, Request};
@@ -32,6 +34,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::kubeconfig::KubeconfigLocation;
+use self::throttle::RequestThrottle;
 
 /// Timeout for one request. Listing thousands of objects takes seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -126,6 +129,11 @@ impl ApiFailure {
         matches!(self, Self::Failed(_))
     }
 
+    /// Returns whether the server rejected the request with 429, before it ran it.
+    pub(crate) fn is_throttled(&self) -> bool {
+        matches!(self, Self::Failed(message) if message.starts_with(THROTTLED_MESSAGE))
+    }
+
     /// Returns whether a conversion webhook failed to convert objects to the requested version.
     pub(crate) fn is_conversion(&self) -> bool {
         matches!(self, Self::Invalid(message) if message.contains("conversion webhook"))
@@ -141,6 +149,7 @@ impl ApiFailure {
 pub(crate) const NO_PERMISSION: &str = "no permission to ";
 /// Timeout message for the API server or an aggregated API server behind it.
 const TIMEOUT_MESSAGE: &str = "timed out after 60 s";
+const THROTTLED_MESSAGE: &str = "it is throttling requests (429)";
 /// Server-side apply errors for objects that the server otherwise accepts: a list has a duplicate
 /// key, or a field is not in the schema and would normally be dropped.
 const APPLY_ERROR_MESSAGES: [&str; 2] =
@@ -172,6 +181,8 @@ pub struct KubeApi {
     tries_max: usize,
     /// The log of the restore that writes through this client.
     pub(crate) write_log: Option<point::restore::WriteLog>,
+    /// The concurrency limit that the clones of a restore's client share.
+    throttle: Option<Arc<RequestThrottle>>,
 }
 
 struct AttemptFailure {
@@ -249,7 +260,13 @@ impl KubeApi {
             ca_fingerprint,
             tries_max: TRIES_MAX,
             write_log: None,
+            throttle: None,
         })
+    }
+
+    /// Returns a client that slows down when the server throttles it, instead of giving up.
+    pub(crate) fn adaptive(self) -> Self {
+        Self { throttle: Some(Arc::default()), ..self }
     }
 
     /// Returns the SHA-256 of the API server's CA certificate, in hexadecimal. It identifies the
@@ -303,14 +320,16 @@ impl KubeApi {
                     failure: ApiFailure::Invalid(error.to_string()),
                     after: None,
                 })?;
-                let answer = transport::request_bytes(&self.client, request, room);
-                match tokio::time::timeout(READ_TIMEOUT, answer).await {
-                    Ok(answer) => answer.map_err(|error| failure(error, operation)),
-                    Err(_) => Err(AttemptFailure {
-                        failure: ApiFailure::Failed(TIMEOUT_MESSAGE.to_owned()),
-                        after: None,
-                    }),
-                }
+                let Some(throttle) = &self.throttle else {
+                    return self.attempt(operation, request, room).await;
+                };
+                let mut room = room;
+                let send = || self.attempt(operation, request.clone(), std::mem::take(&mut room));
+                let delay = |response: &Result<Vec<u8>, AttemptFailure>| {
+                    let error = response.as_ref().err().filter(|it| it.failure.is_throttled())?;
+                    Some(error.after.unwrap_or(DELAY_MIN).min(RETRY_AFTER_MAX))
+                };
+                throttle.run(send, delay).await
             }
         };
         let delays = ExponentialBuilder::default()
@@ -326,7 +345,8 @@ impl KubeApi {
                 slow += usize::from(
                     matches!(&error.failure, ApiFailure::Failed(w) if w == TIMEOUT_MESSAGE),
                 );
-                error.failure.is_transient() && slow < 2
+                let has_waited = self.throttle.is_some() && error.failure.is_throttled();
+                error.failure.is_transient() && slow < 2 && !has_waited
             })
             .adjust(|error, delay| match (delay, error.after) {
                 (Some(delay), Some(after)) => Some(delay.max(after.min(RETRY_AFTER_MAX))),
@@ -334,6 +354,22 @@ impl KubeApi {
             })
             .await
             .map_err(|error| error.failure)
+    }
+
+    async fn attempt(
+        &self,
+        operation: &RequestDescription,
+        request: http::Request<Vec<u8>>,
+        room: Vec<u8>,
+    ) -> Result<Vec<u8>, AttemptFailure> {
+        let answer = transport::request_bytes(&self.client, request, room);
+        match tokio::time::timeout(READ_TIMEOUT, answer).await {
+            Ok(answer) => answer.map_err(|error| failure(error, operation)),
+            Err(_) => Err(AttemptFailure {
+                failure: ApiFailure::Failed(TIMEOUT_MESSAGE.to_owned()),
+                after: None,
+            }),
+        }
     }
 
     /// Checks quickly whether the server responds, so that a long-silent cluster does not delay
@@ -359,7 +395,7 @@ impl KubeApi {
         ask: impl AsyncFnOnce(&Self) -> Result<T, ApiFailure>,
     ) -> Result<T, ApiFailure> {
         // Allow a few retries for brief throttling or an etcd leader change.
-        let soon = Self { tries_max: QUICK_TRIES_MAX, ..self.clone() };
+        let soon = Self { tries_max: QUICK_TRIES_MAX, throttle: None, ..self.clone() };
         let answer = tokio::time::timeout(QUICK_TIMEOUT, ask(&soon)).await;
         answer.map_err(|_| ApiFailure::OutOfReach("timed out after 10 s".to_owned()))?
     }
@@ -488,6 +524,7 @@ pub(crate) fn refusal(status: &Status, operation: &RequestDescription) -> ApiFai
         404 => ApiFailure::NotFound,
         409 => ApiFailure::Conflict(message),
         410 => ApiFailure::Gone,
+        429 => ApiFailure::Failed(format!("{THROTTLED_MESSAGE}: {message}")),
         400 | 403 | 405 | 406 | 413 | 415 | 422 => ApiFailure::Invalid(message),
         // An unreachable webhook or etcd's request size limit is not transient.
         500 if ["webhook", "too large"].iter().any(|phrase| message.contains(phrase))

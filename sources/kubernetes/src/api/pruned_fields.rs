@@ -1,8 +1,12 @@
 //! Detects the fields that the API server prunes when it serves an object in a version whose schema
 //! lacks them.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
+const STANDARD_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
+const EMBEDDED_RESOURCE: &str = "x-kubernetes-embedded-resource";
 const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Returns the schema of a field, if there is one.
@@ -30,22 +34,50 @@ pub(crate) fn may_drop(had: &Value, has: &Value, ignored: &[&str]) -> bool {
 /// Returns whether an object of schema `had` has a field with a non-default value that schema `has`
 /// prunes.
 pub(crate) fn drops(value: &Value, had: &Value, has: &Value, ignored: &[&str]) -> bool {
-    let is_dropped = |(name, value): (&String, &Value)| {
-        let had = field(had, name).unwrap_or(&Value::Null);
-        match field(has, name) {
-            Some(has) => drops(value, had, has, &[]),
-            None => has[PRESERVE_UNKNOWN_FIELDS] != true && !is_default(value, had),
-        }
-    };
+    !prune(&mut value.clone(), had, has, ignored).is_empty()
+}
+
+/// Removes the fields that schema `has` prunes from an object of schema `had`. Returns the paths of
+/// those with a non-default value.
+pub(crate) fn prune(
+    value: &mut Value,
+    had: &Value,
+    has: &Value,
+    ignored: &[&str],
+) -> BTreeSet<String> {
+    let (keeps_any, mut paths) = (has[PRESERVE_UNKNOWN_FIELDS] == true, BTreeSet::new());
+    let ignored = if has[EMBEDDED_RESOURCE] == true { &STANDARD_FIELDS[..] } else { ignored };
     match value {
-        Value::Object(fields) => {
-            fields.iter().filter(|(name, _)| !ignored.contains(&name.as_str())).any(is_dropped)
+        _ if had == has => {}
+        Value::Object(fields) => fields.retain(|name, value| {
+            let had = field(had, name).unwrap_or(&Value::Null);
+            match field(has, name) {
+                _ if ignored.contains(&name.as_str()) => {}
+                Some(has) => {
+                    let inner = prune(value, had, has, &[]).into_iter();
+                    paths.extend(inner.map(|path| format!("{name}.{path}")));
+                }
+                None if keeps_any => {}
+                None => {
+                    paths.extend((!is_default(value, had)).then(|| name.clone()));
+                    return false;
+                }
+            }
+            true
+        }),
+        Value::Array(values) if !keeps_any => {
+            for value in values {
+                paths.extend(prune(value, &had["items"], &has["items"], &[]));
+            }
         }
-        Value::Array(values) => {
-            values.iter().any(|value| drops(value, &had["items"], &has["items"], &[]))
-        }
-        _ => false,
+        _ => {}
     }
+    paths
+}
+
+/// Returns the top-level fields of a kind that no schema prunes, or that controllers recompute.
+pub(crate) const fn ignored_fields(has_status: bool) -> &'static [&'static str] {
+    if has_status { &["apiVersion", "kind", "metadata", "status"] } else { &STANDARD_FIELDS }
 }
 
 /// Returns whether the value equals the default that the server would add.

@@ -16,11 +16,6 @@ use super::{ApiFailure, KubeApi, pruned_fields};
 use crate::objects::name::ObjectName;
 use crate::objects::normalize;
 
-/// Top-level fields that no schema governs.
-const STANDARD_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
-/// The same fields plus `status`, for kinds whose controllers recompute it.
-const STANDARD_FIELDS_WITH_STATUS: [&str; 4] = ["apiVersion", "kind", "metadata", "status"];
-
 /// An earlier version in which objects may still be stored, with fields that the current version
 /// prunes.
 #[derive(Debug, Clone)]
@@ -59,7 +54,7 @@ impl EarlierStoredVersion {
     }
 
     const fn ignored(&self) -> &'static [&'static str] {
-        if self.kind.has_status { &STANDARD_FIELDS_WITH_STATUS } else { &STANDARD_FIELDS }
+        pruned_fields::ignored_fields(self.kind.has_status)
     }
 
     /// Returns whether an object read in this version has fields that the current version would

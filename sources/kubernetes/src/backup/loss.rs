@@ -8,6 +8,7 @@ use point::source::loss::{Comparison, Damage, GroupScope, Groups, LossRules, com
 use point::source::loss_scope::ItemPlace;
 use serde::Deserialize;
 
+use crate::config::select::is_omitted_path;
 use crate::objects::name::ObjectName;
 
 pub(crate) const RULES: LossRules = LossRules {
@@ -49,6 +50,7 @@ fn comparison(item: &Item) -> Option<Comparison> {
     let name = path.rsplit(|byte| *byte == b'/').next()?;
     if item.kind != ItemKind::Object
         || name.starts_with(HELM_RELEASE.as_bytes())
+        || is_omitted_path(path)
         || TRANSIENT.iter().any(|prefix| path.starts_with(prefix.as_bytes()))
     {
         None

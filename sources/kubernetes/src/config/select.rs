@@ -33,9 +33,15 @@ const RUNTIME_KINDS: [(&str, &str); 14] = [
     ("custom.metrics.k8s.io", "*"),
     ("external.metrics.k8s.io", "*"),
 ];
-/// The IP address allocations of network plugins. Restoring them would hand out addresses that are
-/// in use.
-const IPAM_KINDS: [(&str, &str); 8] = [
+/// Runtime kinds that would do harm if they were restored: requests that would be carried out
+/// again, and the allocations of network plugins, which would hand out IP addresses that are in use.
+const HARMFUL_KINDS: [(&str, &str); 14] = [
+    ("certificates.k8s.io", "PodCertificateRequest"),
+    ("coordination.k8s.io", "EvictionRequest"),
+    ("lifecycle.k8s.io", "Eviction"),
+    ("lifecycle.k8s.io", "EvictionRequest"),
+    ("resource.k8s.io", "ResourcePoolStatusRequest"),
+    ("storagemigration.k8s.io", "StorageVersionMigration"),
     ("crd.projectcalico.org", "BlockAffinity"),
     ("crd.projectcalico.org", "IPAMBlock"),
     ("crd.projectcalico.org", "IPAMHandle"),
@@ -44,6 +50,19 @@ const IPAM_KINDS: [(&str, &str); 8] = [
     ("cilium.io", "CiliumEndpointSlice"),
     ("cilium.io", "CiliumIdentity"),
     ("cilium.io", "CiliumNode"),
+];
+/// Kinds under which OpenShift serves other objects, or parts of them, a second time. A write to
+/// one would bypass the filters and guards of the original.
+const MIRROR_KINDS: [(&str, &str); 9] = [
+    ("authorization.openshift.io", "ClusterRole"),
+    ("authorization.openshift.io", "ClusterRoleBinding"),
+    ("authorization.openshift.io", "Role"),
+    ("authorization.openshift.io", "RoleBinding"),
+    ("image.openshift.io", "ImageStreamImage"),
+    ("image.openshift.io", "ImageStreamTag"),
+    ("image.openshift.io", "ImageTag"),
+    ("oauth.openshift.io", "UserOAuthAccessToken"),
+    ("project.openshift.io", "Project"),
 ];
 
 /// The rules that select which objects of a cluster are backed up.
@@ -72,7 +91,8 @@ impl KubeSelectionPolicy {
     pub fn lists(&self, kind: &KindName) -> bool {
         let include = &self.selection.include;
         let is_named = || include.expanded().any(|glob| names_kind(glob, kind));
-        (self.everything || !is_runtime_kind(kind) || is_named())
+        !is_mirror_kind(kind)
+            && (self.everything || !is_runtime_kind(kind) || is_named())
             && !self.selection.exclude.matches(kind.to_string().as_bytes())
             && (include.is_empty() || include.expanded().any(|glob| may_match(glob, kind)))
     }
@@ -87,6 +107,7 @@ impl KubeSelectionPolicy {
     /// Returns whether an object, as returned by the server, is selected.
     pub fn selects(&self, name: &ObjectName, object: &Value) -> bool {
         self.selection.chooses(&name.path())
+            && !is_mirror_kind(&name.kind)
             && !is_agent_secret(&name.kind, object)
             && (self.everything || !generated::is_generated(name, object))
             && (self.everything || !is_runtime_state(name, object) || self.selects_explicitly(name))
@@ -153,12 +174,25 @@ fn is_runtime_state(name: &ObjectName, object: &Value) -> bool {
 fn is_runtime_kind(kind: &KindName) -> bool {
     let is_it =
         |(group, name): &(&str, &str)| *group == kind.group && (*name == "*" || *name == kind.kind);
-    RUNTIME_KINDS.iter().any(is_it) || is_ipam_kind(kind)
+    RUNTIME_KINDS.iter().any(is_it) || is_harmful_kind(kind)
 }
 
-/// Returns whether a kind records Pod IP address allocations.
-pub(crate) fn is_ipam_kind(kind: &KindName) -> bool {
-    IPAM_KINDS.iter().any(|(group, name)| kind.is(group, name))
+/// Returns whether a restore omits this runtime kind, unless `--include` selects it.
+pub(crate) fn is_harmful_kind(kind: &KindName) -> bool {
+    HARMFUL_KINDS.iter().any(|(group, name)| kind.is(group, name))
+}
+
+/// Returns whether a kind is a second view of other objects. It is never backed up or restored.
+pub(crate) fn is_mirror_kind(kind: &KindName) -> bool {
+    MIRROR_KINDS.iter().any(|(group, name)| kind.is(group, name))
+}
+
+/// Returns whether a path has one of those two sorts of kinds. Older agents backed some of them up.
+pub(crate) fn is_omitted_path(path: &[u8]) -> bool {
+    let mut parts = path.split(|byte| *byte == b'/');
+    let found = parts.next().zip(parts.next());
+    let mut kinds = HARMFUL_KINDS.iter().chain(&MIRROR_KINDS);
+    kinds.any(|(group, kind)| found == Some((group.as_bytes(), kind.as_bytes())))
 }
 
 /// Returns whether a pattern names this kind explicitly, without wildcards.

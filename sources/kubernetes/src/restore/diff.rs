@@ -44,7 +44,7 @@ fn describe(object: &PlannedObject) -> ItemDifference {
         path: object.path.clone(),
         action: object.action,
         reason: object.reason.clone(),
-        cause: None,
+        cause: object.cause(),
         changes: Vec::new(),
         text: text.filter(|text| !text.is_empty()),
         rendered: RenderedChange::of(lines.unwrap_or_default()),

@@ -3,6 +3,7 @@
 
 mod agent_keys;
 mod apply;
+mod consequences;
 mod diff;
 pub(crate) mod manifests;
 mod plan;
@@ -16,7 +17,7 @@ pub(crate) mod transform;
 mod undo;
 mod wait;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,9 +36,10 @@ use serde_json::Value;
 pub(crate) use self::planner::dependencies::collect_references;
 pub(crate) use self::tokens::remove_generated_keys;
 use super::api::ApiFailure;
-use super::{CLUSTER_ITEM, KubeConnection, OperatorRules, RestoreTransforms};
+use super::{CLUSTER_ITEM, KubeConnection, ObjectName, OperatorRules, RestoreTransforms};
 pub use agent_keys::{agent_location, write_agent_keys};
 use apply::AppliedPlan;
+use consequences::DataLossPolicy;
 use plan::KubePlan;
 pub use plan::PlannedObject;
 pub use planner::own_releases::agent_release;
@@ -65,7 +67,9 @@ pub struct KubernetesTarget {
     pub wait: Option<Duration>,
     /// How to handle objects that are not in the backup.
     pub extras: ExtraObjectPolicy,
-    /// Whether an agent runs the restore. It then never uses `~/.kube/config`.
+    /// Whether to make writes after which the cluster deletes volumes, or fields of other objects.
+    pub allows_data_loss: bool,
+    /// Whether an agent runs the restore. It then never uses `~/.kube/config`, and skips such writes.
     pub is_automatic: bool,
 }
 
@@ -76,10 +80,14 @@ struct KubeOptions {
     choice: RestoreItemSelection,
     namespaces: BTreeMap<String, String>,
     on_conflict: ConflictPolicy,
+    on_data_loss: DataLossPolicy,
     into_cluster: Option<String>,
     transforms: RestoreTransforms,
     rules: OperatorRules,
     is_automatic: bool,
+    safety_directory: Option<PathBuf>,
+    /// In an undo, the objects that the restore changed.
+    journaled: HashSet<ObjectName>,
 }
 
 impl RestoreTarget for KubernetesTarget {
@@ -142,31 +150,36 @@ impl KubernetesTarget {
         point: &'p OpenedPoint,
         request: RestoreOptions,
     ) -> Result<KubernetesRestore<'p>, RestoreError> {
+        let options = self.options(request);
+        let mut plan = planner::plan(point, &options).await?;
+        consequences::check_writes(&mut plan, &options, &BTreeSet::new()).await;
+        for object in plan.objects.iter().filter(|it| self.is_automatic && it.would_lose_data()) {
+            tracing::warn!(object = object.path, reason = object.reason, "not restored");
+        }
+        let kept_extras = prune::plan_extras(&mut plan, point, &options, self.extras).await;
+        Ok(KubernetesRestore { point, kept_extras, plan, options, wait: self.wait, applied: None })
+    }
+
+    fn options(&self, request: RestoreOptions) -> KubeOptions {
         let RestoreOptions { mut choice, on_conflict, safety_directory } = request;
         // Objects are not in directories, so a pattern with a trailing `/` also matches them.
         choice.exclude = choice.exclude.without_directory_only();
-        let options = KubeOptions {
+        KubeOptions {
             connection: self.connection.clone(),
             choice,
             namespaces: self.namespaces.clone(),
             on_conflict,
+            on_data_loss: match self.is_automatic {
+                true => DataLossPolicy::Skip,
+                false => DataLossPolicy::of(self.allows_data_loss, on_conflict),
+            },
             into_cluster: self.into_cluster.clone(),
             transforms: self.transforms.clone(),
             rules: self.rules.clone(),
             is_automatic: self.is_automatic,
-        };
-        let mut plan = planner::plan(point, &options).await?;
-        let kept_extras = prune::plan_extras(&mut plan, point, &options, self.extras).await;
-        Ok(KubernetesRestore {
-            point,
-            kept_extras,
-            plan,
-            on_conflict,
             safety_directory,
-            wait: self.wait,
-            applied: None,
-            kubeconfig: self.connection.kubeconfig.clone(),
-        })
+            journaled: HashSet::new(),
+        }
     }
 }
 
@@ -176,11 +189,9 @@ pub struct KubernetesRestore<'p> {
     pub plan: KubePlan,
     /// The objects that are not in the backup and are not deleted.
     kept_extras: Vec<ExtraItem>,
-    on_conflict: ConflictPolicy,
-    safety_directory: Option<PathBuf>,
+    options: KubeOptions,
     wait: Option<Duration>,
     applied: Option<AppliedPlan>,
-    kubeconfig: Option<PathBuf>,
 }
 
 impl KubernetesRestore<'_> {
@@ -273,7 +284,9 @@ impl TargetRestore for KubernetesRestore<'_> {
 
     fn dry_run<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<TargetReport>> {
         Box::pin(async move {
-            apply::validation::validate(&mut self.plan, self.on_conflict, run).await.map(Some)
+            apply::validation::validate(&mut self.plan, self.options.on_conflict, run)
+                .await
+                .map(Some)
         })
     }
 
@@ -288,8 +301,11 @@ impl TargetRestore for KubernetesRestore<'_> {
                 state.insert(object.path.as_bytes(), &live.reviewed_form(Some(object)));
             }
         }
-        for deletion in &self.plan.deletions {
+        for deletion in self.plan.deletions.iter().filter(|deletion| !deletion.is_indirect()) {
             state.insert(&deletion.name.path(), &deletion.live.reviewed_form(None));
+        }
+        for object in &self.plan.pruned_objects {
+            state.insert(&object.name.path(), &object.live.reviewed_form(None));
         }
         Box::pin(async move { Ok(state) })
     }
@@ -315,7 +331,7 @@ impl TargetRestore for KubernetesRestore<'_> {
                     info.cluster_name, info.sequence
                 ))));
             }
-            let directory = self.safety_directory.as_deref().unwrap_or(Path::new("."));
+            let directory = self.options.safety_directory.as_deref().unwrap_or(Path::new("."));
             let file = undo::safety::create_safety_file(self.point, &self.plan, directory).await?;
             Ok(Some(SafetyCopy::File(file)))
         })
@@ -332,7 +348,8 @@ impl TargetRestore for KubernetesRestore<'_> {
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             self.plan.api.write_log = Some(run.writes.clone());
-            self.applied = Some(apply::apply(&self.plan, self.on_conflict, false, run).await?);
+            self.applied =
+                Some(apply::apply(&self.plan, self.options.on_conflict, false, run).await?);
             Ok(())
         })
     }
@@ -344,7 +361,7 @@ impl TargetRestore for KubernetesRestore<'_> {
             let Some(mut applied) = self.applied.take() else { return Ok(TargetReport::default()) };
             let compared = apply::compare(&self.plan, &mut applied).await;
             let restored = applied.restored(&self.plan);
-            let (mut readiness, mut notes) = (None, Vec::new());
+            let (mut readiness, mut notes, mut remarks) = (None, Vec::new(), Vec::new());
             if let Some(timeout) = self.wait {
                 let waiter = wait::ReadinessWaiter {
                     api: &self.plan.api,
@@ -355,10 +372,10 @@ impl TargetRestore for KubernetesRestore<'_> {
                     readiness.insert(waiter.wait(restored, timeout, &*run.progress).await),
                 );
             } else {
-                notes.push("Readiness was not checked. To check it, pass --wait.".to_owned());
+                remarks.push("Readiness was not checked. To check it, pass --wait.".to_owned());
             }
             let mut report =
-                TargetReport { readiness, notes, ..applied.report(&self.plan, compared) };
+                TargetReport { readiness, notes, remarks, ..applied.report(&self.plan, compared) };
             if let Some(secret) =
                 self.plan.key_secret_index().map(|index| &self.plan.objects[index])
                 && report

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use point::restore::{MissingAgent, OmissionReason, PlannedItemView, RestoreAction};
+use point::restore::{DATA_LOSS, MissingAgent, OmissionReason, PlannedItemView, RestoreAction};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
@@ -19,7 +19,9 @@ use crate::restore::rules::order::KubeRestorePhase;
 pub struct PlannedObject {
     /// The object's path in the target: `group/Kind/namespace/name`.
     pub path: String,
-    pub action: RestoreAction,
+    /// Planning changes it only through [`Self::propose`].
+    pub(super) action: RestoreAction,
+    pub(super) ground: ActionGround,
     /// Human-readable reason for the action.
     pub(super) reason: String,
     pub(super) name: ObjectName,
@@ -76,6 +78,25 @@ pub struct PlannedObject {
     pub(super) adapted: ObjectAdaptation,
 }
 
+/// The grounds for proposing an action, weakest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ActionGround {
+    /// The comparison with the live object, and the conflict policy.
+    Comparison,
+    /// The difference is only a step that is left to do, as after an interrupted restore.
+    Completion,
+    /// The object cannot be written, or is managed elsewhere.
+    Obstacle,
+    /// The cluster would delete data in response to the write.
+    DataLoss,
+    /// The object was being deleted. An earlier backup has it intact, unless it is also omitted.
+    Terminating,
+    /// The object is restored only when it is selected by name.
+    Omission,
+    /// The object is not part of the restore, even if it matches the backup.
+    Exclusion,
+}
+
 /// The plan of a Kubernetes restore.
 pub struct KubePlan {
     /// Sorted by name.
@@ -98,9 +119,48 @@ pub struct KubePlan {
     pub(super) warnings: Vec<String>,
     pub(super) deletions: Vec<PlannedDeletion>,
     pub(super) status_pauses: Vec<StatusPause>,
+    /// The objects that are not written, but lose fields under a restored CRD.
+    pub(super) pruned_objects: Vec<PrunedObject>,
+    /// The reasons why overwritten objects must not be deleted and created again.
+    pub(super) recreation_obstacles: HashMap<ObjectName, String>,
 }
 
 impl KubePlan {
+    /// Creates a plan that changes nothing.
+    pub(super) fn new(api: KubeApi, kinds: ServedKinds, cluster_uid: Option<String>) -> Self {
+        Self {
+            objects: Vec::new(),
+            cluster: api.name().to_owned(),
+            cluster_uid,
+            validation: KubeValidation::default(),
+            left_out: Vec::new(),
+            definitions: HashSet::new(),
+            waves: Vec::new(),
+            api,
+            kinds,
+            key_secret: None,
+            own_releases: SkippedReleases::default(),
+            warnings: Vec::new(),
+            deletions: Vec::new(),
+            status_pauses: Vec::new(),
+            pruned_objects: Vec::new(),
+            recreation_obstacles: HashMap::new(),
+        }
+    }
+
+    /// Returns the index of a planned object.
+    pub(super) fn index_of(&self, name: &ObjectName) -> Option<usize> {
+        self.objects.binary_search_by(|object| object.name.cmp(name)).ok()
+    }
+
+    /// Adds a deletion. If the object is in the backup, it is no longer restored.
+    pub(super) fn add_deletion(&mut self, deletion: PlannedDeletion) {
+        if let Some(index) = self.index_of(&deletion.name) {
+            self.objects[index].exclude(Some(&format!("it is deleted: {}", deletion.reason)));
+        }
+        self.deletions.push(deletion);
+    }
+
     /// Returns the planned items with their wave indexes.
     pub(super) fn planned(&self) -> impl Iterator<Item = PlannedItemView<'_>> {
         let waves = self.wave_of_each();
@@ -139,7 +199,7 @@ impl PlannedObject {
             kind: "object",
             action: self.action,
             reason: &self.reason,
-            cause: None,
+            cause: self.cause(),
             changes: &[],
             bytes: self.bytes.len() as u64,
             is_written: self.action.writes(),
@@ -180,12 +240,57 @@ impl PlannedObject {
         }
     }
 
-    /// Skips the object although it could be restored.
-    pub(super) fn skip(&mut self, reason: &str) {
-        self.action = RestoreAction::Skip;
-        self.left_out = Some(OmissionReason::Unnamed);
-        self.reason =
+    /// Sets the action, unless the current one has a stronger ground. An object that matches the
+    /// backup is not written, so only an exclusion changes its action. Returns whether it was set.
+    pub(super) fn propose(
+        &mut self,
+        ground: ActionGround,
+        action: RestoreAction,
+        reason: impl Into<String>,
+    ) -> bool {
+        let is_settled = self.action == RestoreAction::Unchanged
+            && (ActionGround::Obstacle..ActionGround::Exclusion).contains(&ground);
+        let is_accepted = ground >= self.ground && !is_settled;
+        if is_accepted {
+            (self.ground, self.action, self.reason) = (ground, action, reason.into());
+        }
+        is_accepted
+    }
+
+    /// Proposes to skip the object although it could be restored.
+    pub(super) fn skip(&mut self, ground: ActionGround, reason: &str) {
+        let reason =
             format!("{reason}; to restore it anyway, name it as KIND/NAME or with --include");
+        if self.propose(ground, RestoreAction::Skip, reason) {
+            self.left_out = Some(match ground {
+                ActionGround::Terminating => OmissionReason::Ending,
+                _ => OmissionReason::Unnamed,
+            });
+        }
+    }
+
+    /// Skips the object in any case. Without a `reason`, it keeps its current one.
+    pub fn exclude(&mut self, reason: Option<&str>) {
+        let reason = reason.unwrap_or(&self.reason).to_owned();
+        self.propose(ActionGround::Exclusion, RestoreAction::Skip, reason);
+    }
+
+    pub const fn action(&self) -> RestoreAction {
+        self.action
+    }
+
+    /// Returns whether the write is held back because the cluster would delete data in response.
+    pub(crate) fn would_lose_data(&self) -> bool {
+        self.ground == ActionGround::DataLoss
+    }
+
+    pub(super) fn cause(&self) -> Option<&'static str> {
+        self.would_lose_data().then_some(DATA_LOSS)
+    }
+
+    /// Returns the object as it will be in the target.
+    pub(super) fn value(&self) -> Value {
+        serde_json::from_slice(&self.bytes).unwrap_or_default()
     }
 
     pub(super) const fn is_copy(&self) -> bool {
@@ -299,7 +404,15 @@ pub(super) struct SkippedReleases {
     pub(super) missing_agent: Option<MissingAgent>,
 }
 
-/// A live object that the restore saves and then deletes, along with its dependents.
+/// An object that loses fields, which the restore saves first.
+pub(super) struct PrunedObject {
+    pub(super) name: ObjectName,
+    pub(super) live: LiveObject,
+    /// The normalized object without those fields.
+    pub(super) remainder: Zeroizing<Vec<u8>>,
+}
+
+/// A live object that the restore saves, and that it or the cluster then deletes.
 #[derive(Debug, Clone)]
 pub(super) struct PlannedDeletion {
     pub(super) name: ObjectName,
@@ -309,7 +422,7 @@ pub(super) struct PlannedDeletion {
     pub(super) time: DeletionTime,
     /// Human-readable reason for the deletion.
     pub(super) reason: String,
-    /// The restored objects for which an operator rule requires the deletion, if any.
+    /// The objects whose write or deletion leads to this deletion, if any.
     pub(super) causes: Vec<ObjectName>,
 }
 
@@ -318,6 +431,12 @@ pub(super) struct PlannedDeletion {
 pub(super) enum DeletionTime {
     BeforeWrites,
     AfterWrites,
+    /// After the objects that it contains.
+    Last,
+    /// The cluster deletes it once one of its causes is written or deleted.
+    WithCause,
+    /// The cluster deletes it if its cause has to be recreated.
+    WithRecreation,
 }
 
 /// A patch to a live object's status that lasts for the duration of the restore.

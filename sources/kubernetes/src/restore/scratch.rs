@@ -6,8 +6,8 @@ use ::kube::api::{ListParams, Request};
 use bundle::Item;
 use point::opened::OpenedPoint;
 use point::restore::{
-    ConflictPolicy, PlannedItemView, RestoreAction, RestoreError, RestoreOptions, RestoreStep,
-    RestoreTarget, TargetFit, TargetRestore,
+    ConflictPolicy, PlannedItemView, RestoreError, RestoreOptions, RestoreStep, RestoreTarget,
+    TargetFit, TargetRestore,
 };
 use proto_types::Code;
 use serde_json::Value;
@@ -117,7 +117,7 @@ impl RestoreTarget for ScratchCluster {
             }
             for object in &mut restore.plan.objects {
                 if !self.allows_workloads && !is_inert(&object.name.kind, &object.bytes) {
-                    (object.action, object.reason) = (RestoreAction::Skip, HELD_BACK.to_owned());
+                    object.exclude(Some(HELD_BACK));
                 }
             }
             Ok(Box::new(restore) as Box<dyn TargetRestore>)

@@ -108,6 +108,19 @@ impl<'p> NeuVectorRestoreInput<'p> {
         run: &RestoreRun<'_>,
     ) -> Result<Option<SafetyCopy>, RestoreError> {
         let secret = connection.secret().await?.map(|live| live.secret);
+        let taken = self.safety_source(export, secret, connection);
+        let directory = self.request.safety_directory.clone().unwrap_or_else(|| ".".into());
+        source_http::write_safety_file(self.point, &directory, TARGET_NAME, taken, &run.progress)
+            .await
+    }
+
+    /// Returns the content of a safety file with this configuration and store Secret.
+    pub(super) fn safety_source(
+        &self,
+        export: Export,
+        secret: Option<StoreSecret>,
+        connection: &NeuVectorConnection<'_>,
+    ) -> ExportSource {
         let installation = NeuVectorInstallation {
             route: connection.cluster.route.clone(),
             cluster: connection.uid.clone(),
@@ -123,9 +136,6 @@ impl<'p> NeuVectorRestoreInput<'p> {
             api_key: connection.target.key.clone().or(api_key),
             admin_key,
         };
-        let taken = ExportSource::new(SafetyFile::SOURCE, &installation, backup);
-        let directory = self.request.safety_directory.clone().unwrap_or_else(|| ".".into());
-        source_http::write_safety_file(self.point, &directory, TARGET_NAME, taken, &run.progress)
-            .await
+        ExportSource::new(SafetyFile::SOURCE, &installation, backup)
     }
 }

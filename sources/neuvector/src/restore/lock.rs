@@ -7,8 +7,8 @@ use std::time::Duration;
 use point::history::HistoryItemFilter;
 use point::opened::OpenedPoint;
 use point::restore::{
-    Fence, ItemDifference, PlannedItemView, RestoreError, RestoreRun, RestoreStep, ReviewedState,
-    SafetyCopy, TargetReport, TargetRestore,
+    Fence, ItemDifference, JournalRecord, PlannedItemView, RestoreError, RestoreRun, RestoreStep,
+    ReviewedState, SafetyCopy, TargetReport, TargetRestore,
 };
 use proto::env::{BoxFuture, Env};
 use proto_types::Code;
@@ -187,6 +187,10 @@ impl TargetRestore for ExclusiveRestore<'_> {
             }
             saved
         })
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        self.inner.journal_plan()
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {

@@ -104,6 +104,10 @@ impl RestoreTarget for NeuVectorTarget {
         NeuVectorInstallation::of(item).map_or(TargetFit::Never, |_| TargetFit::Home)
     }
 
+    fn kube_connection(&self) -> Option<&KubeConnection> {
+        Some(&self.connection)
+    }
+
     fn plan<'a>(
         &'a self,
         point: &'a OpenedPoint,

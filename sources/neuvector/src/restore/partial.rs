@@ -8,8 +8,8 @@ use neuvector_format::{
     PartialRestoreEntry, endpoint,
 };
 use point::restore::{
-    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
-    RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
+    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
 };
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
@@ -249,7 +249,7 @@ impl PartialNeuVectorRestore<'_> {
                 ImportOutcome::Done | ImportOutcome::Unknown => {}
             }
         }
-        report.notes.push("all users were logged out of the NeuVector console".to_owned());
+        report.remarks.push("all users were logged out of the NeuVector console".to_owned());
         Ok(report)
     }
 
@@ -347,6 +347,12 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
                 }
             }
         })
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        let (export, secret) = (self.part.wanted.clone(), self.input.backup.secret.clone());
+        let written = self.input.safety_source(export, secret, &self.connection);
+        Box::pin(async { JournalRecord::of_server_items(self, written).map(Some) })
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {

@@ -122,10 +122,11 @@ impl NeuVectorResources<'_> {
         };
         for object in &mut objects.plan.objects {
             // An existing CRD belongs to the installed chart.
-            let stays = matches!(object.action, RestoreAction::Overwrite | RestoreAction::Conflict)
-                && !object.path.starts_with(GROUP);
+            let stays =
+                matches!(object.action(), RestoreAction::Overwrite | RestoreAction::Conflict)
+                    && !object.path.starts_with(GROUP);
             if stays || object.was_terminating() {
-                object.action = RestoreAction::Skip;
+                object.exclude(None);
             }
         }
         Ok(Some(objects))
@@ -196,8 +197,8 @@ impl NeuVectorResources<'_> {
         }
         // A resource that was edited after the plan was confirmed is kept.
         for object in &mut objects.plan.objects {
-            if object.action == RestoreAction::Conflict {
-                object.action = RestoreAction::Skip;
+            if object.action() == RestoreAction::Conflict {
+                object.exclude(None);
             }
         }
         objects.apply(run).await?;

@@ -33,7 +33,7 @@ struct LiveConfigItem {
 pub(super) struct PlannedConfigItem {
     pub(super) line: ServerPlanEntry,
     pub(super) failure: Option<String>,
-    item: ConfigItem,
+    pub(super) item: ConfigItem,
     live: Option<LiveConfigItem>,
 }
 
@@ -235,12 +235,10 @@ impl ConfigItemClient<'_> {
         let Some(live) = self.read().await? else { return Ok(()) };
         let ConfigItem { kind, mount, fields, .. } = self.item;
         let (wanted, methods) = (self.aliases(), self.auth_methods().await?);
-        let (aliases, KvClient { server, token }) =
-            (format!("{mount}{}-alias", kind.as_str()), self.vault);
+        let aliases = format!("{mount}{}-alias", kind.as_str());
         for (alias, id) in &live.aliases {
             if !wanted.iter().any(|of| (&of.mount, &of.name) == (&alias.mount, &alias.name)) {
-                let path = format!("{aliases}/id/{id}");
-                server.request(http::Method::DELETE, &path, Some(token)).send().await?.ok()?;
+                self.vault.delete_path(&format!("{aliases}/id/{id}")).await?;
             }
         }
         for alias in wanted.iter().filter(|alias| !live.aliases.contains_key(alias)) {
@@ -334,6 +332,14 @@ impl PlannedConfigItem {
         let live = self.live.as_ref().filter(|_| self.line.action == RestoreAction::Overwrite)?;
         let (id, fields) = (live.id.clone(), live.fields.clone());
         Some(ConfigItem { id, fields, member_of: BTreeSet::new(), ..self.item.clone() })
+    }
+
+    /// Deletes the item, unless it has changed since planning.
+    pub(super) async fn delete(&self, vault: &KvClient) -> Result<(), String> {
+        if self.client(vault).read().await.map_err(|error| error.to_string())? != self.live {
+            return Err(MODIFIED.to_owned());
+        }
+        vault.delete_path(&self.line.path).await.map_err(|error| error.to_string())
     }
 
     /// Reads the item back. Returns its report, and whether it was compared.

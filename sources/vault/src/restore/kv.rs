@@ -279,6 +279,25 @@ impl KvClient {
         Ok(live)
     }
 
+    /// Sends a DELETE request.
+    pub(super) async fn delete_path(&self, path: &str) -> Result<(), ServerError> {
+        let request = self.server.request(http::Method::DELETE, path, Some(&self.token));
+        request.send().await?.ok().map(drop)
+    }
+
+    /// Deletes a secret that is still as `planned`. A versioned engine keeps its history.
+    pub(super) async fn delete(
+        &self,
+        place: &KvSecretLocation,
+        planned: &LiveKvSecret,
+    ) -> Result<(), KvWriteError> {
+        let now = self.read(place).await?;
+        if now.current != planned.current || !now.has_data(planned.data.as_deref()) {
+            return Err(KvWriteError::Modified);
+        }
+        Ok(self.delete_path(&place.api_path("data")).await?)
+    }
+
     /// Returns whether the engine still has this version of a secret, even if it is deleted.
     pub(super) async fn has_version(
         &self,

@@ -72,6 +72,10 @@ impl RestoreTarget for VaultTarget {
         source_http::fit(item, is_vault_origin)
     }
 
+    fn kube_connection(&self) -> Option<&KubeConnection> {
+        Some(&self.connection)
+    }
+
     fn plan<'a>(
         &'a self,
         point: &'a OpenedPoint,

@@ -4,21 +4,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use point::restore::{
-    ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
-    TargetRestore, WriteLog, WriteResult,
+    ItemDifference, ItemOutcome, ItemReport, JournalRecord, OmissionReason, PlannedItemView,
+    RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile,
+    TargetReport, TargetRestore, WriteLog, WriteResult,
 };
 use point::text::escape::plain;
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use source_http::{
-    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotEntryRecord, SnapshotSource,
-    blocking, refusal, unusable_snapshot,
+    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotSource, blocking, refusal,
+    unusable_snapshot,
 };
 use vault_format::vault::{
-    ConfigItem, ConfigItemKind, KvSecret, KvSecretVersion, KvVersionState, VaultMount,
+    ConfigItem, ConfigItemKind, KvSecret, KvSecretVersion, KvSettings, KvVersionState, VaultMount,
 };
 use zeroize::Zeroizing;
 
@@ -275,7 +277,52 @@ async fn token(
     ))
 }
 
+impl PlannedSecret {
+    /// Returns the path, and a secret with one version and the live metadata.
+    fn with_data(&self, data: Option<Box<RawValue>>) -> (String, KvSecret) {
+        let (number, state) = (self.live.current.max(1), KvVersionState::There);
+        let version = KvSecretVersion { number, created_ms: None, state, is_expiring: false, data };
+        let secret = KvSecret {
+            mount: self.secret.mount.clone(),
+            kv_version: if self.place.is_versioned { 2 } else { 1 },
+            current: number,
+            versions: vec![version],
+            custom_metadata: self.live.custom_metadata.clone(),
+            keeping: self.live.keeping.unwrap_or(match self.live.current {
+                0 => KvSettings::default(),
+                _ => self.secret.keeping,
+            }),
+            ..KvSecret::default()
+        };
+        (self.decision.line.path.clone(), secret)
+    }
+}
+
 impl VaultSecretsRestore<'_> {
+    /// Returns the content of a safety file with these items.
+    fn safety_source(
+        &self,
+        secrets: BTreeMap<String, KvSecret>,
+        config_items: BTreeMap<String, ConfigItem>,
+    ) -> SnapshotSource {
+        let about = "secrets of Vault that a restore overwrote".to_owned();
+        let mut taken =
+            SnapshotSource::new(SafetyFile::SOURCE, &self.connection.origin(None), about);
+        for (path, secret) in &secrets {
+            taken.add_record(path.as_str(), records::secret_record(secret));
+        }
+        for (path, item) in &config_items {
+            taken.add_record(path.as_str(), records::config_item_record(item));
+        }
+        let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
+        let kept = SelectedSecrets { cluster_id, mounts, secrets, config_items };
+        taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
+        if self.is_own {
+            taken.add_key(KEYS, self.connection.of_point.bytes());
+        }
+        taken
+    }
+
     fn all_lines(&self) -> impl Iterator<Item = &ServerPlanEntry> {
         self.lines
             .iter()
@@ -439,51 +486,42 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
-            let about = "secrets of Vault that a restore overwrote".to_owned();
-            let mut taken =
-                SnapshotSource::new(SafetyFile::SOURCE, &self.connection.origin(None), about);
-            let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
-            let mut kept = SelectedSecrets { cluster_id, mounts, ..SelectedSecrets::default() };
-            for PlannedSecret { secret, place, live, decision, .. } in &self.secrets {
-                if decision.line.action != RestoreAction::Overwrite {
-                    continue;
-                }
-                let (number, data) = (live.current.max(1), live.data.clone());
-                let secret = KvSecret {
-                    mount: secret.mount.clone(),
-                    kv_version: if place.is_versioned { 2 } else { 1 },
-                    current: number,
-                    versions: vec![KvSecretVersion {
-                        number,
-                        created_ms: None,
-                        state: KvVersionState::There,
-                        is_expiring: false,
-                        data,
-                    }],
-                    custom_metadata: live.custom_metadata.clone(),
-                    keeping: live.keeping.unwrap_or(secret.keeping),
-                    ..KvSecret::default()
-                };
-                let record: SnapshotEntryRecord = records::secret_record(&secret);
-                taken.add_record(decision.line.path.as_str(), record);
-                kept.secrets.insert(decision.line.path.clone(), secret);
-            }
-            for one in &self.config_items {
-                if let Some(item) = one.overwritten() {
-                    let record = records::config_item_record(&item);
-                    taken.add_record(one.line.path.as_str(), record);
-                    kept.config_items.insert(one.line.path.clone(), item);
-                }
-            }
-            if kept.secrets.is_empty() && kept.config_items.is_empty() {
+            let overwritten = self.secrets.iter();
+            let overwritten =
+                overwritten.filter(|one| one.decision.line.action == RestoreAction::Overwrite);
+            let secrets = overwritten.map(|one| one.with_data(one.live.data.clone()));
+            let items = self.config_items.iter();
+            let items = items.filter_map(|one| Some((one.line.path.clone(), one.overwritten()?)));
+            let (secrets, items): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                (secrets.collect(), items.collect());
+            if secrets.is_empty() && items.is_empty() {
                 return Ok(None);
             }
-            taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
-            if self.is_own {
-                taken.add_key(KEYS, self.connection.of_point.bytes());
-            }
+            let taken = self.safety_source(secrets, items);
             self.source.write_safety_file(KIND.name, taken, &run.progress).await
         })
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        let written = self.secrets.iter().filter(|one| one.decision.line.action.writes());
+        let secrets = written.map(|one| match one.decision.has_metadata {
+            true => (one.decision.line.path.clone(), one.secret.clone()),
+            false => one.with_data(one.secret.version(self.version).and_then(|it| it.data.clone())),
+        });
+        let items = self.config_items.iter().filter(|one| one.line.action.writes());
+        let items = items.map(|one| (one.line.path.clone(), one.item.clone()));
+        let written = self.safety_source(secrets.collect(), items.collect());
+        Box::pin(async { JournalRecord::of_server_items(self, written).map(Some) })
+    }
+
+    fn deletion<'a>(&'a self, path: &str) -> Option<LocalBoxFuture<'a, Result<(), String>>> {
+        if let Some(one) = self.config_items.iter().find(|one| one.line.path == path) {
+            return Some(Box::pin(one.delete(&self.kv)));
+        }
+        let one = self.secrets.iter().find(|one| one.decision.line.path == path)?;
+        Some(Box::pin(async move {
+            self.kv.delete(&one.place, &one.live).await.map_err(|error| error.to_string())
+        }))
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {

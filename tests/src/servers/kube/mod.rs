@@ -162,6 +162,11 @@ impl KubeServer {
     /// dependents, binds PVCs to volumes, fills in ServiceAccount token Secrets, and tracks quotas
     /// and Service CIDRs.
     pub fn start_controllers(&mut self) {
+        self.start_controllers_with(&[]);
+    }
+
+    /// Starts the controller manager with further controllers.
+    pub fn start_controllers_with(&mut self, more: &[&str]) {
         let key = self.plane().path("accounts.key");
         let mut command = self.plane().command("kube-controller-manager");
         command.args([
@@ -172,7 +177,8 @@ impl KubeServer {
              persistentvolume-binder-controller,persistentvolume-protection-controller,\
              persistentvolumeclaim-protection-controller,serviceaccount-token-controller,\
              resourcequota-controller,service-cidr-controller"
-                .to_owned(),
+                .to_owned()
+                + &more.iter().flat_map(|name| [",", name]).collect::<String>(),
             format!("--service-account-private-key-file={}", key.display()),
             // The default interval for binding PVCs is 15 seconds.
             "--pvclaimbinder-sync-period=1s".to_owned(),

@@ -220,7 +220,8 @@ impl AutoRestoreJob {
         // excludes.
         let is_kept = |object: &&PlannedObject| {
             let exists =
-                matches!(object.action, RestoreAction::Unchanged | RestoreAction::Overwrite);
+                matches!(object.action(), RestoreAction::Unchanged | RestoreAction::Overwrite)
+                    || object.would_lose_data();
             // Ignore PersistentVolumes, which are included with their PVCs and wait for them.
             let is_its_own = self.controller.objects.matches(object.path.as_bytes());
             exists && is_its_own && !self.controller.defaults.matches(object.path.as_bytes())
@@ -251,14 +252,18 @@ impl AutoRestoreJob {
                 let may_overwrite = is_default
                     && !object.replaces_store_secret()
                     && !(is_again && before.has_other(object));
+                let planned = object.action();
                 let action = match object.was_terminating() {
                     true => RestoreAction::Skip,
-                    false => unfinished.restrict(&object.path, object.action, may_overwrite),
+                    false => unfinished.restrict(&object.path, planned, may_overwrite),
                 };
                 left_alone += usize::from(
-                    object.action == RestoreAction::Overwrite && action != object.action,
+                    planned == RestoreAction::Overwrite && action != planned
+                        || object.would_lose_data(),
                 );
-                object.action = action;
+                if action != planned {
+                    object.exclude(None);
+                }
             }
         }
         let begun = RestoreJournal::at(&self.state_dir);

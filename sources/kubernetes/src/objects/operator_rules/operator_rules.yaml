@@ -266,6 +266,11 @@ rules:
     when: {/metadata/name: [default]}
     skip: Traefik ignores the default TLS option or store if several namespaces have one
 
+  # Zalando's Postgres Operator sets no finalizer or owner reference by default.
+  - name: zalando-postgres
+    kinds: [acid.zalan.do/postgresql]
+    never_delete: its operator would delete the database's volumes
+
   # Fields for --map-image and --map-storage-class, from each project's CRDs. These rules have no other effect.
   - name: prometheus-operator-fields
     kinds:

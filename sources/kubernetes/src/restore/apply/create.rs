@@ -18,7 +18,7 @@ use crate::objects::managed_fields::{self, UNFINISHED_MANAGER};
 use crate::objects::name::KindName;
 use crate::objects::normalize;
 use crate::restore::plan::{LiveObject, PlannedObject};
-use crate::restore::rules::{applied_configuration, assigned_fields, schema_defaults};
+use crate::restore::rules::{applied_configuration, assigned_fields, decide, schema_defaults};
 
 /// The Pod field for debug containers. It can be set only through its subresource, not on creation.
 const EPHEMERAL_CONTAINERS: &str = "ephemeralContainers";
@@ -56,24 +56,24 @@ impl KubeObjectWriter<'_> {
         kind: &ServedKind,
         value: &Value,
     ) -> Result<Value, ApiFailure> {
+        let apply = || self.apply(&object.name, kind, value, None);
+        let create = async || apply().await.inspect(|made| self.api.log_created(made));
         let live = match kind.read(self.api, &object.name).await {
             // The conflict was with another object, such as a ResourceQuota's usage.
-            Err(ApiFailure::NotFound) => return self.apply(&object.name, kind, value, None).await,
+            Err(ApiFailure::NotFound) => return create().await,
             found => LiveObject::of(kind, found?),
         };
         let (now, wanted) =
             (live.value(), serde_json::from_slice(&object.bytes).unwrap_or_default());
-        let is_automatic = matches!(
-            (kind.name.group.as_str(), kind.name.kind.as_str(), object.name.name.as_str()),
-            ("", "ServiceAccount", "default") | ("", "ConfigMap", "kube-root-ca.crt")
-        );
-        if is_automatic
-            || live.matches(object, &object.bytes)
+        if decide::is_in_every_namespace(&object.name) {
+            return create().await;
+        }
+        if live.matches(object, &object.bytes)
             || schema_defaults::is_superset(&now, &wanted)
             // It has nothing that the backup lacks, such as a bare namespace or a placeholder Secret.
             || schema_defaults::contains_fields(&wanted, &now)
         {
-            return self.apply(&object.name, kind, value, None).await;
+            return apply().await;
         }
         Err(ApiFailure::Conflict(
             "it was created with other content after the restore was planned, and was not overwritten"
@@ -101,7 +101,8 @@ impl KubeObjectWriter<'_> {
             ..PatchParams::apply(manager)
         };
         let is_metadata_only = !needs_full_response(&kind.name);
-        match self.send_apply(&object.name, kind, &applied, &parameters, is_metadata_only).await {
+        let sent = self.send_apply(&object.name, kind, &applied, &parameters, is_metadata_only);
+        match sent.await.inspect(|created| self.api.log_created(created)) {
             Ok(created) if !is_metadata_only => Some(Ok(self
                 .complete(object, kind, value, created.clone())
                 .await
@@ -207,7 +208,11 @@ impl KubeObjectWriter<'_> {
             }
             Ok(request)
         };
-        self.api.write(&object.name, &operation, request).await
+        let created = self.api.write(&object.name, &operation, request).await?;
+        if !dry_run {
+            self.api.log_created(&created);
+        }
+        Ok(created)
     }
 }
 

@@ -1,24 +1,34 @@
 //! Deletes the objects that a plan lists for deletion, unless they have changed since.
 
+use std::collections::{BTreeMap, HashSet};
+
 use ::kube::api::{DeleteParams, Preconditions, Request};
 use futures::{StreamExt, stream};
-use point::restore::{ExtraItem, ItemOutcome, ItemReport, TargetReport};
+use point::restore::{ExtraItem, ItemOutcome, ItemReport, RestoreAction, TargetReport};
 use serde_json::Value;
 
 use super::writer::CONFLICTS_MAX;
+use super::{AppliedPlan, ObjectResult};
 use crate::KubeSelectionPolicy;
 use crate::api::kinds::ServedKind;
 use crate::api::{ApiFailure, KubeApi};
 use crate::backup::source;
 use crate::objects::name::ObjectName;
 use crate::restore::plan::{DeletionTime, KubePlan, LiveObject, PlannedDeletion};
-use crate::restore::rules::decide;
 
 const MAX_CONCURRENT_DELETIONS: usize = 16;
 
+impl LiveObject {
+    /// Converts an object, as the server returned it, for a safety file.
+    pub(crate) fn saved(kind: &ServedKind, name: &ObjectName, object: Value) -> Self {
+        let policy = KubeSelectionPolicy::default();
+        let whole = source::backup_content(&policy, kind, name, object.clone()).bytes;
+        Self { whole: Some(whole), ..Self::of(kind, object) }
+    }
+}
+
 impl PlannedDeletion {
-    /// Plans the deletion of `object`, as the server returned it. The caller first checks
-    /// [`decide::deletion_obstacle`].
+    /// Plans the deletion of `object`, as the server returned it.
     pub(crate) fn new(
         kind: &ServedKind,
         name: ObjectName,
@@ -26,10 +36,33 @@ impl PlannedDeletion {
         time: DeletionTime,
         reason: &str,
     ) -> Self {
-        let policy = KubeSelectionPolicy::default();
-        let whole = source::backup_content(&policy, kind, &name, object.clone()).bytes;
-        let live = LiveObject { whole: Some(whole), ..LiveObject::of(kind, object) };
+        let live = LiveObject::saved(kind, &name, object);
         Self { name, kind: kind.clone(), live, time, reason: reason.to_owned(), causes: Vec::new() }
+    }
+
+    /// Returns whether the cluster deletes the object, rather than the restore.
+    pub(crate) const fn is_indirect(&self) -> bool {
+        matches!(self.time, DeletionTime::WithCause | DeletionTime::WithRecreation)
+    }
+
+    /// Returns whether one of the deletion's causes was written, or is among the `deleted` paths.
+    fn is_caused(
+        &self,
+        plan: &KubePlan,
+        done: &BTreeMap<usize, ObjectResult>,
+        deleted: &HashSet<String>,
+    ) -> bool {
+        self.causes.iter().any(|cause| {
+            let outcome = plan.index_of(cause).and_then(|index| Some(done.get(&index)?.outcome));
+            match outcome {
+                Some(ItemOutcome::Recreated) => true,
+                _ if self.time == DeletionTime::WithRecreation => false,
+                Some(ItemOutcome::Created | ItemOutcome::Overwritten | ItemOutcome::NotEqual) => {
+                    true
+                }
+                _ => deleted.contains(&cause.to_string()),
+            }
+        })
     }
 
     /// Returns the target-independent view of this deletion.
@@ -60,9 +93,8 @@ impl PlannedDeletion {
                 Err(ApiFailure::NotFound) => return Ok(()),
                 Err(failure) => return Err(format!("it could not be deleted: {failure}")),
             };
-            let is_protected = decide::deletion_obstacle(&self.kind.name, &now).is_some();
             let now = LiveObject::of(&self.kind, now);
-            if is_protected || now.uid != self.live.uid || now.bytes != self.live.bytes {
+            if now.uid != self.live.uid || now.bytes != self.live.bytes {
                 break;
             }
             version = now.version;
@@ -97,12 +129,37 @@ impl DeletionResults {
         }
     }
 
-    /// Cancels the deletions that follow the writes. Objects that were not restored may still need
-    /// the ones that are not in the backup.
-    pub(crate) fn cancel_pruning(&mut self, plan: &KubePlan) {
-        for deletion in plan.deletions.iter().filter(|it| it.time == DeletionTime::AfterWrites) {
-            let note = "pruning requires that all other objects are restored";
-            self.fail(deletion, note.to_owned());
+    /// Performs the deletions that follow the writes, and records those that the cluster performs.
+    /// After a failure, the remaining objects may still be needed.
+    pub(crate) async fn finish(
+        &mut self,
+        plan: &KubePlan,
+        done: &BTreeMap<usize, ObjectResult>,
+        dry_run: bool,
+    ) {
+        // A conflict occurs only in a dry run, which then validates the deletions as usual.
+        let is_conflict = |index: usize| plan.objects[index].action == RestoreAction::Conflict;
+        let has_failed = done.iter().any(|(index, it)| it.outcome.is_bad() && !is_conflict(*index));
+        for time in [DeletionTime::AfterWrites, DeletionTime::Last] {
+            let note = match time {
+                _ if has_failed => "nothing is deleted unless all other objects are restored",
+                DeletionTime::Last if !self.failed.is_empty() => {
+                    "it may contain an object that was not deleted"
+                }
+                _ => {
+                    self.run(plan, time, dry_run).await;
+                    continue;
+                }
+            };
+            let due = plan.deletions.iter().filter(|deletion| deletion.time == time);
+            due.for_each(|deletion| self.fail(deletion, note.to_owned()));
+        }
+        let deleted: HashSet<String> = self.deleted.iter().cloned().collect();
+        for deletion in plan.deletions.iter().filter(|deletion| deletion.is_indirect()) {
+            match deletion.is_caused(plan, done, &deleted) {
+                true => self.deleted.push(deletion.name.to_string()),
+                false => self.fail(deletion, format!("{} is unchanged", deletion.causes[0])),
+            }
         }
     }
 
@@ -118,6 +175,36 @@ impl DeletionResults {
         report.items.extend(self.failed);
         if !self.deleted.is_empty() {
             report.details.insert("deleted".to_owned(), self.deleted.into());
+        }
+    }
+}
+
+/// Removes a deletion from the plan and its prediction if none of its causes will occur, because
+/// they are skipped or the server rejects them.
+pub(crate) fn cancel_unneeded(plan: &mut KubePlan, predicted: &mut AppliedPlan) {
+    let mut planned = HashSet::new();
+    for deletion in std::mem::take(&mut plan.deletions) {
+        let path = deletion.name.to_string();
+        let is_caused =
+            deletion.causes.is_empty() || deletion.is_caused(plan, &predicted.done, &planned);
+        // An object can be deleted for two reasons.
+        if is_caused && planned.insert(path.clone()) {
+            plan.deletions.push(deletion);
+            continue;
+        }
+        let results = &mut predicted.deletions;
+        if let Some(index) = results.failed.iter().rposition(|it| it.path == path) {
+            results.failed.remove(index);
+        } else if let Some(index) = results.deleted.iter().position(|it| *it == path) {
+            results.deleted.remove(index);
+        }
+        let excluded = plan.index_of(&deletion.name);
+        if let Some(index) = excluded.filter(|_| deletion.time != DeletionTime::WithRecreation) {
+            let reason = format!("it is kept, because {} is not restored", deletion.causes[0]);
+            if let Some(result) = predicted.done.get_mut(&index) {
+                result.note.clone_from(&reason);
+            }
+            plan.objects[index].reason = reason;
         }
     }
 }

@@ -17,6 +17,7 @@ pub(crate) mod related_objects;
 pub(crate) mod server_defaults;
 pub(crate) mod status;
 pub(crate) mod validation;
+mod volume_data;
 mod write_log;
 mod writer;
 
@@ -59,6 +60,7 @@ pub(super) const MAX_CONCURRENT_WRITES: usize = 128;
 const MAX_CONCURRENT_KIB: u32 = 16 << 10;
 /// Timeout for a new CRD to be served, which normally takes seconds.
 const SERVED_DEADLINE: Duration = Duration::from_secs(60);
+const SCHEMA_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The results of applying a plan.
@@ -163,12 +165,7 @@ pub(super) async fn apply(
     work.resume_paused(&mut done).await;
     work.resume_related(pause_failures, &mut done).await;
     let kinds = work.kinds.read().await.clone();
-    // A conflict occurs only in a dry run, which then validates the deletions as usual.
-    let is_conflict = |place: usize| plan.objects[place].action == RestoreAction::Conflict;
-    match done.iter().any(|(place, result)| result.outcome.is_bad() && !is_conflict(*place)) {
-        true => deletions.cancel_pruning(plan),
-        false => deletions.run(plan, DeletionTime::AfterWrites, dry_run).await,
-    }
+    deletions.finish(plan, &done, dry_run).await;
     Ok(AppliedPlan { done, kinds, started, deletions })
 }
 
@@ -199,6 +196,7 @@ impl AppliedPlan {
             report.bytes_written += expected.map_or(0, |(_, bytes)| bytes.len() as u64);
             report.items.push(ItemReport { path, outcome, note, wave: waves[place] });
         }
+        volume_data::add_to(&mut report, plan);
         self.deletions.add_to(&mut report);
         report.advice = advice(&report, &waiting);
         if !waiting.is_empty() {
@@ -233,8 +231,8 @@ fn advice(report: &TargetReport, waiting: &[String]) -> Vec<String> {
     };
     if report.first_bad().is_some_and(is_denied) {
         advice.push(
-            "if an admission policy or webhook rejects objects that are older than it, delete it and \
-             restore both: it is restored last"
+            "an admission policy or webhook rejected it: ask for an exemption, or adapt the object \
+             with --transform"
                 .to_owned(),
         );
     }
@@ -526,6 +524,10 @@ impl PlanExecutor<'_> {
         let waited = places.iter().map(|place| &self.plan.objects[*place]);
         if !waited.into_iter().any(|object| object.action.writes()) {
             return;
+        }
+        // Until the server has loaded a changed schema, it prunes objects with the previous one.
+        if places.iter().any(|place| self.plan.objects[*place].action == RestoreAction::Overwrite) {
+            tokio::time::sleep(SCHEMA_DELAY).await;
         }
         let missing = |kinds: &ServedKinds| {
             let mut objects = self.plan.objects.iter().filter(|object| object.kind.is_none());

@@ -47,7 +47,10 @@ impl PlanExecutor<'_> {
                 "{message}; use --on-conflict recreate to delete and recreate it"
             )));
         }
-        if let Some(obstacle) = decide::deletion_obstacle(&kind.name, &live.value()) {
+        let of_others = || self.plan.recreation_obstacles.get(&object.name).cloned();
+        if let Some(obstacle) =
+            decide::deletion_obstacle(&kind.name, &live.value()).or_else(of_others)
+        {
             return Err(ObjectResult::failed(format!(
                 "{message}; it is not recreated, because {obstacle}"
             )));

@@ -10,13 +10,14 @@ use point::restore::RestoreAction;
 use serde_json::Value;
 
 use super::writer::CONFLICTS_MAX;
-use super::{AppliedPlan, MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
+use super::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use crate::api::kinds::{ServedKind, name_of};
 use crate::api::list::{ListEvent, ListSelector, Lister};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::json_fields;
 use crate::objects::name::ObjectName;
 use crate::objects::operator_rules::RelatedObjects;
+use crate::restore::KubeOptions;
 use crate::restore::plan::{DeletionTime, KubePlan, PlannedDeletion, StatusPause};
 use crate::restore::rules::decide;
 
@@ -26,7 +27,7 @@ const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Adds the deletions and status pauses that the written objects need, and their warnings. An automatic
 /// restore only warns, because it may change nothing except the objects that it is configured for.
-pub(crate) async fn add_to_plan(plan: &mut KubePlan, is_automatic: bool) {
+pub(in crate::restore) async fn add_to_plan(plan: &mut KubePlan, options: &KubeOptions) {
     let mut listed = HashMap::new();
     let mut seen = HashSet::new();
     let mut warnings: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -65,7 +66,7 @@ pub(crate) async fn add_to_plan(plan: &mut KubePlan, is_automatic: bool) {
                     }
                     continue;
                 }
-                if is_automatic {
+                if options.is_automatic {
                     warn(format!("an automatic restore does not change it, so {reason}"), &name);
                 } else if !related.delete {
                     let patch = Value::from(related.pause_status.clone());
@@ -75,7 +76,7 @@ pub(crate) async fn add_to_plan(plan: &mut KubePlan, is_automatic: bool) {
                     plan.status_pauses.push(StatusPause { name, kind, patch, cause });
                 } else if let Some(obstacle) = decide::deletion_obstacle(&kind.name, live) {
                     warn(format!("{reason}. It is not deleted, because {obstacle}"), &name);
-                } else {
+                } else if !options.journaled.contains(&name) {
                     plan_deletion(plan, &kind, name, live, &related, &cause);
                 }
             }
@@ -95,39 +96,11 @@ fn plan_deletion(
     cause: &ObjectName,
 ) {
     let reason = format!("otherwise {}", related.reason);
-    if let Ok(index) = plan.objects.binary_search_by(|object| object.name.cmp(&name)) {
-        let planned = &mut plan.objects[index];
-        if !matches!(planned.action, RestoreAction::Skip | RestoreAction::Unchanged) {
-            return;
-        }
-        (planned.action, planned.reason) =
-            (RestoreAction::Skip, format!("it is deleted, because {reason}"));
-    }
-    let time = DeletionTime::BeforeWrites;
-    let deletion = PlannedDeletion::new(kind, name, live.clone(), time, &reason);
-    plan.deletions.push(PlannedDeletion { causes: vec![cause.clone()], ..deletion });
-}
-
-/// Removes a deletion from the plan and its prediction if none of the objects that need it will be
-/// written, because they are skipped or the server rejects them.
-pub(crate) fn cancel_unneeded_deletions(plan: &mut KubePlan, predicted: &mut AppliedPlan) {
-    let written = predicted.restored(plan).into_iter().filter(|it| it.action.writes());
-    let written: HashSet<ObjectName> = written.map(|it| it.name.clone()).collect();
-    for deletion in std::mem::take(&mut plan.deletions) {
-        if deletion.causes.is_empty() || deletion.causes.iter().any(|it| written.contains(it)) {
-            plan.deletions.push(deletion);
-            continue;
-        }
-        let path = deletion.name.to_string();
-        predicted.deletions.deleted.retain(|it| *it != path);
-        predicted.deletions.failed.retain(|it| it.path != path);
-        if let Ok(index) = plan.objects.binary_search_by(|it| it.name.cmp(&deletion.name)) {
-            let reason = format!("it is kept, because {} is not restored", deletion.causes[0]);
-            if let Some(result) = predicted.done.get_mut(&index) {
-                result.note.clone_from(&reason);
-            }
-            plan.objects[index].reason = reason;
-        }
+    let action = plan.index_of(&name).map(|index| plan.objects[index].action);
+    if matches!(action, None | Some(RestoreAction::Skip | RestoreAction::Unchanged)) {
+        let time = DeletionTime::BeforeWrites;
+        let deletion = PlannedDeletion::new(kind, name, live.clone(), time, &reason);
+        plan.add_deletion(PlannedDeletion { causes: vec![cause.clone()], ..deletion });
     }
 }
 

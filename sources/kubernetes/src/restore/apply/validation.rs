@@ -50,7 +50,7 @@ pub(crate) async fn validate(
         plan.validation.is_read_only = true;
         predicted = apply::apply(plan, policy, true, run).await?;
     }
-    super::related_objects::cancel_unneeded_deletions(plan, &mut predicted);
+    super::deletions::cancel_unneeded(plan, &mut predicted);
     let mut validation = refine(plan, &predicted);
     if let Some(example) = forbidden {
         validation.unvalidated_reason =

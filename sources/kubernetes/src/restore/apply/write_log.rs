@@ -41,9 +41,17 @@ impl KubeApi {
         }
         response
     }
+
+    /// Records the UID of an object that the restore created, so that an undo deletes no other.
+    pub(crate) fn log_created(&self, object: &Value) {
+        if let Some((log, uid)) = self.write_log.as_ref().zip(object["metadata"]["uid"].as_str()) {
+            log.add_created(uid);
+        }
+    }
 }
 
 /// Returns whether a write may have taken effect despite this failure.
-pub(crate) const fn is_result_unknown(failure: &ApiFailure) -> bool {
+pub(crate) fn is_result_unknown(failure: &ApiFailure) -> bool {
     matches!(failure, ApiFailure::OutOfReach(_) | ApiFailure::Failed(_) | ApiFailure::Answer(_))
+        && !failure.is_throttled()
 }

@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 pub use self::layout::KubectlStep;
 use self::layout::Placement;
-use crate::config::select::names_object;
+use crate::config::select::{is_harmful_kind, is_mirror_kind, names_object};
 use crate::objects::catalog::KindCatalog;
 use crate::objects::name::ObjectName;
 use crate::objects::operator_rules::BUILT_IN;
@@ -105,7 +105,9 @@ pub async fn to_manifests(
     for (index, bytes) in contents(point, &selected).await? {
         let item = &items[index];
         let (name, object) = parse(item, &bytes).ok_or(KubeRestoreError::NotAnObject { index })?;
-        if !choice.matches_content(&bytes) || rollout::is_stateful_set_revision(&name.kind, &object)
+        if !choice.matches_content(&bytes)
+            || is_mirror_kind(&name.kind)
+            || rollout::is_stateful_set_revision(&name.kind, &object)
         {
             continue;
         }
@@ -186,6 +188,7 @@ fn is_secret(item: &Item, name: &ObjectName) -> bool {
 
 fn is_transient(name: &ObjectName, object: &Value) -> bool {
     run_detection::is_finished(&name.kind, object)
+        || is_harmful_kind(&name.kind)
         || BUILT_IN.matching(&name.kind, &[], object, false).iter().any(|rule| rule.skip.is_some())
 }
 

@@ -19,7 +19,7 @@ use crate::objects::name::{KindName, ObjectName};
 use crate::objects::operator_rules::{self, OperatorRule, OperatorRules, status_fields};
 use crate::objects::{json_fields, normalize};
 use crate::restore::apply::pause::is_patched;
-use crate::restore::plan::{ObjectAdaptation, PlannedObject, TemporaryPatch};
+use crate::restore::plan::{ActionGround, ObjectAdaptation, PlannedObject, TemporaryPatch};
 use crate::restore::rules::decide;
 use crate::restore::rules::helm_record::{self, HelmRecord};
 use crate::restore::{KubeOptions, KubeRestoreError, transform};
@@ -323,10 +323,9 @@ fn set_leaves_to_null(value: &mut Value) {
 pub(crate) fn finish(objects: &mut [PlannedObject], options: &KubeOptions) {
     for object in objects {
         if let Some(reason) = object.adapted.skip.clone()
-            && object.action != RestoreAction::Unchanged
             && !object.is_explicitly_selected(&options.choice.include)
         {
-            object.skip(&reason);
+            object.skip(ActionGround::Omission, &reason);
         }
         let adapted = &mut object.adapted;
         if let Some(pause) = &mut adapted.pause {

@@ -98,8 +98,7 @@ pub(crate) fn skip_agent_secrets(objects: &mut [PlannedObject]) {
         let backed_up: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
         let live = object.live.as_ref().map(|live| live.value()).unwrap_or_default();
         if [backed_up, live].iter().any(|value| is_agent_secret(&object.name.kind, value)) {
-            object.action = RestoreAction::Skip;
-            object.reason = "it holds the identity or key of a strongroom agent".to_owned();
+            object.exclude(Some("it holds the identity or key of a strongroom agent"));
         }
     }
 }
@@ -127,14 +126,9 @@ impl KubePlan {
         let Some(index) = self.key_secret_index() else { return };
         let object = &mut self.objects[index];
         match keyring {
-            Some(keyring) if keyring.is_read_only() => {
-                (object.action, object.reason) = (RestoreAction::Skip, PERSONAL_KEY.to_owned());
-            }
+            Some(keyring) if keyring.is_read_only() => object.exclude(Some(PERSONAL_KEY)),
             Some(keyring) => object.bytes = key_secret(&object.name, keyring),
-            None => {
-                object.action = RestoreAction::Skip;
-                object.reason = "the current cluster key is unknown".to_owned();
-            }
+            None => object.exclude(Some("the current cluster key is unknown")),
         }
     }
 }

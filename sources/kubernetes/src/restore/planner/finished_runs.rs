@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::objects::name::{KindName, ObjectName};
 pub(super) use crate::objects::run_detection::is_finished;
 use crate::restore::apply::status;
-use crate::restore::plan::{KubePlan, PlannedObject};
+use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
 use point::patterns::Patterns;
 use point::restore::RestoreAction;
 
@@ -65,7 +65,7 @@ pub(crate) fn skip_finished(
         match (object.action, object.is_explicitly_selected(include)) {
             // A live object without a status may be a new run, so do not write the old status.
             (RestoreAction::Unchanged, false) => object.status = None,
-            (_, false) => object.skip(SKIPPED_REASON),
+            (_, false) => object.skip(ActionGround::Omission, SKIPPED_REASON),
             (RestoreAction::Create, true) if object.remark.is_empty() => {
                 object.remark = RERUN_WARNING
             }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use point::opened::OpenedPoint;
-use point::restore::{ConflictPolicy, JournalRecord};
+use point::restore::ConflictPolicy;
 use serde_json::Value;
 
 use crate::api::kinds::{ServedKinds, name_of};
@@ -33,10 +33,6 @@ pub(crate) async fn reconcile(
     options: &KubeOptions,
     objects: &mut Vec<PlannedObject>,
 ) -> Vec<String> {
-    // An undo puts the records back exactly, and deletes those that the restore added.
-    if JournalRecord::is_stored_in(point) {
-        return Vec::new();
-    }
     let mut releases: BTreeMap<ObjectName, BTreeMap<u64, usize>> = BTreeMap::new();
     for (index, object) in objects.iter().enumerate().filter(|(_, it)| it.adapted.skip.is_none()) {
         if let Some((release, revision)) = revision_of(&object.name) {
@@ -44,12 +40,21 @@ pub(crate) async fn reconcile(
             releases.entry(release).or_default().insert(revision, index);
         }
     }
-    let mut warnings = missing_records(objects);
+    let mut warnings =
+        if options.journaled.is_empty() { missing_records(objects) } else { Vec::new() };
+    // An undo puts the records back exactly, unless Helm has added one since the restore.
+    let is_journaled = |release: &ObjectName, record: &Value| {
+        let name = text(&record["metadata"]["name"]).to_owned();
+        options.journaled.contains(&ObjectName { name, ..release.clone() })
+    };
     let lists: Vec<_> = releases.keys().map(|release| live_records(api, kinds, release)).collect();
     let live: Vec<_> = stream::iter(lists).buffered(MAX_CONCURRENT_LISTS).collect().await;
     let mut added = Vec::new();
     for ((release, planned), live) in releases.iter().zip(live) {
         let warning = match live {
+            Ok(live) if !live.is_empty() && live.values().all(|it| is_journaled(release, it)) => {
+                None
+            }
             Ok(live) => ReleaseHistory { point, options, kinds, planned, live }
                 .reconcile(objects, &mut added),
             Err(failure) => Some(format!("cannot check for newer revisions: {failure}")),

@@ -16,7 +16,7 @@ use crate::CLUSTER_ITEM;
 use crate::api::KubeApi;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize;
-use crate::restore::plan::{PlannedObject, SelectedObject};
+use crate::restore::plan::{ActionGround, PlannedObject, SelectedObject};
 use crate::restore::{KubeOptions, KubernetesTarget};
 use crate::vendor::{NEUVECTOR_LABELS, NEUVECTOR_STORE_SECRET};
 
@@ -137,7 +137,7 @@ pub(crate) async fn skip_if_in_use(
     for object in objects.iter_mut().filter(|object| object.replaces_store_secret()) {
         let namespace = object.name.namespace.clone().unwrap_or_default();
         if !api.pods(&namespace, NEUVECTOR_LABELS).await.is_ok_and(|pods| pods.is_empty()) {
-            object.skip(SKIPPED_REASON);
+            object.skip(ActionGround::Omission, SKIPPED_REASON);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::api::kinds::ServedKinds;
 use crate::api::list::{ListEvent, ListSelector, Lister};
 use crate::api::{KubeApi, RequestDescription};
 use crate::objects::name::{KindName, ObjectName};
-use crate::restore::plan::PlannedObject;
+use crate::restore::plan::{ActionGround, PlannedObject};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const BINDINGS: [&str; 2] = ["ClusterRoleBinding", "RoleBinding"];
@@ -44,7 +44,8 @@ pub(crate) async fn skip_self_revoking(
         };
         let wanted = serde_json::from_slice(&object.bytes).unwrap_or_default();
         if account.loses_permissions(&live.value(), &wanted) {
-            object.skip("overwriting it would remove RBAC permissions that this restore uses");
+            let reason = "overwriting it would remove RBAC permissions that this restore uses";
+            object.skip(ActionGround::Omission, reason);
         }
     }
 }
@@ -81,7 +82,7 @@ impl CallerIdentity {
 
     /// Returns the bindings that refer to this identity, and their roles. Bindings that cannot be
     /// listed are ignored.
-    async fn rbac_objects(
+    pub(crate) async fn rbac_objects(
         &self,
         api: &KubeApi,
         kinds: &ServedKinds,

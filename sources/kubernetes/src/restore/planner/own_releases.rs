@@ -19,7 +19,7 @@ use crate::api::KubeApi;
 use crate::objects::json_fields::{elements, text};
 use crate::objects::name::{KindName, ObjectName};
 use crate::restore::KubeOptions;
-use crate::restore::plan::{PlannedObject, SkippedReleases};
+use crate::restore::plan::{ActionGround, PlannedObject, SkippedReleases};
 use crate::restore::rules::decide;
 use crate::restore::rules::helm_record::{HelmRecord, revision_of};
 use crate::restore::scratch::AGENT_CERTIFICATE_KEY;
@@ -299,7 +299,7 @@ impl SkippedReleases {
     /// Skips the marked objects, whatever their state in the target.
     pub(crate) fn skip(&self, objects: &mut [PlannedObject]) {
         for object in objects.iter_mut().filter(|object| self.objects.contains(&object.name)) {
-            object.skip(SKIP_REASON);
+            object.skip(ActionGround::Exclusion, SKIP_REASON);
         }
     }
 }

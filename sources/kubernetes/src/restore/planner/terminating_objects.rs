@@ -5,13 +5,13 @@ use std::collections::{HashMap, HashSet};
 
 use bundle::ItemKind;
 use point::opened::OpenedPoint;
-use point::restore::{OmissionReason, RestoreAction, RestoreError, TerminatingItem, contents};
+use point::restore::{RestoreAction, RestoreError, TerminatingItem, contents};
 use proto_types::LogTime;
 use serde_json::Value;
 
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::terminating::{self, DeletionCandidate};
-use crate::restore::plan::{KubePlan, PlannedObject};
+use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
 use crate::restore::rules::order;
 
 /// Skips objects that were being deleted, directly or by cascade. If `are_named` is set, they are
@@ -31,11 +31,9 @@ pub(crate) fn skip_terminating(objects: &mut [PlannedObject], are_named: bool) {
         let Some(reason) = reason.filter(|_| object.action != RestoreAction::Unchanged) else {
             continue;
         };
-        // An object that is skipped for another reason would not be restored from any backup.
-        if !are_named && object.left_out.is_none() {
-            object.skip(reason);
-            object.left_out = Some(OmissionReason::Ending);
-        } else if are_named && object.remark.is_empty() {
+        if !are_named {
+            object.skip(ActionGround::Terminating, reason);
+        } else if object.remark.is_empty() {
             object.remark = reason;
         }
     }
@@ -48,7 +46,10 @@ impl KubePlan {
         let skipped = objects.filter(|it| it.was_ending && it.action != RestoreAction::Unchanged);
         let mut number = 0;
         for object in skipped {
-            object.skip("it was about to be deleted at the time of the backup");
+            object.skip(
+                ActionGround::Omission,
+                "it was about to be deleted at the time of the backup",
+            );
             number += 1;
         }
         number

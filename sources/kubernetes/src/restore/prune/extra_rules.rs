@@ -8,7 +8,6 @@ use point::label_selector::LabelSelector;
 use point::restore::RestoreItemSelection;
 use serde_json::{Value, json};
 
-use super::ownership::OwnershipGraph;
 use crate::api::kinds::ServedKind;
 use crate::api::secret::is_agent_secret;
 use crate::config::select::may_match;
@@ -17,6 +16,8 @@ use crate::objects::json_fields::text;
 use crate::objects::name::ObjectName;
 use crate::objects::{normalize, rollout};
 use crate::restore::apply::recreate_journal::RECORD_KEY;
+use crate::restore::consequences::deletion_rules::DeletionProposal;
+use crate::restore::consequences::ownership::OwnershipGraph;
 use crate::restore::planner::own_releases::has_own_label;
 use crate::restore::rules::filter::matches_labels;
 use crate::restore::rules::{decide, helm_record};
@@ -250,13 +251,11 @@ impl ExtraVerdicts {
         self.0.get(name) == Some(&ExtraVerdict::Prunable)
     }
 
-    /// Keeps each prunable object for which `reason` returns one. Returns whether there was any.
-    pub(crate) fn keep(&mut self, reason: impl Fn(&Self, &ObjectName) -> Option<String>) -> bool {
-        let kept = self.prunable().filter_map(|name| Some((name.clone(), reason(self, name)?)));
+    /// Keeps each prunable object for which `reason` returns one.
+    pub(crate) fn keep(&mut self, reason: impl Fn(&ObjectName) -> Option<String>) {
+        let kept = self.prunable().filter_map(|name| Some((name.clone(), reason(name)?)));
         let kept: Vec<(ObjectName, String)> = kept.collect();
-        let is_changed = !kept.is_empty();
         self.0.extend(kept.into_iter().map(|(name, reason)| (name, ExtraVerdict::Kept(reason))));
-        is_changed
     }
 
     /// Determines which objects the cluster really generated.
@@ -277,29 +276,14 @@ impl ExtraVerdicts {
         }
     }
 
-    /// Keeps the objects whose deletion would cascade to one that stays, and those whose controller
-    /// stays: it could replace them, for example with a new password.
-    pub(crate) fn keep_related(&mut self, graph: &OwnershipGraph) {
-        let reason = |verdicts: &Self, name: &ObjectName| {
-            let stays = |name: &ObjectName| {
-                !matches!(
-                    verdicts.0.get(name),
-                    Some(ExtraVerdict::Prunable | ExtraVerdict::Generated)
-                )
-            };
-            if let Some(owner) = graph.controller(name).filter(|owner| stays(owner)) {
-                return Some(format!("it is managed by {owner}, which is not deleted"));
-            }
-            if let Some(kind) = graph.controller_kind(name)
-                && graph.unlisted.contains_key(kind)
-            {
-                return Some(format!(
-                    "it is managed by an object of kind {kind}, which cannot be listed"
-                ));
-            }
-            graph.cascade_obstacle(graph.uid(name)?, stays)
-        };
-        while self.keep(reason) {}
+    /// Proposes to delete the prunable objects.
+    pub(crate) fn proposal(&self) -> DeletionProposal {
+        let kept = self.0.iter().filter_map(|(name, verdict)| match verdict {
+            ExtraVerdict::Kept(reason) => Some((name.clone(), reason.clone())),
+            _ => None,
+        });
+        let names = self.prunable().cloned().collect();
+        DeletionProposal { names, kept: kept.collect(), ..DeletionProposal::default() }
     }
 
     /// Keeps Helm's records, unless their release is newer than the backup and is deleted entirely.
@@ -321,7 +305,7 @@ impl ExtraVerdicts {
         };
         let remaining: HashSet<_> =
             self.0.keys().filter(has_leftovers).filter_map(release).collect();
-        self.keep(|_, name| {
+        self.keep(|name| {
             let release = release(name)?;
             if backed_up.contains(&release) {
                 return Some(

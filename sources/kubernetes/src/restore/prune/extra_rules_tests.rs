@@ -9,8 +9,9 @@ use point::restore::RestoreItemSelection;
 use serde_json::{Value, json};
 
 use super::extra_rules::{BackupScope, ExtraScope, ExtraVerdict, ExtraVerdicts, SourceScope};
-use super::ownership::{OwnershipGraph, OwnershipNode};
 use crate::objects::catalog::recorded_selection::RecordedSelection;
+use crate::restore::consequences::deletion_rules::DeletionRules;
+use crate::restore::consequences::ownership::{OwnershipGraph, OwnershipNode};
 use crate::{ApiFailure, KindCatalog, KindName, ObjectFilter, ObjectName, OperatorRules};
 
 /// The time of the backup, 2026-01-01T00:00:00Z.
@@ -100,7 +101,8 @@ impl Case {
             }
         }
         verdicts.check_generated(&graph);
-        verdicts.keep_related(&graph);
+        let kept = DeletionRules::new(&graph, &[], &verdicts.proposal()).kept();
+        verdicts.keep(|name| kept.get(name).cloned());
         verdicts
     }
 

@@ -4,33 +4,29 @@
 mod extra_rules;
 #[cfg(test)]
 mod extra_rules_tests;
-pub(crate) mod ownership;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bundle::{Item, ItemKind, ProofState};
-use futures::{StreamExt, stream};
 use point::opened::OpenedPoint;
 use point::restore::{ExtraItem, OmissionReason, RestoreAction};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::extra_rules::{
     AGENT_SECRET, BackupScope, ExtraScope, ExtraVerdict, ExtraVerdicts, OWN_OBJECT, SourceScope,
 };
-use self::ownership::{OwnershipGraph, may_be_dependent};
-use super::KubeOptions;
+use super::consequences::deletion_rules::DeletionRules;
+use super::consequences::ownership::OwnershipGraph;
 use super::plan::{DeletionTime, KubePlan, PlannedDeletion, PlannedObject};
-use super::planner::own_permissions::CallerIdentity;
 use super::planner::own_releases::{OwnRelease, has_own_label};
+use super::{KubeOptions, consequences};
 use crate::api::ApiFailure;
 use crate::api::kinds::ServedKind;
-use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 use crate::restore::rules::decide;
 use crate::restore::rules::helm_record::HelmRecord;
 use crate::{CLUSTER_ITEM, KindCatalog, KubeSelectionPolicy};
 
-const MAX_CONCURRENT_GETS: usize = 16;
 /// Maximum number of kinds that a warning names.
 const KINDS_NAMED_MAX: usize = 5;
 
@@ -71,37 +67,53 @@ pub(super) async fn plan_extras(
         warnings: Vec::new(),
     };
     search.list(prunes).await;
-    search.keep_used();
-    let mut objects = if prunes { search.read_prunable().await } else { BTreeMap::new() };
-    search.keep_own_permissions(&objects).await;
-    search.verdicts.keep_related(&search.graph);
-    search.keep_helm_history(prunes.then_some(&objects));
-    search.verdicts.keep_related(&search.graph);
-    let ExtraSearch { verdicts, warnings, .. } = search;
+    search.keep_terminating_namespaces();
+    let objects = if prunes { search.read_prunable().await } else { BTreeMap::new() };
+    let ExtraSearch { graph, mut verdicts, warnings, .. } = search;
     plan.warnings.extend(warnings);
     let reasons = scope.namespaces.values().flatten().filter_map(|it| it.source.list_only);
     for reason in reasons.filter(|_| prunes).collect::<BTreeSet<_>>() {
         plan.warnings.push(format!("--prune only lists objects, because {reason}"));
     }
-    let mut kept = Vec::new();
-    for (name, verdict) in verdicts.0 {
-        let reason = match (verdict, objects.remove(&name).zip(plan.kinds.get(&name.kind))) {
-            (ExtraVerdict::Prunable, Some((object, kind))) => {
-                let (time, reason) = (DeletionTime::AfterWrites, "it is not in the backup");
-                plan.deletions.push(PlannedDeletion::new(kind, name, object, time, reason));
-                continue;
-            }
-            (ExtraVerdict::Prunable, None) => {
+    let proposal = verdicts.proposal();
+    let kept = if prunes {
+        let deletions = objects.iter().filter_map(|(name, object)| {
+            let (time, reason) = (DeletionTime::AfterWrites, "it is not in the backup");
+            let kind = plan.kinds.get(&name.kind)?;
+            Some((
+                name.clone(),
+                PlannedDeletion::new(kind, name.clone(), object.clone(), time, reason),
+            ))
+        });
+        consequences::check_deletions(plan, deletions.collect(), proposal).await
+    } else {
+        DeletionRules::new(&graph, &plan.objects, &proposal).kept()
+    };
+    verdicts.keep(|name| kept.get(name).cloned());
+    let may_exist = |name: &ObjectName| {
+        let is_searched =
+            name.namespace.as_ref().is_some_and(|it| scope.namespaces.contains_key(it));
+        graph.uid(name).is_some() || !is_searched || !graph.listed.contains(&name.kind)
+    };
+    verdicts.keep_helm_history(&scope.known, |name| {
+        let Some(record) = objects.get(name) else { return Some(Vec::new()) };
+        let members = HelmRecord::decode(record)?.objects(&plan.kinds)?;
+        Some(members.into_iter().filter(may_exist).collect())
+    });
+    plan.deletions.retain(|it| !matches!(verdicts.0.get(&it.name), Some(ExtraVerdict::Kept(_))));
+    let extra = |(name, verdict): (ObjectName, ExtraVerdict)| {
+        let reason = match verdict {
+            ExtraVerdict::Prunable if !prunes => {
                 let origins = name.namespace.as_ref().and_then(|it| scope.namespaces.get(it));
                 let origin = origins.and_then(|it| it.first()).map_or("", |it| &it.namespace);
                 format!("to delete it, repeat this restore with -n {origin} --prune")
             }
-            (ExtraVerdict::Kept(reason), _) => reason,
-            _ => continue,
+            ExtraVerdict::Kept(reason) => reason,
+            _ => return None,
         };
-        kept.push(ExtraItem { path: name.to_string(), is_deleted: false, reason });
-    }
-    kept
+        Some(ExtraItem { path: name.to_string(), is_deleted: false, reason })
+    };
+    verdicts.0.into_iter().filter_map(extra).collect()
 }
 
 /// Returns the selected Kubernetes sources by name.
@@ -188,13 +200,14 @@ fn extra_scope<'a>(
     let omitted = omitted.filter_map(|path| ObjectName::parse(path.as_bytes()));
     let names = objects.iter().filter(|(source, _)| of_cluster.contains(source));
     let origins: HashSet<&String> = namespaces.values().flatten().map(|it| &it.namespace).collect();
+    let certain = plan.deletions.iter().filter(|it| it.time != DeletionTime::WithRecreation);
     let known = names
         .map(|(_, name)| name.clone())
         .chain(omitted)
         .filter(|name| name.namespace.as_ref().is_some_and(|it| origins.contains(it)))
         .map(|name| decide::mapped(&name, &options.namespaces))
         .chain(plan.objects.iter().map(|object| object.name.clone()))
-        .chain(plan.deletions.iter().map(|deletion| deletion.name.clone()))
+        .chain(certain.map(|deletion| deletion.name.clone()))
         .collect();
     ExtraScope { choice, rules: options.rules.with_built_in(), namespaces, known }
 }
@@ -209,8 +222,7 @@ struct ExtraSearch<'a> {
 }
 
 impl ExtraSearch<'_> {
-    /// Lists and classifies the live objects. With `prunes`, it also lists the unselected kinds,
-    /// to which a deletion could cascade.
+    /// Lists and classifies the live objects.
     async fn list(&mut self, prunes: bool) {
         let (plan, scope) = (self.plan, self.scope);
         let (mut wanted, mut checked, mut incomplete) = (Vec::new(), HashSet::new(), Vec::new());
@@ -222,19 +234,19 @@ impl ExtraSearch<'_> {
                 }
                 Some(_) => {
                     checked.insert(&kind.name);
+                    wanted.push(kind.clone());
                 }
                 None => {}
             }
-            if checked.contains(&kind.name) || prunes && may_be_dependent(kind) {
-                wanted.push(kind.clone());
-            }
         }
-        let service = KindName::new("", "Service");
-        if checked.contains(&KindName::new("", "Endpoints"))
-            && !wanted.iter().any(|kind| kind.name == service)
-        {
-            wanted.extend(plan.kinds.get(&service).cloned());
-        }
+        // Services identify generated Endpoints, and strongroom's workloads the objects they need.
+        let has_endpoints = checked.contains(&KindName::new("", "Endpoints"));
+        let is_needed = |kind: &&ServedKind| {
+            has_endpoints && kind.name.is("", "Service")
+                || prunes && OwnRelease::is_workload(&kind.name)
+        };
+        let others = plan.kinds.listable().filter(|kind| !checked.contains(&kind.name));
+        wanted.extend(others.filter(is_needed).cloned());
         let namespaces: BTreeSet<String> = scope.namespaces.keys().cloned().collect();
         let inspect = |name: &ObjectName, object: &Value| {
             let verdict = scope.classify(name, object);
@@ -300,25 +312,13 @@ impl ExtraSearch<'_> {
         ));
     }
 
-    async fn read(&self, names: Vec<ObjectName>) -> Vec<(ObjectName, Result<Value, ApiFailure>)> {
-        let plan = self.plan;
-        let reads = stream::iter(names).map(|name| async move {
-            let object = match plan.kinds.get(&name.kind) {
-                Some(kind) => kind.read(&plan.api, &name).await,
-                None => Err(ApiFailure::NotFound),
-            };
-            (name, object)
-        });
-        reads.buffered(MAX_CONCURRENT_GETS).collect().await
-    }
-
     /// Keeps the objects that an installation of strongroom needs. Its identity is not reported.
     async fn keep_own_releases(&mut self, workloads: Vec<ObjectName>) {
-        for (name, object) in self.read(workloads).await {
+        for (name, object) in self.plan.read_live(workloads).await {
             let Some(release) = object.ok().and_then(|it| OwnRelease::of(name, it)) else {
                 continue;
             };
-            self.verdicts.keep(|_, name| release.needs(name).then(|| OWN_OBJECT.to_owned()));
+            self.verdicts.keep(|name| release.needs(name).then(|| OWN_OBJECT.to_owned()));
             self.verdicts.0.retain(|name, verdict| {
                 !(matches!(verdict, ExtraVerdict::Kept(reason) if reason == AGENT_SECRET)
                     && release.needs(name))
@@ -326,8 +326,8 @@ impl ExtraSearch<'_> {
         }
     }
 
-    /// Keeps the objects that the restore's own omissions make unsafe to delete.
-    fn keep_used(&mut self) {
+    /// Keeps the objects of namespaces that were partly deleted at the time of the backup.
+    fn keep_terminating_namespaces(&mut self) {
         let plan = self.plan;
         let is_ending = |object: &&PlannedObject| {
             object.left_out == Some(OmissionReason::Ending)
@@ -337,29 +337,14 @@ impl ExtraSearch<'_> {
             plan.objects.iter().filter(is_ending).filter_map(|it| namespace_of(&it.name)).collect();
         let reason = "the backup was taken while objects in its namespace were being deleted";
         self.verdicts
-            .keep(|_, name| ending.contains(name.namespace.as_ref()?).then(|| reason.to_owned()));
-        // The restore links these objects to their owners by name, so a deletion would cascade.
-        let linked = plan.objects.iter().filter(|it| it.action != RestoreAction::Skip);
-        let owned: BTreeMap<&ObjectName, &String> =
-            linked.flat_map(|it| it.owners.iter().map(move |owner| (owner, &it.path))).collect();
-        self.verdicts.keep(|_, name| {
-            owned.get(name).map(|path| format!("deleting it would also delete {path}"))
-        });
-        for object in &plan.objects {
-            if let (RestoreAction::Skip, Some(live)) = (object.action, &object.live) {
-                let json = String::from_utf8_lossy(&live.bytes);
-                self.verdicts.keep(|_, name| {
-                    (name.namespace == object.name.namespace && decide::may_refer_to(&json, name))
-                        .then(|| format!("{} is not restored, and may use it", object.path))
-                });
-            }
-        }
+            .keep(|name| ending.contains(name.namespace.as_ref()?).then(|| reason.to_owned()));
     }
 
     /// Reads the whole prunable objects, and checks that they are still the ones that were listed.
     async fn read_prunable(&mut self) -> BTreeMap<ObjectName, Value> {
         let mut objects = BTreeMap::new();
-        for (name, object) in self.read(self.verdicts.prunable().cloned().collect()).await {
+        for (name, object) in self.plan.read_live(self.verdicts.prunable().cloned().collect()).await
+        {
             let verdict = match object {
                 Ok(object)
                     if object["metadata"]["uid"].as_str() == self.graph.uid(&name)
@@ -379,61 +364,5 @@ impl ExtraSearch<'_> {
             self.verdicts.0.insert(name, verdict);
         }
         objects
-    }
-
-    /// Keeps the user's own ServiceAccount, bindings and roles.
-    async fn keep_own_permissions(&mut self, objects: &BTreeMap<ObjectName, Value>) {
-        let is_account = |name: &ObjectName| name.kind.is("", "ServiceAccount");
-        let is_binding =
-            |name: &ObjectName| name.kind.is("rbac.authorization.k8s.io", "RoleBinding");
-        let is_role = |name: &ObjectName| name.kind.is("rbac.authorization.k8s.io", "Role");
-        let has_roles = objects.keys().any(is_role);
-        if !has_roles && !objects.keys().any(|name| is_account(name) || is_binding(name)) {
-            return;
-        }
-        let Some(caller) = CallerIdentity::fetch(&self.plan.api).await else { return };
-        // A binding that is not pruned can also refer to a prunable Role.
-        let others: Vec<ObjectName> = self
-            .graph
-            .object_names()
-            .filter(|name| has_roles && is_binding(name) && !objects.contains_key(*name))
-            .cloned()
-            .collect();
-        let others = self.read(others).await;
-        let others = others.iter().filter_map(|(name, it)| Some((name, it.as_ref().ok()?)));
-        let mut own = HashSet::new();
-        for (name, object) in objects.iter().chain(others) {
-            let account =
-                json!({"kind": "ServiceAccount", "namespace": name.namespace, "name": name.name});
-            if is_account(name) && caller.is_subject_of(&json!({ "subjects": [account] })) {
-                own.insert(name.clone());
-            } else if is_binding(name) && caller.is_subject_of(object) {
-                let role = &object["roleRef"];
-                let kind = KindName::new(&name.kind.group, text(&role["kind"]));
-                own.insert(ObjectName {
-                    kind,
-                    name: text(&role["name"]).to_owned(),
-                    ..name.clone()
-                });
-                own.insert(name.clone());
-            }
-        }
-        let reason = "it grants permissions to the user who runs this restore";
-        self.verdicts.keep(|_, name| own.contains(name).then(|| reason.to_owned()));
-    }
-
-    /// See [`ExtraVerdicts::keep_helm_history`]. Without `objects`, the records were not read.
-    fn keep_helm_history(&mut self, objects: Option<&BTreeMap<ObjectName, Value>>) {
-        let (plan, graph, scope) = (self.plan, &self.graph, self.scope);
-        let may_exist = |name: &ObjectName| {
-            let is_searched =
-                name.namespace.as_ref().is_some_and(|it| scope.namespaces.contains_key(it));
-            graph.uid(name).is_some() || !is_searched || !graph.listed.contains(&name.kind)
-        };
-        self.verdicts.keep_helm_history(&scope.known, |name| {
-            let Some(objects) = objects else { return Some(Vec::new()) };
-            let members = HelmRecord::decode(objects.get(name)?)?.objects(&plan.kinds)?;
-            Some(members.into_iter().filter(may_exist).collect())
-        });
     }
 }

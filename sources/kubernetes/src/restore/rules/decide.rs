@@ -60,12 +60,53 @@ pub(crate) fn deletion_obstacle(kind: &KindName, live: &Value) -> Option<String>
     if kind.is("", "Namespace") || kind.is_crd() {
         return Some("deleting it would delete the objects that it contains".to_owned());
     }
-    // A third-party finalizer may delete external resources, such as a database, or may never
-    // complete.
+    finalizer_obstacle(live)
+}
+
+/// Returns why an object with a third-party finalizer must not be deleted. The finalizer may delete
+/// external resources, such as a database, or may never complete.
+pub(crate) fn finalizer_obstacle(live: &Value) -> Option<String> {
     let finalizers = live["metadata"]["finalizers"].as_array().into_iter().flatten();
     let finalizer =
         finalizers.filter_map(Value::as_str).find(|name| !BUILTIN_FINALIZERS.contains(name))?;
     Some(format!("deleting it would trigger the finalizer {finalizer}"))
+}
+
+/// The annotations with which Helm, Argo CD, Flux and kapp exempt an object from deletion, each with
+/// its value.
+const KEEP_ANNOTATIONS: [(&str, &str); 5] = [
+    ("helm.sh/resource-policy", "keep"),
+    ("argocd.argoproj.io/sync-options", "Prune=false"),
+    ("argocd.argoproj.io/sync-options", "Delete=false"),
+    ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+    ("kapp.k14s.io/delete-strategy", "orphan"),
+];
+
+/// Returns why an object is kept, if it has one of those annotations. They never protect an RBAC
+/// object, which an intruder may have added.
+pub(crate) fn keep_annotation(name: &ObjectName, live: &Value) -> Option<String> {
+    let is_set = |(key, wanted): &&(&str, &str)| {
+        // Flux also accepts its annotation as a label.
+        let values = ["annotations", "labels"].map(|place| live["metadata"][place][key].as_str());
+        let mut options = values.into_iter().flatten().flat_map(|value| value.split(','));
+        !is_rbac(name) && options.any(|option| option.trim().eq_ignore_ascii_case(wanted))
+    };
+    let (key, value) = KEEP_ANNOTATIONS.iter().find(is_set)?;
+    Some(format!("it is marked with {key}: {value}"))
+}
+
+pub(crate) fn is_rbac(name: &ObjectName) -> bool {
+    name.kind.group == "rbac.authorization.k8s.io"
+}
+
+pub(crate) fn is_claim(name: &ObjectName) -> bool {
+    name.kind.is("", "PersistentVolumeClaim")
+}
+
+/// Returns whether Kubernetes creates an object with this name in every namespace.
+pub(crate) fn is_in_every_namespace(name: &ObjectName) -> bool {
+    name.kind.is("", "ServiceAccount") && name.name == "default"
+        || name.kind.is("", "ConfigMap") && name.name == "kube-root-ca.crt"
 }
 
 /// Returns whether an object, as JSON, may refer to a Secret, ConfigMap or other core object.

@@ -38,12 +38,15 @@ pub(crate) struct ClusterChanges {
     pub(crate) dependents: BTreeSet<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ObjectChange {
     pub(crate) existed: bool,
     pub(crate) api_version: String,
     /// JSON pointers to the fields that comparisons ignore.
     pub(crate) volatile: Vec<String>,
+    /// Why one of the user's operator rules forbids deleting the object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) never_delete: Option<String>,
 }
 
 /// Identifies a cluster.
@@ -103,6 +106,11 @@ impl ClusterChanges {
         Err(RestoreError::Target { code: Code::WrongCluster, remedy, source: message.into() })
     }
 
+    pub(crate) fn objects(&self) -> impl Iterator<Item = (ObjectName, &ObjectChange)> {
+        let objects = self.objects.iter();
+        objects.filter_map(|(path, change)| Some((ObjectName::parse(path.as_bytes())?, change)))
+    }
+
     pub(crate) fn cluster_uid(&self) -> Option<&str> {
         self.cluster.uid.as_deref()
     }
@@ -156,9 +164,9 @@ fn absolute_files(kubeconfig: &Path) -> Vec<PathBuf> {
 
 impl KubernetesRestore<'_> {
     pub(crate) async fn record_plan(&self) -> Result<JournalRecord, RestoreError> {
-        let plan = &self.plan;
+        let (plan, kubeconfig) = (&self.plan, self.options.connection.kubeconfig.as_deref());
         let mut changes = ClusterChanges {
-            kubeconfig: self.kubeconfig.as_deref().map(absolute_files).unwrap_or_default(),
+            kubeconfig: kubeconfig.map(absolute_files).unwrap_or_default(),
             context: plan.api.context().map(str::to_owned),
             cluster: ClusterIdentity::of(&plan.api).await?,
             objects: BTreeMap::new(),
@@ -168,8 +176,11 @@ impl KubernetesRestore<'_> {
             safety::safety_record(changes.cluster_uid(), safety::objects_to_save(plan));
         for (name, live, _) in safety::objects_to_save(plan) {
             let api_version = live.value()["apiVersion"].as_str().unwrap_or_default().to_owned();
-            let change = ObjectChange { existed: true, api_version, volatile: Vec::new() };
+            let change = ObjectChange { existed: true, api_version, ..ObjectChange::default() };
             changes.objects.insert(name.to_string(), change);
+        }
+        for object in &plan.pruned_objects {
+            add_written(&mut record, &object.name, false, "planned", &object.remainder);
         }
         // The cluster key is never deleted, and personal keys must not decrypt it (invariant K4).
         for object in plan.objects.iter().filter(|it| plan.key_secret.as_ref() != Some(&it.name)) {
@@ -194,8 +205,13 @@ impl KubernetesRestore<'_> {
             }
             let api_version =
                 object.kind.as_ref().map_or(object.version.clone(), |it| it.api_version());
-            let change =
-                ObjectChange { existed, api_version, volatile: object.adapted.volatile.clone() };
+            let (kind, rules) = (&object.name.kind, &self.options.rules);
+            let categories = plan.kinds.catalog().get(kind).map_or(&[][..], |it| &it.categories);
+            let never_delete = rules.names().next().and_then(|_| {
+                rules.reason_to_keep(kind, categories, &object.value(), object.is_copy())
+            });
+            let volatile = object.adapted.volatile.clone();
+            let change = ObjectChange { existed, api_version, volatile, never_delete };
             changes.objects.insert(object.path.clone(), change);
         }
         record.set_index(&changes)?;

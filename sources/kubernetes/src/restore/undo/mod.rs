@@ -1,31 +1,29 @@
-//! Undoes a Kubernetes restore: restores the objects in its journal, and deletes those that it created.
+//! Plans the undo of a Kubernetes restore as another restore, whose source is the journal. It differs
+//! only in what a conflict is: an object that has changed since the first restore.
 
 mod journal;
 pub(crate) mod safety;
-mod undo_deletions;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use point::patterns::Patterns;
-use point::progress::NoProgress;
 use point::restore::{
-    ConflictPolicy, ItemOutcome, ItemReport, JournalRecord, RestoreAction, RestoreError,
-    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, SafetyFile, TargetRestore,
-    TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState, UndoOutcome,
+    ConflictPolicy, JournalRecord, RestoreAction, RestoreError, RestoreItemSelection,
+    RestoreOptions, RestoreUndo, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState,
 };
 use serde_json::Value;
 
 use self::journal::{ClusterChanges, ObjectChange, ObjectForms};
-use self::undo_deletions::{CreatedObjects, DeletionSurvey, is_container};
-use super::plan::{DeletionTime, PlannedDeletion, PlannedObject};
-use super::{KubernetesRestore, KubernetesTarget};
+use super::consequences::deletion_rules::DeletionProposal;
+use super::consequences::{self, DataLossPolicy};
+use super::plan::{ActionGround, DeletionTime, KubePlan, PlannedDeletion, PlannedObject};
+use super::{KubeOptions, KubernetesRestore, KubernetesTarget, planner};
 use crate::api::kinds::{ServedKind, ServedKinds};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::ObjectName;
 use crate::objects::terminating;
-use crate::restore::rules::user_changes;
+use crate::restore::rules::{helm_record, user_changes};
 
 const MAX_CONCURRENT_REQUESTS: usize = 32;
 
@@ -35,51 +33,104 @@ pub async fn plan_undo<'p>(
     inputs: UndoInputs<'p>,
 ) -> Result<Box<dyn TargetUndo + 'p>, RestoreError> {
     let changes: ClusterChanges = JournalRecord::read_index(inputs.record).await?;
+    // This plan is made first, so that a later change fails its preconditions.
+    let (mut plan, options) = plan_saved_objects(inputs, &changes).await?;
+    let mut objects = inspect(&plan, inputs, &changes).await?;
+    group_releases(&mut objects, inputs.on_conflict);
+    if !matches!(inputs.on_conflict, ConflictPolicy::Overwrite | ConflictPolicy::Recreate) {
+        plan.warnings.retain(|warning| !warning.starts_with("Helm release"));
+    }
+    let pinned = changes.dependents.iter().filter_map(|path| ObjectName::parse(path.as_bytes()));
+    let mut proposal =
+        DeletionProposal { takes_dependents: true, pinned: pinned.collect(), ..Default::default() };
+    let (mut deletions, mut items) = (BTreeMap::new(), BTreeMap::new());
+    for ChangedObject { name, existed, state, live, never_delete, .. } in objects {
+        let is_foreign = state.is_none();
+        let state = state.unwrap_or(UndoItemState::Previous);
+        let mut item = UndoItem::decide(name.to_string(), existed, state, inputs.on_conflict);
+        let planned = plan.index_of(&name).map(|index| &mut plan.objects[index]);
+        match (item.action, planned, live) {
+            _ if is_foreign => item.keep("the restore has no record of creating this object"),
+            (UndoAction::Unchanged, ..) => {}
+            (UndoAction::Revert, Some(object), _) if object.action.writes() => {
+                object.reason.clone_from(&item.reason);
+            }
+            (UndoAction::Revert, Some(_), _) => {}
+            (UndoAction::Revert, None, _) => item.keep("its controller manages it"),
+            (UndoAction::Conflict, Some(object), _) => {
+                object.propose(ActionGround::Obstacle, RestoreAction::Conflict, &item.reason);
+            }
+            (_, Some(object), _) => object.exclude(Some(&item.reason)),
+            (UndoAction::Delete, _, Some((kind, object))) if never_delete.is_none() => {
+                // A created webhook or policy could reject the other changes.
+                let time = match name.kind.group.as_str() {
+                    "admissionregistration.k8s.io" => DeletionTime::BeforeWrites,
+                    _ => DeletionTime::AfterWrites,
+                };
+                let deletion =
+                    PlannedDeletion::new(&kind, name.clone(), object, time, &item.reason);
+                deletions.insert(name.clone(), deletion);
+            }
+            _ => {
+                never_delete.into_iter().for_each(|reason| item.keep(reason));
+                proposal.kept.insert(name.clone(), item.reason.clone());
+            }
+        }
+        items.insert(name, item);
+    }
+    proposal.names = deletions.keys().cloned().collect();
+    let deleted = consequences::deleted_before_pruning(&plan, &deletions, &proposal).await;
+    consequences::check_writes(&mut plan, &options, &deleted).await;
+    for (name, reason) in consequences::check_deletions(&mut plan, deletions, proposal).await {
+        let item = items.get_mut(&name).filter(|item| item.action == UndoAction::Delete);
+        item.into_iter().for_each(|item| item.keep(&reason));
+    }
+    let (point, kept_extras) = (inputs.record, Vec::new());
+    let restore =
+        KubernetesRestore { point, plan, kept_extras, options, wait: None, applied: None };
+    Ok(Box::new(RestoreUndo::of(Box::new(restore), items.into_values().collect()).await?))
+}
+
+/// Plans to put back all objects that the restore overwrote or deleted.
+async fn plan_saved_objects(
+    inputs: UndoInputs<'_>,
+    changes: &ClusterChanges,
+) -> Result<(KubePlan, KubeOptions), RestoreError> {
     let connection = changes.connection(inputs.connection);
-    let api = KubeApi::connect_as(&connection, true).await?;
+    let api = KubeApi::connect_as(&connection, true).await?.adaptive();
     changes.check_cluster(&api).await?;
+    let saved = changes.objects().filter(|(_, change)| change.existed);
+    // Naming the kinds also selects the objects that a restore skips by default.
+    let globs: BTreeSet<String> = saved.map(|(name, _)| format!("{}/**", name.kind)).collect();
+    let include = Patterns::new(&Vec::from_iter(globs)).unwrap_or_default();
     let into_cluster = Some(api.name().to_owned());
     let target = KubernetesTarget { connection, into_cluster, ..KubernetesTarget::default() };
-    // This plan is made first, so that a later change fails its preconditions.
-    let previous = plan_previous(inputs, &target, &changes).await?;
-    let kinds = ServedKinds::discover(&api).await?;
-    let mut undo =
-        KubernetesUndo { inputs, api, changes, previous, deletions: Vec::new(), items: Vec::new() };
-    undo.decide(&kinds).await?;
-    Ok(Box::new(undo))
-}
-
-/// Plans the restore of all objects in the journal, if it has any.
-async fn plan_previous<'p>(
-    inputs: UndoInputs<'p>,
-    target: &KubernetesTarget,
-    changes: &ClusterChanges,
-) -> Result<Option<KubernetesRestore<'p>>, RestoreError> {
-    let saved = changes.objects.iter().filter(|(_, change)| change.existed);
-    let saved = saved.filter_map(|(path, _)| ObjectName::parse(path.as_bytes()));
-    // Naming the kinds also selects the objects that a restore skips by default.
-    let globs: BTreeSet<String> = saved.map(|name| format!("{}/**", name.kind)).collect();
-    if globs.is_empty() {
-        return Ok(None);
-    }
-    let include = Patterns::new(&Vec::from_iter(globs)).unwrap_or_default();
-    let options = RestoreOptions {
+    let mut options = target.options(RestoreOptions {
         choice: RestoreItemSelection { include, ..RestoreItemSelection::default() },
         on_conflict: ConflictPolicy::Recreate,
-        ..RestoreOptions::default()
-    };
-    target.plan_objects(inputs.record, options).await.map(Some)
+        safety_directory: Some(inputs.safety_directory.to_owned()),
+    });
+    options.on_data_loss = DataLossPolicy::of(inputs.allows_data_loss, inputs.on_conflict);
+    options.journaled = changes.objects().map(|(name, _)| name).collect();
+    if !options.choice.include.is_empty() {
+        return Ok((planner::plan(inputs.record, &options).await?, options));
+    }
+    let kinds = ServedKinds::discover(&api).await?;
+    Ok((KubePlan::new(api, kinds, changes.cluster_uid().map(str::to_owned)), options))
 }
 
-struct KubernetesUndo<'p> {
-    inputs: UndoInputs<'p>,
-    api: KubeApi,
-    changes: ClusterChanges,
-    /// The restore of the overwritten and deleted objects.
-    previous: Option<KubernetesRestore<'p>>,
-    /// The deletions of the created objects.
-    deletions: Vec<PlannedDeletion>,
-    items: Vec<UndoItem>,
+/// An object that the restore planned to change, as it is now.
+struct ChangedObject {
+    name: ObjectName,
+    /// Whether it existed before the restore.
+    existed: bool,
+    /// `None` if the object has the name of a created one, but another UID.
+    state: Option<UndoItemState>,
+    live: Option<ServedObject>,
+    /// The namespace and name of its Helm release.
+    release: Option<(String, String)>,
+    /// Why the object is kept, if it would be deleted.
+    never_delete: Option<String>,
 }
 
 /// An object with the kind through which it was read.
@@ -105,242 +156,116 @@ async fn read(
     }
 }
 
+/// Reads the objects in the journal, and determines their states.
+async fn inspect(
+    plan: &KubePlan,
+    inputs: UndoInputs<'_>,
+    changes: &ClusterChanges,
+) -> Result<Vec<ChangedObject>, RestoreError> {
+    let files: Vec<_> = [Some(inputs.record), inputs.result].into_iter().flatten().collect();
+    let written = journal::read_written(&files).await?;
+    let journaled: Vec<_> = changes.objects().collect();
+    let reads: Vec<_> =
+        journaled.iter().map(|(name, change)| read(&plan.api, &plan.kinds, name, change)).collect();
+    let live: Vec<_> = stream::iter(reads).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
+    let mut objects = Vec::new();
+    for ((name, change), live) in journaled.into_iter().zip(live) {
+        let previous = plan.index_of(&name).map(|index| &plan.objects[index]);
+        let value = live.as_ref().map(|(_, object)| object);
+        let state = state_of((&name, change), value, previous, &written, inputs);
+        let release = value.and_then(helm_record::release_of);
+        let release = release.map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
+        let release = previous.and_then(|it| it.adapted.helm_release.clone()).or(release);
+        let (existed, never_delete) = (change.existed, change.never_delete.clone());
+        objects.push(ChangedObject { name, existed, state, live, release, never_delete });
+    }
+    // The plan rolls back the revisions that Helm has added since the restore.
+    for object in plan.objects.iter().filter(|it| !changes.objects.contains_key(&it.path)) {
+        if helm_record::revision_of(&object.name).is_some() && object.action.writes() {
+            objects.push(ChangedObject {
+                name: object.name.clone(),
+                existed: true,
+                state: Some(UndoItemState::Changed(
+                    "Helm upgraded its release after the restore".into(),
+                )),
+                live: None,
+                release: object.adapted.helm_release.clone(),
+                never_delete: None,
+            });
+        }
+    }
+    Ok(objects)
+}
+
 /// Determines an object's state. `previous` is its entry in the plan that puts it back.
 fn state_of(
     (name, change): (&ObjectName, &ObjectChange),
     live: Option<&Value>,
     previous: Option<&PlannedObject>,
     written: &ObjectForms,
-) -> UndoItemState {
-    let changed = |how: &str| UndoItemState::Changed(how.to_owned());
+    inputs: UndoInputs<'_>,
+) -> Option<UndoItemState> {
+    let changed = |how: &str| Some(UndoItemState::Changed(how.to_owned()));
     let written = written.get(&name.to_string()).map_or(&[][..], |forms| &forms[..]);
     let is_terminating = live.is_some_and(|live| terminating::deletion_timestamp(live).is_some());
     let live = match live {
         _ if previous.is_some_and(|it| it.action == RestoreAction::Unchanged) => {
-            return UndoItemState::Previous;
+            return Some(UndoItemState::Previous);
         }
         Some(live) if !is_terminating => live,
-        _ if !change.existed => return UndoItemState::Previous,
-        _ if written.is_empty() => return UndoItemState::Restored,
+        _ if !change.existed => return Some(UndoItemState::Previous),
+        // An interrupted recreation leaves the object deleted.
+        _ if written.is_empty() || inputs.is_interrupted => return Some(UndoItemState::Restored),
         _ => return changed("it was deleted after the restore"),
     };
+    let uid = live["metadata"]["uid"].as_str().unwrap_or_default();
+    if !change.existed && !inputs.created.ids.contains(uid) {
+        let how = "the journal does not show whether the restore created this object";
+        return changed(how).filter(|_| !inputs.created.is_complete);
+    }
     // An interrupted restore may not have written the object yet.
     let forms = written.iter().map(|form| &form[..]).chain(previous.map(|it| &it.bytes[..]));
     let fields =
         forms.map(|form| user_changes::changed_fields(&name.kind, live, form, &change.volatile));
     match fields.collect::<Option<Vec<_>>>() {
-        None => UndoItemState::Restored,
+        None => Some(UndoItemState::Restored),
         Some(_) if written.is_empty() => changed("it was created again after the restore"),
         Some(fields) => {
             let closest = fields.into_iter().take(written.len()).min_by_key(Vec::len);
-            changed(&format!(
-                "it changed after the restore: {}",
-                closest.unwrap_or_default().join(", ")
-            ))
+            let closest = closest.unwrap_or_default().join(", ");
+            changed(&format!("it changed after the restore: {closest}"))
         }
     }
 }
 
-impl KubernetesUndo<'_> {
-    fn previous_object(&self, name: &ObjectName) -> Option<&PlannedObject> {
-        let objects = &self.previous.as_ref()?.plan.objects;
-        objects.binary_search_by(|object| object.name.cmp(name)).ok().map(|at| &objects[at])
-    }
-
-    /// Decides the action for every object that the restore planned to change.
-    async fn decide(&mut self, kinds: &ServedKinds) -> Result<(), RestoreError> {
-        let files: Vec<_> =
-            [Some(self.inputs.record), self.inputs.result].into_iter().flatten().collect();
-        let written = journal::read_written(&files).await?;
-        let objects = self.changes.objects.iter();
-        let objects: Vec<(ObjectName, &ObjectChange)> = objects
-            .filter_map(|(path, change)| Some((ObjectName::parse(path.as_bytes())?, change)))
-            .collect();
-        let reads: Vec<_> =
-            objects.iter().map(|(name, change)| read(&self.api, kinds, name, change)).collect();
-        let live: Vec<_> =
-            stream::iter(reads).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
-
-        let mut items = BTreeMap::new();
-        let (mut created, mut served) = (CreatedObjects::new(), BTreeMap::new());
-        let dependents = self.changes.dependents.iter();
-        let mut kept: HashSet<ObjectName> =
-            dependents.filter_map(|path| ObjectName::parse(path.as_bytes())).collect();
-        for ((name, change), live) in objects.into_iter().zip(live) {
-            let previous = self.previous_object(&name);
-            let state = state_of(
-                (&name, change),
-                live.as_ref().map(|(_, object)| object),
-                previous,
-                &written,
-            );
-            let mut item =
-                UndoItem::decide(name.to_string(), change.existed, state, self.inputs.on_conflict);
-            match (item.action, previous, live) {
-                (UndoAction::Delete, _, Some((kind, object))) => {
-                    served.insert(name.clone(), kind);
-                    created.insert(name.clone(), object);
-                }
-                (UndoAction::Revert, None, _) => item.keep("its controller manages it"),
-                (UndoAction::Revert, Some(object), _) if object.action == RestoreAction::Skip => {
-                    item.keep(object.reason.clone());
-                }
-                _ => {}
-            }
-            // An object that is put back without owners no longer depends on a created one.
-            let is_released = item.action == UndoAction::Revert
-                && previous.is_some_and(|it| it.owners.is_empty());
-            if matches!(item.action, UndoAction::Keep | UndoAction::Conflict)
-                || change.existed && !is_released
-            {
-                kept.insert(name.clone());
-            }
-            items.insert(name, item);
+/// Treats each Helm release as one item, which has changed if any of its objects has.
+fn group_releases(objects: &mut [ChangedObject], policy: ConflictPolicy) {
+    let is_changed = |it: &ChangedObject| matches!(it.state, Some(UndoItemState::Changed(_)));
+    let is_record = |it: &ChangedObject| helm_record::revision_of(&it.name).is_some();
+    let releases = |filter: &dyn Fn(&ChangedObject) -> bool| -> HashMap<_, _> {
+        let found = objects.iter().filter(|it| filter(it));
+        found.filter_map(|it| Some((it.release.clone()?, it.name.clone()))).collect()
+    };
+    let changed = releases(&is_changed);
+    let earlier = releases(&|it| is_record(it) && it.existed);
+    // Without an earlier revision to roll back to, Helm's later ones would describe deleted objects.
+    let upgraded: HashSet<_> =
+        releases(&|it| is_record(it) && is_changed(it)).into_keys().collect();
+    for object in objects {
+        let Some(release) = &object.release else { continue };
+        if let (Some(other), Some(UndoItemState::Restored)) = (changed.get(release), &object.state)
+        {
+            let how =
+                format!("its Helm release {} changed after the restore, in {other}", release.1);
+            object.state = Some(UndoItemState::Changed(how));
         }
-
-        let survey = DeletionSurvey::list(&self.api, kinds, &created).await;
-        let obstacles = survey.obstacles(&created, &kept, |name| {
-            self.changes.objects.contains_key(&name.to_string())
-        });
-        for (name, object) in created {
-            match (obstacles.get(&name), items.get_mut(&name)) {
-                (Some(reason), Some(item)) => item.keep(reason.clone()),
-                _ => {
-                    // A created webhook or policy could reject the other changes.
-                    let time = match name.kind.group.as_str() {
-                        "admissionregistration.k8s.io" => DeletionTime::BeforeWrites,
-                        _ => DeletionTime::AfterWrites,
-                    };
-                    self.deletions.push(PlannedDeletion::new(
-                        &served[&name],
-                        name.clone(),
-                        object,
-                        time,
-                        "",
-                    ));
-                }
-            }
+        if upgraded.contains(release)
+            && !earlier.contains_key(release)
+            && policy != ConflictPolicy::Fail
+        {
+            let reason =
+                "Helm upgraded its release after the restore; to remove it, run `helm uninstall`";
+            object.never_delete = Some(reason.to_owned());
         }
-        self.validate_previous(&mut items).await?;
-        self.items = items.into_values().collect();
-        Ok(())
-    }
-
-    /// Limits the restore to the reverted objects, validates it, and lists its other changes.
-    async fn validate_previous(
-        &mut self,
-        items: &mut BTreeMap<ObjectName, UndoItem>,
-    ) -> Result<(), RestoreError> {
-        let Some(restore) = &mut self.previous else { return Ok(()) };
-        for object in &mut restore.plan.objects {
-            match items.get(&object.name).map(|item| item.action) {
-                Some(UndoAction::Revert) => {}
-                // This also completes the owner references and status after an interrupted undo.
-                Some(UndoAction::Unchanged) => {}
-                None if object.action.writes() => {
-                    let reason = "an object that is put back needs it".to_owned();
-                    let item =
-                        UndoItem { path: object.path.clone(), action: UndoAction::Revert, reason };
-                    items.insert(object.name.clone(), item);
-                }
-                _ => object.action = RestoreAction::Skip,
-            }
-        }
-        // Operator rules may delete objects too, but not those that the journal has decided on.
-        restore.plan.deletions.retain(|deletion| !items.contains_key(&deletion.name));
-        // Validation cancels the deletions for objects that are not put back.
-        let run = RestoreRun::with_progress(Arc::new(NoProgress));
-        let report = restore.dry_run(&run).await?;
-        for deletion in &restore.plan.deletions {
-            let (path, reason) = (deletion.name.to_string(), deletion.reason.clone());
-            items.insert(
-                deletion.name.clone(),
-                UndoItem { path, action: UndoAction::Delete, reason },
-            );
-        }
-        for predicted in report.into_iter().flat_map(|report| report.items) {
-            let name = ObjectName::parse(predicted.path.as_bytes());
-            let Some(item) = name.and_then(|name| items.get_mut(&name)) else { continue };
-            match predicted.outcome {
-                ItemOutcome::Recreated => item.reason += "; it will be deleted and created again",
-                ItemOutcome::Failed => {
-                    item.reason += &format!("; this will fail: {}", predicted.note)
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Saves the objects that the undo overwrites or deletes (invariant P1).
-    async fn save_existing(&self, outcome: &mut UndoOutcome) -> Result<(), RestoreError> {
-        let overwritten = self.previous.iter().flat_map(|it| safety::objects_to_save(&it.plan));
-        let deleted = self.deletions.iter().map(|deletion| (&deletion.name, &deletion.live, false));
-        let saved: Vec<_> = overwritten.chain(deleted).collect();
-        if saved.is_empty() {
-            return Ok(());
-        }
-        let record = safety::safety_record(self.changes.cluster_uid(), saved.into_iter());
-        let UndoInputs { record: point, safety_directory, .. } = self.inputs;
-        outcome
-            .safety_files
-            .push(SafetyFile::of_record(point, safety_directory, "kubernetes", record).await?);
-        Ok(())
-    }
-
-    /// Performs the selected deletions, or reports them as failed with the reason `held_back`.
-    async fn delete(
-        &self,
-        is_selected: impl Fn(&PlannedDeletion) -> bool,
-        held_back: Option<&str>,
-    ) -> Vec<ItemReport> {
-        let selected = self.deletions.iter().filter(|deletion| is_selected(deletion));
-        let results = stream::iter(selected).map(|deletion| async move {
-            let note = match held_back {
-                Some(reason) => reason.to_owned(),
-                None => deletion.delete(&self.api, false).await.err()?,
-            };
-            let (path, outcome) = (deletion.name.to_string(), ItemOutcome::Failed);
-            Some(ItemReport { path, outcome, note, wave: usize::MAX })
-        });
-        let results: Vec<_> = results.buffered(MAX_CONCURRENT_REQUESTS).collect().await;
-        results.into_iter().flatten().collect()
-    }
-}
-
-impl TargetUndo for KubernetesUndo<'_> {
-    fn items(&self) -> &[UndoItem] {
-        &self.items
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        self.previous.iter().flat_map(|restore| restore.warnings()).collect()
-    }
-
-    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, UndoOutcome> {
-        Box::pin(async move {
-            let mut outcome = UndoOutcome::default();
-            self.save_existing(&mut outcome).await?;
-            let failed = &mut outcome.failed;
-            failed.extend(self.delete(|it| it.time == DeletionTime::BeforeWrites, None).await);
-            if let Some(restore) = &mut self.previous {
-                restore.apply(run).await?;
-                let report = restore.compare(run).await?;
-                failed.extend(report.items.into_iter().filter(|item| item.outcome.is_bad()));
-            }
-            // An object that could not be put back may still need the created ones.
-            let is_held_back =
-                !failed.is_empty() && self.inputs.on_conflict != ConflictPolicy::Skip;
-            let reason = "not deleted, because other changes failed; to delete it anyway, pass --on-conflict skip";
-            let is_plain = |it: &PlannedDeletion| {
-                it.time == DeletionTime::AfterWrites && !is_container(&it.name.kind)
-            };
-            let undeleted = self.delete(is_plain, is_held_back.then_some(reason)).await;
-            let reason = "not deleted, because it may contain an object that was not deleted";
-            let held_back = (is_held_back || !undeleted.is_empty()).then_some(reason);
-            failed.extend(undeleted);
-            failed.extend(self.delete(|it| is_container(&it.name.kind), held_back).await);
-            Ok(outcome)
-        })
     }
 }

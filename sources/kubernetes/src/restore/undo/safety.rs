@@ -18,14 +18,17 @@ use crate::objects::name::ObjectName;
 use crate::objects::normalize;
 use crate::restore::plan::{KubePlan, LiveObject, PlannedObject};
 
-/// Returns the live objects that the plan overwrites or deletes, and whether each is a key.
+/// Returns the live objects that the plan overwrites, deletes or prunes fields from, and whether each is a key.
 pub(crate) fn objects_to_save(
     plan: &KubePlan,
 ) -> impl Iterator<Item = (&ObjectName, &LiveObject, bool)> {
     let overwritten = plan.overwritten();
     let overwritten =
         overwritten.filter_map(|object| Some((&object.name, object.live.as_ref()?, object.key)));
-    overwritten.chain(plan.deletions.iter().map(|deletion| (&deletion.name, &deletion.live, false)))
+    let deleted = plan.deletions.iter().map(|deletion| (&deletion.name, &deletion.live, false));
+    overwritten
+        .chain(deleted)
+        .chain(plan.pruned_objects.iter().map(|it| (&it.name, &it.live, false)))
 }
 
 /// Returns whether a backup contains the current state of every object about to be overwritten or

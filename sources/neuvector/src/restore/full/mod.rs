@@ -122,7 +122,7 @@ impl FullNeuVectorRestore<'_> {
             line(key).report_with(ItemOutcome::NotEqual, "not in the backup, but still present")
         };
         report.items.extend(side.surplus().map(surplus));
-        report.notes.extend((own > 0).then(|| {
+        report.remarks.extend((own > 0).then(|| {
             format!(
                 "not compared: {} that NeuVector derives from namespaces, Services, federation or \
                  learned behavior",
@@ -190,7 +190,7 @@ impl FullNeuVectorRestore<'_> {
                             );
                         }
                         if unequal == 0 || is_last {
-                            report.notes.extend(notes);
+                            report.remarks.extend(notes);
                             report.details.insert("imports".to_owned(), attempt.into());
                             return Ok(report);
                         }

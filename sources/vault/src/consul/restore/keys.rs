@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Method;
 use point::restore::{
-    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
-    RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
-    WriteLog, WriteResult,
+    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
+    TargetRestore, WriteLog, WriteResult,
 };
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
@@ -213,6 +214,20 @@ pub(super) async fn plan<'p>(
 }
 
 impl ConsulKeysRestore<'_> {
+    /// Returns the content of a safety file with these keys.
+    fn safety_source(&self, keys: Vec<&ConsulSnapshotKvEntry>) -> SnapshotSource {
+        let consul = vec![self.consul.server.endpoint.clone()];
+        let origin = SnapshotOrigin { consul, ..SnapshotOrigin::default() };
+        let about = "Consul's keys that a restore overwrote".to_owned();
+        let mut taken = SnapshotSource::new(SafetyFile::SOURCE, &origin, about);
+        keys.iter().for_each(|key| taken.add_record(path_of(key), record_of(key)));
+        let entries: Vec<ConsulKvEntry> = keys.into_iter().map(ConsulKvEntry::of).collect();
+        taken.add_key(KV_FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
+        let acl_bootstrap_token = self.consul.backup_tokens.first().map(|token| token.to_string());
+        taken.add_key(KEYS, ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes());
+        taken
+    }
+
     async fn write(
         &self,
         PlannedConsulKey { key, live, line, .. }: &PlannedConsulKey,
@@ -309,26 +324,29 @@ impl TargetRestore for ConsulKeysRestore<'_> {
             if lost.is_empty() {
                 return Ok(None);
             }
-            let origin = SnapshotOrigin {
-                consul: vec![self.consul.server.endpoint.clone()],
-                ..SnapshotOrigin::default()
-            };
-            let mut taken = SnapshotSource::new(
-                SafetyFile::SOURCE,
-                &origin,
-                "Consul's keys that a restore overwrote".to_owned(),
-            );
-            lost.iter().for_each(|key| taken.add_record(path_of(key), record_of(key)));
-            let entries: Vec<ConsulKvEntry> = lost.into_iter().map(ConsulKvEntry::of).collect();
-            taken.add_key(KV_FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
-            let acl_bootstrap_token =
-                self.consul.backup_tokens.first().map(|token| token.to_string());
-            taken.add_key(
-                KEYS,
-                ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes(),
-            );
-            self.source.write_safety_file(KIND.name, taken, &run.progress).await
+            self.source.write_safety_file(KIND.name, self.safety_source(lost), &run.progress).await
         })
+    }
+
+    fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        let written = self.keys.iter().filter(|one| one.line.action.writes());
+        let written = self.safety_source(written.map(|one| &one.key).collect());
+        Box::pin(async { JournalRecord::of_server_items(self, written).map(Some) })
+    }
+
+    fn deletion<'a>(&'a self, path: &str) -> Option<LocalBoxFuture<'a, Result<(), String>>> {
+        let one = self.keys.iter().find(|one| one.line.path == path)?;
+        let seen = one.live.as_ref()?.modify_index;
+        Some(Box::pin(async move {
+            let ConsulConnection { server, token, .. } = &self.consul;
+            let request = server.request(Method::DELETE, &one.line.path, token.as_ref());
+            let answer = request.query("cas", seen).send().await;
+            match answer.and_then(source_http::ServerResponse::json) {
+                Ok(true) => Ok(()),
+                Ok(false) => Err("modified after the undo was planned; not deleted".to_owned()),
+                Err(error) => Err(error.to_string()),
+            }
+        }))
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {

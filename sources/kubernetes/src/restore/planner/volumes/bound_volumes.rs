@@ -13,7 +13,7 @@ use point::restore::{RestoreAction, contents};
 use crate::objects::name::ObjectName;
 use crate::objects::{normalize, terminating};
 use crate::restore::apply::compare::ObjectObservation;
-use crate::restore::plan::PlannedObject;
+use crate::restore::plan::{ActionGround, PlannedObject};
 use crate::restore::rules::decide::{self, LiveObjectState};
 use crate::restore::rules::{assigned_fields, order, volume};
 use crate::restore::{KubeOptions, KubeRestoreError};
@@ -102,7 +102,7 @@ pub(crate) async fn skip_unclaimed(
         }
     }
     for place in left {
-        objects[place].skip(PVC_SKIPPED_REASON);
+        objects[place].skip(ActionGround::Exclusion, PVC_SKIPPED_REASON);
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::objects::normalize;
 use crate::objects::volume_snapshot::{
     self as snapshot, SnapshotProvisioning, SnapshotRestoreAction,
 };
-use crate::restore::plan::{PlannedObject, SelectedObject};
+use crate::restore::plan::{ActionGround, PlannedObject, SelectedObject};
 use crate::restore::{KubeOptions, KubeRestoreError};
 
 /// Maximum number of concurrent lookups.
@@ -155,7 +155,7 @@ pub(crate) fn skip_unrestorable(
     for object in objects.iter_mut().filter(|object| object.action != RestoreAction::Unchanged) {
         match left.get(&object.name) {
             Some(reason) if are_named => object.remark = reason,
-            Some(reason) => object.skip(reason),
+            Some(reason) => object.skip(ActionGround::Omission, reason),
             None => {}
         }
     }

@@ -1,0 +1,141 @@
+//! The stages of planning that compare each object with the cluster, and propose its first action.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use point::restore::{ConflictPolicy, RestoreAction};
+use serde_json::Value;
+
+use super::volumes::bound_volumes;
+use crate::api::kinds::ServedKind;
+use crate::objects::name::KindName;
+use crate::objects::normalize;
+use crate::restore::apply::compare::{self, ObjectObservation};
+use crate::restore::apply::rejections::describe_failure;
+use crate::restore::apply::{admission, server_defaults, status};
+use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, served};
+use crate::restore::rules::assigned_fields;
+use crate::restore::rules::decide::{LiveObjectState, decide};
+use crate::restore::{KubeOptions, KubeRestoreError};
+
+/// Finds each object's kind in the cluster. `defined` are the kinds whose CRDs are restored.
+pub(super) fn resolve_kinds(plan: &mut KubePlan, defined: &HashSet<KindName>) {
+    let as_content = status::kinds_with_inline_status(&plan.objects);
+    for object in &mut plan.objects {
+        let name = object.name.kind.clone();
+        if let Some(kind) = served(&plan.kinds, object) {
+            object.set_kind(kind);
+        } else if defined.contains(&name) {
+            object.drop_status_of_copy(as_content.contains(&name));
+            let reason = "its CRD is restored first";
+            object.propose(ActionGround::Comparison, RestoreAction::Create, reason);
+        } else if plan.kinds.is_unavailable(&name.group) {
+            object.refuse("the API server for its group is not responding".to_owned());
+        } else {
+            object.refuse(format!(
+                "the cluster does not serve {name}, and the restore includes no CRD for it"
+            ));
+        }
+    }
+}
+
+/// Reads the live objects, and compares them with the planned ones.
+pub(super) async fn compare(
+    plan: &mut KubePlan,
+    options: &KubeOptions,
+) -> Result<(), KubeRestoreError> {
+    let KubePlan { api, kinds, objects, .. } = plan;
+    let mut looks = compare::observe(api, objects).await;
+    server_defaults::ignore_new_defaults(api, kinds, objects, &mut looks, options.on_conflict)
+        .await;
+    let mut failures = looks.iter().filter_map(|look| look.as_ref().err());
+    if let Some(failure) = failures.find(|failure| failure.is_connection_failure()) {
+        return Err(failure.clone().into());
+    }
+    for (object, look) in objects.iter_mut().zip(looks) {
+        match look {
+            Ok(seen) => {
+                let seen = bound_volumes::keep_live_settings(object, seen, &options.choice.include);
+                object.compare_with(seen, options.on_conflict);
+            }
+            Err(failure) => object
+                .refuse(format!("cannot read the existing object: {}", describe_failure(&failure))),
+        }
+    }
+    Ok(())
+}
+
+impl PlannedObject {
+    fn refuse(&mut self, reason: String) {
+        self.propose(ActionGround::Obstacle, RestoreAction::Refused, reason);
+    }
+
+    fn compare_with(&mut self, seen: ObjectObservation, policy: ConflictPolicy) {
+        let Some(kind) = &self.kind else { return };
+        let is_view = kind.is_view();
+        let is_writable = kind.supports("create") && kind.supports("patch");
+        (self.uid, self.owner_uids) = (seen.uid, seen.owner_uids);
+        self.is_released = seen.is_released;
+        self.lacks_status = seen.lacks_status;
+        self.is_owned_by_restore = seen.is_owned_by_restore;
+        let detail = match &seen.live {
+            Some(live) => format!(": {}", live.differing_fields(self).join(", ")),
+            None if seen.waits_for.is_empty() => String::new(),
+            None => format!(" ({})", seen.waits_for.join("; ")),
+        };
+        let (action, reason) = decide(seen.found, policy);
+        self.propose(ActionGround::Comparison, action, format!("{reason}{detail}"));
+        if seen.found != LiveObjectState::Same && is_view {
+            let reason = format!("objects of this kind are read-only views{detail}");
+            self.propose(ActionGround::Obstacle, RestoreAction::Skip, reason);
+        } else if !is_writable {
+            let reason = "the API server does not allow creating or patching this kind";
+            self.refuse(format!("{reason}{detail}"));
+        }
+        let Some(live) = seen.live else { return };
+        let (now, wanted) = (live.value(), self.value());
+        if seen.is_unfinished && admission::is_partial_form_of(&self.name.kind, &now, &wanted) {
+            let reason = format!("an interrupted restore created it{detail}");
+            self.is_unfinished =
+                self.propose(ActionGround::Completion, RestoreAction::Create, reason);
+        }
+        match assigned_fields::displaced_claim(&self.name.kind, &now, &wanted) {
+            Some(claim) if self.action == RestoreAction::Overwrite && !self.is_released => self
+                .refuse(format!("it is now bound to the PVC {claim}, which would lose its volume")),
+            // The volume is only a dependency, so keep its live content and only free it for its
+            // PVC.
+            None if self.for_others && self.is_released => {
+                self.bytes = Arc::new(live.bytes.clone());
+                self.propose(
+                    ActionGround::Completion,
+                    RestoreAction::Unchanged,
+                    self.reason.clone(),
+                );
+            }
+            _ => {}
+        }
+        self.live = Some(live);
+    }
+
+    /// Sets the kind to restore as. If its version differs from the backup's, `apiVersion` is
+    /// updated so that the object can match the live one.
+    fn set_kind(&mut self, kind: ServedKind) {
+        if kind.api_version() != self.version
+            && let Ok(mut value) = serde_json::from_slice::<Value>(&self.bytes)
+        {
+            value["apiVersion"] = kind.api_version().into();
+            self.bytes = Arc::new(normalize::encode(&value));
+        }
+        self.drop_status_of_copy(kind.may_have_status_as_content());
+        self.bytes = status::with_inline_status(&kind, self);
+        self.kind = Some(kind);
+    }
+
+    /// Drops a copy's status, unless it is an ordinary field or prevents a finished run from
+    /// starting again.
+    fn drop_status_of_copy(&mut self, is_content: bool) {
+        if self.is_copy() && !is_content && !self.is_finished_run() {
+            self.status = None;
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The first stage of planning: reads the selected objects, and those that they need, from the backup.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bundle::{BlobLocation, Item, ItemKind, Piece};
+use point::opened::OpenedPoint;
+use point::restore::{RestoreAction, contents};
+use serde_json::Value;
+
+use super::adapt::ObjectAdapter;
+use super::copies::NamespaceMapper;
+use super::helm_release::ReleaseCompanions;
+use super::neuvector_secret::VerifiedStoreSecret;
+use super::volumes::volume_snapshots;
+use super::{ClusterIdentity, dependencies, finished_runs, volumes};
+use crate::config::select::{is_harmful_kind, is_mirror_kind, is_omitted_path, names_kind};
+use crate::objects::name::ObjectName;
+use crate::objects::{
+    managed_fields, normalize, operator_rules, rollout, terminating, volume_snapshot,
+};
+use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, SelectedObject};
+use crate::restore::rules::{assigned_fields, decide, order};
+use crate::restore::{KubeOptions, KubeRestoreError};
+
+/// Fills the plan with the chosen objects and their dependencies, sorted by name.
+pub(super) async fn load(
+    plan: &mut KubePlan,
+    point: &OpenedPoint,
+    options: &KubeOptions,
+    (chosen, verified): (Vec<SelectedObject>, &[VerifiedStoreSecret]),
+    identity: &ClusterIdentity,
+) -> Result<(), KubeRestoreError> {
+    // For an unidentified cluster, assume the case in which each step changes less.
+    let is_other = !identity.is_same;
+    let moves = NamespaceMapper::find(&plan.api, &options.namespaces, identity.is_other).await?;
+    let mut adapter = ObjectAdapter::new(point, options, &plan.api, &plan.kinds, &moves).await?;
+    let mut objects = read(point, options, chosen, verified, &mut adapter, is_other).await?;
+    if objects.iter().all(|object| object.for_others) {
+        return Err(KubeRestoreError::NothingMatches);
+    }
+    moves.check(point, &objects)?;
+    let (claims, omitted) =
+        ReleaseCompanions::of(options, &plan.kinds, &objects).select(point, options, &objects);
+    objects.extend(read(point, options, claims, &[], &mut adapter, is_other).await?);
+    let volumes = volumes::required_volumes(point, options, &objects);
+    objects.extend(read(point, options, volumes, &[], &mut adapter, is_other).await?);
+    let of_snapshots = volume_snapshots::required_contents(point, options, &objects).await?;
+    objects.extend(read(point, options, of_snapshots, &[], &mut adapter, is_other).await?);
+    let needed = dependencies::cluster_dependencies(point, options, &objects);
+    objects.extend(read(point, options, needed, &[], &mut adapter, is_other).await?);
+    objects.sort_by(|a, b| (&a.name, a.for_others).cmp(&(&b.name, b.for_others)));
+    objects.dedup_by(|later, first| later.for_others && later.name == first.name);
+    if let Some(pair) = objects.windows(2).find(|pair| pair[0].name == pair[1].name) {
+        return Err(KubeRestoreError::Collision { path: pair[0].path.clone() });
+    }
+    plan.objects = objects;
+    plan.warnings.extend(omitted);
+    Ok(())
+}
+
+/// Returns the backup's objects that are not among `objects`. The list is empty if objects were
+/// selected by name.
+pub(super) fn unselected_objects(
+    point: &OpenedPoint,
+    options: &KubeOptions,
+    objects: &[PlannedObject],
+) -> Vec<ObjectName> {
+    if options.choice.selects_everything() || !options.choice.include.is_empty() {
+        return Vec::new();
+    }
+    let items = point.manifest().items.iter().filter(|item| item.kind == ItemKind::Object);
+    let of_source = |item: &&Item| options.choice.matches_source(item);
+    let items = items.filter(of_source).filter(|item| !is_omitted_path(&item.key.path));
+    let names = items.filter_map(|item| ObjectName::parse(&item.key.path));
+    let names = names.filter(|name| !name.kind.is("apps", "ControllerRevision"));
+    let names = names.map(|name| decide::mapped(&name, &options.namespaces));
+    names.filter(|name| objects.binary_search_by(|o| o.name.cmp(name)).is_err()).collect()
+}
+
+/// Returns the selected items, their namespaces and the CRDs of their API groups.
+pub(super) fn select_objects(
+    point: &OpenedPoint,
+    options: &KubeOptions,
+    verified: &[VerifiedStoreSecret],
+) -> Result<Vec<SelectedObject>, KubeRestoreError> {
+    let selection = options.choice.selection();
+    let (mut chosen, mut namespaces, mut definitions) = (Vec::new(), Vec::new(), Vec::new());
+    for (index, item) in point.manifest().items.iter().enumerate() {
+        let of_source = options.choice.matches_source(item);
+        if item.kind != ItemKind::Object || !of_source {
+            continue;
+        }
+        let name =
+            ObjectName::parse(&item.key.path).ok_or(KubeRestoreError::NotAnObject { index })?;
+        let is_omitted = is_mirror_kind(&name.kind)
+            || is_harmful_kind(&name.kind) && options.choice.include.is_empty();
+        if !is_omitted && selection.chooses(&item.key.path) && options.choice.matches_name(item) {
+            chosen.push(SelectedObject { place: index, name, for_others: false });
+        } else if name.kind.is("", "Namespace") && !options.choice.exclude.matches(&item.key.path) {
+            namespaces.push(SelectedObject { place: index, name, for_others: true });
+        } else if name.kind.is_crd() && !options.choice.exclude.matches(&item.key.path) {
+            definitions.push(SelectedObject { place: index, name, for_others: true });
+        }
+    }
+    for secret in verified {
+        secret.add_if_missing(&mut chosen, &options.choice.include);
+    }
+    if chosen.is_empty() {
+        return Err(KubeRestoreError::NothingMatches);
+    }
+    let needed: HashSet<String> = chosen.iter().filter_map(|c| c.name.namespace.clone()).collect();
+    let groups: HashSet<String> = chosen.iter().map(|c| c.name.kind.group.clone()).collect();
+    chosen.extend(namespaces.into_iter().filter(|c| needed.contains(&c.name.name)));
+    let group = |c: &SelectedObject| c.name.name.split_once('.').map(|(_, group)| group.to_owned());
+    let definitions = definitions.into_iter();
+    chosen.extend(definitions.filter(|c| group(c).is_some_and(|group| groups.contains(&group))));
+    Ok(chosen)
+}
+
+/// Decrypts the selected objects and converts them to their form in the target.
+async fn read(
+    point: &OpenedPoint,
+    options: &KubeOptions,
+    chosen: Vec<SelectedObject>,
+    verified: &[VerifiedStoreSecret],
+    adapter: &mut ObjectAdapter<'_>,
+    is_other: bool,
+) -> Result<Vec<PlannedObject>, KubeRestoreError> {
+    let places: Vec<usize> = chosen.iter().map(|chosen| chosen.place).collect();
+    let mut contents = contents(point, &places).await?;
+    let mut objects = Vec::with_capacity(chosen.len());
+    for SelectedObject { place: index, name, mut for_others } in chosen {
+        let mut bytes = contents.remove(&index).unwrap_or_default();
+        let is_corrected =
+            verified.iter().any(|secret| secret.correct(point, (index, &name), &mut bytes));
+        let mut value: Value =
+            serde_json::from_slice(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
+        if !for_others && !options.choice.matches_content(&bytes) {
+            // The objects that do match may still need it.
+            for_others = name.kind.is("", "Namespace") || name.kind.is_crd();
+            if !for_others {
+                continue;
+            }
+        }
+        // A StatefulSet's controller records its revisions again.
+        let mut globs = options.choice.include.expanded();
+        if rollout::is_stateful_set_revision(&name.kind, &value)
+            && !globs.any(|glob| names_kind(glob, &name.kind))
+        {
+            continue;
+        }
+        // Built-in kinds recompute their status. With an old status, a running Job would appear
+        // overdue and an address would appear taken.
+        let snapshot_handle = volume_snapshot::take_snapshot_handle(&name.kind, &mut value);
+        let mut status = value.get("status").cloned();
+        let is_with_status = status != operator_rules::essential_status(&name.kind, &value)
+            && !rollout::is_recorded(&value);
+        let needs_status =
+            name.kind.is_extension() || finished_runs::is_finished(&name.kind, &value);
+        let managers = managed_fields::take(&mut value).map(Arc::new);
+        let was_ending = terminating::deletion_timestamp(&value).is_some();
+        normalize::normalize(&name.kind, &mut value, false);
+        let original = name;
+        let source = &point.manifest().items[index].key.source;
+        let (adapted, name, left_behind) =
+            adapter.adapt(source, &original, &mut value, &mut status).await?;
+        let status =
+            status.filter(|_| needs_status).map(|status| Arc::new(normalize::encode(&status)));
+        let mut remark = "";
+        if is_corrected {
+            remark = "restored with the keys that decrypt the backup's NeuVector configuration, \
+                      because the live Secret had been replaced or deleted";
+        }
+        if for_others && original.kind.is("", "PersistentVolume") {
+            remark = "recreated for its PVC; its data is available only if the disk still exists";
+        }
+        if is_other && assigned_fields::retain_data(&original.kind, &mut value) {
+            remark = "its policy is set to Retain, because the original cluster may still use the storage";
+        }
+        let copied_from = (name != original).then(|| original.namespace.unwrap_or(original.name));
+        if copied_from.is_some() {
+            assigned_fields::clear_assigned(&name.kind, &mut value);
+        }
+        let content = &point.manifest().items[index].content;
+        objects.push(PlannedObject {
+            path: name.to_string(),
+            action: RestoreAction::Create,
+            ground: ActionGround::Comparison,
+            reason: String::new(),
+            version: value["apiVersion"].as_str().unwrap_or_default().to_owned(),
+            owners: order::owners(&name, &value),
+            status,
+            copied_from,
+            lacks_status: false,
+            is_with_status,
+            managers,
+            is_owned_by_restore: false,
+            is_unfinished: false,
+            name,
+            bytes: Arc::new(normalize::encode(&value)),
+            kind: None,
+            with_defaults: None,
+            live: None,
+            uid: None,
+            owner_uids: Vec::new(),
+            is_released: false,
+            remark,
+            left_behind,
+            for_others,
+            key: is_corrected
+                || content
+                    .iter()
+                    .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. })),
+            was_ending,
+            left_out: None,
+            needs_new_token: false,
+            snapshot_handle,
+            adapted,
+        });
+    }
+    // Drop namespaces whose objects were all excluded by the label selector.
+    let chosen = objects.iter().filter(|object| !object.for_others);
+    let needed: HashSet<String> = chosen.filter_map(|o| o.name.namespace.clone()).collect();
+    let is_needed =
+        |name: &ObjectName| !name.kind.is("", "Namespace") || needed.contains(&name.name);
+    objects.retain(|object| !object.for_others || is_needed(&object.name));
+    Ok(objects)
+}
