@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
-    ConflictPolicy, UndoObserver, UndoOptions, UndoReport, UndoRequest, journaled_restores,
+    ConflictPolicy, UndoAction, UndoCommand, UndoObserver, UndoOptions, UndoReport, UndoRequest,
+    journaled_restores,
 };
 use client::{Error, Result};
 
@@ -142,7 +143,15 @@ impl UndoObserver for UndoPrinter<'_> {
     }
 
     fn finished(&self, report: &UndoReport) -> Result<()> {
-        self.context.screen.show(report, |report| result_lines(report, self.arguments.dry_run))
+        let mut text = result_lines(report, self.arguments.dry_run);
+        let has_kept = report.is_complete && report.items(UndoAction::Keep).next().is_some();
+        if has_kept && matches!(self.arguments.on_conflict, OnChange::Skip) {
+            let command = UndoCommand::new(&report.restore.id, &self.repeated_args()).command;
+            text += &format!(
+                "to undo the skipped items too, run `{command} --on-conflict overwrite`\n"
+            );
+        }
+        self.context.screen.show(report, |_| text.clone())
     }
 
     fn repeated_args(&self) -> RepeatedArgs {

@@ -378,7 +378,9 @@ fn report_lines(
             bad => format!(", {bad} with problems"),
         }
     );
-    let (remarks, is_wide) = (&report.remarks, crate::output::is_wide());
+    // A count would be no shorter than one remark.
+    let (remarks, is_wide) =
+        (&report.remarks, crate::output::is_wide() || report.remarks.len() == 1);
     let notes = report.notes.iter().chain(remarks.iter().filter(|_| is_wide));
     text.extend(notes.map(|note| format!("{note}\n")));
     if !is_wide && !remarks.is_empty() {

@@ -18,12 +18,12 @@ fn names_in_reports_have_control_characters_escaped() {
     assert_eq!(
         lines,
         [
+            &format!("restored {SHOWN} to {SHOWN}: 0 B written, 0 items compared, all equal"),
+            "a note",
             &format!(
                 "the overwritten data is saved, encrypted, in {SHOWN}; restore it with `strongroom \
                  restore --from`"
             ),
-            &format!("restored {SHOWN} to {SHOWN}: 0 B written, 0 items compared, all equal"),
-            "a note",
         ]
     );
 }
@@ -191,4 +191,17 @@ fn json_of_a_restore_keeps_its_form() {
         view(&["directory", "kubernetes"], true),
         json!({"targets": [other("directory"), other("kubernetes")]})
     );
+}
+
+#[test]
+fn remarks_are_counted_and_deletions_are_never_left_out() {
+    let report = TargetReport { remarks: vec!["a".into(), "b".into()], ..TargetReport::default() };
+    assert!(
+        report_lines("a@1", "to", &report, 0, 0)
+            .ends_with("equal\n2 other notes, which -o wide shows\n")
+    );
+    let line = |label| PlanLine::new(label, "path", String::new(), &PlanValidation::default());
+    let text =
+        list_lines(["delete", "overwrite"].repeat(30).into_iter().map(line).collect(), false);
+    assert_eq!(["delete", "overwrite", "10 more"].map(|it| text.matches(it).count()), [30, 20, 1]);
 }

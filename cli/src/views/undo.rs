@@ -78,7 +78,8 @@ pub(crate) fn result_lines(report: &UndoReport, is_dry_run: bool) -> String {
         text += &conflict_lines("undo", items(UndoAction::Conflict), losses);
     } else if report.is_complete {
         text += &format!(
-            "undid restore {}: {} reverted, {} deleted, {} kept\n",
+            "{}undid restore {}: {} reverted, {} deleted, {} kept\n",
+            if items(UndoAction::Keep) > 0 { "partly " } else { "" },
             report.restore.id,
             items(UndoAction::Revert),
             items(UndoAction::Delete),

@@ -58,11 +58,15 @@ impl<'p> ServerUndo<'p> {
         let is_change =
             |it: &UndoItem| matches!(it.action, UndoAction::Revert | UndoAction::Delete);
         for item in items.iter_mut().filter(|item| is_change(item)) {
-            let how = format!("undoing a full restore discards later writes: {}", item.reason);
+            let how = match item.action {
+                UndoAction::Delete => "it did not exist before the restore".to_owned(),
+                _ => "it is not as before the restore".to_owned(),
+            };
             let (path, existed) = (item.path.clone(), item.action == UndoAction::Revert);
             *item = UndoItem::decide(path, existed, UndoItemState::Changed(how), policy);
         }
-        let warnings = revert.warnings();
+        let warning = "undoing a full restore also discards all later writes, which the plan cannot tell from the restore's own";
+        let warnings = [vec![warning.to_owned()], revert.warnings()].concat();
         let revert = items.iter().any(is_change).then_some(revert);
         Ok(Self { items, warnings, revert, written: None })
     }

@@ -113,7 +113,10 @@ impl TargetUndo for RestoreUndo<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.plan.parts().flat_map(|part| part.warnings()).collect()
+        let reports = self.plan.validated_parts().flat_map(|(_, checked)| &checked.report);
+        let missing =
+            reports.flat_map(|it| &it.missing_data).map(|it| format!("expected result: {it}"));
+        self.plan.parts().flat_map(|part| part.warnings()).chain(missing).collect()
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, UndoOutcome> {

@@ -88,6 +88,15 @@ impl<'p> BackedUpSource<'p> {
         Ok(snapshot)
     }
 
+    /// Returns the `restore` arguments that select this backup, for recommended commands.
+    pub fn selector(&self) -> String {
+        let info = self.point.info();
+        match self.point.is_safety_file() {
+            true => "--from SAFETY_FILE".to_owned(),
+            false => format!("{}@{}", info.cluster_name, info.sequence),
+        }
+    }
+
     /// Returns whether the whole source is selected, rather than some entries of its snapshot.
     pub fn is_whole(&self) -> bool {
         self.request.choice.selects_everything()

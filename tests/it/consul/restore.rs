@@ -66,6 +66,10 @@ async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, poi
     );
     assert!(!plan.to_string().contains(token["SecretID"].as_str().expect("a secret")));
 
+    let report = restore(agent, point, &overwrite).await.success().json();
+    undo(agent, &report, &[]).await.assert_refused("full", Code::Conflict, &["later writes"]);
+    undo(agent, &report, &overwrite[1..]).await.success();
+    assert_eq!(consul.get("newer").await.0, "MQ==");
     restore(agent, point, &overwrite).await.success();
     let restored = preview().await;
     assert_eq!(

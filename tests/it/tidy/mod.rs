@@ -318,6 +318,7 @@ fn tidy_source_kinds_stay_in_their_modules() {
     let allowed = [
         // The registry of restore targets.
         "cli/src/commands/restore/targets.rs",
+        "cli/src/commands/restore/undo_access.rs",
         "client/src/backup/items/targets.rs",
         // Kubernetes-only flags and commands.
         "cli/src/commands/restore/kubernetes.rs",

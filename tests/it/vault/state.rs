@@ -134,6 +134,12 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
                 .await
                 .success();
         } else {
+            // The undo returns the spare to its own state, which the backup's token cannot open.
+            let report = overwrite(&agent, point, &meant).await.success().json();
+            crate::vault::backup::undo(&agent, &report, &["--on-conflict", "overwrite"])
+                .await
+                .success();
+            assert!(other.get("secret/first").await.is_null());
             overwrite(&agent, point, &meant).await.success();
             other.root.clone_from(&root);
         }

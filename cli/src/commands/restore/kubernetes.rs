@@ -35,7 +35,7 @@ pub(crate) struct KubernetesArgs {
     #[arg(long)]
     pub(super) prune: bool,
     /// Do not ask before --prune deletes objects
-    #[arg(long, short, requires = "prune")]
+    #[arg(long, short, requires = "prune", conflicts_with = "loss")]
     pub(super) yes: bool,
     /// Allow writes after which the cluster deletes volumes, or fields of custom resources
     #[arg(long)]

@@ -128,7 +128,8 @@ pub struct UndoCommand {
 }
 
 impl UndoCommand {
-    pub(crate) fn new(id: &str, args: &RepeatedArgs) -> Self {
+    /// Returns the command that undoes the restore `id`.
+    pub fn new(id: &str, args: &RepeatedArgs) -> Self {
         // Every word other than a flag is a path, which must work from any directory.
         let word = |word: &String| match std::path::absolute(word) {
             Ok(path) if !word.starts_with("--") => shell::quoted(&path.to_string_lossy()),

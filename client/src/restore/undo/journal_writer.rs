@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use futures::future::LocalBoxFuture;
@@ -132,7 +133,12 @@ impl<'a> JournalWriter<'a> {
             }
         }
         let path = journal.directory.join(CREATED_FILE);
-        let created = File::create(&path).map_err(|error| Error::io("create", &path, &error))?;
+        let created = File::options()
+            .create_new(true)
+            .append(true)
+            .mode(0o600)
+            .open(&path)
+            .map_err(|error| Error::io("create", &path, &error))?;
         self.log.log_created_to(created);
         journal.save(JournalState::Unfinished, self.opened.env().clock.now())
     }
@@ -155,14 +161,15 @@ impl<'a> JournalWriter<'a> {
         directory: &Path,
         index: usize,
     ) -> Result<()> {
-        let rename = |file: std::result::Result<PathBuf, RestoreError>, role: JournalFile| -> Result<()> {
-            let file = file.map_err(|error| {
-                // The error's own message is about a safety file, and says that the restore has stopped.
-                let cause = std::error::Error::source(&error).map(ToString::to_string);
-                Error::new(error.code(), cause.unwrap_or_else(|| error.to_string()))
-            })?;
-            Ok(point::files::move_durably(&file, &role.path(directory, index))?)
-        };
+        let rename =
+            |file: std::result::Result<PathBuf, RestoreError>, role: JournalFile| -> Result<()> {
+                let file = file.map_err(|error| {
+                    // The error's own message is about a safety file, and says that the restore has stopped.
+                    let cause = std::error::Error::source(&error).map(ToString::to_string);
+                    Error::new(error.code(), cause.unwrap_or_else(|| error.to_string()))
+                })?;
+                Ok(point::files::move_durably(&file, &role.path(directory, index))?)
+            };
         if let Some(items) = record.written.take() {
             let file = SafetyFile::of_source(self.opened, directory, "journal", items).await;
             rename(file, JournalFile::Written)?;

@@ -208,7 +208,7 @@ pub async fn undo(
     let command = UndoCommand::new(&report.restore.id, &args).command;
     let steps = async {
         let Some(audit) = audit.as_ref().filter(|_| !request.is_dry_run) else { return Ok(()) };
-        refuse_conflicts(&report, &command)?;
+        refuse_conflicts(&report, &journal.header.targets, &command)?;
         let has_kept = report.items(UndoAction::Keep).next().is_some();
         if has_kept && journal.header.has_kept && report.counts().overwritten == 0 {
             return Err(already_undone(", except for the items that the plan keeps"));
@@ -328,7 +328,18 @@ fn coordinators(session: &Session, is_audited: bool) -> Option<Arc<FleetClient>>
     }
 }
 
-fn refuse_conflicts(report: &UndoReport, command: &str) -> Result<()> {
+fn refuse_conflicts(report: &UndoReport, targets: &[JournalTarget], command: &str) -> Result<()> {
+    let mut full = report.targets.iter().zip(targets).filter(|(_, target)| !target.has_record);
+    if let Some((view, _)) =
+        full.find(|(view, _)| view.plan.iter().any(|it| it.action == UndoAction::Conflict))
+    {
+        let message = format!(
+            "this undo also discards all later writes to {}; nothing was changed",
+            plain(&view.to)
+        );
+        let remedy = format!("review the plan, then run `{command} --on-conflict overwrite`");
+        return Err(Error::new(Code::Conflict, message).with_remedy(remedy));
+    }
     let conflicts = || report.items(UndoAction::Conflict);
     let Some(first) = conflicts().min_by_key(|item| !item.data_loss) else { return Ok(()) };
     let items =

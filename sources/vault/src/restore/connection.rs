@@ -31,6 +31,8 @@ pub(super) struct VaultConnection {
     live: Vec<Token>,
     /// Tokens that are valid for the backed-up state.
     backup_tokens: Vec<Token>,
+    /// The token for the state that replaced a safety file's, if the target is that file's server.
+    undo_token: Option<Token>,
     is_token_given: bool,
     may_be_another: bool,
 }
@@ -92,7 +94,12 @@ impl VaultConnection {
         keys.seal = seal.filter(|_| keys.shares.is_empty()).cloned();
         keys.extend(vault.keys.clone());
         keys.extend(of_unsealer.clone().unwrap_or_default());
+        let is_undo = source.point.is_safety_file()
+            && vault.may_be_another
+            && vault.addresses.is_empty()
+            && name.is_none();
         Ok(Self {
+            undo_token: source.token().await?.filter(|_| is_undo),
             nodes,
             cluster,
             of_unsealer,
@@ -143,7 +150,9 @@ impl VaultConnection {
         &self,
         server: &ServerClient,
     ) -> Result<(), RestoreError> {
-        let Some(token) = self.given_token() else { return Ok(()) };
+        let Some(token) = self.given_token().filter(|_| self.undo_token.is_none()) else {
+            return Ok(());
+        };
         match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
             Err(error) if error.is_forbidden() && error.to_string().contains("invalid token") => {
                 let message = "Vault does not recognize the token from VAULT_TOKEN or --vault-token-file; \
@@ -161,15 +170,12 @@ impl VaultConnection {
         binding.is_some_and(|of| of.service.is_some() && of.endpoint.address == endpoint.address)
     }
 
-    /// Returns the tokens to try before the restore. A token from the user is the only candidate,
+    /// Returns the tokens to try before the restore. A token from the user replaces the others,
     /// and tokens from the backup are never sent to a different Vault.
     pub(super) fn tokens(&self, is_same: bool) -> Vec<&Token> {
-        match self.is_token_given {
-            true => self.live.iter().take(1).collect(),
-            false => {
-                self.live.iter().chain(self.backup_tokens.iter().filter(|_| is_same)).collect()
-            }
-        }
+        let others = self.live.iter().chain(self.backup_tokens.iter().filter(|_| is_same));
+        let others = others.take(if self.is_token_given { 1 } else { usize::MAX });
+        self.undo_token.iter().chain(others).collect()
     }
 
     /// Returns the tokens to try after the state is restored.

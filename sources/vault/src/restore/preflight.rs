@@ -248,7 +248,9 @@ async fn find_restore_token(
                 return Ok((token.clone(), [gently, by_force]));
             }
             // Without the default policy, a token cannot query its capabilities. Try it anyway.
-            None if connection.given_token().is_some() => return Ok((token.clone(), [true; 2])),
+            None if connection.given_token() == Some(token) => {
+                return Ok((token.clone(), [true; 2]));
+            }
             Some(_) | None => {}
         }
     }

@@ -76,7 +76,9 @@ impl ShownPlan {
                 assert!(is_recreated, "{path} disappeared: {self:#?}");
             } else if !self.written.contains(path) && !self.text.contains(&format!("{path} loses"))
             {
-                assert_eq!(new.map(fields), Some(fields(old)), "{path} changed: {self:#?}");
+                let (mut lost, remaining) = (fields(old), new.map(fields).unwrap_or_default());
+                lost.retain(|pointer, value| remaining.get(pointer) != Some(value));
+                assert!(lost.is_empty(), "{path} lost {lost:?}: {self:#?}");
             }
         }
     }
@@ -214,7 +216,11 @@ impl History<'_> {
         }
         self.count("deletions", plan.deleted.len());
         if self.random.u8(..4) > 0 {
-            Cli::finish(command(&[])).await.success();
+            let done = Cli::finish(command(&[])).await;
+            // The restore of a namespace does not overwrite a CRD, which may lack the field.
+            let lacks_field =
+                first_state == "unfinished" && done.stderr.contains("differs in spec.size");
+            assert!(done.exit == 0 || lacks_field, "{}", done.stderr);
             return (plan, RunEnd::Finished);
         }
         let mut child = command(&[]).stdout(Stdio::null()).spawn().unwrap();

@@ -93,8 +93,17 @@ fn kubernetes_objects_in_use_are_kept() {
         plain("core/Secret/shop/tls", &[]),
         plain("core/ConfigMap/shop/settings", &[]),
         plain("core/ConfigMap/shop/unused", &[]),
+        object(
+            "core/PersistentVolumeClaim/shop/data",
+            &[],
+            json!({"spec": {"storageClassName": "fast"}}),
+        ),
+        plain("storage.k8s.io/StorageClass/fast", &[]),
     ];
-    assert_eq!(decide(&objects, "runner tls settings unused"), ["runner settings tls", ""]);
+    assert_eq!(
+        decide(&objects, "fast runner tls settings unused"),
+        ["fast runner settings tls", ""]
+    );
     assert_eq!(decide(&objects, "web runner tls settings"), ["", ""]);
 }
 

@@ -14,6 +14,14 @@ const FIELD_WORDS: [(&str, &[&str]); 6] = [
     ("backend", &["Service"]),
     ("destination", &["Service"]),
 ];
+/// The fields that name a cluster-scoped class.
+const CLASS_FIELDS: [(&str, &str); 5] = [
+    ("storageClassName", "StorageClass"),
+    ("priorityClassName", "PriorityClass"),
+    ("runtimeClassName", "RuntimeClass"),
+    ("ingressClassName", "IngressClass"),
+    ("gatewayClassName", "GatewayClass"),
+];
 /// The kinds that any other text in a custom resource may name.
 const UNTYPED: &[&str] = &["Secret", "ConfigMap"];
 /// Fields whose values describe or select objects, but name none.
@@ -70,6 +78,9 @@ fn collect(
     if let (Some(kind), Some(name)) = (value["kind"].as_str(), value["name"].as_str()) {
         add(kind, namespace, name);
         add(kind, None, name);
+    }
+    for (field, kind) in CLASS_FIELDS {
+        value[field].as_str().into_iter().for_each(|name| add(kind, None, name));
     }
     for element in elements(value) {
         collect(element, (kinds, untyped), namespace, found);

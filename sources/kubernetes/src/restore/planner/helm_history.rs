@@ -196,7 +196,7 @@ impl ReleaseHistory<'_> {
         let orphans: Vec<String> = orphans.map(|it| it.to_string()).collect();
         if !orphans.is_empty() {
             warning += &format!(
-                ". Helm will no longer manage these objects, and only --prune deletes them: {}",
+                ". Helm will no longer manage these objects, which remain unless a restore prunes them: {}",
                 orphans.join(", ")
             );
         }

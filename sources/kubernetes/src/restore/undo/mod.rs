@@ -186,7 +186,7 @@ async fn inspect(
                 name: object.name.clone(),
                 existed: true,
                 state: Some(UndoItemState::Changed(
-                    "Helm upgraded its release after the restore".into(),
+                    "Helm upgraded its release after the restore, so the undo adds or changes this revision".into(),
                 )),
                 live: None,
                 release: object.adapted.helm_release.clone(),

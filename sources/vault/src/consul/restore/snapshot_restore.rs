@@ -201,9 +201,13 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             }
             let (endpoints, snapshot) =
                 (vec![self.consul.server.endpoint.clone()], self.before.snapshot.clone());
-            let taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new())
+            let mut taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new())
                 .await
                 .map_err(unusable_snapshot)?;
+            // An undo has to log in to the restored state.
+            if let Some(token) = self.consul.backup_tokens.first() {
+                taken.add_key(source_http::TOKEN, token.as_bytes().to_vec().into());
+            }
             self.source.write_safety_file(KIND.name, taken, &run.progress).await
         })
     }
@@ -260,9 +264,11 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
              Consul agents will update the catalog";
             report.notes.push(note.to_owned());
             if self.source.origin.folder.is_some() {
-                let note = "the Vault stored in this Consul now requires the backup's unseal keys. To get \
-                 them, run `strongroom restore --to DIR --include keys.json`";
-                report.notes.push(note.to_owned());
+                report.notes.push(format!(
+                    "the Vault stored in this Consul now requires the backup's unseal keys. To get \
+                     them, run `strongroom restore {} --to DIR --include keys.json`",
+                    self.source.selector()
+                ));
             }
             Ok(report)
         })

@@ -46,7 +46,10 @@ impl FullVaultRestore<'_> {
         let keys = match &self.vault.keys_to {
             Some(path) => format!("the keys are in {}", escape::path(path)),
             None if self.secret.is_some() => "the unsealer has the keys".to_owned(),
-            None => format!("to get the keys, run `strongroom restore --to DIR --include {KEYS}`"),
+            None => format!(
+                "to get the keys, run `strongroom restore {} --to DIR --include {KEYS}`",
+                self.source.selector()
+            ),
         };
         let serve = count(self.nodes.len() as u64, "node");
         report.notes.push(match outline.seal.is_shamir() {
