@@ -41,6 +41,13 @@ fn settings_from(url: &str, mut variables: BTreeMap<String, String>) -> Result<B
     }
 }
 
+/// Returns the endpoint that the environment sets for the bucket at `url`.
+#[cfg(feature = "server")]
+pub(crate) fn endpoint(url: &str) -> Option<String> {
+    let mut options = settings(url).ok()?.options.into_iter();
+    options.find(|(name, _)| is_address(name)).map(|(_, address)| address)
+}
+
 fn is_address(variable: &str) -> bool {
     variable.contains("ENDPOINT") || variable.ends_with("BASE_URL")
 }

@@ -257,7 +257,7 @@ impl ObjectClient {
         Ok(self.request(move |bucket| bucket.read_range(&name, 0, bytes_max)).await?)
     }
 
-    async fn inventory(&self) -> Result<BucketInventory> {
+    pub(crate) async fn inventory(&self) -> Result<BucketInventory> {
         let listing = self.request(|bucket| bundle_objects::inventory(&bucket));
         let objects = listing.await?.map_err(|error| self.failed(&error))?;
         Ok(objects.into_iter().map(|(name, version)| (name, version.bytes)).collect())

@@ -188,6 +188,11 @@ impl SharedFleetSettings {
         &self.files
     }
 
+    /// Returns a section that is a single table.
+    pub fn section(&self, name: &str) -> Option<&toml::Table> {
+        self.table.get(name)?.as_table()
+    }
+
     /// Returns the section names.
     pub fn sections(&self) -> Vec<String> {
         self.table.keys().cloned().collect()

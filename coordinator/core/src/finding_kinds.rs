@@ -63,6 +63,10 @@ proto_types::finding_kinds! {
          coordinators with the same [bucket] section, which keeps the backups of both histories; \
          see docs/operations/disks-rolled-back.md. To give up the unknown backups instead, delete \
          the catalog directory that this finding names from the bucket";
+    /// The bucket's catalog has lacked the cluster's newest backup for a minute. If the
+    /// coordinators were lost, a restore from the bucket would find only older backups, or none.
+    CATALOG_BEHIND = "catalog-behind", Critical, ByItself,
+        "check that the bucket has space, and that the coordinators can write to catalog/ in it";
     /// The coordinators started with empty disks, but the bucket has this fleet's backups. They
     /// cannot be listed or restored through the coordinators until you recover the fleet.
     BUCKET_OCCUPIED = "bucket-occupied", Critical, Either,

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    BundleLocation, CATALOG_LEVEL, CatalogMerge, CatalogRecord, FleetRecord, RecordName,
-    RecoveredCluster,
+    BucketInventory, BundleLocation, CATALOG_LEVEL, CatalogMerge, CatalogRecord, FleetRecord,
+    RecordExtent, RecordName, RecoveredCluster,
 };
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex, SignedHeader};
@@ -72,6 +72,11 @@ impl SnapshotCatalog {
         &self.damaged
     }
 
+    /// Finds the records' objects in a listing of the bucket.
+    pub fn locate(&mut self, objects: &BucketInventory) {
+        self.merge.locate(objects);
+    }
+
     /// Returns the objects whose signed headers [`Self::merge_into`] needs.
     pub fn objects(&self) -> Vec<(BundleId, LogIndex)> {
         self.merge.objects().into_iter().collect()
@@ -95,6 +100,14 @@ impl SnapshotCatalog {
 }
 
 impl RestorableSnapshot {
+    /// Returns each cluster's backups as a full catalog record, with its name.
+    pub fn catalog_records(&self) -> Vec<(String, Vec<u8>)> {
+        let (state, index) = (&self.state, LogIndex::new(self.meta.index));
+        let records =
+            state.clusters().map(|it| CatalogRecord::of(state, index, &it.id, RecordExtent::Full));
+        records.flatten().map(|record| (record.name().to_string(), record.encode())).collect()
+    }
+
     /// Whether the fleet kept its bundles in a bucket.
     pub fn uses_bucket(&self) -> bool {
         self.state.location().to == BundleLocation::Bucket

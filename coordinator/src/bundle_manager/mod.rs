@@ -91,6 +91,8 @@ struct BundleManagerInner {
     cataloged_index: AtomicU64,
     /// The same for the fleet record.
     recorded_index: AtomicU64,
+    /// The elapsed time at which the leader next reads its catalog records back.
+    catalog_check_ms: AtomicU64,
     /// Held while a request writes the fleet record.
     record_writer: tokio::sync::Mutex<()>,
     ledger: Arc<dyn Ledger>,
@@ -205,6 +207,7 @@ impl BundleManager {
                 is_trial,
                 cataloged_index: AtomicU64::new(0),
                 recorded_index: AtomicU64::new(0),
+                catalog_check_ms: AtomicU64::new(0),
                 record_writer: tokio::sync::Mutex::default(),
                 ledger,
                 inline,

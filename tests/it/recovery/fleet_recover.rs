@@ -344,8 +344,6 @@ async fn bucket_without_a_fleet_record_needs_a_snapshot() {
     it.lose_coordinators();
     let snapshot = format!("--snapshot {}", text(&file));
     let both = format!("{snapshot} {OFF}");
-    it.assert_refused(&admin, &both, Code::InvalidArgument, &["omit --snapshot"]).await;
-
     std::fs::remove_dir_all(it.bucket.join("catalog/fleet")).unwrap();
     it.assert_refused(&admin, OFF, Code::NothingMatches, &["--snapshot FILE"]).await;
     it.assert_refused(&admin, &snapshot, Code::InvalidArgument, &[OFF]).await;
@@ -354,6 +352,98 @@ async fn bucket_without_a_fleet_record_needs_a_snapshot() {
     assert_eq!(admin.json(&["fleet", "bundles", "status"]).await["home"], "bucket");
     // The new fleet's record does not prevent a repeated run.
     assert_eq!(it.recover(&both).await.success().json()["restored_before"], true);
+}
+
+#[tests::second_tier]
+async fn backup_with_a_late_object_is_recovered_and_heals() {
+    let mut it = BucketFleet::start(1).await;
+    let bundles = |it: &BucketFleet| {
+        let is_bundle = |path: &PathBuf| {
+            path.parent().and_then(Path::file_name).is_some_and(|it| it.len() == 2)
+        };
+        Vec::from_iter(files(&it.bucket).into_iter().filter(is_bundle))
+    };
+    let first = bundles(&it);
+    let held = it.back_up("held").await;
+    let late = Vec::from_iter(bundles(&it).into_iter().filter(|path| !first.contains(path)));
+    it.admin.json(&["backup", "hold", &held, "--until", "90d"]).await;
+    let config = it.agent.directory.join("agent.toml");
+    Cli::without_operator().json(&["backup", "now", "--full", "--config", text(&config)]).await;
+    it.lose_coordinators();
+    let contents = Vec::from_iter(late.iter().map(|path| std::fs::read(path).unwrap()));
+    late.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+
+    // The settings of the original must not let a copy claim it.
+    let (admin, settings) = (it.admin.clone(), it.fleet.directory().join("original.toml"));
+    std::fs::write(&settings, "[bucket]\nurl = \"s3://original\"").unwrap();
+    let flags = format!("{OFF} --settings {}", text(&settings));
+    it.assert_refused(&admin, &flags, Code::InvalidArgument, &["s3://original"]).await;
+
+    let recovered = it.recover(OFF).await;
+    assert_eq!(
+        (recovered.error().0.as_str(), &recovered.json()["damaged_backups"]),
+        ("PARTIAL", &json!([held]))
+    );
+    late.iter().zip(contents).for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
+    until_true("the backup is intact", async || {
+        admin.run(&["status"]).await.json()["absent_bundles"] == 0
+    })
+    .await;
+    assert_eq!(it.restore(&admin, &held, &it.shares()).await, "held");
+}
+
+#[tests::second_tier]
+async fn cluster_is_unprotected_while_the_catalog_lacks_its_newest_backup() {
+    let it = BucketFleet::start(1).await;
+    let record =
+        files(&it.bucket.join("catalog")).into_iter().find(|it| text(it).ends_with(".full"));
+    let directory = record.unwrap().parent().unwrap().to_owned();
+    std::fs::rename(&directory, it.fleet.directory().join("moved")).unwrap();
+    std::fs::write(&directory, "not a directory").unwrap();
+    it.back_up("not in the catalog").await;
+    let is_protected = async || {
+        it.admin.run(&["status"]).await.json()["clusters"][0]["verdict"]["protected"] == true
+    };
+    let is_reported =
+        async || it.finding_kinds().await.contains(&json!("catalog-behind")).then_some(());
+    let deadline = std::time::Duration::from_secs(300);
+    tests::wait::until_with_timeout(deadline, "it is reported", is_reported).await;
+    assert!(!is_protected().await);
+    std::fs::remove_file(directory).unwrap();
+    until_true("the cluster is protected", is_protected).await;
+}
+
+#[tests::second_tier]
+async fn damaged_catalog_is_repaired_by_a_scrub_or_replaced_by_a_snapshot() {
+    let mut it = BucketFleet::start(1).await;
+    let (admin, catalog) = (it.admin.clone(), it.bucket.join("catalog"));
+    let damage = || {
+        let is_record =
+            |path: &PathBuf| [".full", ".head"].iter().any(|it| text(path).ends_with(it));
+        files(&catalog)
+            .into_iter()
+            .filter(is_record)
+            .for_each(|it| std::fs::write(it, "x").unwrap());
+    };
+    damage();
+    admin.json(&["node", "scrub"]).await;
+    let list = format!("backup list --from file://{}", text(&it.bucket));
+    until_true("the bucket lists the backup", async || {
+        let listed = admin.run(&words(&list)).await;
+        listed.exit == 0 && listed.stdout.contains("harbour@1")
+    })
+    .await;
+
+    let file = it.fleet.directory().join("fleet.snapshot");
+    admin.json(&["snapshot", "save", text(&file)]).await;
+    it.user("later", "viewer").await;
+    it.lose_coordinators();
+    damage();
+    it.recover(OFF).await.assert_refused("damage", Code::Partial, &["--snapshot FILE"]);
+    let recovered = it.recover(&format!("{OFF} --partial --snapshot {}", text(&file))).await;
+    assert_eq!(recovered.json()["newest_backups"], json!(["harbour@1"]), "{}", recovered.stderr);
+    assert_eq!(it.restore(&admin, "harbour@1", &it.shares()).await, "first");
+    assert!(admin.json(&["user", "list"]).await.to_string().contains("later"));
 }
 
 #[tests::second_tier]

@@ -81,7 +81,9 @@ impl MachineTarget {
         options.dir = absolute(&options.dir)?;
         let given = options.settings.as_deref().map(SharedFleetSettings::load).transpose()?;
         let mut settings = given.unwrap_or_default().for_trial(false).with_auto_promotion(true);
-        if !settings.sections().iter().any(|name| name == "bucket") {
+        if let Some(section) = settings.section("bucket") {
+            require_same_bucket(section, url, bucket_env::endpoint(url).as_deref())?;
+        } else {
             let bucket = bucket_env::settings(url)?;
             if bucket.options.keys().any(|name| name.ends_with("SESSION_TOKEN")) {
                 session.observer().warn(
@@ -203,6 +205,27 @@ impl RecoveryTarget for MachineTarget {
         *self.join_commands.lock().unwrap_or_else(PoisonError::into_inner) = commands;
         Ok(1 + others.len())
     }
+}
+
+/// Fails unless a `[bucket]` section names the bucket at `url` and `endpoint`. The new coordinator
+/// claims the section's bucket, which stops the backups of any fleet that uses it.
+fn require_same_bucket(section: &toml::Table, url: &str, endpoint: Option<&str>) -> Result<()> {
+    let value = |key: &str| section.get(key).and_then(toml::Value::as_str);
+    let normalized = |url: &str| {
+        let directory = url.strip_prefix("file://").and_then(|it| std::fs::canonicalize(it).ok());
+        directory.unwrap_or_else(|| url.trim_end_matches('/').into())
+    };
+    let pairs = [value("url").zip(Some(url)), value("endpoint").zip(endpoint)];
+    let mut pairs = pairs.into_iter().flatten();
+    let Some((named, read)) = pairs.find(|(named, read)| normalized(named) != normalized(read))
+    else {
+        return Ok(());
+    };
+    let message =
+        format!("[bucket] in the --settings file names {named}, but the recovery reads {read}");
+    Err(Error::usage(escape::plain(&message)).with_flags().with_remedy(
+        "correct or remove that section; the new coordinators must use the bucket that you recover from",
+    ))
 }
 
 /// Returns the lost machines without the one that the coordinator at `address` replaces.

@@ -25,7 +25,7 @@ pub(super) async fn run(
     claim: PlannedClaim,
     options: &RecoveryOptions,
 ) -> Result<Vec<String>> {
-    let objects = catalog::read_records(first, Some(claim.after)).await.map_err(|error| {
+    let mut objects = catalog::read_records(first, Some(claim.after)).await.map_err(|error| {
         let remedy = match error.code() {
             Code::Conflict => OTHER_RECOVERY,
             _ => {
@@ -43,7 +43,8 @@ pub(super) async fn run(
         ));
     }
     let mut left_out = Vec::new();
-    let (mut found, listed) = match &options.snapshot {
+    let snapshot = options.snapshot.as_deref().filter(|_| source.record.is_none());
+    let (mut found, mut listed) = match snapshot {
         Some(file) => {
             let (env, partial) = (first.env(), options.partial);
             let found = snapshots::damage::open(file, partial, env, &()).await?;
@@ -58,12 +59,14 @@ pub(super) async fn run(
         }
         None => {
             let record = source.reload_record(bucket, options, first.session()).await?;
+            objects.extend(source.snapshot_records.iter().cloned());
             let listed = SnapshotCatalog::of_fleet_record(&record, objects)?;
             let incomplete = record.incomplete_clusters(listed.intact());
             left_out.extend(incomplete.iter().map(|it| format!("backups of {}", it.name)));
             (RestorableSnapshot::from_fleet_record(&record), listed)
         }
     };
+    listed.locate(&bucket.inventory().await?);
     let (merged, mut state) = catalog::add_backups(first, &listed, &mut found).await?;
     left_out.extend(merged.rejected);
     if !left_out.is_empty() && !options.partial {
@@ -73,14 +76,14 @@ pub(super) async fn run(
             plain(&first_names(&left_out))
         );
         return Err(Error::new(Code::Partial, message).with_remedy(format!(
-            "{DAMAGED_RECORD_REMEDY}, then run this command again. To recover everything else, add \
-             --partial"
+            "{DAMAGED_RECORD_REMEDY}, then run this command again. To take the missing backups from a \
+             coordinator snapshot, add --snapshot FILE. To recover everything else, add --partial"
         )));
     }
-    if options.snapshot.is_none() {
+    if snapshot.is_none() {
         state = Some(found.add_key_packages(&read_key_records(bucket, first.observer()).await?));
     }
-    let restored = first.restore_in_bucket(found, state, options.snapshot.as_deref()).await;
+    let restored = first.restore_in_bucket(found, state, snapshot).await;
     restored.map_err(|error| match error.code() {
         code if code.is_retryable() => error.with_remedy(super::REPEAT),
         _ => error,

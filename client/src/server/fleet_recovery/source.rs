@@ -37,6 +37,8 @@ pub(super) struct RecoverySource {
     pub(super) found: RestorableSnapshot,
     /// The record behind `found`, with the number of its signer's CA. `None` for a snapshot.
     pub(super) record: Option<(FleetRecord, u32)>,
+    /// The backups in a snapshot that was given beside a valid record, as catalog records.
+    pub(super) snapshot_records: Vec<(String, Vec<u8>)>,
     /// The fleet records that the bucket had, including invalid ones.
     pub(super) listed: BTreeSet<FleetRecordName>,
     /// The highest generation that was claimed, or 0.
@@ -55,12 +57,18 @@ impl RecoverySource {
         session: &Session,
     ) -> Result<Self> {
         let newest_claim = read_newest_claim(bucket).await?;
-        let (found, signed, listed, name) = match &options.snapshot {
-            Some(file) => {
-                let (env, observer) = (session.env(), session.observer());
-                let found = snapshots::damage::open(file, options.partial, env, observer).await?;
-                (found, None, list_records(bucket).await?, escape::path(file))
+        let (mut snapshot, mut snapshot_records) = (None, Vec::new());
+        if let Some(file) = &options.snapshot {
+            let (env, observer) = (session.env(), session.observer());
+            let found = snapshots::damage::open(file, options.partial, env, observer).await?;
+            // The record has the newer users and revocations.
+            match has_valid_record(bucket, options, &found.state).await? {
+                true => snapshot_records = found.catalog_records(),
+                false => snapshot = Some((found, file)),
             }
+        }
+        let (found, signed, listed, name) = match snapshot {
+            Some((found, file)) => (found, None, list_records(bucket).await?, escape::path(file)),
             None => {
                 let (signed, listed) = read_selected(bucket, options).await?;
                 let Some(signed) = signed else {
@@ -90,7 +98,7 @@ impl RecoverySource {
                 None
             }
         };
-        Ok(Self { found, record, listed, newest_claim, name, authority })
+        Ok(Self { found, record, snapshot_records, listed, newest_claim, name, authority })
     }
 
     /// Returns the newest root certificate (DER).
@@ -196,10 +204,7 @@ impl RecoverySource {
                     let message = format!(
                         "--snapshot would undo revocations: the fleet record {name} is valid"
                     );
-                    let remedy = match self.listed.last() == Some(name) {
-                        true => "omit --snapshot".to_owned(),
-                        false => format!("pass --record {name} instead"),
-                    };
+                    let remedy = format!("pass --record {name} instead");
                     return Err(Error::usage(message).with_flags().with_remedy(remedy));
                 }
                 Err(error) if error.code() == Code::UnsupportedVersion => return Err(error),
@@ -341,6 +346,18 @@ async fn read_selected(
     }
     Err(Error::new(Code::Conflict, format!("the fleet record in {} keeps changing", bucket.url()))
         .with_remedy("stop the coordinators that write to the bucket"))
+}
+
+/// Returns whether the selected fleet record is intact, and signed under the CA of a snapshot's `state`.
+async fn has_valid_record(
+    bucket: &ObjectClient,
+    options: &RecoveryOptions,
+    state: &State,
+) -> Result<bool> {
+    let root = ca_history(state)?.root;
+    // Without a valid record, the recovery reads them all again, and reports any failure.
+    let signed = read_selected(bucket, options).await.ok().and_then(|(signed, _)| signed);
+    Ok(signed.is_some_and(|signed| signed.verify(&[root]).is_ok()))
 }
 
 /// Resolves `--record`, which may omit the directory.

@@ -50,15 +50,19 @@ pub struct RecoveredAgentView {
 }
 
 impl FleetRecoveryView {
-    /// Returns `PARTIAL` if backups were left out, `DAMAGED` if backups lack bundles, and
-    /// `UNAVAILABLE` if the other coordinators did not join in time.
+    /// Returns `PARTIAL` if backups were left out or lack bundles, `DAMAGED` if a cluster's newest
+    /// backup does, and `UNAVAILABLE` if the other coordinators did not join in time.
     pub fn require_complete(&self) -> Result<()> {
         let back_up = "back up every cluster now, and check `strongroom backup list --limit 0`";
         let (code, problem, remedy) = if !self.left_out.is_empty() {
             (Code::Partial, format!("it lacks {}", first_names(&self.left_out)), back_up)
         } else if !self.damaged_backups.is_empty() {
             let names = first_names(&self.damaged_backups);
-            (Code::Damaged, format!("bundles of these backups are missing: {names}"), back_up)
+            let has_newest = self.newest_backups.iter().any(|id| self.damaged_backups.contains(id));
+            let remedy = "put the missing objects back into the bucket, where the coordinators find \
+                          them, and back up every cluster now";
+            let code = if has_newest { Code::Damaged } else { Code::Partial };
+            (code, format!("bundles of these backups are missing: {names}"), remedy)
         } else if self.has_waited && self.voters < self.expected_voters {
             let problem = format!(
                 "only {} of {} coordinators have joined",

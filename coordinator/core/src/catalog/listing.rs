@@ -58,14 +58,20 @@ impl CatalogListing {
             former_names: BTreeMap::new(),
         };
         for (id, records) in &merge.records {
-            listing.add_cluster(*id, records, objects);
+            listing.add_cluster(*id, records, objects, merge.may_list_pruned(id));
         }
         listing.rename_predecessors();
         Some(listing)
     }
 
     /// Adds the cluster that `records` describe, oldest first.
-    fn add_cluster(&mut self, id: ClusterId, records: &[CatalogRecord], objects: &BucketInventory) {
+    fn add_cluster(
+        &mut self,
+        id: ClusterId,
+        records: &[CatalogRecord],
+        objects: &BucketInventory,
+        may_list_pruned: bool,
+    ) {
         let Some(newest) = records.last().map(|record| &record.state) else { return };
         let Some(mut cluster) = newest.cluster(&id).cloned() else { return };
         let mut listed: BTreeMap<BackupIdentity, &PointRow> = BTreeMap::new();
@@ -93,7 +99,8 @@ impl CatalogListing {
         let head = newest.newest_point(&id).map(BackupIdentity::of);
         let (mut points, removed): (Vec<PointRow>, Vec<PointRow>) =
             listed.into_values().cloned().partition(|point| {
-                head == Some(BackupIdentity::of(point))
+                !may_list_pruned
+                    || head == Some(BackupIdentity::of(point))
                     || objects_of(point.manifest, objects).next().is_some()
             });
         self.removed.extend(removed);
@@ -142,8 +149,8 @@ impl CatalogListing {
         &self.state
     }
 
-    /// Returns the backups that a record lists, but whose manifest is gone. Retention deletes objects
-    /// before the catalog is rewritten.
+    /// Returns the backups that a record lists, but whose manifest is gone. Below feature level 9,
+    /// retention deletes objects before the catalog is rewritten.
     pub fn removed(&self, cluster: ClusterId) -> impl Iterator<Item = &PointRow> {
         self.removed.iter().filter(move |point| point.cluster == cluster)
     }
@@ -198,13 +205,22 @@ fn objects_of(
     range.map(|((_, generation), bytes)| (*generation, *bytes))
 }
 
-/// Returns a bundle's row with the bucket as its only location. The object may have been copied to
-/// another generation since the record was written.
-fn in_bucket(bundle: BundleId, row: &BundleRow, objects: &BucketInventory) -> BundleRow {
+/// Returns the generation of a bundle's object. It may have been copied to another one since the
+/// record was written.
+pub(super) fn object_in(
+    bundle: BundleId,
+    row: &BundleRow,
+    objects: &BucketInventory,
+) -> Option<LogIndex> {
     let complete = objects_of(bundle, objects).filter(|(_, bytes)| *bytes == row.facts.bytes);
-    let object = complete.map(|(generation, _)| generation);
+    let generations = complete.map(|(generation, _)| generation);
+    generations.max_by_key(|generation| (row.object == Some(*generation), *generation))
+}
+
+/// Returns a bundle's row with the bucket as its only location.
+fn in_bucket(bundle: BundleId, row: &BundleRow, objects: &BucketInventory) -> BundleRow {
     BundleRow {
-        object: object.max_by_key(|generation| (row.object == Some(*generation), *generation)),
+        object: object_in(bundle, row, objects),
         holders: BTreeSet::new(),
         in_log: false,
         read_fails: false,

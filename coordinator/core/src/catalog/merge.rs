@@ -19,10 +19,11 @@ use proto_types::{
 
 use super::fleet::FleetRecord;
 use super::history::{self, BackupIdentity};
+use super::listing::{BucketInventory, object_in};
 use super::{CatalogRecord, RecordExtent, RecordName};
 use crate::finding_kinds::CATALOG_AHEAD;
 use crate::handlers::lineage;
-use crate::levels::RENUMBERING_LEVEL;
+use crate::levels::{RECOVERY_LEVEL, RENUMBERING_LEVEL};
 use crate::model::{
     BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, ObjectRow, PointRow, PrincipalId,
 };
@@ -133,6 +134,27 @@ impl CatalogMerge {
         self.records.is_empty()
     }
 
+    /// Finds the records' objects in a listing of the bucket. A repair gives them new names.
+    pub fn locate(&mut self, objects: &BucketInventory) {
+        for record in self.records.values_mut().flatten() {
+            for (id, row) in record.state.bundles.clone() {
+                let found = object_in(id, &row, objects).filter(|it| row.object != Some(*it));
+                if let Some(found) = found
+                    && let Some(row) = record.state.bundle_mut(&id)
+                {
+                    row.object = Some(found);
+                }
+            }
+        }
+    }
+
+    /// Whether a cluster's records can list backups that were pruned. From [`RECOVERY_LEVEL`], a
+    /// full record drops a backup before its objects are deleted (invariant B7).
+    pub(super) fn may_list_pruned(&self, cluster: &ClusterId) -> bool {
+        let mut records = self.records.get(cluster).into_iter().flatten();
+        self.forked.contains(cluster) || records.any(|record| record.state.level < RECOVERY_LEVEL)
+    }
+
     /// The objects whose signed headers [`Self::apply`] needs, with their generations.
     pub fn objects(&self) -> BTreeMap<BundleId, LogIndex> {
         let rows = self.records.values().flatten().flat_map(|record| record.state.bundles());
@@ -226,6 +248,7 @@ struct ClusterCatalog<'a> {
     newest: &'a State,
     cluster: &'a Cluster,
     is_forked: bool,
+    may_list_pruned: bool,
     /// Whether the newest record is more recent than the snapshot. Only then does it define the
     /// cluster's keys and findings.
     is_newer: bool,
@@ -304,6 +327,7 @@ impl<'a> ClusterCatalog<'a> {
             newest,
             cluster,
             is_forked,
+            may_list_pruned: merge.may_list_pruned(&cluster.id),
             is_newer,
             points,
             bundles,
@@ -422,7 +446,7 @@ impl<'a> ClusterCatalog<'a> {
             // The newest backup is never pruned, so it is kept with its bundles marked absent.
             let is_head = head == Some(*identity);
             if (!self.is_forked && point.sequence <= snapshot_head)
-                || (!is_head && self.was_pruned(point))
+                || (!is_head && self.may_list_pruned && self.was_pruned(point))
             {
                 continue;
             }

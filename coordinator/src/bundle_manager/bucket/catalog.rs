@@ -5,16 +5,16 @@
 //! those with one full record per cluster. It deletes only records that [`super::catalog_check`] has
 //! compared with its state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coordinator_core::finding_kinds::BUCKET_UNREACHABLE;
+use coordinator_core::finding_kinds::{BUCKET_UNREACHABLE, CATALOG_BEHIND};
 use coordinator_core::{
-    BundleLocation, CATALOG_LEVEL, CatalogRecord, Cluster, FindingHandle, FindingScope,
-    PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State, limits,
+    BundleLocation, CATALOG_LEVEL, CatalogRecord, Cluster, FindingHandle, FindingScope, LOSS_LEVEL,
+    PointRow, PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State, limits,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -37,6 +37,10 @@ pub(crate) const RELIST_MS: u64 = 300_000;
 const REWRITE_MS: u64 = 5_000;
 /// Interval between rounds while the catalog is ahead of the state.
 pub(crate) const AHEAD_RELIST_MS: u64 = 10_000;
+/// Interval at which the leader reads its full records back. A scrub also triggers that.
+const READ_BACK_MS: u64 = 3_600_000;
+/// How long the catalog may lack a cluster's newest backup before that is a finding.
+const BEHIND_MS: u64 = 60_000;
 /// Number of names to try for a record. Each history of the fleet can have taken one.
 const NAMES_MAX: usize = 16;
 pub(crate) const CONCURRENT_CLUSTERS: usize = 8;
@@ -98,6 +102,10 @@ struct CatalogSync {
     synced: Vec<(ClusterId, Fingerprint)>,
     /// Elapsed time at which the next round is due even if nothing changed.
     next_round_ms: u64,
+    /// The clusters whose last full record is damaged.
+    damaged: BTreeSet<ClusterId>,
+    /// The elapsed time since which the catalog has lacked each cluster's newest backup.
+    behind: BTreeMap<ClusterId, u64>,
 }
 
 /// Keeps the catalog current while this node is the leader, until the future is dropped.
@@ -161,6 +169,60 @@ impl CatalogSync {
         self.written.values().map(|last| last.matched).min().unwrap_or(applied)
     }
 
+    /// Reads the full records back when that is due, and makes the round replace the damaged ones.
+    async fn read_back(
+        &mut self,
+        bundle_manager: &BundleManager,
+        now_ms: u64,
+    ) -> Result<(), ApiError> {
+        let (due_ms, state) =
+            (&bundle_manager.inner.catalog_check_ms, bundle_manager.inner.raft.local().state);
+        if now_ms < due_ms.load(Ordering::SeqCst) || state.is_catalog_ahead() {
+            return Ok(());
+        }
+        for name in Vec::from_iter(self.written.values().map(|last| last.name)) {
+            let bytes = bundle_manager.read_record_unless_archived(name).await?.unwrap_or_default();
+            let decoding = move |_: &_| Ok(CatalogRecord::decode(name, &bytes).is_ok());
+            if !bundle_manager.blocking("check-catalog-record", decoding).await? {
+                tracing::warn!(%name, "a catalog record is damaged or missing; writing it again");
+                self.written.remove(&name.cluster);
+                self.damaged.insert(name.cluster);
+                self.next_round_ms = 0;
+            }
+        }
+        due_ms.store(now_ms + READ_BACK_MS, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Makes the `catalog-behind` findings name the clusters that `errors` have kept out of the
+    /// catalog for too long.
+    async fn report_behind(
+        &mut self,
+        bundle_manager: &BundleManager,
+        errors: BTreeMap<ClusterId, &ApiError>,
+        now_ms: u64,
+    ) {
+        let state = bundle_manager.inner.raft.local().state;
+        self.behind.retain(|id, _| errors.contains_key(id));
+        for id in state.clusters().map(|cluster| cluster.id).filter(|_| state.level() >= LOSS_LEVEL)
+        {
+            let finding = FindingHandle::of_cluster(&CATALOG_BEHIND, id);
+            let error = errors.get(&id).filter(|_| {
+                let since_ms = *self.behind.entry(id).or_insert(now_ms);
+                now_ms >= since_ms + BEHIND_MS || finding.open_finding(&state).is_some()
+            });
+            let due = error.map(|error| {
+                let mut message =
+                    format!("the bucket's catalog lacks the newest backup: {}", error.message());
+                message.truncate(message.floor_char_boundary(limits::FINDING_TEXT_BYTES_MAX));
+                finding.raise(message)
+            });
+            if let Some(command) = finding.reconcile(&state, due) {
+                bundle_manager.record_finding(command).await;
+            }
+        }
+    }
+
     async fn round(
         &mut self,
         bundle_manager: &BundleManager,
@@ -178,6 +240,11 @@ impl CatalogSync {
         });
         let current = current.await?;
         let now_ms = bundle_manager.inner.env.clock.elapsed_millis();
+        // An unreadable record must not keep new backups out of the catalog.
+        if let Err(error) = self.read_back(bundle_manager, now_ms).await {
+            tracing::warn!(%error, "cannot read a catalog record back; will retry");
+            bundle_manager.inner.catalog_check_ms.store(now_ms + RELIST_MS, Ordering::SeqCst);
+        }
         if current == self.synced && now_ms < self.next_round_ms {
             return Ok(());
         }
@@ -244,6 +311,11 @@ impl CatalogSync {
         if !due.is_empty() {
             bundle_manager.confirm_not_superseded().await?;
         }
+        let lacks_newest = |(id, _, own): &(ClusterId, _, Vec<RecordName>)| {
+            let is_listed = |head: &PointRow| own.iter().any(|name| name.head == head.sequence);
+            state.newest_point(id).is_some_and(|head| !is_listed(head) || self.damaged.contains(id))
+        };
+        let lacking: Vec<_> = due.iter().map(|it| lacks_newest(it).then_some(it.0)).collect();
         let writes = due.into_iter().map(|(id, fingerprint, own)| {
             let (state, index) = (view.state.clone(), view.applied);
             bundle_manager.blocking("write-full-record", move |inner| {
@@ -266,9 +338,13 @@ impl CatalogSync {
                 Ok((id, WrittenRecord { name, fingerprint, rewrite_after_ms, matched: index }))
             })
         });
-        let results = futures::stream::iter(writes).buffer_unordered(CONCURRENT_CLUSTERS);
+        let results = futures::stream::iter(writes).buffered(CONCURRENT_CLUSTERS);
         let results: Vec<_> = results.collect().await;
         self.written.extend(results.iter().flatten().copied());
+        self.damaged.retain(|id| !self.written.contains_key(id));
+        let errors =
+            lacking.into_iter().zip(&results).filter_map(|(id, it)| id.zip(it.as_ref().err()));
+        self.report_behind(bundle_manager, errors.collect(), now_ms).await;
         results.into_iter().try_for_each(|result| result.map(drop))?;
         checked?;
         (self.synced, self.next_round_ms) = (current, next_round_ms);

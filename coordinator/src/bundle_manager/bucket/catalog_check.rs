@@ -1,7 +1,7 @@
 //! Compares the bucket catalog with the coordinators' state, to find backups that the state lacks
 //! after a rollback. Until the comparison has found none, nothing that they may need is deleted.
 //!
-//! Records are immutable, so a coordinator reads each one once. The state is always read after the
+//! Records are immutable, so this comparison reads each one once. The state is always read after the
 //! listing, so it includes every commit of its own history that a record lists.
 
 use std::collections::{BTreeMap, BTreeSet};

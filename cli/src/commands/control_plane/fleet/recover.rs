@@ -15,7 +15,7 @@ use client::server::fleet_recovery::{
 use client::{Error, Result, datetime, shell};
 use point::source::KubeConnection;
 use point::text::escape::{self, plain};
-use proto_types::{Code, is_sso_user_name};
+use proto_types::Code;
 use serde::Serialize;
 
 use crate::commands::flags::bucket_args::bucket_url;
@@ -50,8 +50,8 @@ pub struct RecoverArgs {
     /// wait of up to seven minutes
     #[arg(long)]
     old_fleet_is_off: bool,
-    /// Use this coordinator snapshot, for a bucket without a fleet record. It undoes later
-    /// revocations, and requires --old-fleet-is-off
+    /// Take the backups that a damaged catalog lacks from this coordinator snapshot. Without a fleet
+    /// record, it supplies everything, undoes later revocations, and requires --old-fleet-is-off
     #[arg(long, value_name = "FILE", conflicts_with = "record")]
     snapshot: Option<PathBuf>,
     /// Use this fleet record if the newest one is damaged. It may undo revocations
@@ -126,9 +126,24 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
         connection: KubeConnection { kubeconfig, context: arguments.context },
         wait: !arguments.no_wait,
     };
-    let has_settings = arguments.namespace.is_some() || arguments.settings.is_some();
-    let prompt =
-        TerminalPrompt { recovery: &arguments.recovery, yes: arguments.yes, has_settings, context };
+    let settings = [
+        (
+            arguments.settings.is_none(),
+            "settings  not in the bucket: SSO, notifications and the heartbeat are off, and snapshots and \
+             limits have their defaults; to keep them, pass --settings FILE",
+        ),
+        (arguments.metrics_listen.is_none(), "metrics   off; to serve them, pass --metrics-listen"),
+    ];
+    // Helm values supply them.
+    let lost =
+        settings.into_iter().filter(|(is_lost, _)| *is_lost && arguments.namespace.is_none());
+    let lost_settings = lost.map(|(_, line)| line).collect();
+    let prompt = TerminalPrompt {
+        recovery: &arguments.recovery,
+        yes: arguments.yes,
+        lost_settings,
+        context,
+    };
     let output = match (arguments.namespace, arguments.dir, arguments.listen, from) {
         (Some(namespace), ..) => {
             let cluster = PortForwardConfig::resolve(&options.connection)?;
@@ -183,8 +198,8 @@ fn select_url(from: Option<&str>, release: Option<String>) -> Result<String> {
 struct TerminalPrompt<'a> {
     recovery: &'a RecoveryArgs,
     yes: bool,
-    /// Whether Helm values or a file supply the settings that the bucket does not store.
-    has_settings: bool,
+    /// Describes the settings that neither the bucket nor the user supplies.
+    lost_settings: Vec<&'static str>,
     context: &'a Context,
 }
 
@@ -220,11 +235,7 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
             format!("users     {}", plan.users.join(", ")),
             format!("clusters  {}", first_names(&plan.clusters)),
         ];
-        let mut names = plan.users.iter().filter_map(|user| user.split(' ').next());
-        if !self.has_settings && names.any(is_sso_user_name) {
-            let sso = "off: the bucket does not store [sso]; to keep SSO, pass --settings FILE";
-            lines.push(format!("SSO       {sso}"));
-        }
+        lines.extend(self.lost_settings.iter().map(|it| (*it).to_owned()));
         lines.extend(plan.agent.iter().map(|(cluster, into)| {
             format!("agent     the keys of {cluster} are written to Kubernetes cluster {into}")
         }));

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use coordinator_core::{
     BucketInventory, BundleLocation, CATALOG_LEVEL, CatalogListing, CatalogMerge, CatalogRecord,
-    Command, CommitContent, FindingScope, HoldPoint, Outcome, PendingChange, RaiseLevel,
-    RecordExtent, RecordName, RecoveredCluster, RegisterCluster, RequestChange, RetentionRule,
-    SetBundleLocation, SnapshotRow, State, UnknownBackups,
+    Command, CommitContent, FindingScope, HoldPoint, Outcome, PendingChange, RECOVERY_LEVEL,
+    RaiseLevel, RecordExtent, RecordName, RecoveredCluster, RegisterCluster, RequestChange,
+    RetentionRule, SetBundleLocation, SnapshotRow, State, UnknownBackups,
 };
 use proto_types::{BundleId, Level, LogIndex, LogTime, SignedHeader};
 
@@ -353,6 +353,25 @@ fn listing_tells_pruned_backups_from_damaged_ones() {
     let absent = state.points(&id).map(|it| (it.sequence.get(), state.absent_of(it)));
     assert_eq!(absent.collect::<Vec<_>>(), [(1, 0), (3, 1), (4, 1), (5, 1)]);
     assert_eq!(listing.removed(cluster(1)).map(|it| it.sequence).collect::<Vec<_>>(), [seq(2)]);
+}
+
+#[test]
+fn invariant_b7_missing_objects_never_drop_a_listed_backup() {
+    let mut fleet = BucketFleet::new();
+    fleet.world.ok(Command::RaiseLevel(RaiseLevel { to: RECOVERY_LEVEL }));
+    let snapshot = fleet.snapshot();
+    (2..=4).for_each(|_| _ = fleet.repack());
+    fleet.write_full_record();
+    fleet.headers.remove(&bundle("m2")).unwrap();
+    let absent =
+        |state: &State| Vec::from_iter(state.points(&cluster(1)).map(|it| state.absent_of(it)));
+    assert_eq!(absent(fleet.listing(&[], &fleet.inventory()).state()), [0, 1, 0, 0]);
+    assert_eq!(absent(&fleet.recover(snapshot.clone()).0), [0, 1, 0, 0]);
+
+    // A repair has given the objects new names.
+    let mut merge = CatalogMerge::new(snapshot.0, snapshot.1, fleet.records.clone());
+    merge.locate(&fleet.inventory());
+    assert_eq!(merge.objects()[&bundle("m3")], LogIndex::new(999));
 }
 
 #[test]
