@@ -15,7 +15,7 @@ const GROWTH_INTERVAL: usize = 32;
 /// How long the server may reject every request before they fail.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A concurrency limit that drops at once to what the server accepts, and grows slowly.
+/// A concurrency limit that drops at once to the load that the server accepts, and grows slowly.
 pub(crate) struct RequestThrottle {
     seats: Semaphore,
     limit: AtomicUsize,

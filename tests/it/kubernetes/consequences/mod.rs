@@ -1,4 +1,4 @@
-//! Tests what the cluster's controllers do in response to a restore, a prune or an undo.
+//! Tests the response of the cluster's controllers to a restore, a prune or an undo.
 
 mod dump;
 mod random;
@@ -131,7 +131,7 @@ async fn kubernetes_data_loss_needs_its_own_flag() {
         ("data-db-1 data-db-2".into(), "data-db-0; {}".into())
     );
 
-    // The undo brings back the field and the PVCs, and says that their data is gone.
+    // The undo restores the field and the PVCs, and says that their data is gone.
     let undone = undo(&shell, "").await.success().json();
     assert_eq!(state().await, intact);
     assert_mentions(&undone["targets"][0]["notes"], &["2 PVCs", "NO DATA"]);

@@ -83,7 +83,7 @@ impl ShownPlan {
         }
     }
 
-    /// Asserts that an undo with this plan brought back the `earlier` state.
+    /// Asserts that an undo with this plan restored the `earlier` state.
     fn assert_reverts(&self, earlier: &ClusterDump, now: &ClusterDump) {
         for path in earlier
             .keys()

@@ -1,4 +1,4 @@
-//! The last stage of planning: works out what the cluster will do in response to the writes and
+//! The last stage of planning: predicts the cluster's response to the writes and
 //! deletions of a restore, a prune or an undo.
 //!
 //! Each object that will be deleted or lose fields is added to the plan, so that it is shown and

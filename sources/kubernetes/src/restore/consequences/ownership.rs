@@ -185,7 +185,7 @@ impl OwnershipGraph {
         self.nodes.insert(name, node);
     }
 
-    /// Adds what the lists lack about an object that is to be deleted.
+    /// Adds the facts that the lists lack about an object that is to be deleted.
     pub(crate) fn add_deleted(&mut self, PlannedDeletion { name, live, .. }: &PlannedDeletion) {
         let mut object = live.value();
         object["metadata"]["uid"] = live.uid.as_str().into();

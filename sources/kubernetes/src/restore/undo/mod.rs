@@ -1,5 +1,5 @@
 //! Plans the undo of a Kubernetes restore as another restore, whose source is the journal. It differs
-//! only in what a conflict is: an object that has changed since the first restore.
+//! only in its definition of a conflict: an object that has changed since the first restore.
 
 mod journal;
 pub(crate) mod safety;
