@@ -146,7 +146,7 @@ await scenario(async () => {
   await tab.see(/will fail for 1 item.*change freeze/s);
   await tab.field("To confirm").fill("test");
   await tab.press("Start restore, although 1 item will fail");
-  await tab.see(/The restore failed.*change freeze/s);
+  await tab.see(/Partly restored.*change freeze/s);
   await tab.audit("failed");
 
   // Neither closing the tab nor one Ctrl-C interrupts a restore.

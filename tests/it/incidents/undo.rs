@@ -127,7 +127,7 @@ async fn incident_wrong_restore_is_undone() {
     };
     assert_eq!(["restore", "undo"].map(|act| results(act, "succeeded").len()), [1, 1], "{audit}");
     let refused = results("undo", "failed");
-    assert!(refused.len() == 3 && !refused.concat().contains("overwritten"), "{audit}");
+    assert_eq!(refused.iter().filter(|text| text.contains(" 0 overwritten")).count(), 3, "{audit}");
 
     // A restore is killed as soon as it has created its namespace.
     site.run(&format!(

@@ -123,7 +123,9 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         (None, Some(_)) => "Review the restore",
         (Some(_), None) if activity.readiness.is_empty() => "Restoring",
         (Some(_), None) => "Waiting for readiness",
-        (Some(_), Some(_)) if writes.is_some_and(|it| !it.is_empty()) => "Partly restored",
+        (Some(_), Some(_)) if writes.is_some_and(|it| it.written.len() + it.deleted.len() > 0) => {
+            "Partly restored"
+        }
         (Some(_), Some(_)) if failure.is_some() => "The restore failed",
         (Some(_), Some(_)) if error.is_some() => "Restored, but not ready",
         (Some(_), Some(_)) => "Restore complete",
