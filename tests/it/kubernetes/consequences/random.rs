@@ -277,9 +277,11 @@ impl History<'_> {
             now = self.churn(3).await;
         }
         let mut flags = self.choose(&["", "--on-conflict skip", "--allow-data-loss"]);
+        let mut lost_claims = BTreeSet::new();
         // An undo is repeated until nothing is left.
         loop {
-            let (plan, undo_end) = self.run(|| undo_command(shell, flags), "partly-undone").await;
+            let (mut plan, undo_end) =
+                self.run(|| undo_command(shell, flags), "partly-undone").await;
             let before = std::mem::replace(&mut now, settled(&shell.server).await);
             match undo_end {
                 RunEnd::Unchanged => ShownPlan::default().assert_covers(&before, &now),
@@ -288,6 +290,9 @@ impl History<'_> {
             if !is_disturbed && end == RunEnd::Finished {
                 assert!(plan.conflicts.iter().all(|it| it["data_loss"] == true), "{plan:#?}");
             }
+            // Scaling down again also deletes a retained PVC that the restore put back into use.
+            lost_claims.extend(plan.deleted.iter().filter(|it| it.contains("/data-db")).cloned());
+            plan.kept.extend(lost_claims.iter().cloned());
             let journal = shell.agent.directory().join(&self.namespace);
             let mut list = shell.agent.cli.command(&["undo", "--list"]);
             list.env("XDG_STATE_HOME", journal);
