@@ -217,9 +217,8 @@ impl History<'_> {
         self.count("deletions", plan.deleted.len());
         if self.random.u8(..4) > 0 {
             let done = Cli::finish(command(&[])).await;
-            // The restore of a namespace does not overwrite a CRD, which may lack the field.
-            let lacks_field =
-                first_state == "unfinished" && done.stderr.contains("differs in spec.size");
+            // A CRD that is not part of the plan may lack the field, which is then reported.
+            let lacks_field = done.stderr.contains("differs in spec.size");
             assert!(done.exit == 0 || lacks_field, "{}", done.stderr);
             return (plan, RunEnd::Finished);
         }
