@@ -71,7 +71,8 @@ fn start(cli: Cli, screen: Screen) -> Result<()> {
     // All required work is done. Do not wait for a thread that is blocked on standard input, as
     // under `dev`.
     runtime.shutdown_background();
-    done
+    let arguments: Vec<_> = std::env::args_os().collect();
+    done.map_err(|error| args::outage_hint::with_bucket_command(error, &arguments, &context))
 }
 
 fn report_and_exit_code(result: Result<()>, screen: &Screen) -> ExitCode {

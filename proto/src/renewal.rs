@@ -150,14 +150,23 @@ pub async fn follow_authority(
 /// Fetches the fleet's CAs. Returns `None` if the fleet uses an external CA.
 #[proto::boxed]
 pub async fn fetch_authorities(client: &FleetClient) -> Result<Option<CaHistory>, ApiError> {
-    let response = client
+    Ok(fetch_authorities_and_bucket(client).await?.0)
+}
+
+/// Like [`fetch_authorities`], and also returns the fleet's bucket to a user.
+#[proto::boxed]
+pub async fn fetch_authorities_and_bucket(
+    client: &FleetClient,
+) -> Result<(Option<CaHistory>, Option<v1::BucketAddress>), ApiError> {
+    let mut response = client
         .call("fetching the CA", |channel| async move {
             // The list of principals that still use the previous CA is not needed here.
             let request = v1::GetAuthorityRequest { page_size: 1, ..Default::default() };
             EnrolmentClient::new(channel).get_authority(request).await
         })
         .await?;
-    Ok((!response.root.is_empty()).then(|| response.into()))
+    let bucket = response.bucket.take();
+    Ok(((!response.root.is_empty()).then(|| response.into()), bucket))
 }
 
 /// Requests a certificate for a new key under the client's current identity.

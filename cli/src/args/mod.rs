@@ -5,6 +5,7 @@ pub(crate) mod arg_kinds;
 pub(crate) mod error_hints;
 mod file_kind;
 mod help;
+pub mod outage_hint;
 
 use std::ffi::{OsStr, OsString};
 

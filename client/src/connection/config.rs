@@ -1,6 +1,7 @@
 //! Loads a user's client configuration directory. It contains `operator.toml` (coordinators and
 //! certificate), the newest backups seen, which reveal a rollback (invariant K3), and
 //! `coordinators.met`, which caches the coordinators that `status` and `node` have discovered.
+//! `last-bucket.toml` caches the address of the fleet's bucket.
 //!
 //! ```toml
 //! coordinators = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"]
@@ -19,19 +20,23 @@ use proto::authority::certificates_of;
 use proto::identity::{Principal, Role};
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
+use proto::v1;
 use proto_types::{Code, LogTime, check_address, is_sso_user_name};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::connection::port_forward::PortForwardConfig;
 use crate::datetime;
 use crate::error::{Error, Result, SSO_LOGIN_REMEDY};
 use crate::files::config;
+use crate::shell::quoted;
 
 /// Name of the config file in the operator directory.
 pub const FILE: &str = "operator.toml";
 
 /// Name of the file that caches discovered coordinators.
 const DISCOVERED_COORDINATORS_FILE: &str = "coordinators.met";
+
+const LAST_BUCKET_FILE: &str = "last-bucket.toml";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -59,6 +64,62 @@ pub struct Config {
     pub met: PathBuf,
     /// The cluster through which in-cluster addresses are reached, if `login` has recorded one.
     pub port_forward: Option<PortForwardConfig>,
+}
+
+/// The bucket that the coordinators last reported, for reading backups while they are down.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastBucket {
+    url: String,
+    endpoint: String,
+    region: String,
+    account: String,
+}
+
+impl LastBucket {
+    /// Reads the address that is saved in an operator directory, if there is one.
+    pub fn load(directory: &Path) -> Option<Self> {
+        config::read(&directory.join(LAST_BUCKET_FILE)).ok()
+    }
+
+    /// Saves or forgets the address. Failures are ignored, because the directory may be read-only.
+    pub(crate) fn save(directory: &Path, address: Option<v1::BucketAddress>) {
+        let path = directory.join(LAST_BUCKET_FILE);
+        let Some(v1::BucketAddress { url, endpoint, region, account }) = address else {
+            return drop(std::fs::remove_file(path));
+        };
+        let bucket = Self { url, endpoint, region, account };
+        if Self::load(directory).as_ref() != Some(&bucket)
+            && let Ok(text) = toml::to_string(&bucket)
+        {
+            let _ = proto::atomic_file::write_atomically(&path, text.as_bytes());
+        }
+    }
+
+    /// Returns `args` with `--from` and the bucket's URL.
+    pub fn add_flag(&self, args: &[String]) -> Vec<String> {
+        let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
+        [&args[..end], &["--from".to_owned(), self.url.clone()], &args[end..]].concat()
+    }
+
+    /// Returns the shell command that runs `strongroom` with `args` on the bucket, or `None` if it
+    /// cannot be printed safely. The coordinators choose only values, never a variable's name.
+    pub fn command(&self, args: &[String]) -> Option<String> {
+        let Self { url, endpoint, region, account } = self;
+        let variables = match url.split_once("://")?.0 {
+            "s3" => vec![("AWS_ENDPOINT_URL", endpoint), ("AWS_REGION", region)],
+            "gs" => vec![("GOOGLE_BASE_URL", endpoint)],
+            "az" => {
+                vec![("AZURE_STORAGE_ENDPOINT", endpoint), ("AZURE_STORAGE_ACCOUNT_NAME", account)]
+            }
+            "file" => Vec::new(),
+            _ => return None,
+        };
+        let set = variables.into_iter().filter(|(_, value)| !value.is_empty());
+        let mut words: Vec<_> = set.map(|(name, it)| format!("{name}={}", quoted(it))).collect();
+        words.push("strongroom".to_owned());
+        words.extend(self.add_flag(args).iter().map(|arg| quoted(arg)));
+        Some(words.join(" ")).filter(|line| !line.contains(char::is_control))
+    }
 }
 
 /// The user whom a certificate identifies.
@@ -161,5 +222,23 @@ impl Config {
         let path = &self.tls.certificate;
         let chain = InputLimit::PEM.read(path).map_err(|error| Error::io("read", path, &error))?;
         Ok(certificates_of(&chain)?.iter().skip(2).map(|der| der.to_vec()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bucket_command_quotes_or_omits_unsafe_text() {
+        let command = |url: &str, region: &str| {
+            let [url, region, endpoint, account] = [url, region, "", ""].map(str::to_owned);
+            LastBucket { url, endpoint, region, account }
+                .command(&["find", "--", "a"].map(str::to_owned))
+        };
+        let expected = r"AWS_REGION='a'\''; b' strongroom find --from 's3://b/$(c)' -- a";
+        assert_eq!(command("s3://b/$(c)", "a'; b").unwrap(), expected);
+        assert_eq!(command("s3://b", "a\nb"), None);
+        assert_eq!(command("--to=s3://b", ""), None);
     }
 }

@@ -18,6 +18,7 @@ use vault_format::vault::SealKey;
 use zeroize::Zeroizing;
 
 use crate::connection::bucket_reader::BucketReader;
+use crate::connection::config::LastBucket;
 use crate::connection::port_forward;
 use crate::files::identities::Identities;
 use crate::{Client, Config, Error, Observer, ReadLeases, Result};
@@ -161,7 +162,7 @@ impl Session {
     /// Makes the commands that `text` recommends read the session's bucket, if it has one.
     pub fn adapt_advice(&self, text: &str) -> String {
         match &self.bucket {
-            Some(bucket) => crate::shell::with_bucket(text, bucket.url()),
+            Some(bucket) => crate::shell::with_bucket_at(text, bucket.url(), bucket.time()),
             None => text.to_owned(),
         }
     }
@@ -282,7 +283,7 @@ impl Session {
         let Some(ActiveCredentials { files, tls, client, .. }) = used else { return Ok(false) };
         let history = match prefetched {
             Some(prefetched) => prefetched.history,
-            None => renewal::fetch_authorities(&client).await?,
+            None => self.fetch_authorities(&client).await?,
         };
         match history {
             Some(ca_history) => {
@@ -292,11 +293,20 @@ impl Session {
         }
     }
 
+    /// Fetches the fleet's CAs, and saves the bucket's address from the same response.
+    async fn fetch_authorities(&self, client: &FleetClient) -> Result<Option<CaHistory>> {
+        let (history, bucket) = renewal::fetch_authorities_and_bucket(client).await?;
+        if let Some(directory) = &self.operator_dir {
+            LastBucket::save(directory, bucket);
+        }
+        Ok(history)
+    }
+
     /// Fetches the fleet's CAs, so that a [`Self::renew_if_due`] that follows at once needs no
     /// request. After a failure, that call queries the fleet itself and reports the error.
     pub(crate) async fn prefetch_authority(&self) {
         let Some(client) = self.last_connection() else { return };
-        let fetch = tokio::time::timeout(CA_CHECK_TIMEOUT, renewal::fetch_authorities(&client));
+        let fetch = tokio::time::timeout(CA_CHECK_TIMEOUT, self.fetch_authorities(&client));
         let Ok(Ok(history)) = fetch.await else { return };
         let received_ms = self.env.clock.elapsed_millis();
         let mut used = lock(&self.used);

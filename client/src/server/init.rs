@@ -137,10 +137,7 @@ pub async fn initialize_fleet(
         }
         (None, None) => return Err(Error::usage("pass --name or --from-snapshot").with_flags()),
     };
-    let settings = match &options.settings {
-        Some(file) => SharedFleetSettings::load(file)?,
-        None => SharedFleetSettings::default(),
-    };
+    let settings = load_settings(options.settings.as_deref(), session)?;
     // A pipe cannot be read twice.
     let file = options.settings.as_deref().filter(|file| file.is_file());
     if let (Some(file), None) = (file, &options.from_snapshot) {
@@ -173,6 +170,19 @@ pub async fn initialize_fleet(
         settings: node.settings.sections(),
         keeps,
     })
+}
+
+/// Loads the file of `--settings`, and warns about the files that it names but that cannot be copied.
+pub(super) fn load_settings(file: Option<&Path>, session: &Session) -> Result<SharedFleetSettings> {
+    let loaded = file.map(SharedFleetSettings::load).transpose();
+    let settings =
+        loaded.map_err(|error| Error::from(error).with_key_suggestion())?.unwrap_or_default();
+    for problem in settings.unreadable_files() {
+        session
+            .observer()
+            .warn(&format!("{problem}; put the file at that path on every coordinator"));
+    }
+    Ok(settings)
 }
 
 /// Fails if the settings name a location that has another fleet's data. An unreachable one is only

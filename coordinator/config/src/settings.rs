@@ -6,6 +6,11 @@ use std::path::Path;
 use proto::ApiError;
 use proto::input_file::InputLimit;
 use proto_types::Code;
+use serde::Deserialize;
+use toml::de::{DeTable, Deserializer};
+
+use super::validation::RawCoordinatorConfig;
+use super::{Config, describe_toml_error, line_label};
 
 /// Sections that apply to the whole fleet.
 const SECTIONS: [&str; 13] = [
@@ -23,6 +28,28 @@ const SECTIONS: [&str; 13] = [
     "retention",
     "trial",
 ];
+/// Sections whose feature is off without them.
+const FEATURE_SECTIONS: [&str; 3] = ["sso", "notify", "heartbeat"];
+/// A valid value for each key that is not inherited, and a bucket, which `fleet recover` can add.
+const PLACEHOLDERS: &str = r#"
+node_id = 1
+name = "a"
+data_dir = "a"
+listen = "a:1"
+external_address = "a:1"
+metrics_listen = "a:1"
+join = true
+members = []
+upgrade = {}
+tls = { ca = "a", certificate = "a", key = "a" }
+authority = { certificate = "a", key = "a" }
+bucket = { url = "s3://placeholder" }
+[fleet]
+name = "a"
+id = "00000000000000000000000000000001"
+recovery_hpke = "0000000000000000000000000000000000000000000000000000000000000000"
+recovery_signing = "0000000000000000000000000000000000000000000000000000000000000000"
+"#;
 /// Keys in those sections whose values are file paths.
 const FILE_KEYS: [&str; 5] = ["ca", "credentials", "url_file", "secret_file", "routing_key_file"];
 /// Directory, next to a new coordinator's config, that holds the inherited files.
@@ -98,19 +125,33 @@ fn tables_of(sections: &mut toml::Table) -> Vec<(String, &mut toml::Table)> {
     tables
 }
 
+/// Validates a partial config as a coordinator would, and returns its shared sections. The parsed
+/// document is completed instead of the text, so that errors have the user's line numbers.
+fn validate(text: &str, directory: &Path) -> Result<toml::Table, String> {
+    let describe = |error| describe_toml_error(text, &error, line_label);
+    let mut document = DeTable::parse(text).map_err(describe)?;
+    let sections = sections_of(&toml::from_str(text).map_err(describe)?);
+    let placeholders = DeTable::parse(PLACEHOLDERS).map_err(describe)?.into_inner().into_iter();
+    document
+        .get_mut()
+        .extend(placeholders.filter(|(key, _)| !sections.contains_key(&**key.get_ref())));
+    let file = RawCoordinatorConfig::deserialize(Deserializer::from(document)).map_err(describe)?;
+    Config::check(file, toml::Table::new(), directory).map_err(|problems| problems.join("; "))?;
+    Ok(sections)
+}
+
 impl SharedFleetSettings {
     /// Loads the shared sections from a full or partial coordinator config. Fails with
-    /// `INVALID_CONFIG` if the file is unreadable or has none of them.
+    /// `INVALID_CONFIG` if the file is unreadable or invalid, or has none of them.
     pub fn load(path: &Path) -> Result<Self, ApiError> {
         let bad = |what: String| refused(format!("{}: {what}", path.display()));
         let text = InputLimit::CONFIG.read_text(path).map_err(|error| bad(error.to_string()))?;
-        let table: toml::Table =
-            toml::from_str(&text).map_err(|error| bad(error.message().to_owned()))?;
-        let sections = sections_of(&table);
+        let directory = path.parent().unwrap_or(Path::new(""));
+        let sections = validate(&text, directory).map_err(bad)?;
         if sections.is_empty() {
             return Err(bad(format!("the file has none of the sections {}", SECTIONS.join(", "))));
         }
-        Ok(Self::read(sections, path.parent().unwrap_or(Path::new(""))))
+        Ok(Self::read(sections, directory))
     }
 
     /// Reads the files that the sections name, relative to `directory`. An unreadable file stays
@@ -176,6 +217,36 @@ impl SharedFleetSettings {
             self.table.insert("membership".to_owned(), toml::toml! { auto_promote = true }.into());
         }
         self
+    }
+
+    /// Describes the files that the sections name, but that could not be read.
+    pub fn unreadable_files(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (section, table) in tables_of(&mut self.table.clone()) {
+            for key in FILE_KEYS {
+                if let Some(path) = table.get(key).and_then(toml::Value::as_str)
+                    && self.files.iter().all(|file| file.path != path)
+                    && let Err(error) = FILE_LIMIT.read(Path::new(path))
+                {
+                    problems.push(format!("{section}.{key}: cannot read {path}: {error}"));
+                }
+            }
+        }
+        problems
+    }
+
+    /// Returns the headers of the shared sections that `config` lacks: those whose feature is therefore
+    /// off, and those that have defaults.
+    pub fn absent_sections(config: &toml::Table) -> (Vec<String>, Vec<String>) {
+        let absent = SECTIONS.into_iter().filter(|it| *it != "trial" && !config.contains_key(*it));
+        let headers =
+            absent.map(|it| if it == "notify" { format!("[[{it}]]") } else { format!("[{it}]") });
+        headers.partition(|it| FEATURE_SECTIONS.contains(&it.trim_matches(['[', ']'])))
+    }
+
+    /// Returns the sections.
+    pub const fn table(&self) -> &toml::Table {
+        &self.table
     }
 
     /// Returns the sections as TOML.

@@ -6,6 +6,7 @@
 //! `docs/formats-snapshot.md` specifies the format.
 
 mod audit;
+mod audit_objects;
 mod catalog;
 mod damage_scan;
 mod fleet_record;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 pub use audit::{SnapshotAuditSummary, audit_entries, entry_name as audit_entry_name};
+pub use audit_objects::{AuditObjectKind, AuditObjectName};
 pub use catalog::SnapshotCatalog;
 pub use coordinator_core::RecoveredCluster;
 pub use header::{HEADER_FILE_BYTES, SnapshotHeader, peek_state};

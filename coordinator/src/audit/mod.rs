@@ -1,10 +1,11 @@
 //! Tracks the sender of the current request for the audit log. The submodules buffer rejected
-//! requests, deduplicate reads and repair this node's log from its peers.
+//! requests, deduplicate reads, repair this node's log, and copy it to the bucket.
 //!
 //! Authentication identifies the sender once and stores it in a task-local context. The sender
 //! reaches the log from there, so a handler cannot omit it. `audit_store` stores the log, and
 //! `coordinator_core` defines which events are recorded.
 
+mod bucket_copy;
 mod recent_reads;
 mod refusals;
 mod repair;
@@ -17,6 +18,7 @@ use proto_types::Code;
 pub use coordinator_core::codec::encode_audit_entry;
 pub use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
 
+pub(crate) use bucket_copy::AuditBucketCopy;
 pub(crate) use recent_reads::RecentReads;
 pub(crate) use refusals::{RefusalBuffer, record_refusals};
 pub(crate) use repair::verify_and_repair;

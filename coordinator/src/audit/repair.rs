@@ -1,18 +1,22 @@
 //! Background verification and repair of this node's audit log segments.
 //!
 //! Every segment is verified at startup, on request and every few hours. Missing or damaged
-//! segments are fetched from a peer and reported as findings. A peer's copy is accepted only if it
-//! matches the hash chain.
+//! segments are fetched from a peer or the bucket, and reported as findings. A copy is accepted
+//! only if it matches the hash chain.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::{AUDIT_INCOMPLETE, AUDIT_SEGMENT_DAMAGED};
 use coordinator_core::{AuditHead, Command, FindingHandle, FindingScope, RaiseFinding, State};
+use coordinator_snapshot::AuditObjectName;
 use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId, Severity};
+use storage::bucket::Bucket;
 
+use super::bucket_copy;
 use crate::peers::Peers;
 use crate::raft::{RaftNode, core_request};
 use crate::state::audit_store::{
@@ -27,6 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REVERIFY_INTERVAL_MS: u64 = 6 * 60 * 60 * 1000;
 /// Timeout for fetching a segment from one peer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time until the bucket is searched again for a segment that it lacked.
+const BUCKET_RETRY_MS: u64 = 5 * 60 * 1000;
 /// Number of failed repair rounds before a finding is raised, since peers may still be starting.
 const FAILED_ROUNDS_BEFORE_FINDING: u32 = 3;
 
@@ -36,12 +42,16 @@ pub(crate) async fn verify_and_repair(
     raft: &RaftNode,
     peers: &Peers,
     audit_store: &AuditStore,
+    bucket: Option<&Bucket>,
 ) {
     let mut repairer = AuditRepairer {
         env,
         raft,
         peers,
         audit_store,
+        bucket,
+        bucket_listing: None,
+        bucket_due_ms: 0,
         whole: BTreeSet::new(),
         since_ms: 0,
         failed_attempts: 0,
@@ -53,7 +63,10 @@ pub(crate) async fn verify_and_repair(
         }
         tokio::select! {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            () = audit_store.recheck_requested() => repairer.whole.clear(),
+            () = audit_store.recheck_requested() => {
+                repairer.whole.clear();
+                repairer.bucket_due_ms = 0;
+            }
         }
     }
 }
@@ -63,6 +76,10 @@ struct AuditRepairer<'a> {
     raft: &'a RaftNode,
     peers: &'a Peers,
     audit_store: &'a AuditStore,
+    bucket: Option<&'a Bucket>,
+    /// The bucket's audit objects, if this round has listed them.
+    bucket_listing: Option<Arc<[AuditObjectName]>>,
+    bucket_due_ms: u64,
     /// Segments found intact since the current full pass began.
     whole: BTreeSet<u64>,
     since_ms: u64,
@@ -80,6 +97,7 @@ impl AuditRepairer<'_> {
         }
         let state = self.raft.local().state;
         telemetry::audit_head(state.audit().head().number);
+        self.bucket_listing = None;
         let mut lacks = None;
         let mut repaired = BTreeSet::new();
         while let Some(problem) = self.check(state.audit().base()).await? {
@@ -102,8 +120,8 @@ impl AuditRepairer<'_> {
         Ok(problem)
     }
 
-    /// Tries to fetch the segment from a peer, and returns whether it was repaired.
-    async fn repair(&self, problem: &AuditSegmentError) -> Result<bool, ApiError> {
+    /// Tries to fetch the segment from a peer or the bucket, and returns whether it was repaired.
+    async fn repair(&mut self, problem: &AuditSegmentError) -> Result<bool, ApiError> {
         let (segment, end) = (problem.segment, problem.end);
         if let AuditSegmentFault::Damaged(_) | AuditSegmentFault::Io(_) = problem.lack {
             let (audit_store, what) = (self.audit_store.clone(), problem.lack.to_string());
@@ -135,8 +153,28 @@ impl AuditRepairer<'_> {
                 }
             }
         }
-        telemetry::audit_segment("missing");
-        Ok(false)
+        let is_repaired = self.fetch_from_bucket(end).await?;
+        telemetry::audit_segment(if is_repaired { "repaired" } else { "missing" });
+        Ok(is_repaired)
+    }
+
+    async fn fetch_from_bucket(&mut self, end: AuditHead) -> Result<bool, ApiError> {
+        let now_ms = self.env.clock.elapsed_millis();
+        let Some(bucket) = self.bucket.filter(|_| now_ms >= self.bucket_due_ms).cloned() else {
+            return Ok(false);
+        };
+        let (store, state) = (self.audit_store.clone(), self.raft.local().state);
+        let listed = self.bucket_listing.take();
+        let fetch = move || {
+            let listed =
+                listed.or_else(|| bucket_copy::list(&bucket, &state).ok().map(Arc::from))?;
+            bucket_copy::import(&bucket, &listed, &store, end).then_some(listed)
+        };
+        self.bucket_listing = self.blocking(fetch).await?;
+        if self.bucket_listing.is_none() {
+            self.bucket_due_ms = now_ms + BUCKET_RETRY_MS;
+        }
+        Ok(self.bucket_listing.is_some())
     }
 
     async fn report(
@@ -161,7 +199,7 @@ impl AuditRepairer<'_> {
             lacks => lacks.map(|problem| {
                 incomplete.raise_as(severity, format!(
                     "coordinator {this} is missing audit log entries and cannot fetch them from \
-                     another coordinator: {problem}"
+                     another coordinator or a bucket: {problem}"
                 ))
             }),
         };

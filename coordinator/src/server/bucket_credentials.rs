@@ -1,13 +1,13 @@
-//! Reloads the bucket credentials while a coordinator runs.
+//! Reloads the bucket credentials while a coordinator runs, and separates the bucket's address from them.
 //!
 //! Keys are rotated and tokens expire after hours, so the configured credentials file is polled.
 
 use std::path::Path;
 use std::time::Duration;
 
-use proto::ApiError;
 use proto::env::Env;
 use proto::input_file::InputLimit;
+use proto::{ApiError, v1};
 use proto_types::Code;
 use storage::bucket::{Bucket, BucketSettings};
 use zeroize::Zeroizing;
@@ -37,6 +37,28 @@ pub(crate) async fn watch_credentials(env: &Env, bucket: Option<(BucketConfig, B
             Err(error) => known.warn_once(&error),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the location of the bucket, parts of which may be set with the credentials.
+pub(crate) fn public_address(config: &BucketConfig) -> v1::BucketAddress {
+    let options = config.settings().map(|settings| settings.options).unwrap_or_default();
+    let option = |names: &[&str]| {
+        let find = |name: &&str| options.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        names.iter().find_map(find).map(|(_, value)| value.clone())
+    };
+    let endpoint = config.endpoint.clone().or_else(|| match config.url.split(':').next()? {
+        "s3" => option(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]),
+        "gs" => option(&["GOOGLE_BASE_URL"]),
+        _ => option(&["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"]),
+    });
+    let region = config.region.clone().or_else(|| option(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
+    v1::BucketAddress {
+        url: config.url.clone(),
+        // Such a URL may contain a password or a token.
+        endpoint: endpoint.filter(|it| !it.contains(['@', '?'])).unwrap_or_default(),
+        region: region.unwrap_or_default(),
+        account: option(&["AZURE_STORAGE_ACCOUNT_NAME"]).unwrap_or_default(),
     }
 }
 

@@ -204,7 +204,7 @@ async fn serve(
         config.node_id,
         NodeStores {
             store: opened.bundles,
-            bucket,
+            bucket: bucket.clone(),
             ledger: opened.ledger,
             inline,
             snapshots: snapshots.clone(),
@@ -215,6 +215,12 @@ async fn serve(
         tls.clone(),
         config.is_trial,
     );
+    let audit_copy = bucket.clone().map(|bucket| audit::AuditBucketCopy {
+        env: env.clone(),
+        bucket,
+        store: audit_store.clone(),
+        tls: tls.clone(),
+    });
     let stop_serving = CancellationToken::new();
     let shared = ServiceContext::new(ServiceComponents {
         uploads: UploadAdmission::new(config.limits),
@@ -236,6 +242,7 @@ async fn serve(
         feed,
         sessions: SessionPool::default(),
         initialization_blocker: InitializationBlocker::default(),
+        bucket_address: config.bucket.as_ref().map(bucket_credentials::public_address),
         is_for_recovery,
         stopping: stop_serving.clone(),
     });
@@ -323,6 +330,10 @@ async fn serve(
         task("the scrub task stopped", bundle_manager.scrub_bucket(config.scrub)),
         task("the bundle migration task stopped", maintain_bucket(&bundle_manager)),
         task(
+            "the object lock task stopped",
+            bundle_manager.maintain_locks(config.bucket.as_ref().and_then(|it| it.lock_days)),
+        ),
+        task(
             "the credentials reload task stopped",
             bucket_credentials::watch_credentials(&env, followed),
         ),
@@ -337,7 +348,11 @@ async fn serve(
         task("the snapshot scheduler stopped", scheduled_snapshots::run(&shared)),
         task(
             "the audit log task stopped",
-            audit::verify_and_repair(&env, &raft, &peers, &audit_store),
+            audit::verify_and_repair(&env, &raft, &peers, &audit_store, bucket.as_ref()),
+        ),
+        task(
+            "the audit log upload task stopped",
+            audit::AuditBucketCopy::maintain(audit_copy, &raft, &bundle_manager),
         ),
         task(
             "the task that records denied requests stopped",

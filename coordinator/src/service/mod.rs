@@ -109,6 +109,8 @@ pub(crate) struct ServiceComponents {
     pub(crate) initialization_blocker: initialization::InitializationBlocker,
     /// Whether `fleet recover` created this coordinator.
     pub(crate) is_for_recovery: bool,
+    /// The location of the configured bucket, without credentials.
+    pub(crate) bucket_address: Option<v1::BucketAddress>,
     /// Cancelled on shutdown to end calls that would otherwise run indefinitely.
     pub(crate) stopping: CancellationToken,
 }
@@ -246,6 +248,9 @@ impl ServiceContext {
         request.sender = request.sender.or_else(AuditContext::sender);
         let actor = request.sender.as_ref().map(|sender| &sender.actor);
         let is_routine = matches!(actor, None | Some(Actor::Agent(_) | Actor::Coordinator(_)));
+        if matches!(actor, Some(Actor::Operator { .. })) {
+            self.require_effective(&request.command, &before).boxed().await?;
+        }
         // A retry of these changes nothing, but its first attempt may not have reached the bucket.
         let may_revoke = matches!(
             request.command,

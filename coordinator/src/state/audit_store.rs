@@ -191,7 +191,11 @@ impl AuditStore {
 
     /// Returns the end of a closed segment by following the chain back from the nearest known later
     /// segment.
-    fn end_of(&self, base: AuditHead, segment: u64) -> Result<AuditHead, AuditSegmentError> {
+    pub(crate) fn end_of(
+        &self,
+        base: AuditHead,
+        segment: u64,
+    ) -> Result<AuditHead, AuditSegmentError> {
         let newest = base.number / ENTRIES_PER_SEGMENT - 1;
         let known = lock(&self.inner.ends).range(segment..newest).next().map(|(n, end)| (*n, *end));
         let (mut at, mut end) = known.unwrap_or((newest, base));
@@ -237,7 +241,8 @@ impl AuditStore {
         AuditVerification { compared, segments: read.len() as u64, problem }
     }
 
-    fn head_at(&self, log: &AuditLog, number: u64) -> Option<AuditHead> {
+    /// Returns the position of entry `number`, if this node can verify it.
+    pub(crate) fn head_at(&self, log: &AuditLog, number: u64) -> Option<AuditHead> {
         let base = log.base();
         if number > log.head().number {
             return None;

@@ -15,6 +15,7 @@ use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, text};
 
 use super::enroll::{EnrolledAgent, cluster_token, loopback};
+use crate::kubernetes::objects::terminating::paste;
 
 const LOG_IN_AGAIN: &str = "`strongroom login --sso`";
 const GROUPS: &str = r#"
@@ -279,7 +280,15 @@ async fn expired_sso_session_still_reads_the_bucket() {
     });
     ended.await.assert_refused("expired", Code::Unauthenticated, &[LOG_IN_AGAIN]);
     ann.run(&["login"]).await.assert_refused("a check", Code::Unauthenticated, &[LOG_IN_AGAIN]);
-    let _ = it.restore(&ann, &["--from", &bucket]).await.success();
+    let follow = async |failed: CliOutput| {
+        paste(&ann, failed.error().1.lines().last().unwrap()).await.success().stdout
+    };
+    assert!(follow(it.restore(&ann, &[]).await).await.contains("harbour@1"));
     let _ = it.log_in(&ann, "ann", &[]).await.output.success();
     let _ = it.restore(&ann, &[]).await.success();
+
+    drop(it.provider);
+    let failed = ann.run(&["login", "--sso", "--device"]).await;
+    failed.assert_refused("a provider outage", Code::SsoUnavailable, &[&bucket]);
+    assert!(follow(failed).await.contains("harbour@1"));
 }

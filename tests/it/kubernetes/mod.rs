@@ -9,7 +9,7 @@ mod diffs;
 mod faults;
 mod field_managers;
 mod lost_cluster;
-mod objects;
+pub(crate) mod objects;
 mod open;
 pub(crate) mod restore;
 pub(crate) mod shell;

@@ -6,15 +6,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use coordinator_core::FleetRecordName;
+use proto::messages::record_signature::{SignedRecord, sign};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::host::released::{self, LEVEL_0_2_0, ReleasedVersion};
 use tests::wait::{until, until_true};
-use tests::{BootstrappedFleet, Cli, CoordinatorHost, text};
+use tests::{BootstrappedFleet, Cli, CoordinatorHost, S3, text};
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
 use crate::bucket::store::is_settled;
+use crate::kubernetes::objects::terminating::paste;
 use crate::retention::pruning::{LAST_TWO, backup_sequences, until_left};
 
 const OFF: &str = "--old-fleet-is-off";
@@ -172,6 +174,11 @@ impl BucketFleet {
     async fn recover_as(&mut self, cli: &Cli, flags: &str) -> CliOutput {
         let directory = self.fleet.hosts[0].directory().to_owned();
         let command = self.command_in(&directory, cli, flags);
+        self.recover_with(command).await
+    }
+
+    async fn recover_with(&mut self, command: Command) -> CliOutput {
+        let directory = self.fleet.hosts[0].directory().to_owned();
         let host = &mut self.fleet.hosts[0];
         let start = async {
             if !host.is_running() {
@@ -199,6 +206,37 @@ impl BucketFleet {
 
     async fn user(&self, name: &str, role: &str) -> Cli {
         Cli::with_operator_dir(&enroll_operator(&self.fleet, name, role, &[]).await)
+    }
+
+    /// Returns the audit objects whose names end with `suffix`, oldest first.
+    fn audit_objects(&self, suffix: &str) -> Vec<PathBuf> {
+        let mut paths = files(&self.bucket.join("audit"));
+        paths.retain(|path| text(path).ends_with(suffix));
+        paths.sort();
+        paths
+    }
+
+    /// Exports the audit log. Returns the command that compares the log with it, and its last number.
+    async fn export_audit(&self, name: &str) -> (String, u64) {
+        let file = self.fleet.directory().join(name);
+        let view = self.admin.json(&["audit", "export", text(&file)]).await;
+        (format!("audit verify --continues {}", text(&file)), view["entries"].as_u64().unwrap())
+    }
+
+    async fn until_audit_is_saved(&self, entry: u64) {
+        let number = |path: &PathBuf| text(path).rsplit('-').nth(1)?.parse::<u64>().ok();
+        until_true("the bucket has the audit entry", async || {
+            self.audit_objects(".tail").last().and_then(number) >= Some(entry)
+        })
+        .await;
+    }
+
+    /// Restarts the first coordinator, which then checks its audit objects.
+    async fn restart(&mut self) {
+        self.fleet.hosts[0].kill();
+        self.fleet.hosts[0].start();
+        until_true("it serves", async || self.admin.run(&["cluster", "list"]).await.exit == 0)
+            .await;
     }
 
     async fn finding_kinds(&self) -> Vec<Value> {
@@ -508,6 +546,7 @@ async fn neither_fleet_prunes_until_the_new_one_is_resumed() {
     it.fleet.hosts.insert(0, replacement);
     let _ = it.recover(&format!("{OFF} --settings {}", text(&settings))).await.success();
 
+    let audit = it.audit_objects("");
     let old = &mut it.fleet.hosts[1];
     let config = old.text("coordinator.toml");
     assert!(config.contains(LONG_GRACE), "{config}");
@@ -520,9 +559,16 @@ async fn neither_fleet_prunes_until_the_new_one_is_resumed() {
             && listed.json().as_array().unwrap().iter().any(|row| row["kind"] == "fleet-superseded")
     })
     .await;
+    let hold = old_admin.run(&["backup", "hold", "harbour@3", "--until", "90d"]);
+    let label = old_admin.run(&["cluster", "label", "harbour", "a=b"]);
+    old_admin.json(&["audit", "export", text(&directory.path().join("audit"))]).await;
     // No event marks a skipped deletion. Pruning scans every two seconds, and the catalog follows
     // within five.
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    let (hold, label, ()) = tokio::join!(hold, label, tokio::time::sleep(Duration::from_secs(10)));
+    hold.assert_refused("a hold", Code::Unavailable, &["generations/1"]);
+    label.assert_refused("a label", Code::Unavailable, &["generations/1"]);
+    let is_expected = |path: &PathBuf| audit.contains(path) || text(path).contains("/1-");
+    assert!(files(&it.bucket.join("audit")).iter().all(is_expected));
     old.require_running();
     old.kill();
     assert_eq!(backup_sequences(&it.admin, "harbour").await, [1, 2, 3]);
@@ -532,4 +578,154 @@ async fn neither_fleet_prunes_until_the_new_one_is_resumed() {
     it.admin.json(&["finding", "clear", "--kind", "restored"]).await;
     until_left(&it.admin, "harbour", &[2, 3]).await;
     assert_eq!(it.restore(&it.admin, "harbour@2", &it.shares()).await, "second");
+}
+
+#[tests::second_tier]
+async fn audit_log_continues_after_recoveries_and_names_losses() {
+    let mut it = BucketFleet::start(1).await;
+    it.agent.process.take().unwrap().kill();
+    let admin = it.admin.clone();
+    let client = client::Client::connect(it.fleet.operator()).unwrap();
+    // Close two segments.
+    for _ in 0..128 {
+        futures::future::try_join_all((0..16).map(|_| client.confirm_time())).await.unwrap();
+    }
+    let (continues_first, last) = it.export_audit("first").await;
+    it.until_audit_is_saved(last).await;
+    it.lose_coordinators();
+    let recovered = it.recover(OFF).await.success();
+    assert!(!recovered.stderr.contains("audit verify"), "{recovered:?}");
+    admin.json(&words(&continues_first)).await;
+    let labels = words("audit list --act label-cluster");
+    assert_eq!(admin.json(&labels).await.as_array().unwrap().len(), 2);
+    it.until_audit_is_saved(last + 1).await;
+
+    // A check replaces a deleted segment, and keeps two tails.
+    std::fs::remove_file(&it.audit_objects(".segment")[0]).unwrap();
+    admin.json(&["cluster", "label", "harbour", "step=3"]).await;
+    let (continues_second, last) = it.export_audit("second").await;
+    it.restart().await;
+    it.until_audit_is_saved(last).await;
+    until_true("the objects are checked", async || {
+        [".segment", ".tail"].map(|suffix| it.audit_objects(suffix).len()) == [2, 2]
+    })
+    .await;
+
+    // The newest tail has a user's signature, and the first segment is damaged.
+    it.lose_coordinators();
+    let tls =
+        client::Config::load(&it.fleet.directory().join("admin")).unwrap().tls.load().unwrap();
+    let tail = it.audit_objects(".tail").pop().unwrap();
+    let name = text(tail.strip_prefix(&it.bucket).unwrap());
+    let signed = SignedRecord::decode(name, &std::fs::read(&tail).unwrap()).unwrap();
+    std::fs::write(&tail, sign(&tls, name, signed.body().to_vec()).unwrap()).unwrap();
+    let segment =
+        it.audit_objects(".segment").into_iter().find(|it| text(it).contains("-1024-")).unwrap();
+    let content = std::fs::read(&segment).unwrap();
+    std::fs::write(&segment, "damaged").unwrap();
+    let recovered = it.recover(OFF).await.success();
+    let printed = recovered.stdout + &recovered.stderr;
+    for part in [name, text(segment.strip_prefix(&it.bucket).unwrap()), "are lost"] {
+        assert!(printed.contains(part), "{part} in {printed}");
+    }
+    std::fs::write(&segment, content).unwrap();
+    until_true("the log is intact", async || admin.run(&words(&continues_first)).await.exit == 0)
+        .await;
+    let lost = ["recovery at", &format!("to {last} of that file")];
+    admin.run(&words(&continues_second)).await.assert_refused("lost events", Code::Rollback, &lost);
+
+    it.lose_coordinators();
+    std::fs::remove_dir_all(it.bucket.join("audit")).unwrap();
+    let recovered = it.recover(OFF).await.success();
+    assert!((recovered.stdout + &recovered.stderr).contains("audit log starts again"));
+    admin.run(&words(&continues_first)).await.assert_refused(
+        "no log",
+        Code::Rollback,
+        &["new log"],
+    );
+}
+
+#[tests::second_tier]
+async fn outage_names_the_bucket_and_recovery_accepts_corrections() {
+    let directory = tempfile::tempdir().unwrap();
+    let s3 = S3::with_rules(directory.path());
+    let (mut fleet, settings) = BucketFleet::prepare(1, "").await;
+    for (content, parts) in [
+        ("[limits]\n\n[SSO]\n", ["settings.toml: line 3", "`SSO`"]),
+        ("node_id = 7\n[[notifications]]\n", ["settings.toml: line 2", "`notifications`"]),
+        ("[limits]\nuploads_max = \"x\"\n", ["settings.toml: line 2", "invalid type"]),
+        ("[limits]\nuploads_max = 0\n", ["settings.toml", "limits.uploads_max"]),
+    ] {
+        std::fs::write(&settings, content).unwrap();
+        fleet.init(&["--settings", text(&settings)]).await.assert_refused(
+            content,
+            Code::InvalidConfig,
+            &parts,
+        );
+    }
+    std::fs::write(&settings, format!("[bucket]\n{}", s3.config("url", "fleet"))).unwrap();
+    let _ = fleet.init(&["--settings", text(&settings)]).await.success();
+    fleet.start_first_host().await;
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
+    let _ = agent.enroll(&cluster_token(&fleet, &["harbour"]).await, &[]).await.success();
+    agent.start().await;
+    // This machine only logs in.
+    let token = fleet.json(0, &["user", "add", "ann", "--role", "admin"]).await["token"].take();
+    let admin = Cli::with_operator_dir(&fleet.directory().join("ann"));
+    let mut it = BucketFleet { agent, admin: admin.clone(), bucket: PathBuf::new(), fleet };
+    let backup = it.back_up("first").await;
+    admin.json(&["login", token.as_str().unwrap()]).await;
+    until_true("the catalog has a full record", async || {
+        s3.objects("fleet").iter().any(|name| name.ends_with(".full"))
+    })
+    .await;
+    it.agent.process.take().unwrap().kill();
+    it.lose_coordinators();
+
+    let writable = s3.variables();
+    s3.allow(&json!({"Statement": [{"Action": ["s3:ListBucket", "s3:GetObject"]}]}));
+    let (to, shares) = (it.fleet.directory().join("it's restored"), it.shares());
+    let restore = [&["restore", &backup, "--to", text(&to)], &words(&shares)[..]].concat();
+    let (restore, status) = tokio::join!(admin.run(&restore), admin.run(&["status"]));
+    for (_, message) in [restore.error(), status.error()] {
+        let line = message.lines().last().unwrap();
+        assert!(
+            line.contains("AWS_ENDPOINT_URL=http://127.") && !line.contains(S3::secret()),
+            "{message}"
+        );
+        let _ =
+            paste(&admin, &format!("set -a; . {}; {line}", text(s3.credentials()))).await.success();
+    }
+    assert_eq!(std::fs::read_to_string(to.join("file")).unwrap(), "first");
+
+    let host = &it.fleet.hosts[0];
+    let line = format!(
+        "fleet recover --from {} --dir {} --listen {} {shares} {OFF}",
+        s3.url("fleet"),
+        text(host.directory()),
+        host.address()
+    );
+    let recover = |variables: &[(String, String)], flags: &[&str]| {
+        let mut command = admin.table_command(&words(&line));
+        command.args(flags).envs(variables.to_vec());
+        command
+    };
+    let refused = it.recover_with(recover(&s3.variables(), &[])).await;
+    for part in ["allow writes", "[sso], [[notify]], [heartbeat]", "[limits]", "--metrics-listen"] {
+        assert!(refused.exit != 0 && refused.stderr.contains(part), "{part} in {refused:?}");
+    }
+    std::fs::write(&settings, "[limits]\nuploads_max = 7\n[heartbeat]\nurl_file = \"gone\"\n")
+        .unwrap();
+    let changed = it.recover_with(recover(&s3.variables(), &["--settings", text(&settings)])).await;
+    for part in [
+        "restart the coordinator",
+        "[sso], [[notify]], bucket.lock_days",
+        "heartbeat.url_file: cannot read",
+    ] {
+        assert!(changed.exit != 0 && changed.stderr.contains(part), "{part} in {changed:?}");
+    }
+    it.fleet.hosts[0].kill();
+    let recovered = it.recover_with(recover(&writable, &[])).await.success();
+    assert!(!recovered.stderr.contains("[limits]"), "{recovered:?}");
+    assert!(it.fleet.hosts[0].text("coordinator.toml").contains("uploads_max = 7"));
 }

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use client::access::audit::entry::EntryView;
-use client::access::audit::{AuditFilter, AuditVerificationView, file, verify_file};
+use client::access::audit::{
+    AuditFilter, AuditVerificationView, explain_divergence, file, verify_file,
+};
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
-use proto_types::LogTime;
+use proto_types::{Code, LogTime};
 
 use crate::commands::flags::out_file::OutFile;
 use crate::context::Context;
@@ -191,11 +193,21 @@ async fn verify(arguments: &VerifyArgs, context: &Context) -> Result<()> {
         Some(path) => Some(file::read(path, &context.env, |_| {}).await?.head),
         None => None,
     };
-    let view = match &arguments.file {
-        Some(path) => verify_file(path, before.as_ref(), &context.env).await?,
-        None => context.connect()?.verify_audit(arguments.node, before.as_ref()).await?,
+    let verified = match &arguments.file {
+        Some(path) => verify_file(path, before.as_ref(), &context.env).await,
+        None => context.connect()?.verify_audit(arguments.node, before.as_ref()).await,
     };
-    context.screen.show(&view, describe)
+    if let (Err(error), Some(earlier)) = (&verified, &arguments.continues)
+        && error.code() == Code::Rollback
+    {
+        let (file, act) = (arguments.file.clone(), Some("finish-restore".to_owned()));
+        let filter = ListArgs { file, act, ..ListArgs::default() };
+        let recoveries = find(&filter, None, None, u64::MAX, context).await.unwrap_or_default();
+        if let Some(error) = explain_divergence(earlier, recoveries, &context.env).await? {
+            return Err(error);
+        }
+    }
+    context.screen.show(&verified?, describe)
 }
 
 fn describe(view: &AuditVerificationView) -> String {

@@ -129,6 +129,10 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
             certified.map_err(|error| error.during("logged in, but cannot make you a signer"))?;
         output.signers = Some(certified.signers);
     }
+    // The CA check that follows a command uses this client, and saves the bucket's address.
+    if context.session.last_connection().is_none() {
+        let _ = context.connect();
+    }
     context.screen.show(&output, |output| describe(output, context))
 }
 

@@ -2,6 +2,8 @@
 
 pub mod entry;
 pub mod file;
+#[cfg(feature = "server")]
+pub(crate) mod recovery;
 mod text;
 
 use std::path::{Path, PathBuf};
@@ -96,6 +98,46 @@ fn does_not_continue(before: &AuditPositionView) -> Error {
     )
     .with_flags()
     .with_remedy("keep that file, and investigate which of the two logs is authentic")
+}
+
+/// Returns an error that names the recovery at which a log diverges from the file `earlier`, if there
+/// is one. `recoveries` are the log's `finish-restore` events.
+#[proto::boxed]
+pub async fn explain_divergence(
+    earlier: &Path,
+    recoveries: Vec<EntryView>,
+    env: &Env,
+) -> Result<Option<Error>> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let events = recoveries.clone();
+    let loaded = file::read(earlier, env, move |entry| {
+        // A recovery's text ends with the hash of the last entry that it found.
+        if events.iter().any(|it| it.hash == entry.hash || it.subject.text.ends_with(&entry.hash)) {
+            let _ = sender.send((entry.number, entry.hash.clone()));
+        }
+    });
+    let last = loaded.await?.head.number;
+    let known: Vec<(u64, String)> = receiver.try_iter().collect();
+    let is_new =
+        |it: &&EntryView| it.code.is_none() && known.iter().all(|(_, hash)| *hash != it.hash);
+    let Some(event) = recoveries.iter().filter(is_new).min_by_key(|it| it.number) else {
+        return Ok(None);
+    };
+    let loss = match known.iter().find(|(_, hash)| event.subject.text.ends_with(hash)) {
+        _ if !event.subject.text.contains("continues from") => "started a new log".to_owned(),
+        Some((kept, _)) => {
+            format!("lost entries {} to {last} of that file. The earlier entries match", kept + 1)
+        }
+        None => return Ok(None),
+    };
+    let message = format!(
+        "the audit log does not continue the earlier file: the fleet's recovery at {} (entry {}) {loss}",
+        event.time, event.number
+    );
+    Ok(Some(Error::new(Code::Rollback, message).with_remedy(
+        "confirm that this recovery was yours. Keep the file as the record of the lost entries, and \
+         save a new one for later checks with `strongroom audit export FILE`",
+    )))
 }
 
 fn evaluate_node(node: &v1::NodeAudit, head: &AuditPositionView) -> NodeAuditView {

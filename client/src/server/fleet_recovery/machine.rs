@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use coordinator::config::{RECOVERING_FILE, SettingsFile, SharedFleetSettings};
 use coordinator_core::RecordedMember;
 use point::text::escape;
+use proto::atomic_file::write_atomically;
 use proto_types::{Code, FleetId, NodeId};
 use serde::{Deserialize, Serialize};
 use storage_bucket::BucketSettings;
@@ -14,10 +15,10 @@ use storage_bucket::BucketSettings;
 use super::target::{RecoveryTarget, TargetAddresses};
 use crate::connection::bucket_env;
 use crate::connection::port_forward::is_pod_address;
-use crate::files::config;
+use crate::files::{config, private};
 use crate::server::bootstrap::{FirstNode, FleetHandoff, initialize_recovering};
-use crate::server::coordinator_files::{TLS, advertised_address};
-use crate::server::init::find_initialized;
+use crate::server::coordinator_files::{CONFIG, TLS, advertised_address};
+use crate::server::init::{find_initialized, load_settings};
 use crate::shell::quoted;
 use crate::{Client, Error, Result, Session};
 
@@ -79,18 +80,12 @@ impl MachineTarget {
             |path: &Path| std::path::absolute(path).map_err(|error| Error::io("use", path, &error));
         options.data_dir = options.data_dir.as_deref().map(absolute).transpose()?;
         options.dir = absolute(&options.dir)?;
-        let given = options.settings.as_deref().map(SharedFleetSettings::load).transpose()?;
-        let mut settings = given.unwrap_or_default().for_trial(false).with_auto_promotion(true);
+        let given = load_settings(options.settings.as_deref(), session)?;
+        let mut settings = given.for_trial(false).with_auto_promotion(true);
         if let Some(section) = settings.section("bucket") {
             require_same_bucket(section, url, bucket_env::endpoint(url).as_deref())?;
         } else {
-            let bucket = bucket_env::settings(url)?;
-            if bucket.options.keys().any(|name| name.ends_with("SESSION_TOKEN")) {
-                session.observer().warn(
-                    "the coordinators get this shell's temporary bucket credentials; replace \
-                     settings/bucket.credentials on each of them before those expire",
-                );
-            }
+            let bucket = bucket_env::for_coordinators(url, session.observer())?;
             settings = with_bucket(&settings, &bucket)?;
         }
         let (session, join_commands) = (session.clone(), Mutex::default());
@@ -100,6 +95,46 @@ impl MachineTarget {
     /// Returns the commands that join the other machines. They contain secret tokens.
     pub fn join_commands(&self) -> Vec<String> {
         self.join_commands.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Describes the settings that neither the bucket nor the user supplies, as lines of the plan.
+    pub fn lost_settings(&self) -> Vec<String> {
+        let config =
+            self.merged_config(config::read(&self.options.dir.join(CONFIG)).unwrap_or_default());
+        let (mut off, reset) = SharedFleetSettings::absent_sections(&config);
+        let bucket = |key: &str| config.get("bucket")?.get(key);
+        let is_s3 =
+            bucket("url").and_then(toml::Value::as_str).is_some_and(|it| it.starts_with("s3:"));
+        off.extend((is_s3 && bucket("lock_days").is_none()).then(|| "bucket.lock_days".to_owned()));
+        let mut lines = Vec::new();
+        for (label, sections) in [("off", off), ("defaults", reset)] {
+            if !sections.is_empty() {
+                lines.push(format!("{label:<10}{}", sections.join(", ")));
+            }
+        }
+        if !lines.is_empty() {
+            let advice =
+                "the bucket does not store these; to keep them, add them to --settings FILE";
+            lines.insert(0, format!("settings  {advice}"));
+        }
+        if !config.contains_key("metrics_listen") {
+            lines.push("metrics   off; to serve them, pass --metrics-listen".to_owned());
+        }
+        let own =
+            ["external_address", "upgrade"].into_iter().filter(|key| !config.contains_key(*key));
+        let own = own.collect::<Vec<_>>().join(", ");
+        if !own.is_empty() {
+            lines.push(format!("unset     {own}; if you used them, edit each new {CONFIG}"));
+        }
+        lines
+    }
+
+    /// Returns an earlier run's config with this run's settings.
+    fn merged_config(&self, mut config: toml::Table) -> toml::Table {
+        config.extend(self.settings.table().clone());
+        let metrics = self.options.metrics_listen.clone();
+        config.extend(metrics.map(|address| ("metrics_listen".to_owned(), address.into())));
+        config
     }
 
     fn read_fleet(&self) -> Result<Option<FleetId>> {
@@ -154,13 +189,34 @@ impl RecoveryTarget for MachineTarget {
         self.write_files(fleet, node)
     }
 
+    fn update_settings(&self) -> Result<()> {
+        let directory = &self.options.dir;
+        // The coordinator reloads its credentials while the recovery retries the claim.
+        for file in self.settings.files() {
+            let path = directory.join(&file.path);
+            private::make_directory(path.parent().unwrap_or(directory))?;
+            write_atomically(&path, &file.content)?;
+        }
+        let path = directory.join(CONFIG);
+        let installed: toml::Table = config::read(&path)?;
+        let merged = self.merged_config(installed.clone());
+        if merged == installed {
+            return Ok(());
+        }
+        write_atomically(&path, merged.to_string().as_bytes())?;
+        let message = format!("the new settings in {} need a restart", escape::path(&path));
+        Err(Error::new(Code::Conflict, message)
+            .with_remedy("restart the coordinator")
+            .and_remedy(super::REPEAT))
+    }
+
     fn save_members(&self, old: &[RecordedMember]) -> Result<()> {
         let lost = LostCoordinators { coordinators: old.iter().map(Into::into).collect() };
         let text = toml::to_string(&lost)
             .map_err(|error| Error::new(Code::Internal, format!("{MEMBERS_FILE}: {error}")))?;
         let text = format!("# Only `strongroom fleet recover` reads this file.\n{text}");
         let path = self.options.dir.join(MEMBERS_FILE);
-        Ok(proto::atomic_file::write_atomically(&path, text.as_bytes())?)
+        Ok(write_atomically(&path, text.as_bytes())?)
     }
 
     fn start_command(&self) -> Option<String> {

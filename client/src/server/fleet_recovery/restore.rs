@@ -9,6 +9,7 @@ use proto_types::Code;
 use super::liveness::{OTHER_RECOVERY, PlannedClaim};
 use super::options::RecoveryOptions;
 use super::source::{RecoverySource, read_newest_claim};
+use crate::access::audit::recovery::AuditRecovery;
 use crate::connection::bucket_reader::{DAMAGED_RECORD_REMEDY, ObjectClient};
 use crate::name_list::first_names;
 use crate::server::snapshots;
@@ -29,8 +30,8 @@ pub(super) async fn run(
         let remedy = match error.code() {
             Code::Conflict => OTHER_RECOVERY,
             _ => {
-                "check the new coordinator's bucket settings, which must allow writes, then run \
-                  this command again"
+                "the new coordinator needs bucket credentials that allow writes. Correct them in the \
+                 environment, the settings file or the Helm release's Secret, then run this command again"
             }
         };
         Error::from(error).with_remedy(remedy)
@@ -43,6 +44,7 @@ pub(super) async fn run(
         ));
     }
     let mut left_out = Vec::new();
+    let mut audit_entries = source.found.state.audit().head().number;
     let snapshot = options.snapshot.as_deref().filter(|_| source.record.is_none());
     let (mut found, mut listed) = match snapshot {
         Some(file) => {
@@ -59,6 +61,7 @@ pub(super) async fn run(
         }
         None => {
             let record = source.reload_record(bucket, options, first.session()).await?;
+            audit_entries = record.audit_entries();
             objects.extend(source.snapshot_records.iter().cloned());
             let listed = SnapshotCatalog::of_fleet_record(&record, objects)?;
             let incomplete = record.incomplete_clusters(listed.intact());
@@ -75,7 +78,9 @@ pub(super) async fn run(
              The fleet would lack {}",
             plain(&first_names(&left_out))
         );
-        return Err(Error::new(Code::Partial, message).with_remedy(format!(
+        let error =
+            Error::new(Code::Partial, message).with_detail(proto::detail::BUCKET_URL, bucket.url());
+        return Err(error.with_remedy(format!(
             "{DAMAGED_RECORD_REMEDY}, then run this command again. To take the missing backups from a \
              coordinator snapshot, add --snapshot FILE. To recover everything else, add --partial"
         )));
@@ -83,11 +88,18 @@ pub(super) async fn run(
     if snapshot.is_none() {
         state = Some(found.add_key_packages(&read_key_records(bucket, first.observer()).await?));
     }
+    let audit = AuditRecovery::list(bucket, &found.state, first.session()).await;
+    if let Some(audit) = &audit {
+        state = Some(found.set_audit_log(audit.newest_log(audit_entries).await));
+    }
     let restored = first.restore_in_bucket(found, state, snapshot).await;
     restored.map_err(|error| match error.code() {
         code if code.is_retryable() => error.with_remedy(super::REPEAT),
         _ => error,
     })?;
+    if let Some(audit) = &audit {
+        audit.await_segments(first).await;
+    }
     Ok(left_out)
 }
 

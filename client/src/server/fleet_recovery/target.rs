@@ -27,6 +27,11 @@ pub trait RecoveryTarget {
     /// they exist. `node` is an ID that the old fleet has not used.
     fn install(&self, fleet: &FleetHandoff, node: NodeId) -> impl Future<Output = Result<()>>;
 
+    /// Gives this run's settings to a coordinator that an earlier run has installed, but not restored.
+    fn update_settings(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Saves the lost coordinators, if a repeated run needs them. After the restore, the fleet record
     /// lists only the new ones.
     fn save_members(&self, _old: &[RecordedMember]) -> Result<()> {

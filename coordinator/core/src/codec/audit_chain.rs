@@ -3,11 +3,13 @@
 //! The hash at the end of a segment, taken from the state or from the next segment, is enough to
 //! detect a change to any byte of the segment.
 
+use std::ops::RangeBounds;
+
 use proto_types::FleetId;
 
 use super::{audit, decode_audit_entry};
 use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
-use crate::model::{AuditEntry, AuditHead, AuditSegment};
+use crate::model::{AuditEntry, AuditHead, AuditLog, AuditSegment};
 
 const MAGIC: &[u8; 8] = b"SRAUDIT1";
 const HEADER_BYTES: usize = 8 + FleetId::LEN + 8 + 32 + 4;
@@ -65,6 +67,23 @@ impl AuditHead {
     }
 }
 
+impl AuditLog {
+    /// Encodes the entries after the last closed segment, in the format of a segment.
+    pub fn encode_tail(&self, fleet: FleetId) -> Vec<u8> {
+        AuditSegment { fleet, previous: self.base, entries: self.tail().cloned().collect() }
+            .encode()
+    }
+
+    /// Decodes the result of [`Self::encode_tail`], and verifies that it ends at `end`.
+    pub fn decode_tail(bytes: &[u8], end: AuditHead) -> Result<Self, ChainError> {
+        let tail = AuditSegment::parse_sized(bytes, ..AUDIT_SEGMENT_ENTRIES)?;
+        if tail.read()?.1 != end {
+            return Err(ChainError::Hash { number: end.number });
+        }
+        Ok(Self { base: tail.previous, head: end, tail: tail.entries.into(), ..Self::default() })
+    }
+}
+
 impl AuditSegment {
     /// Encodes the segment in its file format.
     pub fn encode(&self) -> Vec<u8> {
@@ -113,6 +132,10 @@ impl AuditSegment {
 
     /// Parses the structure of a segment file without verifying the hash chain.
     pub fn parse(bytes: &[u8]) -> Result<Self, ChainError> {
+        Self::parse_sized(bytes, AUDIT_SEGMENT_ENTRIES..=AUDIT_SEGMENT_ENTRIES)
+    }
+
+    fn parse_sized(bytes: &[u8], counts: impl RangeBounds<usize>) -> Result<Self, ChainError> {
         let mut rest = bytes;
         if take(&mut rest, MAGIC.len())? != MAGIC {
             return Err(ChainError::Form);
@@ -121,7 +144,7 @@ impl AuditSegment {
         let number = u64::from_le_bytes(array(take(&mut rest, 8)?)?);
         let previous = AuditHead { number, hash: array(take(&mut rest, 32)?)? };
         let count = length(&mut rest)?;
-        if count != AUDIT_SEGMENT_ENTRIES || !number.is_multiple_of(AUDIT_SEGMENT_ENTRIES as u64) {
+        if !counts.contains(&count) || !number.is_multiple_of(AUDIT_SEGMENT_ENTRIES as u64) {
             return Err(ChainError::Form);
         }
         let mut entries = Vec::with_capacity(count);

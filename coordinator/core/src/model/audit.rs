@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
-use proto_types::{ClusterId, FleetId, LogIndex, LogTime, NodeId, Sequence, Sha256};
+use proto_types::{ClusterId, FleetId, Level, LogIndex, LogTime, NodeId, Sequence, Sha256};
 
 use super::access::enrollment::OperatorRole;
 use crate::limits::{AUDIT_SEGMENT_ENTRIES, AUDIT_TEXT_BYTES_MAX};
@@ -163,6 +163,9 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
+    /// From this feature level on, the bucket has a copy of the log, which a recovery continues.
+    pub const BUCKET_LEVEL: Level = Level::new(10);
+
     /// Returns the end of the last closed segment. Entries up to this position are stored in files.
     pub const fn base(&self) -> AuditHead {
         self.base

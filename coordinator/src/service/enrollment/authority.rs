@@ -1,6 +1,8 @@
 //! Handlers for retrieving and rotating the fleet's certificate authority (CA).
 
-use coordinator_core::{Command, KeysCommand, Outcome, PrincipalId, SucceedAuthority};
+use coordinator_core::{
+    BundleLocation, Command, KeysCommand, Outcome, PrincipalId, SucceedAuthority,
+};
 use proto::ca_rotation::{CaHistory, FormerRoot, resolve_trusted_roots};
 use proto::identity::Role;
 use proto::{ApiError, v1};
@@ -20,8 +22,12 @@ impl ServiceContext {
     ) -> Result<v1::GetAuthorityResponse, ApiError> {
         let view = self.initialized().await?;
         let state = &view.state;
+        let is_operator =
+            caller.operator("view the progress of the CA rotation", Role::Viewer).is_ok();
+        let uses_bucket = state.location().to == BundleLocation::Bucket;
+        let bucket = self.bucket_address.clone().filter(|_| is_operator && uses_bucket);
         let (Some(authority), Some(_)) = (&self.authority, state.authority()) else {
-            return Ok(v1::GetAuthorityResponse::default());
+            return Ok(v1::GetAuthorityResponse { bucket, ..Default::default() });
         };
         ca_rotation::record_presented_ca(&self.raft, caller.party_id(), caller.authority()).await?;
         let own = authority.intermediate();
@@ -33,8 +39,6 @@ impl ServiceContext {
             ended: row.ended,
             since_ms,
         });
-        let is_operator =
-            caller.operator("view the progress of the CA rotation", Role::Viewer).is_ok();
         let left = if is_operator { self.principals_on_previous_ca() } else { Vec::new() };
         let left = left.into_iter().map(|party| (list::place(&party), party));
         let page = Paginator::or_all(request)?.paginate(left, |party| party);
@@ -46,6 +50,7 @@ impl ServiceContext {
             next_page_token: page.next_token,
             total_size: Some(page.total),
             ends_ms: own.expires_at().as_millis(),
+            bucket,
         })
     }
 

@@ -1,8 +1,11 @@
 //! Restricts a coordinator that `fleet recover` has created, until its state is restored. Before that,
-//! it knows no revocations, and must not become a fleet of its own (decision 0039).
+//! it knows no revocations, and must not become a fleet of its own (decision 0039). Also restricts the
+//! coordinators that it has replaced.
+
+use std::time::Duration;
 
 use coordinator_core::finding_kinds::FLEET_SUPERSEDED;
-use coordinator_core::{FindingHandle, State};
+use coordinator_core::{Command, FindingHandle, KeysCommand, State};
 use proto::ApiError;
 use proto::identity::Principal;
 use proto_types::Code;
@@ -10,6 +13,34 @@ use proto_types::Code;
 use crate::auth::Caller;
 use crate::service::ServiceContext;
 use coordinator_config::RECOVERY_ADMIN;
+
+/// How long a change waits for a listing of the claims. A bucket outage must not prevent changes.
+const CLAIMS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns whether a user's command is still of use on superseded coordinators: to read their data,
+/// to control access to it, or to keep them running.
+fn applies_when_superseded(command: &Command) -> bool {
+    use Command as C;
+    match command {
+        C::OpenReadLease(_) | C::RenewLease(_) | C::EndReadLease(_) | C::RecordEvent(_) => true,
+        C::SealSnapshot(_) | C::RecordManualSnapshot(_) | C::RecordDrill(_) => true,
+        C::RevokeParty(_) | C::RevokeEnrollToken(_) | C::SetClusterLimit(_) => true,
+        C::RegisterPersonalKey(_) | C::AppendAccessEntry(_) | C::ShareReadKeys(_) => true,
+        C::BeginVoterChange(_) | C::LockVoterChange(_) | C::EndVoterChange(_) => true,
+        C::RemoveNode(_) | C::MoveNode(_) | C::ConfirmTime(_) | C::SetBundleLocation(_) => true,
+        C::BeginRestore(_) | C::RestorePiece(_) | C::AbandonRestore(_) => true,
+        C::FinishRestore(_) | C::FinishRecovery(_) | C::RaiseFinding(_) | C::ClearFinding(_) => {
+            true
+        }
+        C::Keys(keys) => !matches!(
+            **keys,
+            KeysCommand::OrderKeys(_)
+                | KeysCommand::ApproveLineage(_)
+                | KeysCommand::AttestShare(_)
+        ),
+        _ => false,
+    }
+}
 
 fn recovering_error() -> ApiError {
     ApiError::new(
@@ -44,9 +75,31 @@ impl ServiceContext {
         if self.is_recovering(&state) {
             return Err(recovering_error());
         }
+        self.require_bucket_owner(&state)
+    }
+
+    /// Refuses a user's change, such as a hold or a policy, if only the fleet that has replaced this one
+    /// could carry it out.
+    pub(crate) async fn require_effective(
+        &self,
+        command: &Command,
+        state: &State,
+    ) -> Result<(), ApiError> {
+        if applies_when_superseded(command) || !self.bundle_manager.has_fleet_record(state) {
+            return Ok(());
+        }
+        match tokio::time::timeout(CLAIMS_TIMEOUT, self.bundle_manager.confirm_not_superseded())
+            .await
+        {
+            Ok(Ok(())) => self.bundle_manager.require_not_superseded(),
+            Ok(Err(_)) | Err(_) => self.require_bucket_owner(state),
+        }
+    }
+
+    fn require_bucket_owner(&self, state: &State) -> Result<(), ApiError> {
         self.bundle_manager.require_not_superseded()?;
         // After a restart, the finding applies until the claims have been listed again.
-        match FindingHandle::of_node(&FLEET_SUPERSEDED, self.config.node_id).open_finding(&state) {
+        match FindingHandle::of_node(&FLEET_SUPERSEDED, self.config.node_id).open_finding(state) {
             Some(finding) => Err(ApiError::new(Code::Unavailable, finding.message.clone())),
             None => Ok(()),
         }

@@ -18,9 +18,9 @@ use crate::handlers::context::ApplyContext;
 use crate::handlers::findings;
 use crate::levels::CATALOG_LEVEL;
 use crate::model::{
-    BundleLocation, BundleLocationState, Cluster, Event, Field, FindingScope, LeaseEnd, Limit,
-    NodeRow, NodeState, ObjectRow, Outcome, PrincipalId, Refusal, RestoreProblem, RetentionState,
-    SnapshotRestoreRow, check_limit,
+    AuditLog, BundleLocation, BundleLocationState, Cluster, Event, Field, FindingScope, LeaseEnd,
+    Limit, NodeRow, NodeState, ObjectRow, Outcome, PrincipalId, Refusal, RestoreProblem,
+    RetentionState, SnapshotRestoreRow, check_limit,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -201,18 +201,26 @@ pub(crate) fn finish(
         return Err(Refusal::InvalidField { field: Field::Snapshot });
     }
     let old_nodes = require(state, id)?.nodes.clone();
-    // The new fleet keeps its own audit log. Record the old log's head in it, so that the log in
-    // the snapshot can be verified later.
+    let keep_in_bucket = claim.is_some_and(|claim| claim.keep_in_bucket);
     let before = snapshot.audit().head();
+    // Only the bucket can supply the old log's segments, and closed segments never change. Otherwise
+    // the new fleet keeps its own log. Either way, the event records where the old log ended.
+    let continues = keep_in_bucket
+        && snapshot.level() >= AuditLog::BUCKET_LEVEL
+        && before.number > 0
+        && state.audit.base.number == 0;
+    if continues {
+        state.audit = snapshot.audit.clone();
+    }
     context.audit_note = format!(
-        "generation {generation}, audit log before ended with entry {} {}",
+        "generation {generation}, audit log {} entry {} {}",
+        if continues { "continues from" } else { "before ended with" },
         before.number,
         hex::encode(before.hash)
     );
     if claim.is_some() {
         state.location.name_base = BundleLocationState::name_base_of(generation);
     }
-    let keep_in_bucket = claim.is_some_and(|claim| claim.keep_in_bucket);
     import_snapshot(state, context, snapshot, generation, id, &old_nodes, keep_in_bucket);
     if keep_in_bucket {
         // A writer of the bucket can put back an older record, which also revives users without grants.
@@ -404,6 +412,11 @@ fn remove_old_nodes(
 }
 
 impl State {
+    /// Returns a copy of the state with another audit log.
+    pub fn with_audit_log(&self, audit: AuditLog) -> Self {
+        Self { audit, ..self.clone() }
+    }
+
     /// Returns the generation that a claim for this restore must exceed, or `None` if the restore
     /// cannot be finished. This decodes the received state.
     pub fn generation_before_restore(&self, restore: LeaseId) -> Option<u32> {
