@@ -23,6 +23,8 @@ pub struct Context {
     pub now: Zoned,
     /// The user's operator directory and credentials.
     pub session: Session,
+    /// The value of `--bucket-at`.
+    pub bucket_at: Option<LogTime>,
     /// The user's home directory.
     pub home: Option<PathBuf>,
     /// Whether later commands find the operator directory without `--operator-dir`.
@@ -64,6 +66,7 @@ impl Context {
         Self {
             session: Session::new(operator_dir, env.clone(), Arc::new(screen.clone()))
                 .with_time_zone(now.time_zone().clone()),
+            bucket_at: None,
             home,
             has_default_operator_dir,
             screen,

@@ -18,7 +18,7 @@ pub mod process;
 mod terminal;
 pub mod views;
 
-use args::arg_kinds::ClassifiedArg;
+use args::arg_kinds::{ClassifiedArg, with_bucket_time};
 use args::{Cli, Command};
 use client::{Error, Result};
 use commands::agent::AgentCommand;
@@ -34,6 +34,7 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(output::WIDE_OUTPUT.scope(is_wide, async move {
         client::restore::remove_expired_journals(&context.session);
         let given_args = std::mem::take(&mut cli.given_args);
+        let context = &with_bucket_time(context, &given_args)?;
         let dispatched = match with_identities(context, &given_args) {
             Ok(context) => dispatch(cli, &context).await,
             Err(error) => Err(error),

@@ -174,6 +174,11 @@ impl Error {
 
     /// Adapts a remedy that assumes coordinators to a command that reads the bucket at `url`.
     pub fn found_in_bucket(self, url: &str) -> Self {
+        self.found_in_bucket_at(url, None)
+    }
+
+    /// Like [`Error::found_in_bucket`], for a command that reads the bucket's state at `time`.
+    pub fn found_in_bucket_at(self, url: &str, time: Option<proto_types::LogTime>) -> Self {
         let other = "select another backup from `strongroom backup list`";
         let error = self.instead_of_scrub(other);
         let remedy = match (error.remedy.as_deref(), error.code()) {
@@ -191,7 +196,7 @@ impl Error {
             }
             (None, _) => return error,
         };
-        error.with_remedy(crate::shell::with_bucket(&remedy, url))
+        error.with_remedy(crate::shell::with_bucket_at(&remedy, url, time))
     }
 
     /// Suggests the closest valid key if serde reports an unknown config key.

@@ -1,5 +1,6 @@
 //! Shell quoting for the commands that messages and reports suggest.
 
+use proto_types::LogTime;
 pub use proto_types::shell::quoted;
 
 /// Returns the `strongroom restore` command line with these arguments.
@@ -8,11 +9,24 @@ pub fn restore_command(args: &[String], key_args: &[String]) -> String {
     all_args.fold("strongroom restore".to_owned(), |line, arg| line + " " + &quoted(arg))
 }
 
-/// Adds `--from URL` to each command in `text` that reads backups.
-pub(crate) fn with_bucket(text: &str, url: &str) -> String {
+/// Returns the arguments that select a bucket, or its state at `time`.
+pub(crate) fn bucket_args(url: &str, time: Option<LogTime>) -> Vec<String> {
+    let time =
+        time.and_then(|it| jiff::Timestamp::from_millisecond(it.as_millis().cast_signed()).ok());
+    let time = time.map(|time| ["--bucket-at".to_owned(), format!("{time:.3}")]);
+    ["--from".to_owned(), url.to_owned()].into_iter().chain(time.into_iter().flatten()).collect()
+}
+
+/// Returns [`bucket_args`] as part of a command line.
+pub(crate) fn bucket_flags(url: &str, time: Option<LogTime>) -> String {
+    bucket_args(&quoted(url), time).join(" ")
+}
+
+/// Adds [`bucket_flags`] to each command in `text` that reads backups.
+pub(crate) fn with_bucket_at(text: &str, url: &str, time: Option<LogTime>) -> String {
     ["list", "show", "history", "diff"].iter().fold(text.to_owned(), |text, verb| {
         let command = format!("`strongroom backup {verb}");
-        text.replace(&command, &format!("{command} --from {}", quoted(url)))
+        text.replace(&command, &format!("{command} {}", bucket_flags(url, time)))
     })
 }
 

@@ -2,10 +2,15 @@
 //! finding or a file. Shell completion and error hints use this.
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::{Arg, ArgMatches, Command};
+use client::datetime::TimeArgumentUsage;
+use client::{Error, Result};
 
 use crate::args::file_kind::FileKind;
+use crate::commands::flags::bucket_args::bucket_url;
+use crate::context::Context;
 
 /// The kind of value that an argument takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,6 +19,8 @@ pub(crate) enum ArgValueKind {
     Cluster,
     /// A backup ID, `CLUSTER@NUMBER`.
     Point,
+    /// The time at which the bucket in `--from` is read.
+    BucketTime,
     /// A finding kind.
     Finding,
     /// A finding kind or an error code.
@@ -47,7 +54,8 @@ pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
         (_, "operator add" | "operator profile", "recovery_key") => file(&[K::RecoveryPublic]),
         (_, "fleet init", "recovery_key") => file(&[K::RecoveryPublic, K::RecoveryKey]),
         (_, _, "recovery_key") => file(&[K::RecoveryKey]),
-        (_, "fleet recover", "from") => None,
+        (_, "fleet recover", "from" | "bucket_at") => None,
+        (_, _, "bucket_at") => Some(ArgValueKind::BucketTime),
         (_, "fleet recover", "snapshot") => file(&[K::Snapshot]),
         (_, _, "from") => file(&[K::Export]),
         (_, "key verify", "file") => file(&[K::Export, K::Bundle]),
@@ -101,6 +109,25 @@ pub(crate) fn classify_args(mut command: &Command, mut matches: &ArgMatches) -> 
         })
     };
     command.get_arguments().filter_map(given).collect()
+}
+
+/// Returns the bucket that the running command reads with `--from`.
+pub(crate) fn given_bucket(given: &[ClassifiedArg]) -> Option<&str> {
+    let from = given.iter().filter(|arg| arg.option.as_deref() == Some("--from"));
+    from.flat_map(|arg| &arg.values).find_map(|value| bucket_url(Path::new(value)))
+}
+
+/// Returns a context with the running command's `--bucket-at`.
+pub(crate) fn with_bucket_time(context: &Context, given: &[ClassifiedArg]) -> Result<Context> {
+    let flag = given.iter().find(|arg| arg.takes == ArgValueKind::BucketTime);
+    let Some(text) = flag.and_then(|arg| arg.values.first()) else { return Ok(context.clone()) };
+    if given_bucket(given).is_none() {
+        return Err(Error::usage("--bucket-at requires --from s3://BUCKET/PREFIX").with_remedy(
+            "pass the bucket's URL; to read from the coordinators or a file, omit --bucket-at",
+        ));
+    }
+    let at = context.parse_time("--bucket-at", &text.to_string_lossy(), TimeArgumentUsage::AsOf)?;
+    Ok(Context { bucket_at: Some(at.time), ..context.clone() })
 }
 
 #[cfg(test)]

@@ -5,14 +5,14 @@
 
 use std::path::Path;
 
+use client::connection::bucket_history;
 use client::fleet::lookup;
 use client::{Config, Error};
 use point::text::escape;
 use proto_types::Code;
 
-use crate::args::arg_kinds::{ArgValueKind, ClassifiedArg};
+use crate::args::arg_kinds::{ArgValueKind, ClassifiedArg, given_bucket};
 use crate::args::file_kind::{self, FileKind};
-use crate::commands::flags::bucket_args::bucket_url;
 use crate::context::Context;
 
 /// Returns `error` with a more specific message or remedy, if the arguments suggest one.
@@ -24,9 +24,9 @@ pub(crate) async fn refine_error(
     if let Some(wrong) = wrong_file(&error, given) {
         return wrong;
     }
-    let mut from = files(given).filter(|(given, ..)| given.option.as_deref() == Some("--from"));
-    if let Some(url) = from.find_map(|(_, _, path)| bucket_url(path)) {
-        return error.found_in_bucket(url);
+    if let Some(url) = given_bucket(given) {
+        let error = error.found_in_bucket_at(url, context.bucket_at);
+        return bucket_history::advise(error, url, context.bucket_at, &context.env).await;
     }
     let client = context.session.last_connection();
     // A failed handshake has no remedy. An SSO session may have expired while the command ran, or

@@ -16,7 +16,9 @@ use point::point_store::PointSelector;
 use rustix::process::Signal;
 use tokio::process::Command;
 
-use super::flags::bucket_args::{bucket_url, conflicts_with_file, no_backup_selected};
+use super::flags::bucket_args::{
+    BucketTimeArgs, bucket_url, conflicts_with_file, no_backup_selected,
+};
 use super::flags::key_args::KeyArgs;
 use crate::context::Context;
 use crate::process::child::{self, ChildEnding};
@@ -58,6 +60,8 @@ pub struct OpenArgs {
     /// Read a bucket (s3://BUCKET/PREFIX) or an export file, without coordinators
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
+    #[command(flatten)]
+    _bucket_time: BucketTimeArgs,
     /// Serve the intact objects of a damaged export
     #[arg(long)]
     partial: bool,

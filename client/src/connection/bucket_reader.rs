@@ -6,11 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use coordinator_core::{BucketInventory, CatalogListing, CatalogRecord, RecordName, limits};
+use coordinator_core::{
+    BucketInventory, CatalogListing, CatalogRecord, FleetRecord, FleetRecordName, RecordName,
+    limits,
+};
 use futures::{StreamExt, TryStreamExt, stream};
 use point::text::escape::plain;
 use proto::ApiError;
+use proto::detail::BUCKET_URL;
 use proto::env::Env;
+use proto::messages::record_signature::SignedRecord;
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime};
 use serde::Deserialize;
 use storage_bucket::{Bucket, BucketError, bundle_objects};
@@ -22,7 +27,7 @@ use crate::{Error, Observer, Result};
 
 pub(crate) const CATALOG: &str = "catalog";
 /// The object that names the fleet that owns the bucket.
-const MARKER: &str = "strongroom.json";
+pub(crate) const MARKER: &str = "strongroom.json";
 const RECORDS_AT_ONCE: usize = 16;
 /// Maximum number of concurrent bundle reads. Each needs a thread and a connection.
 const BUNDLE_READS_MAX: usize = 64;
@@ -47,21 +52,41 @@ pub struct BucketReader {
 
 impl BucketReader {
     /// Reads the catalog at `url`, such as `s3://BUCKET/PREFIX`. The credentials, region and endpoint
-    /// come from the environment variables of the provider's tools.
+    /// come from the environment variables or the login of the provider's tools.
     #[proto::boxed]
     pub async fn open(url: &str, env: &Env, observer: &dyn Observer) -> Result<Self> {
-        let objects = ObjectClient::open(url, env)?;
-        let (records, unreadable) = objects.read_records().await?;
+        Self::read(ObjectClient::open(url, env)?, observer).await
+    }
+
+    /// Like [`BucketReader::open`], for the state of a versioned S3 bucket at `time`.
+    #[proto::boxed]
+    pub async fn open_at(
+        url: &str,
+        time: LogTime,
+        env: &Env,
+        observer: &dyn Observer,
+    ) -> Result<Self> {
+        let (objects, _) = ObjectClient::open(url, env)?.at(time).await?;
+        Self::read(objects, observer).await
+    }
+
+    pub(crate) async fn read(objects: ObjectClient, observer: &dyn Observer) -> Result<Self> {
+        let (records, unreadable, fleet_record) = objects.read_records().await?;
         // The records also name the fleet, so a lost marker does not prevent a restore.
-        let fleet = objects.owner().await?;
+        let (fleet, fleet_record) =
+            futures::future::join(objects.owner(), objects.read_fleet_record(fleet_record)).await;
+        let fleet = fleet?;
         if records.is_empty() {
             return Err(no_catalog(&objects.url, fleet.is_some(), &unreadable));
         }
         // Objects are written before their records, so this listing lacks only deleted objects.
-        let (listed_at, inventory) = (env.clock.now(), objects.inventory().await?);
+        let (listed_at, inventory) = (objects.env.clock.now(), objects.inventory().await?);
         let damaged = unreadable.keys().copied().collect();
-        let listing = CatalogListing::new(fleet, records, damaged, &inventory)
+        let mut listing = CatalogListing::new(fleet, records, damaged, &inventory)
             .ok_or_else(|| no_catalog(&objects.url, true, &unreadable))?;
+        if let Some(record) = &fleet_record {
+            listing.expect_backups_of(record);
+        }
         for cause in listing.damaged().iter().filter_map(|name| unreadable.get(name)) {
             observer.warn(&format!("some backups may not be listed: {cause}"));
         }
@@ -78,6 +103,11 @@ impl BucketReader {
     /// Returns the URL that the bucket was opened with.
     pub fn url(&self) -> &str {
         &self.objects.url
+    }
+
+    /// Returns the time that [`BucketReader::open_at`] was called with.
+    pub const fn time(&self) -> Option<LogTime> {
+        self.objects.time
     }
 
     /// Returns the fleet that wrote the catalog. It is unverified.
@@ -117,7 +147,9 @@ impl BucketReader {
             return Ok(());
         }
         let message = format!("backups may be missing: {}", first_names(&causes));
-        Err(Error::new(Code::Partial, message).with_remedy(DAMAGED_RECORD_REMEDY))
+        Err(Error::new(Code::Partial, message)
+            .with_detail(BUCKET_URL, self.url())
+            .with_remedy(DAMAGED_RECORD_REMEDY))
     }
 
     /// Returns the names of the objects below `directory`, relative to the prefix.
@@ -162,7 +194,7 @@ impl BucketReader {
             )),
             read => read.map_err(|error| {
                 ApiError::new(Code::Unavailable, error.to_string())
-                    .with_metadata(proto::detail::BUCKET_URL, self.url())
+                    .with_metadata(BUCKET_URL, self.url())
             }),
         }
     }
@@ -190,27 +222,31 @@ fn no_catalog(url: &str, has_marker: bool, unreadable: &BTreeMap<RecordName, Str
         ),
     };
     Error::new(Code::NothingMatches, format!("found no backups in {url}: {cause}"))
+        .with_detail(BUCKET_URL, url)
         .with_remedy(remedy)
 }
 
 /// Lists and reads a bucket's objects. Unlike a [`BucketReader`], it needs no catalog.
+#[derive(Clone)]
 pub(crate) struct ObjectClient {
-    bucket: Bucket,
-    env: Env,
-    url: String,
+    pub(crate) bucket: Bucket,
+    /// The time of the state that is read, unless it is the current one.
+    pub(super) time: Option<LogTime>,
+    pub(super) env: Env,
+    pub(super) url: String,
     /// The remedy for a failed request.
-    remedy: String,
+    pub(super) remedy: String,
 }
 
 impl ObjectClient {
     /// Creates a client with the credentials in the environment. Sends no request.
     pub(crate) fn open(url: &str, env: &Env) -> Result<Self> {
         proto::tls::install_crypto_provider();
-        let settings = bucket_env::settings(url)?;
+        let (settings, login) = bucket_env::resolve(url)?;
         let bucket = Bucket::open(&settings, tokio::runtime::Handle::current())
-            .map_err(|error| bucket_env::invalid(&settings, &error))?;
-        let (url, remedy) = (url.to_owned(), bucket_env::remedy(&settings));
-        Ok(Self { bucket, env: env.clone(), url, remedy })
+            .map_err(|error| bucket_env::invalid(&error))?;
+        let (url, remedy) = (url.to_owned(), bucket_env::remedy(&settings, login));
+        Ok(Self { bucket, time: None, env: env.clone(), url, remedy })
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -241,14 +277,22 @@ impl ObjectClient {
         sent.map_err(|error| ApiError::new(Code::Internal, error.to_string()))
     }
 
+    /// Runs a blocking operation, and adds the remedy to its error.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        send: impl FnOnce(Bucket) -> std::result::Result<T, BucketError> + Send + 'static,
+    ) -> Result<T> {
+        self.request(send).await?.map_err(|error| self.failed(&error))
+    }
+
     fn failed(&self, error: &dyn std::error::Error) -> Error {
         Error::new(Code::Unavailable, error.to_string()).with_remedy(&self.remedy)
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<String>> {
         let directory = directory.to_owned();
-        let listed = self.request(move |bucket| bucket.list(&directory)).await?;
-        Ok(listed.map_err(|error| self.failed(&error))?.into_iter().map(|it| it.name).collect())
+        let listed = self.run(move |bucket| bucket.list(&directory)).await?;
+        Ok(listed.into_iter().map(|it| it.name).collect())
     }
 
     async fn try_read(&self, name: &str) -> Result<std::result::Result<Vec<u8>, BucketError>> {
@@ -258,13 +302,22 @@ impl ObjectClient {
     }
 
     pub(crate) async fn inventory(&self) -> Result<BucketInventory> {
-        let listing = self.request(|bucket| bundle_objects::inventory(&bucket));
-        let objects = listing.await?.map_err(|error| self.failed(&error))?;
+        let objects = self.run(|bucket| bundle_objects::inventory(&bucket)).await?;
         Ok(objects.into_iter().map(|(name, version)| (name, version.bytes)).collect())
     }
 
-    /// Returns the intact records, and the cause for each one that is damaged or archived.
-    async fn read_records(&self) -> Result<(Vec<CatalogRecord>, BTreeMap<RecordName, String>)> {
+    /// Reads a fleet record without verifying it. A restore must not depend on one.
+    async fn read_fleet_record(&self, name: Option<FleetRecordName>) -> Option<FleetRecord> {
+        let path = name?.to_string();
+        let signed = SignedRecord::decode(&path, &self.read(&path).await.ok()??).ok()?;
+        FleetRecord::decode(name?, signed.body()).ok()
+    }
+
+    /// Returns the intact records, the cause for each one that is damaged or archived, and the name
+    /// of the newest fleet record.
+    async fn read_records(
+        &self,
+    ) -> Result<(Vec<CatalogRecord>, BTreeMap<RecordName, String>, Option<FleetRecordName>)> {
         let mut records: BTreeMap<RecordName, CatalogRecord> = BTreeMap::new();
         let mut unreadable = BTreeMap::new();
         for _ in 0..LISTINGS_MAX {
@@ -281,7 +334,8 @@ impl ObjectClient {
                 }
             }
             if is_complete {
-                return Ok((records.into_values().collect(), unreadable));
+                let fleet_record = paths.iter().filter_map(|path| path.parse().ok()).max();
+                return Ok((records.into_values().collect(), unreadable, fleet_record));
             }
         }
         let message = format!("the catalog in {} keeps changing while it is read", self.url);

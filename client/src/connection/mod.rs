@@ -2,6 +2,8 @@
 #![doc(hidden)]
 
 pub(crate) mod bucket_env;
+pub mod bucket_history;
+mod bucket_login;
 pub mod bucket_reader;
 pub(crate) mod client;
 pub mod config;

@@ -27,15 +27,19 @@ pub fn parse_object_name(file: &str) -> Option<(BundleId, LogIndex)> {
     Some((id.parse().ok()?, LogIndex::new(generation.parse().ok()?)))
 }
 
+/// Parses a name that is relative to the prefix, if it is that of a bundle's object.
+pub fn parse_path(path: &str) -> Option<(BundleId, LogIndex)> {
+    let parsed = path.rsplit('/').next().and_then(parse_object_name);
+    parsed.filter(|(id, generation)| path == name(id, *generation))
+}
+
 /// Returns the size and version of the bundle objects of all generations.
 pub fn inventory(
     bucket: &Bucket,
 ) -> Result<HashMap<(BundleId, LogIndex), ObjectVersion>, BucketError> {
     let mut found = HashMap::new();
     bucket.for_each_object(|path, bytes, mark| {
-        if let Some((id, generation)) = path.rsplit('/').next().and_then(parse_object_name)
-            && path == name(&id, generation)
-        {
+        if let Some((id, generation)) = parse_path(path) {
             found.insert((id, generation), ObjectVersion { bytes, mark });
         }
     })?;

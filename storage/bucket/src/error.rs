@@ -6,9 +6,13 @@ use std::io;
 use proto_types::Code;
 
 use super::open::Scheme;
+use super::s3_client::AnyError;
 
 /// Maximum length of a store's error message, which may include a whole response.
 const REASON_BYTES_MAX: usize = 400;
+
+/// Identifies the request in the error for a store that does not implement it.
+pub(super) const CONDITIONAL_WRITE: &str = "a write with If-None-Match";
 
 /// Advice for a service that encounters a read-only directory.
 pub const READ_ONLY_ADVICE: &str = "under systemd, add the directory to ReadWritePaths= in a drop-in (`systemctl edit \
@@ -33,6 +37,10 @@ pub(super) enum BucketOperation {
     List,
     Write,
     Delete,
+    ReadVersion,
+    ListVersions,
+    ReadLockSettings,
+    Lock,
 }
 
 impl BucketOperation {
@@ -42,6 +50,10 @@ impl BucketOperation {
             Self::List => "list",
             Self::Write => "write",
             Self::Delete => "delete",
+            Self::ReadVersion => "read an earlier version of",
+            Self::ListVersions => "list the object versions in",
+            Self::ReadLockSettings => "read the Object Lock configuration of",
+            Self::Lock => "extend the lock of",
         }
     }
 
@@ -52,12 +64,19 @@ impl BucketOperation {
             (Scheme::S3, Self::List) => "s3:ListBucket",
             (Scheme::S3, Self::Write) => "s3:PutObject",
             (Scheme::S3, Self::Delete) => "s3:DeleteObject",
+            (_, Self::ReadVersion) => "s3:GetObjectVersion",
+            (_, Self::ListVersions) => "s3:ListBucketVersions",
+            (_, Self::ReadLockSettings) => "s3:GetBucketObjectLockConfiguration",
+            (_, Self::Lock) => "s3:PutObjectRetention and s3:GetObjectRetention",
             (Scheme::Gcs, Self::Read) => "storage.objects.get",
             (Scheme::Gcs, Self::List) => "storage.objects.list",
             (Scheme::Gcs, Self::Write) => {
                 "storage.objects.create and storage.multipartUploads.create"
             }
             (Scheme::Gcs, Self::Delete) => "storage.objects.delete",
+            (Scheme::Azure, Self::Read | Self::List) => {
+                "the role Storage Blob Data Reader or Storage Blob Data Contributor"
+            }
             (Scheme::Azure, _) => "the role Storage Blob Data Contributor",
             (Scheme::File, _) => return None,
         })
@@ -80,14 +99,20 @@ impl From<object_store::Error> for BucketErrorCause {
     }
 }
 
-/// The error for a failed bucket operation. Its message is self-contained. The suggested fix comes
-/// before the store's message, because findings truncate long messages.
+impl From<AnyError> for BucketErrorCause {
+    fn from(source: AnyError) -> Self {
+        object_store::Error::Generic { store: "S3", source }.into()
+    }
+}
+
+/// The error for a failed bucket operation. Its message is self-contained. The store's reason and
+/// the suggested fix precede the request's details, because findings truncate long messages.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {} {what}: {advice}{cause}", action.as_str())]
+#[error("cannot {} {what}: {summary}{cause}", action.as_str())]
 pub struct BucketError {
     action: BucketOperation,
     what: String,
-    advice: String,
+    summary: String,
     cause: BucketErrorCause,
 }
 
@@ -98,12 +123,12 @@ impl BucketError {
         scheme: Scheme,
         cause: BucketErrorCause,
     ) -> Self {
-        let advice = match &cause {
-            BucketErrorCause::Store(error) => advice(error, action, scheme),
-            BucketErrorCause::Own(..) => None,
+        let summary = match &cause {
+            BucketErrorCause::Store(error) => [store_reason(error), advice(error, action, scheme)],
+            BucketErrorCause::Own(..) => [None, None],
         };
-        let advice = advice.map(|advice| format!("{advice}. ")).unwrap_or_default();
-        Self { action, what, advice, cause }
+        let summary = summary.into_iter().flatten().map(|part| part + "; ").collect();
+        Self { action, what, summary, cause }
     }
 
     /// Returns `true` if the object does not exist.
@@ -143,39 +168,45 @@ fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'st
     std::iter::successors(error.source(), |cause| (*cause).source())
 }
 
-/// Returns the store's error message, truncated if it is long, followed by the causes that it does
-/// not already include.
+fn cut(text: &str) -> String {
+    let kept = &text[..text.floor_char_boundary(REASON_BYTES_MAX)];
+    let rest = if kept.len() < text.len() { "…" } else { "" };
+    format!("{}{rest}", kept.replace(['\n', '\r'], " "))
+}
+
+/// Returns the error's message without the store's XML document, truncated if it is long, followed
+/// by the causes that it does not already include.
 pub(super) fn reason(error: &object_store::Error) -> String {
-    let cut = |text: &str| {
-        let kept = &text[..text.floor_char_boundary(REASON_BYTES_MAX)];
-        let rest = if kept.len() < text.len() { "…" } else { "" };
-        format!("{}{rest}", kept.replace(['\n', '\r'], " "))
-    };
     let mut error_text = error.to_string();
-    let mut text = cut(&without_xml(&error_text));
+    let mut text = cut(without_xml(&error_text));
     for cause in causes(error).map(ToString::to_string) {
         if !error_text.contains(&cause) {
-            text = format!("{text}: {}", cut(&without_xml(&cause)));
+            text = format!("{text}: {}", cut(without_xml(&cause)));
             error_text.push_str(&cause);
         }
     }
     text
 }
 
-/// Replaces the XML error document at the end of `text` with its code and message.
-fn without_xml(text: &str) -> String {
-    let Some(start) = text.find("<?xml").or_else(|| text.find("<Error>")) else {
-        return text.to_owned();
-    };
-    let (before, document) = text.split_at(start);
-    let element = |name: &str| {
-        let (_, rest) = document.split_once(&format!("<{name}>"))?;
-        Some(rest.split_once(&format!("</{name}>"))?.0)
-    };
-    let Some(code) = element("Code") else { return text.to_owned() };
-    let message = element("Message").map(|message| format!(": {message}")).unwrap_or_default();
+fn without_xml(text: &str) -> &str {
+    let start = xml_element(text, "Code").and(text.find("<?xml").or_else(|| text.find("<Error>")));
+    start.map_or(text, |start| text[..start].trim_end_matches([':', ' ', '\u{feff}']))
+}
+
+/// Returns the content of the first XML element with this name.
+pub(super) fn xml_element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = text.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once(&format!("</{name}>"))?.0)
+}
+
+/// Returns the code and message of the store's XML error document. Google explains in `Details`.
+fn store_reason(error: &object_store::Error) -> Option<String> {
+    let text = error.to_string();
+    let message = xml_element(&text, "Details").or_else(|| xml_element(&text, "Message"));
+    let reason = format!("{}: {}", xml_element(&text, "Code")?, message.unwrap_or_default());
     let quotes = ["&#39;", "&#34;", "&apos;", "&quot;"];
-    quotes.iter().fold(format!("{before}{code}{message}"), |text, quote| text.replace(quote, "'"))
+    let reason = quotes.iter().fold(reason, |text, quote| text.replace(quote, "'"));
+    Some(cut(reason.trim_end_matches([':', ' ', '.'])))
 }
 
 /// Returns a suggested fix for a known error. It matches on the message because `object_store` has
@@ -219,6 +250,14 @@ fn advice(error: &object_store::Error, action: BucketOperation, scheme: Scheme) 
         let advice = "there is no bucket at this address: remove any path, such as the bucket's name, from \
              `endpoint`";
         return Some(advice.into());
+    }
+    if has(&[CONDITIONAL_WRITE]) && !is_checksum_unsupported(error) {
+        let advice = "the object store does not support conditional writes: use another store \
+                      (docs/buckets.md#bucket-requirements)";
+        return Some(advice.into());
+    }
+    if let Some(right) = ["kms:Decrypt", "kms:GenerateDataKey"].iter().find(|it| has(&[it])) {
+        return Some(format!("the account needs {right} on the bucket's KMS key"));
     }
     if has(&["403 Forbidden", "AccessDenied"]) {
         return action

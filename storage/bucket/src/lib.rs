@@ -12,8 +12,12 @@ mod directory;
 mod error;
 mod open;
 mod options;
+mod past_view;
+mod s3_client;
 mod timeouts;
+mod token_command;
 mod transfer;
+mod versions;
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -32,7 +36,10 @@ pub use error::{BucketError, READ_ONLY_ADVICE};
 use error::{BucketErrorCause, BucketOperation};
 use open::Scheme;
 pub use open::{BucketSettings, BucketSettingsError};
+pub use options::PROFILE_VARIABLES;
+pub use past_view::histories;
 pub use transfer::{ObjectReader, ObjectWriter};
+pub use versions::{DefaultRetention, StoredVersion};
 
 /// Chunk size for reading large objects, and the minimum part size of a multipart upload.
 pub const PART_BYTES: usize = 8 << 20;
@@ -68,6 +75,8 @@ pub struct Bucket {
     scheme: Scheme,
     limits: BucketLimits,
     delete_guard: Option<DeleteGuard>,
+    /// Whether this is a view from [`Bucket::at`].
+    is_past: bool,
 }
 
 /// Runs before each delete, and returns the reason if the delete must not be sent.
@@ -79,6 +88,13 @@ struct StoreClient {
     store: Arc<dyn ObjectStore>,
     /// Fallback client for a store that turns out not to support checksums.
     without_checksums: Option<Arc<dyn ObjectStore>>,
+    s3: Option<Arc<s3_client::S3Client>>,
+}
+
+impl StoreClient {
+    fn new(store: Arc<dyn ObjectStore>) -> Self {
+        Self { store, without_checksums: None, s3: None }
+    }
 }
 
 /// Determines how a blocking call waits for a request.
@@ -149,7 +165,7 @@ impl Bucket {
     /// Wraps an existing store. All object names start with `prefix`.
     pub fn from_store(store: Arc<dyn ObjectStore>, prefix: &str, runtime: Handle) -> Self {
         let shown = store.to_string();
-        let way = StoreClient { store, without_checksums: None };
+        let way = StoreClient::new(store);
         Self::new(way, Path::from(prefix), BlockingMode::On(runtime), &shown)
     }
 
@@ -157,7 +173,7 @@ impl Bucket {
     /// runtime. A request that would wait panics, and objects must fit in one request.
     pub fn from_immediate_store(store: Arc<dyn ObjectStore>) -> Self {
         let shown = store.to_string();
-        let way = StoreClient { store, without_checksums: None };
+        let way = StoreClient::new(store);
         Self::new(way, Path::default(), BlockingMode::Never, &shown)
     }
 
@@ -172,6 +188,7 @@ impl Bucket {
             scheme: Scheme::File,
             limits: BucketLimits::default(),
             delete_guard: None,
+            is_past: false,
         }
     }
 
@@ -235,6 +252,9 @@ impl Bucket {
         {
             return self.failed(BucketOperation::Read, name, error);
         }
+        if self.is_past {
+            return self.failed(BucketOperation::ReadVersion, name, error);
+        }
         let (path, store) = (self.path(name), self.store());
         match self.waits.block_on(store.list_with_delimiter(path.parent().as_ref())) {
             Ok(listed) if listed.objects.iter().any(|object| object.location == path) => {
@@ -257,7 +277,7 @@ impl Bucket {
         &self,
         request: impl AsyncFn(&dyn ObjectStore) -> object_store::Result<T>,
     ) -> object_store::Result<T> {
-        let StoreClient { store, without_checksums } = self.client();
+        let StoreClient { store, without_checksums, s3 } = self.client();
         match (self.waits.block_on(request(&*store)), without_checksums) {
             (Err(error), Some(store)) if error::is_checksum_unsupported(&error) => {
                 let written = self.waits.block_on(request(&*store))?;
@@ -265,7 +285,7 @@ impl Bucket {
                 let mut way = self.way.write().unwrap_or_else(PoisonError::into_inner);
                 // Do not overwrite a client that was replaced with new credentials in the meantime.
                 if way.without_checksums.as_ref().is_some_and(|now| Arc::ptr_eq(now, &store)) {
-                    *way = StoreClient { store, without_checksums: None };
+                    *way = StoreClient { store, without_checksums: None, s3 };
                 }
                 Ok(written)
             }
@@ -311,6 +331,20 @@ impl Bucket {
             name,
             BucketErrorCause::Own(Code::Unavailable, text),
         ))
+    }
+
+    /// Returns whether the store refuses to create an object that exists. `content` must be that
+    /// object's content, because a store that ignores the condition overwrites it.
+    pub fn check_conditional_writes(
+        &self,
+        existing: &str,
+        content: Vec<u8>,
+    ) -> Result<bool, BucketError> {
+        match self.put(existing, &content.into(), &PutMode::Create) {
+            Ok(()) => Ok(false),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(true),
+            Err(error) => Err(self.failed(BucketOperation::Write, existing, error)),
+        }
     }
 
     /// Returns an object's size, or `None` if it does not exist.
@@ -369,7 +403,8 @@ impl Bucket {
                 error @ (object_store::Error::NotFound { .. }
                 | object_store::Error::PermissionDenied { .. }),
             ) => Err(error),
-            // Each store returns a different error for a range past the end, so check the object's
+            Err(error) if error.to_string().contains("<Code>InvalidRange<") => Ok(None),
+            // Other stores return different errors for a range past the end, so check the object's
             // size.
             Err(error) => match store.head(path).await {
                 Ok(found) if found.size <= from => Ok(None),

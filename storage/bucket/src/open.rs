@@ -2,26 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::client::HttpConnector;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
 use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
+use proto_types::lock;
 use tokio::runtime::Handle;
 
 use super::directory::LazyDirectoryStore;
 use super::error::reason;
+use super::s3_client::{S3Client, is_enabled};
 use super::timeouts::IdleTimeoutConnector;
+use super::token_command::{TokenCommand, parse_aws, parse_gcloud};
 use super::{BlockingMode, Bucket, BucketLimits, StoreClient};
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of retries after an error. Their total time is limited too, because callers have
 /// their own deadlines.
-const RETRIES_MAX: usize = 6;
-const RETRY_DEADLINE: Duration = Duration::from_secs(45);
+pub(super) const RETRIES_MAX: usize = 6;
+pub(super) const RETRY_DEADLINE: Duration = Duration::from_secs(45);
 
 /// A bucket's location and credentials.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -41,6 +45,8 @@ pub struct BucketSettings {
     /// such as `AWS_ACCESS_KEY_ID`, `GOOGLE_SERVICE_ACCOUNT` or `AZURE_STORAGE_ACCOUNT_KEY`. The
     /// values are never printed.
     pub options: BTreeMap<String, String>,
+    /// A command line of the AWS CLI or gcloud that prints the credentials.
+    pub token_command: Option<&'static str>,
     /// The provider's limits. Tests use smaller ones.
     pub limits: BucketLimits,
 }
@@ -179,14 +185,32 @@ fn retry() -> RetryConfig {
     }
 }
 
+/// The buckets of simulated tests, by URL.
+static SIMULATED: Mutex<BTreeMap<String, Bucket>> = Mutex::new(BTreeMap::new());
+
 impl Bucket {
+    /// Makes [`Bucket::open`] return `bucket` for `url` in this process, and its subdirectories for
+    /// the URLs below it.
+    #[doc(hidden)]
+    pub fn simulate(url: &str, bucket: Self) {
+        lock(&SIMULATED).insert(url.trim_end_matches('/').to_owned(), bucket);
+    }
+
     /// Opens a bucket without sending a request. Fails if the settings are invalid. A directory
     /// does not have to exist yet.
     pub fn open(settings: &BucketSettings, runtime: Handle) -> Result<Self, BucketSettingsError> {
         settings.check()?;
+        for (url, bucket) in lock(&SIMULATED).iter() {
+            match settings.url.trim_end_matches('/').strip_prefix(url) {
+                Some("") => return Ok(bucket.clone()),
+                Some(rest) if rest.starts_with('/') => return Ok(bucket.subdirectory(&rest[1..])),
+                _ => {}
+            }
+        }
         let (scheme, name, prefix) = split_url(&settings.url)?;
         let patience = IdleTimeoutConnector(settings.limits.silence);
         let mut without_checksums: Option<Arc<dyn ObjectStore>> = None;
+        let mut s3 = None;
         let (store, prefix): (Arc<dyn ObjectStore>, &str) = match scheme {
             Scheme::S3 => {
                 // Objects are deleted one at a time, and some S3-compatible stores lack DeleteObjects.
@@ -202,7 +226,17 @@ impl Bucket {
                 }
                 let builder = builder.with_bucket_name(name).with_allow_http(settings.allow_http);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
+                let http = patience.connect(&settings.client()?).map_err(build_error)?;
                 let mut builder = builder.with_http_connector(patience);
+                if let Some(line) = settings.token_command {
+                    builder = builder.with_credentials(TokenCommand::new(line, parse_aws));
+                }
+                if !is_enabled(&builder, AmazonS3ConfigKey::SkipSignature) {
+                    let client = S3Client::new(&builder, http).map_err(build_error)?;
+                    builder = builder.with_credentials(client.store.credentials().clone());
+                    builder = builder.with_http_connector(client.clone());
+                    s3 = Some(Arc::new(client));
+                }
                 // A bucket with Object Lock rejects writes without a checksum.
                 if settings.wants_checksums()? {
                     without_checksums =
@@ -218,6 +252,9 @@ impl Bucket {
                 }
                 if let Some(endpoint) = &settings.endpoint {
                     builder = builder.with_base_url(endpoint);
+                }
+                if let Some(line) = settings.token_command {
+                    builder = builder.with_credentials(TokenCommand::new(line, parse_gcloud));
                 }
                 let builder = builder.with_bucket_name(name);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
@@ -246,7 +283,7 @@ impl Bucket {
         };
         let (prefix, waits) = (Path::from(prefix), BlockingMode::On(runtime));
         let bucket =
-            Self::new(StoreClient { store, without_checksums }, prefix, waits, &settings.url);
+            Self::new(StoreClient { store, without_checksums, s3 }, prefix, waits, &settings.url);
         Ok(Self { scheme, limits: settings.limits, ..bucket })
     }
 }

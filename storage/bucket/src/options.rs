@@ -16,8 +16,8 @@ use super::open::{BucketSettings, BucketSettingsError, Scheme, settings_error, s
 /// As in the AWS tools, `when_required` disables checksums. `object_store` does not recognize this
 /// variable.
 const CHECKSUM_VARIABLE: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
-/// Variables with which the AWS tools select an account from files that strongroom does not read.
-const PROFILE_VARIABLES: [&str; 4] =
+/// Variables with which the AWS tools select an account from files that coordinators do not read.
+pub const PROFILE_VARIABLES: [&str; 4] =
     ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"];
 /// Written by `aws configure export-credentials`. It is accepted and has no effect.
 const EXPIRATION_VARIABLE: &str = "AWS_CREDENTIAL_EXPIRATION";
@@ -119,10 +119,11 @@ impl BucketSettings {
     /// specified, they are only logged. Options for other stores are not logged, because one file
     /// may serve two stores. Needs no network access.
     pub(super) fn require_recognized(&self, scheme: Scheme) -> Result<(), BucketSettingsError> {
-        let (has_account, example) = match scheme {
-            Scheme::S3 => (self.names_aws_account(), "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
-            Scheme::Gcs => (self.names_google_account(), "GOOGLE_SERVICE_ACCOUNT"),
-            Scheme::Azure => (self.names_azure_account(), "AZURE_STORAGE_ACCOUNT_KEY"),
+        let has_account = self.names_account();
+        let example = match scheme {
+            Scheme::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            Scheme::Gcs => "GOOGLE_SERVICE_ACCOUNT",
+            Scheme::Azure => "AZURE_STORAGE_ACCOUNT_KEY",
             Scheme::File => return Ok(()),
         };
         let is_unrecognized = |name: &&String| {
@@ -146,6 +147,16 @@ impl BucketSettings {
              remove the unrecognized variables to use the default credentials",
             self.url
         )))
+    }
+
+    /// Returns whether the options select an account, so that the machine's identity is not used.
+    pub fn names_account(&self) -> bool {
+        match split_url(&self.url) {
+            Ok((Scheme::S3, ..)) => self.names_aws_account(),
+            Ok((Scheme::Gcs, ..)) => self.names_google_account(),
+            Ok((Scheme::Azure, ..)) => self.names_azure_account(),
+            Ok((Scheme::File, ..)) | Err(_) => true,
+        }
     }
 
     fn names_aws_account(&self) -> bool {

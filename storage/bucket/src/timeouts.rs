@@ -16,6 +16,8 @@ use object_store::client::{
 use tokio::time::timeout;
 
 use super::PART_BYTES;
+use super::error::CONDITIONAL_WRITE;
+use super::s3_client::final_error;
 
 /// Timeout multiplier for each attempt. The last one allows for a store that is merely slow.
 const ATTEMPT_FACTORS: [u32; 3] = [1, 1, 3];
@@ -91,6 +93,14 @@ impl HttpService for IdleTimeoutClient {
             match timeout(patience * TOTAL_TIME_FACTOR, self.send_once(request.clone(), patience))
                 .await
             {
+                // `object_store` would retry this like any other server error.
+                Ok(Ok(Some(answer))) if answer.status() == 501 => {
+                    let is_conditional = request.headers().contains_key("if-none-match");
+                    let what = if is_conditional { CONDITIONAL_WRITE } else { "the request" };
+                    let body = answer.into_body().bytes().await?;
+                    let body = String::from_utf8_lossy(&body);
+                    return Err(final_error(format!("501 Not Implemented for {what}: {body}")));
+                }
                 Ok(Ok(Some(answer))) => return Ok(answer),
                 Ok(Err(error)) => return Err(make_retryable(error)),
                 Ok(Ok(None)) | Err(_) => {

@@ -9,7 +9,9 @@ use object_store::{
 };
 use proto_types::{ByteCount, Code, Sha256};
 
-use super::{Bucket, BucketError, BucketErrorCause, BucketLimits, BucketOperation, PART_BYTES};
+use super::{
+    Bucket, BucketError, BucketErrorCause, BucketLimits, BucketOperation, ListedObject, PART_BYTES,
+};
 
 /// Maximum number of parts transferred concurrently. It is halved for parts larger than the default
 /// size.
@@ -62,6 +64,29 @@ impl Bucket {
             part_bytes,
             bytes: 0,
         })
+    }
+
+    /// Copies an object to the same name in another bucket, through this machine.
+    pub fn copy_to(&self, to: &Self, object: &ListedObject) -> Result<(), BucketError> {
+        let ListedObject { name, bytes } = object;
+        let read = |offset: u64| {
+            let piece = self.read_range(name, offset, PART_BYTES)?;
+            if piece.len() as u64 == (bytes - offset).min(PART_BYTES as u64) {
+                return Ok(piece);
+            }
+            let cause = BucketErrorCause::Own(Code::Unavailable, "its size has changed".to_owned());
+            Err(self.failed(BucketOperation::Read, name, cause))
+        };
+        if *bytes <= PART_BYTES as u64 {
+            let put = to.put(name, &read(0)?.into(), &PutMode::Overwrite);
+            return put.map_err(|error| to.failed(BucketOperation::Write, name, error));
+        }
+        let mut writer = to.writer(name, *bytes)?;
+        while writer.bytes < *bytes {
+            let piece = read(writer.bytes).inspect_err(|_| writer.abort_upload())?;
+            writer.put(&piece)?;
+        }
+        writer.finish()
     }
 
     /// Copies an object if its SHA-256 is `expected`, overwriting the destination, and verifies the

@@ -1,6 +1,7 @@
 //! Whole incidents: a loss in the documented installation, and the recovery that the product recommends.
 
 mod before_deletion;
+mod bucket_ransomware;
 mod cluster_lost;
 pub(crate) mod installation;
 mod intruder;

@@ -19,6 +19,7 @@ fn operations_every_runbook_has_a_test() {
         "access/renewal.rs",
         "kubernetes/lost_cluster.rs",
         "recovery/loss.rs",
+        "incidents/bucket_ransomware.rs",
         "neuvector/lost.rs",
         "raft/rolled_back.rs",
         "vault/kubevault.rs",

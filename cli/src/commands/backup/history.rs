@@ -11,7 +11,7 @@ use point::text::escape::plain;
 use proto_types::ByteCount;
 
 use crate::commands::backup_sources::vault::SealArgs;
-use crate::commands::flags::bucket_args::{bucket_url, conflicts_with_file};
+use crate::commands::flags::bucket_args::{BucketTimeArgs, bucket_url, conflicts_with_file};
 use crate::commands::flags::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs};
 use crate::commands::flags::key_args::KeyArgs;
 use crate::context::Context;
@@ -39,6 +39,8 @@ pub struct HistoryArgs {
     /// for several files
     #[arg(long, value_name = "URL|FILE")]
     pub from: Vec<PathBuf>,
+    #[command(flatten)]
+    _bucket_time: BucketTimeArgs,
     #[command(flatten)]
     items: ItemArgs,
     #[command(flatten)]

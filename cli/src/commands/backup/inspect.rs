@@ -11,7 +11,9 @@ use point::text::stored_text;
 use proto_types::ByteCount;
 
 use super::super::flags::key_args::{OptionalKeyArgs, personal_key};
-use crate::commands::flags::bucket_args::{bucket_url, conflicts_with_file, no_backup_selected};
+use crate::commands::flags::bucket_args::{
+    BucketTimeArgs, bucket_url, conflicts_with_file, no_backup_selected,
+};
 use crate::commands::flags::item_args::{ItemArgs, ObjectSelectorArgs};
 use crate::context::Context;
 use crate::output::TextTable;
@@ -29,6 +31,8 @@ pub struct BackupSelectionArgs {
     /// Read a bucket (s3://BUCKET/PREFIX) or an export file instead of contacting the coordinators
     #[arg(long, value_name = "URL|FILE")]
     pub from: Option<PathBuf>,
+    #[command(flatten)]
+    _bucket_time: BucketTimeArgs,
 }
 
 /// Arguments of `backup show`.

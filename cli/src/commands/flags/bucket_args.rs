@@ -16,6 +16,17 @@ pub struct BucketArgs {
     /// Read this bucket instead of contacting the coordinators, such as s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     from: Option<String>,
+    #[command(flatten)]
+    _time: BucketTimeArgs,
+}
+
+// `--bucket-at`, which `crate::run` puts in the context.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct BucketTimeArgs {
+    /// Read the versioned S3 bucket in --from as it was at this time, such as before an attack
+    #[arg(long, value_name = "TIME")]
+    pub bucket_at: Option<String>,
 }
 
 impl BucketArgs {
@@ -24,7 +35,7 @@ impl BucketArgs {
     }
 }
 
-fn parse_url(text: &str) -> std::result::Result<String, &'static str> {
+pub(crate) fn parse_url(text: &str) -> std::result::Result<String, &'static str> {
     bucket_url(Path::new(text))
         .map(str::to_owned)
         .ok_or("expected a bucket URL, such as s3://BUCKET/PREFIX or file:///DIRECTORY")
@@ -59,7 +70,11 @@ impl Context {
     pub(crate) async fn reading(&self, url: Option<&str>) -> Result<Self> {
         let mut context = self.clone();
         if let Some(url) = url {
-            let bucket = BucketReader::open(url, &self.env, self.session.observer()).await?;
+            let (env, observer) = (&self.env, self.session.observer());
+            let bucket = match self.bucket_at {
+                Some(time) => BucketReader::open_at(url, time, env, observer).await?,
+                None => BucketReader::open(url, env, observer).await?,
+            };
             context.session = self.session.with_bucket(Arc::new(bucket));
         }
         Ok(context)

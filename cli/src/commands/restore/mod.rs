@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use ::point::OpenedPoint;
 use ::point::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
 use clap::{Args, FromArgMatches, ValueEnum};
+use client::connection::bucket_history::RUNBOOK;
 use client::datetime::BEFORE_DELETION;
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
@@ -83,6 +84,9 @@ pub struct RestoreArgs {
     /// safety file (see --safety-dir)
     #[arg(long, value_name = "URL|FILE", help_heading = BACKUP)]
     pub from: Option<PathBuf>,
+    /// Read the versioned S3 bucket in --from as it was at this time, such as before an attack
+    #[arg(long, value_name = "TIME", help_heading = BACKUP)]
+    pub bucket_at: Option<String>,
     /// Require this fingerprint of the cluster's signing key. It confirms a backup of unverified
     /// origin, which is otherwise not written from a bucket to a cluster or server
     #[arg(long, value_name = "HEX", help_heading = BACKUP)]
@@ -193,6 +197,13 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
             RestorePrinter { arguments: &arguments, context, has_offer: Cell::new(false) };
         match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
             Err(error) if printer.has_offer.get() => point::offer_before_deletion(error, context)?,
+            Ok(_) if context.bucket_at.is_some() && arguments.is_to_kubernetes() => {
+                context.screen.note(&format!(
+                    "do not install coordinators on a damaged bucket: recover them with --bucket-at \
+                     and --into ({RUNBOOK})"
+                ));
+                return Ok(());
+            }
             done => return done.map(drop),
         }
         arguments.at = Some(BEFORE_DELETION.to_owned());
@@ -398,7 +409,7 @@ mod tests {
         // The UI passes a backup ID and its own kubeconfig, and always previews.
         "cluster at point kubeconfig dry-run diff yes",
         // It reads backups only from the coordinators.
-        "from fingerprint partial",
+        "from bucket-at fingerprint partial",
         // The browser must not name a key or a program,
         "kek recovery-key share shares identity seal-config seal-key seal-command vault-keys \
          keys-to socket",

@@ -362,7 +362,7 @@ impl FindQuery<'_> {
                 let info = &timeline.points[place].info;
                 let mut args = vec!["--point".to_owned(), point(place)];
                 if let Some(bucket) = session.bucket() {
-                    args.extend(["--from".to_owned(), bucket.url().to_owned()]);
+                    args.extend(crate::shell::bucket_args(bucket.url(), bucket.time()));
                 }
                 args.extend(match &contents {
                     Some(name) => targets::namespace_args(name, run.item, info),

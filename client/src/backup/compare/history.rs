@@ -190,8 +190,8 @@ struct HistorySearchResult {
     cluster: String,
     /// The export file of each backup. Empty when searching a repository.
     files: Vec<PathBuf>,
-    /// The URL of the bucket that was searched, if any.
-    bucket: Option<String>,
+    /// The arguments that select the bucket that was searched, if any.
+    bucket: Option<Vec<String>>,
     timeline: Timeline,
     /// The diff of each pair in each timeline step. Empty with `--brief`.
     rendered: Vec<Vec<RenderedChange>>,
@@ -302,7 +302,8 @@ async fn search_repository(
     let is_unknown = timeline.steps.is_empty();
     let items = &backups.opened.manifest().items;
     let alike = is_unknown.then(|| sources::history::nearest(text, items)).flatten().map(path_of);
-    let (files, bucket) = (Vec::new(), session.bucket().map(|bucket| bucket.url().to_owned()));
+    let (files, bucket) =
+        (Vec::new(), session.bucket().map(|it| crate::shell::bucket_args(it.url(), it.time())));
     Ok(HistorySearchResult { cluster, files, bucket, timeline, rendered, unread, alike, kinds })
 }
 
@@ -455,9 +456,7 @@ impl VersionViewBuilder<'_> {
             Some(file) => add("--from", file.to_string_lossy().into_owned()),
             None => add("--point", format!("{cluster}@{}", info.sequence)),
         }
-        if let Some(url) = &self.searched.bucket {
-            add("--from", url.clone());
-        }
+        args.extend(self.searched.bucket.iter().flatten().cloned());
         args.extend(targets::item_args(
             item,
             info,

@@ -4,6 +4,7 @@
 
 mod admin;
 mod agent;
+mod copy;
 mod helm;
 mod liveness;
 mod machine;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use coordinator_core::RECOVERY_LEVEL;
 use coordinator_core::finding_kinds::RESTORED;
+pub use copy::copy_bucket_at;
 pub use helm::HelmTarget;
 pub use machine::{MachineOptions, MachineTarget};
 pub use options::{RecoveryOptions, RecoveryPlan, RecoveryPrompt};
@@ -56,6 +58,7 @@ pub async fn recover<T: RecoveryTarget>(
     session: &Session,
 ) -> Result<FleetRecoveryView> {
     let bucket = ObjectClient::open(url, session.env())?;
+    copy::require_finished(&bucket).await?;
     let login = SavedLogin::load(session)?;
     let source = RecoverySource::load(&bucket, options, login.as_ref(), prompt, session).await?;
     admin::require_usable_directory(login.as_ref(), &source.found, &source.root_sha256(), session)?;
@@ -91,6 +94,8 @@ pub async fn recover<T: RecoveryTarget>(
             if running.is_none() {
                 let node = NodeId::new(source.found.first_node(session.env().clock.now()));
                 target.install(&seed.handoff(session.env())?, node).await?;
+            } else {
+                target.update_settings()?;
             }
             target.save_members(&source.members())?;
             let first = match running {

@@ -14,6 +14,7 @@ use coordinator_snapshot::RestorableSnapshot;
 use point::text::escape::{self, plain};
 use proto::authority::certificate_digest;
 use proto::ca_rotation::{CaHistory, resolve_trusted_roots};
+use proto::detail::BUCKET_URL;
 use proto::messages::record_signature::SignedRecord;
 use proto::v1;
 use proto_types::{Code, KeyFingerprint, LogTime, NodeId};
@@ -83,6 +84,7 @@ impl RecoverySource {
             let url = bucket.url();
             let message = format!("{name} is of fleet {fleet}, but {url} belongs to fleet {owner}");
             return Err(Error::new(Code::WrongFleet, message)
+                .with_detail(BUCKET_URL, url)
                 .with_remedy("check the bucket's URL and the snapshot"));
         }
         login.map_or(Ok(()), |login| login.require_fleet(fleet))?;
@@ -294,7 +296,7 @@ const TAMPERING: &str = "the bucket should have a valid fleet record, so it may 
     with; use only a snapshot that no writer of the bucket could change";
 
 /// An intact record whose signer is not yet trusted.
-struct UnverifiedRecord {
+pub(super) struct UnverifiedRecord {
     signed: SignedRecord,
     record: FleetRecord,
 }
@@ -328,7 +330,7 @@ pub(super) async fn read_newest_claim(bucket: &ObjectClient) -> Result<u32> {
 }
 
 /// Returns the record that the options select, or `None` if the bucket has none, and all names.
-async fn read_selected(
+pub(super) async fn read_selected(
     bucket: &ObjectClient,
     options: &RecoveryOptions,
 ) -> Result<(Option<UnverifiedRecord>, BTreeSet<FleetRecordName>)> {
@@ -401,7 +403,7 @@ async fn no_record(bucket: &ObjectClient, newest_claim: u32) -> Error {
             newest.join(", ")
         ),
     };
-    Error::new(Code::NothingMatches, message).with_remedy(format!(
+    Error::new(Code::NothingMatches, message).with_detail(BUCKET_URL, bucket.url()).with_remedy(format!(
         "check the URL. Coordinators write the record from feature level 9; for an older fleet, pass \
          --snapshot FILE and --old-fleet-is-off{place}"
     ))

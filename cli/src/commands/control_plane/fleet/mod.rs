@@ -37,7 +37,10 @@ pub enum FleetCommand {
   strongroom fleet recover --namespace strongroom --cluster harbour --shares
 
   # Recover on the host of the first coordinator
-  strongroom fleet recover --from s3://backups/prod --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401")]
+  strongroom fleet recover --from s3://backups/prod --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401
+
+  # Copy a damaged bucket as it was before an attack, and recover from the copy
+  strongroom fleet recover --namespace strongroom --from s3://backups/prod --bucket-at 2026-11-21T02:30Z --into s3://backups/prod-2 --old-fleet-is-off --shares")]
     Recover(Box<recover::RecoverArgs>),
     /// Show or change where backup data (bundles) is stored: on the coordinators' disks or in a
     /// bucket

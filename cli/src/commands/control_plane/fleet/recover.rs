@@ -4,21 +4,24 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::connection::bucket_history::advise;
 use client::connection::port_forward::PortForwardConfig;
+use client::datetime::TimeArgumentUsage;
 use client::keyring::recovery::LoadedRecoveryKey;
 use client::name_list::first_names;
 use client::server::coordinator_files::CONFIG;
 use client::server::fleet_recovery::{
     FleetRecoveryView, HelmTarget, MachineOptions, MachineTarget, RecoveryOptions, RecoveryPlan,
-    RecoveryPrompt, recover,
+    RecoveryPrompt, copy_bucket_at, recover,
 };
 use client::{Error, Result, datetime, shell};
+use futures::TryFutureExt;
 use point::source::KubeConnection;
 use point::text::escape::{self, plain};
 use proto_types::Code;
 use serde::Serialize;
 
-use crate::commands::flags::bucket_args::bucket_url;
+use crate::commands::flags::bucket_args::{bucket_url, parse_url};
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::context::Context;
 use crate::process::systemd::ServerUnit;
@@ -36,6 +39,14 @@ pub struct RecoverArgs {
     /// [default: the bucket of the Helm release]
     #[arg(long, value_name = "URL")]
     from: Option<String>,
+    /// Recover the state that the versioned S3 bucket in --from had at this time, such as before an
+    /// attack. The bucket is not changed
+    #[arg(long, value_name = "TIME", requires_all = ["from", "into"])]
+    bucket_at: Option<String>,
+    /// Copy that state to this empty prefix, which becomes the fleet's bucket. It requires
+    /// --old-fleet-is-off
+    #[arg(long, value_name = "URL", requires = "bucket_at", value_parser = parse_url)]
+    into: Option<String>,
     #[command(flatten)]
     recovery: RecoveryArgs,
     /// Also restore the keys of this cluster's agent to the kubeconfig's cluster, and print the
@@ -126,32 +137,39 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
         connection: KubeConnection { kubeconfig, context: arguments.context },
         wait: !arguments.no_wait,
     };
-    let settings = [
-        (
-            arguments.settings.is_none(),
-            "settings  not in the bucket: SSO, notifications and the heartbeat are off, and snapshots and \
-             limits have their defaults; to keep them, pass --settings FILE",
-        ),
-        (arguments.metrics_listen.is_none(), "metrics   off; to serve them, pass --metrics-listen"),
-    ];
-    // Helm values supply them.
-    let lost =
-        settings.into_iter().filter(|(is_lost, _)| *is_lost && arguments.namespace.is_none());
-    let lost_settings = lost.map(|(_, line)| line).collect();
-    let prompt = TerminalPrompt {
+    let mut prompt = TerminalPrompt {
         recovery: &arguments.recovery,
         yes: arguments.yes,
-        lost_settings,
+        is_copy: arguments.into.is_some(),
+        lost_settings: Vec::new(),
         context,
     };
-    let output = match (arguments.namespace, arguments.dir, arguments.listen, from) {
+    let parse = |text| context.parse_time("--bucket-at", text, TimeArgumentUsage::AsOf);
+    let time = arguments.bucket_at.as_deref().map(parse).transpose()?.map(|it| it.time);
+    let into = arguments.into.as_deref();
+    let copy = async |options: &RecoveryOptions| {
+        let (Some(from), Some(at), Some(into)) = (from, time, into) else { return Ok(()) };
+        let copied = copy_bucket_at(from, at, into, options, session);
+        copied.or_else(async |error| Err(advise(error, from, time, &context.env).await)).await
+    };
+    let advised = async |recovered: Result<FleetRecoveryView>, url: &str| match recovered {
+        Err(error) if into.is_none() => Err(advise(error, url, None, &context.env).await),
+        recovered => recovered,
+    };
+    let output = match (arguments.namespace, arguments.dir, arguments.listen, into.or(from)) {
         (Some(namespace), ..) => {
             let cluster = PortForwardConfig::resolve(&options.connection)?;
             let name = arguments.name.as_deref().unwrap_or("strongroom");
-            let target =
-                HelmTarget::connect(cluster, &namespace, name).await?.with_session(session);
-            let url = select_url(from, target.bucket_url().await?)?;
-            let view = Box::pin(recover(&target, &url, &options, &prompt, session)).await?;
+            // The copy comes first, because new pods initialize a fleet in an empty prefix.
+            copy(&options).await?;
+            let release = async {
+                let target = HelmTarget::connect(cluster, &namespace, name).await?;
+                let url = select_url(into.or(from), target.bucket_url().await?)?;
+                Ok((target.with_session(session), url))
+            };
+            let (target, url) = release.await.map_err(|error| advise_installation(error, into))?;
+            let view = Box::pin(recover(&target, &url, &options, &prompt, session)).await;
+            let view = advised(view, &url).await?;
             RecoverOutput { view, join_commands: Vec::new() }
         }
         (None, Some(dir), Some(listen), Some(url)) => {
@@ -167,7 +185,10 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
                 settings: arguments.settings,
             };
             let target = MachineTarget::new(machine, url, session)?;
-            let view = Box::pin(recover(&target, url, &options, &prompt, session)).await?;
+            prompt.lost_settings = target.lost_settings();
+            copy(&options).await?;
+            let view = Box::pin(recover(&target, url, &options, &prompt, session)).await;
+            let view = advised(view, url).await?;
             RecoverOutput { view, join_commands: target.join_commands() }
         }
         _ => {
@@ -178,6 +199,20 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
     };
     context.screen.show(&output, |output| describe(output, &context.fleet_args()))?;
     output.view.require_complete()
+}
+
+/// Names the next step if no Helm release uses the copy at `into` yet.
+fn advise_installation(error: Error, into: Option<&str>) -> Error {
+    match (into, error.code()) {
+        (Some(into), Code::NothingMatches | Code::InvalidArgument) => {
+            error.during("the bucket is copied, but the fleet is not recovered yet").with_remedy(format!(
+                "uninstall any old release and delete its PVCs, install the chart with its previous \
+                 values and `--set bucket.url={}` but without --wait, and run this command again",
+                shell::quoted(into)
+            ))
+        }
+        _ => error,
+    }
 }
 
 /// Returns the URL from which to read the bucket of a Helm release.
@@ -198,8 +233,9 @@ fn select_url(from: Option<&str>, release: Option<String>) -> Result<String> {
 struct TerminalPrompt<'a> {
     recovery: &'a RecoveryArgs,
     yes: bool,
+    is_copy: bool,
     /// Describes the settings that neither the bucket nor the user supplies.
-    lost_settings: Vec<&'static str>,
+    lost_settings: Vec<String>,
     context: &'a Context,
 }
 
@@ -235,7 +271,7 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
             format!("users     {}", plan.users.join(", ")),
             format!("clusters  {}", first_names(&plan.clusters)),
         ];
-        lines.extend(self.lost_settings.iter().map(|it| (*it).to_owned()));
+        lines.extend(self.lost_settings.iter().cloned());
         lines.extend(plan.agent.iter().map(|(cluster, into)| {
             format!("agent     the keys of {cluster} are written to Kubernetes cluster {into}")
         }));
@@ -244,8 +280,9 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
             return Ok(());
         }
         let summary: Vec<String> = lines.iter().map(|line| plain(line)).collect();
+        let effect = if self.is_copy { "must stay off" } else { "will refuse all backups" };
         prompt::confirm(&format!(
-            "{}\nThe old coordinators will refuse all backups. Recover this fleet?",
+            "{}\nThe old coordinators {effect}. Recover this fleet?",
             summary.join("\n")
         ))
     }
