@@ -159,6 +159,13 @@ impl StatusText for StatusView {
             text.push_str("restoring    a coordinator snapshot is being restored\n");
         }
         text.push_str(&self.level_line());
+        let protections = self.clusters.iter().filter_map(|it| it.cluster.protection.as_ref());
+        if let Some(until) = protections.filter_map(|it| it.locked_until.as_ref()).min() {
+            let until = super::local(until, zone);
+            text.push_str(&format!(
+                "object lock  the backups of every cluster are locked until {until}\n"
+            ));
+        }
         if let Some(since) = &self.time_frozen_since {
             text.push_str(&format!(
                 "time         frozen since {since} because the clocks jumped\n"

@@ -105,6 +105,7 @@ pub(crate) fn describe_protection(
     facts.extend([("agent schedule", own), ("last drill", last_drill(view, zone))]);
     let supplementary = view.last_supplementary_drill.as_ref();
     facts.extend(supplementary.map(|drill| ("other drill", describe_drill(drill, zone))));
+    facts.extend(view.locked_until.iter().map(|it| ("locked until", super::local(it, zone))));
     let facts: String =
         facts.iter().map(|(name, value)| format!("{name:<14} {}\n", plain(value))).collect();
     origin_rows(&view.settings, active) + &facts + &source_rows(view, zone)

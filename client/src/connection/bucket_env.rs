@@ -93,8 +93,17 @@ pub(crate) fn for_coordinators(
 /// Returns the endpoint that the environment sets for the bucket at `url`.
 #[cfg(feature = "server")]
 pub(crate) fn endpoint(url: &str) -> Option<String> {
-    let mut options = resolve(url).ok()?.0.options.into_iter();
-    options.find(|(name, _)| is_address(name)).map(|(_, address)| address)
+    endpoint_in(resolve(url).ok()?.0.options)
+}
+
+/// Returns the store's endpoint in these options, and not that of a credential provider.
+#[cfg(feature = "server")]
+pub(crate) fn endpoint_in(options: BTreeMap<String, String>) -> Option<String> {
+    let is_other =
+        |name: &str| ["METADATA", "STS", "MSI", "IDENTITY"].iter().any(|it| name.contains(it));
+    // `AWS_ENDPOINT_URL_S3` takes precedence, and sorts last.
+    let mut options = options.into_iter().map(|(name, value)| (name.to_uppercase(), value));
+    options.rfind(|(name, _)| is_address(name) && !is_other(name)).map(|(_, address)| address)
 }
 
 fn is_address(variable: &str) -> bool {

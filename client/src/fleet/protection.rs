@@ -125,6 +125,8 @@ pub struct ProtectionView {
     /// RFC 3339.
     pub last_passed_drill: Option<String>,
     pub drill_overdue: bool,
+    /// The time (RFC 3339) until which Object Lock is known to protect all backups.
+    pub locked_until: Option<String>,
 }
 
 impl ProtectionView {
@@ -168,6 +170,7 @@ impl ProtectionView {
             last_supplementary_drill: last_drill(false),
             last_passed_drill: non_zero(message.last_passed_drill_ms).map(format_millis),
             drill_overdue: message.drill_overdue,
+            locked_until: non_zero(message.locked_until_ms).map(format_millis),
         })
     }
 

@@ -35,6 +35,8 @@ pub struct BucketConfig {
     /// coordinator runs. If unset, the environment variables `AWS_*`, `GOOGLE_*` and `AZURE_*` are
     /// used.
     pub credentials: Option<PathBuf>,
+    /// Number of days by which the leader keeps extending the Object Lock of needed objects. S3 only.
+    pub lock_days: Option<u32>,
 }
 
 impl BucketConfig {
@@ -85,6 +87,13 @@ impl BucketConfig {
             BucketSettingsError::Url(problem) => format!("{key}.{url_key}: {problem}"),
             error => format!("{key}.{error}"),
         }));
+        match self.lock_days {
+            Some(_) if !self.url.starts_with("s3://") => problems.push(format!(
+                "{key}.lock_days: only s3:// buckets support it; on Google and Azure, use soft delete"
+            )),
+            Some(0 | 3651..) => problems.push(format!("{key}.lock_days: must be from 1 to 3650")),
+            _ => {}
+        }
     }
 
     pub(super) fn relative_to(mut self, directory: &Path) -> Self {
@@ -204,6 +213,7 @@ impl SnapshotsFile {
             allow_http: self.allow_http || bucket.is_some_and(|bucket| bucket.allow_http),
             ca: self.ca.or_else(|| bucket?.ca.clone()),
             credentials: self.credentials.or_else(|| bucket?.credentials.clone()),
+            lock_days: None,
         };
         if to.url.is_empty() {
             problems.push(

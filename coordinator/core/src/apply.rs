@@ -90,6 +90,7 @@ fn execute(
         Command::MoveNode(command) => node_address::move_node(state, context, command),
         Command::SetBundleLocation(command) => bucket::set_location(state, context, *command),
         Command::AnnounceObject(command) => bucket::announce(state, command),
+        Command::RecordLocks(command) => bucket::record_locks(state, command),
         Command::RecordReadability(command) => bucket::record_readability(state, command),
         Command::RecordObjects(command) => bucket::record(state, command),
         Command::RecordSnapshot(command) => snapshots::record(state, context, command),

@@ -10,7 +10,8 @@ proto_types::finding_kinds! {
     /// affected cluster is a full backup.
     BUNDLES_ABSENT = "bundles-absent", Critical or Warning "after you clear it", ByItself,
         "run `strongroom node list`, and start any coordinators that are down. Then run \
-         `strongroom backup now --all`. Permanently lost data can be \
+         `strongroom backup now --all`. A versioned bucket may still have deleted or overwritten \
+         objects; see docs/operations/bucket-damaged.md. Otherwise, lost data can be \
          restored only from an export (`strongroom restore --from FILE --to DIR`). To accept the loss, run \
          `strongroom finding clear`";
     /// The bucket has some of a cluster's objects, but does not return their content. A lifecycle
@@ -44,7 +45,8 @@ proto_types::finding_kinds! {
     /// nor serve backups. Coordinators that can reach the bucket are unaffected.
     BUCKET_UNREACHABLE = "bucket-unreachable", Critical or Warning "if no backup depends on the \
         bucket", ByItself,
-        "check [bucket] in the coordinator's config, the credentials and the network. If the \
+        "check [bucket] in the coordinator's config, the credentials and the network. If \
+         objects were deleted or overwritten, see docs/operations/bucket-damaged.md. If the \
          bucket was permanently emptied, run `strongroom fleet bundles --to bucket` to \
          reinitialize it. The coordinators then report which backups lost data. If you then want to use local disks instead, run `strongroom fleet bundles \
          --to disks`";
@@ -63,10 +65,10 @@ proto_types::finding_kinds! {
          coordinators with the same [bucket] section, which keeps the backups of both histories; \
          see docs/operations/disks-rolled-back.md. To give up the unknown backups instead, delete \
          the catalog directory that this finding names from the bucket";
-    /// The bucket's catalog has lacked the cluster's newest backup for a minute. If the
+    /// The bucket's catalog lacks the cluster's newest backup, or cannot be read. If the
     /// coordinators were lost, a restore from the bucket would find only older backups, or none.
-    CATALOG_BEHIND = "catalog-behind", Critical, ByItself,
-        "check that the bucket has space, and that the coordinators can write to catalog/ in it";
+    CATALOG_BEHIND = "catalog-behind", Critical or Info "for the first minute", ByItself,
+        "check that the bucket has space, and that the coordinators can read and write catalog/ in it";
     /// The coordinators started with empty disks, but the bucket has this fleet's backups. They
     /// cannot be listed or restored through the coordinators until you recover the fleet.
     BUCKET_OCCUPIED = "bucket-occupied", Critical, Either,
@@ -221,6 +223,25 @@ proto_types::finding_kinds! {
     BUCKET_UNUSED = "bucket-unused", Warning, Either,
         "run `strongroom fleet bundles --to bucket`. To keep the backups on the disks, run \
          `strongroom finding clear`";
+    /// The leader cannot copy the audit log to the bucket. A recovery from the bucket would lose the
+    /// newer events.
+    AUDIT_BEHIND = "audit-behind", Warning, ByItself,
+        "check that the coordinators can list, read and write the objects below audit/ in the bucket";
+    /// The leader cannot extend the bucket's Object Lock. New backups reuse old objects, so once
+    /// their locks expire, an intruder can permanently destroy even the newest backup.
+    BUCKET_LOCK_FAILING = "bucket-lock-failing", Warning, ByItself,
+        "check the bucket's default retention and the coordinators' permissions; see \
+         docs/buckets.md. To retry now, run `strongroom node scrub`";
+    /// The bucket has Object Lock, but its settings or the coordinators' weaken it.
+    BUCKET_LOCK_WEAK = "bucket-lock-weak", Warning, Either,
+        "set bucket.lock_days on every coordinator, and give the bucket a default retention of at \
+         least that many days, in compliance mode and without an event hold. Then run `strongroom \
+         node scrub`. To accept the risk, run `strongroom finding clear`";
+    /// The object store ignores conditional writes. Backups work, but two recoveries that run at
+    /// the same time can both claim the bucket, and then delete each other's backups.
+    BUCKET_OVERWRITES = "bucket-overwrites", Warning, Either,
+        "use a store that enforces conditional writes; see docs/buckets.md. To accept the risk, \
+         run `strongroom finding clear`";
     /// The only copies of a cluster's backups are inside that cluster. The coordinators run in it,
     /// and use no bucket outside it. If you lose the cluster, you lose its backups too.
     BACKUPS_INSIDE_CLUSTER = "backups-inside-cluster", Warning, Either,

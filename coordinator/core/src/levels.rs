@@ -77,3 +77,6 @@ pub const DEFAULT_SNAPSHOTS_LEVEL: Level = Level::new(9);
 
 /// From this level on, each loss is a record of its own, and every material change is notified.
 pub const LOSS_LEVEL: Level = Level::new(10);
+
+/// From this level on, the leader extends Object Lock, and findings report the state of the catalog.
+pub const BUCKET_CHECKS_LEVEL: Level = Level::new(10);

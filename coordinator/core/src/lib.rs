@@ -32,15 +32,16 @@ pub use catalog::claim::{CLAIMS_DIRECTORY, claim_name, newest_claim};
 pub use catalog::fleet::{
     FLEET_RECORD_DIRECTORY, FLEET_RECORD_INTERVAL_MS, FleetRecord, FleetRecordName, RecordedMember,
 };
-pub use catalog::listing::{BucketInventory, CatalogListing};
-pub use catalog::merge::{CatalogMerge, RecoveredCluster};
+pub use catalog::listing::CatalogListing;
+pub use catalog::merge::{BucketInventory, CatalogMerge, RecoveredCluster};
 pub use catalog::{CatalogRecord, RecordExtent, RecordName};
 pub use codec::audit_chain::ChainError;
 pub use command::*;
 pub use levels::{
-    ACCESS_CATALOG_LEVEL, ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, DEFAULT_SNAPSHOTS_LEVEL,
-    LOSS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL,
-    RETENTION_LEVEL, SNAPSHOT_KEYS_LEVEL, SSO_LEVEL, TIME_CORRECTION_LEVEL, UNREADABLE_LEVEL,
+    ACCESS_CATALOG_LEVEL, ACCESS_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL,
+    DEFAULT_SNAPSHOTS_LEVEL, LOSS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, PROTECTION_LEVEL,
+    RECOVERY_LEVEL, RETENTION_LEVEL, SNAPSHOT_KEYS_LEVEL, SSO_LEVEL, TIME_CORRECTION_LEVEL,
+    UNREADABLE_LEVEL,
 };
 pub use model::*;
 pub use retention::rules::{KeepReason, RetentionCandidate, evaluate_rules};

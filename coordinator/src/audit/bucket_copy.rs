@@ -115,7 +115,7 @@ impl AuditBucketCopy {
         let now = self.env.clock.now();
         let known = stored.take().filter(|it| it.tail.is_none_or(|tail| tail.written < now));
         // A directory may have been unmounted, and its requests cost nothing.
-        if known.is_none() || self.bucket.to_string().starts_with("file:") {
+        if known.is_none() || !bundles.uses_object_store() {
             bundles.confirm_not_superseded().await?;
         }
         let (this, state) = (self.clone(), raft.read().await?.state);

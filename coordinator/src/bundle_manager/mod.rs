@@ -91,8 +91,12 @@ struct BundleManagerInner {
     cataloged_index: AtomicU64,
     /// The same for the fleet record.
     recorded_index: AtomicU64,
-    /// The elapsed time at which the leader next reads its catalog records back.
-    catalog_check_ms: AtomicU64,
+    /// The number of scrubs that users have requested.
+    scrubs: AtomicU64,
+    /// The elapsed time until which the bucket is assumed to have its marker.
+    marked_until_ms: AtomicU64,
+    /// The elapsed time until which a peer is assumed to use another bucket.
+    disputed_until_ms: AtomicU64,
     /// Held while a request writes the fleet record.
     record_writer: tokio::sync::Mutex<()>,
     ledger: Arc<dyn Ledger>,
@@ -207,7 +211,9 @@ impl BundleManager {
                 is_trial,
                 cataloged_index: AtomicU64::new(0),
                 recorded_index: AtomicU64::new(0),
-                catalog_check_ms: AtomicU64::new(0),
+                scrubs: AtomicU64::new(0),
+                marked_until_ms: AtomicU64::new(0),
+                disputed_until_ms: AtomicU64::new(0),
                 record_writer: tokio::sync::Mutex::default(),
                 ledger,
                 inline,

@@ -68,7 +68,7 @@ impl BundleManager {
         &self,
         progress: &mpsc::Sender<Result<v1::PeerScrubProgress, tonic::Status>>,
     ) -> Result<(), ApiError> {
-        self.inner.catalog_check_ms.store(0, std::sync::atomic::Ordering::SeqCst);
+        self.inner.scrubs.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
         let bundles = self.scrub_targets().await?;
         let mut report =
             v1::PeerScrubProgress { total: bundles.len() as u64, ..Default::default() };

@@ -27,7 +27,7 @@ const CONCURRENT_CLUSTERS: usize = 4;
 const AGENT_REPORTS_WITHIN_MS: u64 = 5_000;
 /// Number of times that the delay after failed read-backs doubles, up to about a minute.
 const BACKOFF_STEPS_MAX: u32 = 7;
-/// How often the newest backup is read back while it stays the newest.
+/// How often the newest backup is read back while it stays the newest, or is in an object store.
 const RECHECK_MS: u64 = 3_600_000;
 
 /// The leader's read-back state for one cluster.
@@ -56,6 +56,8 @@ struct RetentionTimes {
     log: LogTime,
     monotonic_ms: u64,
     grace_ms: u64,
+    /// The delay between a successful read-back and that of a newer backup.
+    newer_ms: u64,
 }
 
 fn next_task(
@@ -78,7 +80,11 @@ fn next_task(
         return Some(RetentionTask::Prune);
     }
     let newest = state.newest_point(&cluster.id)?.sequence;
-    let interval_ms = if progress.checked == Some(newest) { RECHECK_MS } else { now.grace_ms };
+    let interval_ms = match progress.checked {
+        Some(checked) if checked == newest => RECHECK_MS,
+        Some(_) => now.newer_ms,
+        None => now.grace_ms,
+    };
     let is_due = since_check_ms >= interval_ms;
     (is_due && progress.budget.allows_checking(now.monotonic_ms))
         .then_some(RetentionTask::CheckNewest)
@@ -150,10 +156,12 @@ async fn scan(
 }
 
 async fn times(shared: &ServiceContext) -> RetentionTimes {
+    let grace_ms = shared.config.retention.grace_seconds.saturating_mul(1000);
     RetentionTimes {
         log: shared.raft.log_time_now().await,
         monotonic_ms: shared.env.clock.elapsed_millis(),
-        grace_ms: shared.config.retention.grace_seconds.saturating_mul(1000),
+        grace_ms,
+        newer_ms: if shared.bundle_manager.uses_object_store() { RECHECK_MS } else { grace_ms },
     }
 }
 

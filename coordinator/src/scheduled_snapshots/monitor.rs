@@ -9,8 +9,9 @@ use super::target::ScheduledSnapshotTarget;
 use crate::service::ServiceContext;
 use coordinator_config::SnapshotsConfig;
 
-/// Interval between checks.
-const CHECK_INTERVAL_MS: u64 = 10_000;
+/// Limits of the interval between checks, which grows with the snapshot's age to save requests.
+const INTERVAL_MIN_MS: u64 = 10_000;
+const INTERVAL_MAX_MS: u64 = 900_000;
 
 /// The leader's state between checks.
 #[derive(Debug, Default)]
@@ -30,7 +31,9 @@ impl LastSnapshotMonitor {
         good: &SnapshotRow,
     ) -> bool {
         let now_ms = shared.env.clock.elapsed_millis();
-        let is_due = self.looked_ms.is_none_or(|at| now_ms >= at.saturating_add(CHECK_INTERVAL_MS));
+        let age_ms = shared.env.clock.now().millis_since(good.ended);
+        let interval_ms = (age_ms / 4).clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS);
+        let is_due = self.looked_ms.is_none_or(|at| now_ms >= at.saturating_add(interval_ms));
         if !is_due || good.target != config.to.url {
             return false;
         }

@@ -17,6 +17,7 @@ use super::request::adapter::grpc_service;
 use super::request::selection::{self, ClusterFilter};
 use super::request::{cluster_limit, convert};
 use crate::auth::Caller;
+use crate::bundle_manager::BucketListingResult;
 use crate::state::applied::AppliedStateView;
 
 pub(crate) struct CatalogService(pub(crate) ServiceContext);
@@ -88,12 +89,19 @@ fn find<'a>(
 }
 
 impl CatalogService {
+    async fn bucket_listing(&self, caller: &Caller) -> BucketListingResult {
+        match caller.restricted_to() {
+            Some(_) => self.0.bundle_manager.bucket_listing_for_agent().await,
+            None => self.0.bundle_manager.fresh_bucket_listing().await,
+        }
+    }
+
     async fn list(
         &self,
         caller: &Caller,
         message: v1::ListPointsRequest,
     ) -> Result<v1::ListPointsResponse, ApiError> {
-        let look = self.0.bundle_manager.fresh_bucket_listing().await;
+        let look = self.bucket_listing(caller).await;
         let view = self.0.view(message.stale).await?;
         let state = &view.state;
         let named = &message.cluster_name;
@@ -166,7 +174,7 @@ impl CatalogService {
         caller: &Caller,
         message: v1::GetPointRequest,
     ) -> Result<v1::GetPointResponse, ApiError> {
-        let look = self.0.bundle_manager.fresh_bucket_listing().await;
+        let look = self.bucket_listing(caller).await;
         let view = self.0.view(message.stale).await?;
         let cluster = selection::cluster(&view.state, &message.cluster_name)?;
         caller.reader_of(cluster.id)?;

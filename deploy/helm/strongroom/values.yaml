@@ -43,6 +43,7 @@ bucket: {}
   # endpoint: https://minio.example.com:9000
   # region: us-east-1
   # allow_http: false
+  # lock_days: 30                       # keeps extending S3 Object Lock
   #
   # An existing Secret whose key has NAME=VALUE lines, such as AWS_ACCESS_KEY_ID=... Changes apply without a restart.
   # The whole Secret is mounted at /etc/strongroom-bucket-credentials, so GOOGLE_SERVICE_ACCOUNT can name another key.

@@ -11,13 +11,15 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use proto_types::{BundleId, LogIndex, Sha256, lock};
+use proto_types::{BundleId, LogIndex, Sha256, SignedHeader, lock};
 
 use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
 use crate::bucket::bundle_objects::{self, ObjectVersion, name, parse_object_name};
 use crate::bucket::{Bucket, BucketError, ObjectWriter, PART_BYTES, PutOutcome};
 
 const QUARANTINE: &str = "quarantine";
+/// Maximum number of cached headers. Those of uploads without a commit are never taken.
+const HEADERS_MAX: usize = 1024;
 
 /// Stores the bundles of one generation in a bucket. [`BucketBundleStore::for_generation`] returns a store for
 /// another generation.
@@ -28,6 +30,8 @@ pub struct BucketBundleStore {
     bucket: Bucket,
     generation: LogIndex,
     uploads: Arc<Mutex<BucketUploads>>,
+    /// The headers of recent uploads, which their commits need.
+    headers: Arc<Mutex<HashMap<BundleId, SignedHeader>>>,
 }
 
 type BucketUploads = HashMap<(BundleId, LogIndex), Arc<Mutex<BucketUpload>>>;
@@ -39,6 +43,8 @@ struct BucketUpload {
     hash: Sha256,
     /// Set if the upload was finished or aborted while another thread waited for the lock.
     is_over: bool,
+    /// Whether the name is assumed to be unused.
+    is_first: bool,
 }
 
 /// The destination of an upload's data. Data that fits in one request is buffered until the upload
@@ -63,7 +69,7 @@ fn bundle_error(id: &BundleId) -> impl Fn(BucketError) -> BundleError {
 impl BucketBundleStore {
     /// Creates a store for one generation in `bucket`.
     pub fn new(bucket: Bucket, generation: LogIndex) -> Self {
-        Self { bucket, generation, uploads: Arc::default() }
+        Self { bucket, generation, uploads: Arc::default(), headers: Arc::default() }
     }
 
     /// Returns a store for another generation in the same bucket.
@@ -74,6 +80,22 @@ impl BucketBundleStore {
     /// Returns the underlying bucket.
     pub const fn bucket(&self) -> &Bucket {
         &self.bucket
+    }
+
+    /// Begins a small upload without looking for an earlier object of its name, which the conditional
+    /// write still detects. A quarantined copy stays until the bundle is deleted.
+    pub fn begin_first(&self, id: &BundleId, bytes: u64) -> Result<(), BundleError> {
+        if bytes <= PART_BYTES as u64 {
+            let upload = self.begin_new(id, bytes)?;
+            lock(&upload).is_first = true;
+        }
+        Ok(())
+    }
+
+    /// Returns the header of an uploaded bundle, without a request if this process has just written it.
+    pub fn uploaded_header(&self, id: &BundleId) -> Result<SignedHeader, BundleError> {
+        let cached = lock(&self.headers).remove(id);
+        cached.map_or_else(|| self.header(id), Ok)
     }
 
     /// Lists the bundle objects of all generations, for reports.
@@ -196,7 +218,8 @@ impl BucketBundleStore {
             let writer = self.bucket.writer(&self.name(id), expected_bytes);
             UploadSink::Parts(Some(Box::new(writer.map_err(bundle_error(id))?)))
         };
-        let upload = BucketUpload { sink, bytes: 0, hash: Sha256::new(), is_over: false };
+        let upload =
+            BucketUpload { sink, bytes: 0, hash: Sha256::new(), is_over: false, is_first: false };
         let upload = Arc::new(Mutex::new(upload));
         let mut uploads = lock(&self.uploads);
         Ok(Arc::clone(uploads.entry((*id, self.generation)).or_insert(upload)))
@@ -225,6 +248,13 @@ impl BucketBundleStore {
         match sink {
             UploadSink::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
+                if let Ok(header) = SignedHeader::of_file(&bytes) {
+                    let mut headers = lock(&self.headers);
+                    if headers.len() >= HEADERS_MAX {
+                        headers.clear();
+                    }
+                    headers.insert(*id, header);
+                }
                 match self
                     .bucket
                     .put_new(&self.name(id), bytes.clone())
@@ -344,7 +374,7 @@ impl BundleStore for BucketBundleStore {
             return Err(error);
         }
         // Any quarantined copy has now been replaced by an intact one.
-        self.bucket.delete(&self.quarantine_name(id)).map_err(bundle_error(id))
+        if upload.is_first { Ok(()) } else { self.discard_quarantined(id) }
     }
 
     fn abandon(&self, id: &BundleId) -> Result<(), BundleError> {

@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -39,12 +39,21 @@ pub struct SimObjects {
     outcome_source: SimOutcomeSource,
     /// The deletes that have not taken effect yet, or `None` if deletes are not delayed.
     delayed: Arc<Mutex<Option<Vec<String>>>>,
+    /// The requests since [`Self::take_requests`] was last called, if it has been.
+    requests: Arc<Mutex<Option<Vec<String>>>>,
+    refused: Arc<Mutex<Option<String>>>,
 }
 
 impl SimObjects {
     /// Creates an empty store.
     pub fn new(outcome_source: SimOutcomeSource) -> Self {
-        Self { inner: Arc::default(), outcome_source, delayed: Arc::default() }
+        Self {
+            inner: Arc::default(),
+            outcome_source,
+            delayed: Arc::default(),
+            requests: Arc::default(),
+            refused: Arc::default(),
+        }
     }
 
     /// Returns a bucket for this store. It supports only objects that fit in one request.
@@ -54,7 +63,18 @@ impl SimObjects {
 
     /// Returns a bucket for the same objects that never fails.
     pub fn without_faults(&self) -> Bucket {
-        Self { outcome_source: Arc::new(|| SimRequestOutcome::Answered), ..self.clone() }.bucket()
+        let (inner, delayed) = (self.inner.clone(), self.delayed.clone());
+        Self { inner, delayed, ..Self::new(Arc::new(|| SimRequestOutcome::Answered)) }.bucket()
+    }
+
+    /// Returns the requests since the last call, as `METHOD NAME`. A listing counts once per page.
+    pub fn take_requests(&self) -> Vec<String> {
+        lock(&self.requests).replace(Vec::new()).unwrap_or_default()
+    }
+
+    /// Refuses the requests that start with this text, such as `PUT catalog/`.
+    pub fn refuse(&self, requests: Option<String>) {
+        *lock(&self.refused) = requests;
     }
 
     /// Accepts deletes from now on, but applies them only in [`Self::deliver_deletes`].
@@ -80,7 +100,15 @@ impl SimObjects {
         lock(&self.delayed)
     }
 
-    fn may_begin(&self) -> Result<SimRequestOutcome> {
+    fn may_begin(&self, method: &str, path: Option<&Path>) -> Result<SimRequestOutcome> {
+        let request = format!("{method} {}", path.map_or("", AsRef::as_ref));
+        if let Some(requests) = lock(&self.requests).as_mut() {
+            let listed = (method == "LIST").then(|| self.inner.list(path).count().now_or_never());
+            requests.extend(vec![request.clone(); 1 + listed.flatten().unwrap_or(0) / 1000]);
+        }
+        if lock(&self.refused).as_ref().is_some_and(|it| request.starts_with(it)) {
+            return Err(unavailable());
+        }
         match (self.outcome_source)() {
             SimRequestOutcome::Refused => Err(unavailable()),
             sim_outcome => Ok(sim_outcome),
@@ -118,7 +146,7 @@ impl ObjectStore for SimObjects {
         bytes: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        let sim_outcome = self.may_begin()?;
+        let sim_outcome = self.may_begin("PUT", Some(to))?;
         sim_outcome.of(self.inner.put_opts(to, bytes, options).await)
     }
 
@@ -135,7 +163,7 @@ impl ObjectStore for SimObjects {
     }
 
     async fn get_opts(&self, from: &Path, options: GetOptions) -> Result<GetResult> {
-        let sim_outcome = self.may_begin()?;
+        let sim_outcome = self.may_begin("GET", Some(from))?;
         let found = sim_outcome.of(self.inner.get_opts(from, options).await)?;
         if sim_outcome != SimRequestOutcome::Garbled {
             return Ok(found);
@@ -154,7 +182,7 @@ impl ObjectStore for SimObjects {
         &self,
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        match self.may_begin() {
+        match self.may_begin("DELETE", None) {
             Err(error) => futures::stream::once(async { Err(error) }).boxed(),
             Ok(sim_outcome) if self.lock_delayed().is_some() => {
                 let store = self.clone();
@@ -174,19 +202,19 @@ impl ObjectStore for SimObjects {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        match self.may_begin() {
+        match self.may_begin("LIST", prefix) {
             Err(error) => futures::stream::once(async { Err(error) }).boxed(),
             Ok(_) => self.inner.list(prefix),
         }
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let sim_outcome = self.may_begin()?;
+        let sim_outcome = self.may_begin("LIST", prefix)?;
         sim_outcome.of(self.inner.list_with_delimiter(prefix).await)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        let sim_outcome = self.may_begin()?;
+        let sim_outcome = self.may_begin("PUT", Some(to))?;
         sim_outcome.of(self.inner.copy_opts(from, to, options).await)
     }
 }

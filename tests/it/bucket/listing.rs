@@ -76,7 +76,6 @@ fn bucket_of_minio_errors_name_the_wrong_setting() {
     for (settings, advice) in [
         (BucketSettings { endpoint: with_path, ..good.clone() }, "from `endpoint`"),
         (BucketSettings { endpoint: Some(s3.minio_console()), ..good.clone() }, "console"),
-        (BucketSettings { region: None, ..good.clone() }, "`region`"),
         (BucketSettings { url: "s3://absent/fleet".to_owned(), ..good.clone() }, "create it"),
     ] {
         let error = check(&settings).expect_err(advice).to_string();

@@ -60,11 +60,11 @@ pub(super) async fn assert_newest(fleet: &Fleet, agent: &Agent, expected: &Tree)
     assert_same(expected, &Tree::read(to.path()));
 }
 
-/// Lists the files under a bucket directory, except the coordinators' probes, claims and catalog.
+/// Lists the files under a bucket directory, except the coordinators' probes, claims, catalog and audit log.
 pub(super) fn files(directory: &Path) -> BTreeSet<PathBuf> {
     let entries = walkdir::WalkDir::new(directory).into_iter();
     let is_own = |entry: &walkdir::DirEntry| {
-        let names = ["signs", "generations", "catalog", "catalog/fleet"];
+        let names = ["signs", "audit", "generations", "catalog", "catalog/fleet"];
         entry.depth() > 0 && names.iter().any(|name| entry.path().ends_with(name))
     };
     let entries = entries.filter_entry(|entry| !is_own(entry)).flatten();

@@ -83,12 +83,11 @@ pub(crate) fn objects(s3: &S3) -> Vec<String> {
     persistent_objects(s3).into_iter().filter(|name| name != MARKER).collect()
 }
 
-/// Lists all objects except the catalog and the probe objects that coordinators write for each
-/// other.
+/// Lists all objects except the catalog, the audit log and the probes.
 fn persistent_objects(s3: &S3) -> Vec<String> {
     let all = s3.objects("bundles").into_iter();
-    all.filter(|name| !name.starts_with("bundles/signs/") && !name.starts_with("bundles/catalog/"))
-        .collect()
+    let others = ["bundles/signs/", "bundles/catalog/", "bundles/audit/"];
+    all.filter(|name| !others.iter().any(|it| name.starts_with(it))).collect()
 }
 
 #[tests::second_tier]
@@ -316,6 +315,13 @@ async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     let id = bundles_of(&point)[0];
     let refused = read_bundle(&viewer, &fleet.address(3), id).await.expect_err("it is not there");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    // Uploads rely on the last check of the marker, which a user's listing repeats.
+    until_true("coordinator 1 has noticed", async || {
+        let listed =
+            viewer.catalog(&fleet.address(1)).list_points(v1::ListPointsRequest::default()).await;
+        listed.expect("a list").into_inner().points[0].bucket_seen_ms == 0
+    })
+    .await;
     let files = harbour.encrypt(&[TestFileContent::file("a", b"into the void")]);
     let lease = harbour.open_upload(&fleet.address(1)).await.expect("an upload opens");
     let [encrypted, ..] = files.all();

@@ -109,6 +109,8 @@ async fn incident_ransomware_in_the_bucket() {
     };
     refuse(&format!("NEW_URL=$BUCKET_URL/new; {recover}"), Code::InvalidArgument, "overlap").await;
     refuse(&format!("TIME=now; {recover}"), Code::NothingMatches, "`--bucket-at ").await;
+    site.run(r#"printf '[snapshots]\nto = "%s/daily"\n' "$BUCKET_URL" > old.toml"#).await;
+    refuse(&format!("{recover} --settings old.toml"), Code::InvalidArgument, "snapshots.to").await;
     assert!(s3.objects("new").is_empty());
     refuse(recover_with_helm, Code::NothingMatches, "--set bucket.url=s3://vault/new").await;
     // This is the state of an interrupted copy.

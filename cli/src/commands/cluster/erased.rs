@@ -92,6 +92,7 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
         ));
     }
     text + &copy_rows(&view.copies, zone)
+        + "A versioned bucket keeps the keys until their versions and locks expire.\n"
 }
 
 /// `cluster delete`: requests the deletion and lists the copies that it cannot erase.

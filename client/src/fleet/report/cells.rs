@@ -81,7 +81,11 @@ pub fn last_drill(cluster: &ClusterReport) -> String {
 pub fn retention(cluster: &ClusterReport) -> String {
     let rules = cluster.retention.iter().map(|it| format!("{}: {}", it.rule, it.display_value()));
     let rules: Vec<String> = rules.collect();
-    if rules.is_empty() { "all backups".to_owned() } else { rules.join(", ") }
+    let rules = if rules.is_empty() { "all backups".to_owned() } else { rules.join(", ") };
+    match &cluster.locked_until {
+        Some(time) => format!("{rules}; locked until {} UTC", local(time, &TimeZone::UTC)),
+        None => rules,
+    }
 }
 
 pub const fn missing_reason(missing: &MissingCluster) -> &'static str {

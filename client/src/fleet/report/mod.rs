@@ -19,6 +19,7 @@ pub use self::rpo::{BackupGapView, RpoReport, RpoResult};
 use crate::datetime::{format_millis, rfc3339};
 use crate::fleet::findings::FindingView;
 use crate::fleet::policies::views::RuleView;
+use crate::fleet::protection::ProtectionView;
 use crate::fleet::tasks::explain_unsupported;
 use crate::fleet::verdict::{Reason, Verdict, kind};
 use crate::selector::Selector;
@@ -77,6 +78,8 @@ pub struct ClusterReport {
     pub last_supplementary_drill: Option<DrillReport>,
     /// The effective rules. If there are none, all backups are kept.
     pub retention: Vec<RuleView>,
+    /// The time (RFC 3339) until which Object Lock is known to protect all backups.
+    pub locked_until: Option<String>,
     pub findings: Vec<FindingView>,
 }
 
@@ -166,6 +169,7 @@ impl ClusterReport {
         Self {
             cluster: cluster.name.clone(),
             retention: retention::effective_rules(inputs.policies, &labels),
+            locked_until: ProtectionView::of(cluster).and_then(|it| it.locked_until),
             labels,
             revoked: cluster.revoked,
             verdict,

@@ -98,6 +98,11 @@ impl PodConfig {
         self.settings.get("bucket")?.get("url")?.as_str()
     }
 
+    /// Returns the Helm value `snapshots.to`.
+    pub(crate) fn snapshots_url(&self) -> Option<&str> {
+        self.settings.get("snapshots")?.get("to")?.as_str()
+    }
+
     pub(super) fn recovery_key(&self) -> PathBuf {
         self.path.with_file_name("recovery.pub")
     }

@@ -92,6 +92,12 @@ impl HelmTarget {
         Ok(self.release.pod_config().await?.bucket_url().map(str::to_owned))
     }
 
+    /// Returns the Helm value `snapshots.to`.
+    #[proto::boxed]
+    pub async fn snapshots_url(&self) -> Result<Option<String>> {
+        Ok(self.release.pod_config().await?.snapshots_url().map(str::to_owned))
+    }
+
     async fn observe(&self) -> Result<Observation> {
         let mut first_running = None;
         for ordinal in 0..self.config.replicas {

@@ -24,6 +24,7 @@ use crate::{Client, Error, Result, Session};
 
 /// The file, next to the coordinator's config, that lists the coordinators to invite.
 const MEMBERS_FILE: &str = "lost-coordinators.toml";
+const PROVIDER_DOMAINS: [&str; 3] = [".amazonaws.com", ".googleapis.com", ".core.windows.net"];
 const JOIN_TOKEN_TTL_SECONDS: u64 = 2 * 60 * 60;
 
 /// The first coordinator's place on this host.
@@ -83,7 +84,12 @@ impl MachineTarget {
         let given = load_settings(options.settings.as_deref(), session)?;
         let mut settings = given.for_trial(false).with_auto_promotion(true);
         if let Some(section) = settings.section("bucket") {
-            require_same_bucket(section, url, bucket_env::endpoint(url).as_deref())?;
+            require_same_bucket(
+                section,
+                settings.files(),
+                url,
+                bucket_env::endpoint(url).as_deref(),
+            )?;
         } else {
             let bucket = bucket_env::for_coordinators(url, session.observer())?;
             settings = with_bucket(&settings, &bucket)?;
@@ -95,6 +101,11 @@ impl MachineTarget {
     /// Returns the commands that join the other machines. They contain secret tokens.
     pub fn join_commands(&self) -> Vec<String> {
         self.join_commands.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the setting `snapshots.to`.
+    pub fn snapshots_url(&self) -> Option<&str> {
+        self.settings.section("snapshots")?.get("to")?.as_str()
     }
 
     /// Describes the settings that neither the bucket nor the user supplies, as lines of the plan.
@@ -265,13 +276,31 @@ impl RecoveryTarget for MachineTarget {
 
 /// Fails unless a `[bucket]` section names the bucket at `url` and `endpoint`. The new coordinator
 /// claims the section's bucket, which stops the backups of any fleet that uses it.
-fn require_same_bucket(section: &toml::Table, url: &str, endpoint: Option<&str>) -> Result<()> {
+fn require_same_bucket(
+    section: &toml::Table,
+    files: &[SettingsFile],
+    url: &str,
+    endpoint: Option<&str>,
+) -> Result<()> {
     let value = |key: &str| section.get(key).and_then(toml::Value::as_str);
     let normalized = |url: &str| {
         let directory = url.strip_prefix("file://").and_then(|it| std::fs::canonicalize(it).ok());
         directory.unwrap_or_else(|| url.trim_end_matches('/').into())
     };
-    let pairs = [value("url").zip(Some(url)), value("endpoint").zip(endpoint)];
+    // Without a credentials file, the coordinator's environment can set the endpoint too.
+    let file = files.iter().find(|it| Some(it.path.as_str()) == value("credentials"));
+    let options = file
+        .and_then(|it| BucketSettings::read_options(&proto_types::file_text(&it.content)?).ok());
+    let in_file = options.map(bucket_env::endpoint_in);
+    let default = "the provider's default endpoint";
+    let own = value("endpoint").or(in_file.as_ref().map(|it| it.as_deref().unwrap_or(default)));
+    // The providers' own endpoints share one set of bucket names.
+    let is_custom =
+        |it: &str| it != default && !PROVIDER_DOMAINS.iter().any(|domain| it.contains(domain));
+    let endpoints = own.zip(endpoint.or(Some(default)));
+    let endpoints = endpoints
+        .filter(|(own, read)| !url.starts_with("file:") && (is_custom(own) || is_custom(read)));
+    let pairs = [value("url").zip(Some(url)), endpoints];
     let mut pairs = pairs.into_iter().flatten();
     let Some((named, read)) = pairs.find(|(named, read)| normalized(named) != normalized(read))
     else {
@@ -329,6 +358,23 @@ fn with_bucket(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_of_another_store_are_refused() {
+        let copy = Some("https://copy");
+        for (section, credentials, read, is_same) in [
+            ("credentials = 'file'", "AWS_REGION=a", copy, false),
+            ("credentials = 'file'", "AWS_ENDPOINT_URL=https://original", copy, false),
+            ("credentials = 'file'", "AWS_ENDPOINT_URL=https://copy/", copy, true),
+            ("credentials = 'file'", "AWS_METADATA_ENDPOINT=http://127.0.0.1:9", None, true),
+            ("endpoint = 'https://original'", "", None, false),
+            ("endpoint = 'https://s3.eu-west-1.amazonaws.com'", "", None, true),
+        ] {
+            let files = [SettingsFile { path: "file".to_owned(), content: credentials.into() }];
+            let checked = require_same_bucket(&section.parse().unwrap(), &files, "s3://b", read);
+            assert_eq!(checked.is_ok(), is_same, "{section} {credentials}");
+        }
+    }
 
     #[test]
     fn first_coordinator_replaces_one_lost_machine() {

@@ -27,7 +27,7 @@ pub struct CatalogView {
     pub newest: Vec<String>,
     /// Clusters that enrolled after the snapshot.
     pub new_clusters: Vec<String>,
-    /// Backups that failed verification, and records that are damaged.
+    /// Backups that failed verification, and records that are damaged or missing.
     pub rejected: Vec<String>,
     /// Clusters whose backups come from two histories, because the coordinators were rolled back.
     pub forked_clusters: Vec<String>,
@@ -43,6 +43,15 @@ impl CatalogView {
         self.newest.extend(cluster.added.last().map(backup));
         self.new_clusters.extend(cluster.is_new.then(|| name.clone()));
         self.rejected.extend(cluster.rejected.iter().map(backup));
+        let unlisted = cluster.unlisted.iter().map(backup);
+        self.rejected.extend(unlisted.map(|it| format!("{it} (and any backups right before it)")));
+        let pruned = Vec::from_iter(cluster.pruned.iter().map(|it| backup(&it.sequence)));
+        if !pruned.is_empty() {
+            let names = crate::name_list::first_names(&pruned);
+            observer.warn(&format!(
+                "skipping backups that were pruned, or whose objects were deleted: {names}"
+            ));
+        }
         let renumbered = cluster.renumbered.iter();
         self.renumbered.extend(renumbered.map(|(original, new)| (backup(new), original.get())));
         if cluster.is_forked {
@@ -92,8 +101,8 @@ impl CatalogView {
             return Ok(());
         }
         let message = format!(
-            "the snapshot is restored, but these entries of the bucket's catalog are damaged or \
-             failed signature verification and were left out: {}",
+            "the snapshot is restored, but these entries of the bucket's catalog are missing or \
+             damaged, or failed signature verification and were left out: {}",
             self.rejected.join(", ")
         );
         Err(Error::new(Code::Partial, message).with_remedy(

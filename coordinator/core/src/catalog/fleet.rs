@@ -76,6 +76,7 @@ pub struct FleetRecord {
     heads: BTreeMap<ClusterId, Sequence>,
     /// The digests of the backups that a replaced signing key may have signed.
     listed_backups: BTreeSet<[u8; 32]>,
+    audit_entries: u64,
 }
 
 impl FleetRecord {
@@ -97,7 +98,15 @@ impl FleetRecord {
                 listed_backups.extend(earlier.map(backup_digest));
             }
         }
-        Some(Self { name, written, state: without_backups(state), members, heads, listed_backups })
+        Some(Self {
+            name,
+            written,
+            state: without_backups(state),
+            members,
+            heads,
+            listed_backups,
+            audit_entries: state.audit().head().number,
+        })
     }
 
     /// Returns the record's name in the bucket.
@@ -113,6 +122,11 @@ impl FleetRecord {
     /// Returns the state, into which a recovery merges the clusters' records and key packages.
     pub const fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Returns the length of the audit log, or 0 if the writer did not record it.
+    pub const fn audit_entries(&self) -> u64 {
+        self.audit_entries
     }
 
     /// Returns the coordinators, including the initial ones, which have no row in the state.
@@ -186,6 +200,11 @@ impl FleetRecord {
         missing
     }
 
+    /// Returns the number of a cluster's newest backup, if it had one.
+    pub(super) fn head(&self, cluster: &ClusterId) -> Option<Sequence> {
+        self.heads.get(cluster).copied()
+    }
+
     /// Returns the clusters whose backups cannot all be listed from these readable catalog records.
     pub fn incomplete_clusters(&self, readable: &[RecordName]) -> Vec<&Cluster> {
         let is_complete = |id: ClusterId, head: Sequence| {
@@ -221,6 +240,7 @@ impl FleetRecord {
             written_ms: self.written.as_millis(),
             members: members.collect(),
             heads: heads.collect(),
+            audit_entries: self.audit_entries,
             listed_backups: self.listed_backups.iter().map(|digest| digest.to_vec()).collect(),
         };
         wire.encode_to_vec()
@@ -247,7 +267,15 @@ impl FleetRecord {
             RecordedMember { id: NodeId::new(id), name, address }
         });
         let written = LogTime::from_millis(wire.written_ms);
-        Ok(Self { name, written, state, members: members.collect(), heads, listed_backups })
+        Ok(Self {
+            name,
+            written,
+            state,
+            members: members.collect(),
+            heads,
+            listed_backups,
+            audit_entries: wire.audit_entries,
+        })
     }
 }
 
@@ -326,6 +354,8 @@ struct WireFleetRecord {
     heads: Vec<WireHead>,
     #[prost(bytes = "vec", repeated, tag = "5")]
     listed_backups: Vec<Vec<u8>>,
+    #[prost(uint64, tag = "6")]
+    audit_entries: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -32,6 +32,7 @@ wire_messages! {
         bool settled = 4;
         uint64 changed = 5;
         uint64 name_base = 6;
+        uint64 locked_until = 7;
     }
 
     message WireObject for (LogIndex, BundleId) => ObjectRow as "object row" {

@@ -29,6 +29,11 @@ wire_messages! {
         repeated<string> uids = 2;
     }
 
+    message WireRecordLocks for RecordLocks {
+        uint64 began = 1;
+        uint64 until = 2;
+    }
+
     message WireRecordReadability for RecordReadability {
         bytes unreadable = 1;
         bytes readable = 2;

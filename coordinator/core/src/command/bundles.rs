@@ -1,6 +1,6 @@
 //! Commands that track where bundles are stored.
 
-use proto_types::{BundleId, LeaseId, LogIndex, NodeId};
+use proto_types::{BundleId, LeaseId, LogIndex, LogTime, NodeId};
 
 use crate::model::BundleLocation;
 
@@ -68,4 +68,13 @@ pub struct RecordReadability {
     pub unreadable: Vec<BundleId>,
     /// Bundles whose object was read intact again.
     pub readable: Vec<BundleId>,
+}
+
+/// See [`crate::Command::RecordLocks`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordLocks {
+    /// The log index at which the move to this bucket began.
+    pub began: LogIndex,
+    /// The earliest end of a lock, or 0 if it is unknown.
+    pub until: LogTime,
 }

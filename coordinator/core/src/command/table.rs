@@ -18,9 +18,9 @@ use super::audit::{
     keys_rule, keys_subject, principal_subject, restored_subject, retention_set, token_label,
 };
 use crate::levels::{
-    ACCESS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, LOSS_LEVEL, MANAGEMENT_LEVEL,
-    NOTIFICATIONS_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, SSO_LEVEL,
-    TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
+    ACCESS_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, LOSS_LEVEL,
+    MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL,
+    SSO_LEVEL, TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
 };
 use crate::model::{
     AuditSubject, BundleLocation, EnrollGrant, Outcome, PendingChange, ReadPurpose,
@@ -431,6 +431,15 @@ commands! {
         name: "record_readability",
         level: UNREADABLE_LEVEL,
         audit: if_refused("record-readability"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Records until when Object Lock protects the backups in the bucket.
+    RecordLocks(RecordLocks) {
+        wire: message commands::WireRecordLocks = 220,
+        name: "record_locks",
+        level: BUCKET_CHECKS_LEVEL,
+        audit: if_refused("record-locks"),
         subject: AuditSubject::default(),
     }
 

@@ -8,7 +8,9 @@ use proto_types::{ClusterId, Sequence};
 use super::context::ApplyContext;
 use super::{coverage, losses};
 use crate::command::{ClearFinding, RaiseFinding};
-use crate::finding_kinds::{BACKUPS_INSIDE_CLUSTER, BUCKET_UNUSED, LOSS_ENDED};
+use crate::finding_kinds::{
+    BACKUPS_INSIDE_CLUSTER, BUCKET_LOCK_WEAK, BUCKET_OVERWRITES, BUCKET_UNUSED, LOSS_ENDED,
+};
 use crate::levels::{ACCEPTED_FINDINGS_LEVEL, LINEAGE_HOLD_LEVEL, LOSS_LEVEL, PROTECTION_LEVEL};
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_SUBJECT_BYTES_MAX, FINDING_TEXT_BYTES_MAX,
@@ -23,7 +25,12 @@ use crate::state::preconditions::{require_cluster, require_fleet};
 use crate::state::retention::holds::named_in_message;
 
 /// Warnings about a choice that may be deliberate. A user accepts one by clearing it.
-const ACCEPTABLE: [&str; 2] = [BUCKET_UNUSED.name, BACKUPS_INSIDE_CLUSTER.name];
+const ACCEPTABLE: [&str; 4] = [
+    BUCKET_UNUSED.name,
+    BUCKET_LOCK_WEAK.name,
+    BUCKET_OVERWRITES.name,
+    BACKUPS_INSIDE_CLUSTER.name,
+];
 
 pub(crate) fn raise(
     state: &mut State,

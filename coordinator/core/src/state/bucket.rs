@@ -105,6 +105,13 @@ impl State {
         over.map(|((generation, bundle), _)| (*generation, *bundle))
     }
 
+    /// Returns whether a backup, an upload or a protected snapshot needs this object or a copy of it.
+    pub fn needs_object(&self, generation: LogIndex, bundle: &BundleId) -> bool {
+        let key = (generation, *bundle);
+        let is_kept = |row: &ObjectRow| row.lease.is_some() || self.is_kept_for_snapshot(&key, row);
+        self.bundles.contains_key(bundle) || self.objects.get(&key).is_some_and(is_kept)
+    }
+
     /// Whether retention released this object, so that a snapshot being saved now may need it.
     pub fn is_pruned_object(&self, generation: LogIndex, bundle: &BundleId) -> bool {
         self.objects.get(&(generation, *bundle)).is_some_and(|row| row.pruned.is_some())

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use proto_types::{Level, Sequence};
+use proto_types::{Level, LogTime, Sequence};
 
 use super::State;
 use crate::limits::HELD_PER_FINDING_MAX;
@@ -45,6 +45,7 @@ impl State {
     fn at_level_9(&self) -> Option<Self> {
         let mut state = self.clone();
         state.level = self.level.min(LEVEL_0_3_0);
+        state.location.locked_until = LogTime::ZERO;
         // A restore ignores the queue.
         state.notifications = NotificationQueue::default();
         for (key, finding) in self.findings.iter().filter(|(key, _)| key.loss != 0) {

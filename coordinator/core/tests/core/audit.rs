@@ -294,6 +294,7 @@ fn audit_action_table_is_complete_and_stable() {
         ("record-manual-snapshot", "record_manual_snapshot", "refused"),
         ("record-agent", "record_agent", "refused"),
         ("record-cluster-uids", "record_cluster_uids", "refused"),
+        ("record-locks", "record_locks", "refused"),
         ("record-readability", "record_readability", "refused"),
         ("set-receivers", "set_receivers", "refused"),
         ("record-verdicts", "record_verdicts", "refused"),

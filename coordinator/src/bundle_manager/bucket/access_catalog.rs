@@ -32,6 +32,7 @@ struct AccessSync {
     synced: AccessRecords,
     /// Elapsed time at which the next round is due even if nothing changed.
     next_round_ms: u64,
+    recheck: super::RecheckTimer,
 }
 
 /// Keeps the access records current while this node is the leader, until the future is dropped.
@@ -50,6 +51,9 @@ pub(crate) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
             continue;
         }
         let wanted = wanted_records(&state);
+        if !state.is_catalog_ahead() && sync.recheck.is_due(inner) && !wanted.is_empty() {
+            (sync.verified, sync.next_round_ms) = (BTreeMap::new(), 0);
+        }
         if wanted == sync.synced && inner.env.clock.elapsed_millis() < sync.next_round_ms {
             continue;
         }
@@ -183,7 +187,7 @@ pub(crate) fn erase_keys(inner: &BundleManagerInner, cluster: ClusterId) -> Resu
 
 /// Returns the names of the records in a directory, sorted.
 fn list(inner: &BundleManagerInner, directory: &str) -> Result<Vec<AccessRecordName>, ApiError> {
-    inner.check_bucket_marker()?;
+    inner.check_recent_marker()?;
     let listed = bucket(inner)?.list(directory).map_err(|error| failed(&error))?;
     let mut names: Vec<AccessRecordName> =
         listed.iter().filter_map(|object| object.name.parse().ok()).collect();
@@ -207,7 +211,11 @@ fn store(
     put_new(bucket, &name.to_string(), bytes)?;
     match is_intact(bucket, name)? {
         true => Ok(name),
-        false => Err(ApiError::new(Code::Damaged, format!("{name} has a wrong checksum"))),
+        false => {
+            // An idle fleet would try the same name again.
+            bucket.delete(&name.to_string()).map_err(|error| failed(&error))?;
+            Err(ApiError::new(Code::Damaged, format!("{name} has a wrong checksum")))
+        }
     }
 }
 

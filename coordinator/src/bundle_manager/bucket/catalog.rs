@@ -5,7 +5,7 @@
 //! those with one full record per cluster. It deletes only records that [`super::catalog_check`] has
 //! compared with its state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 use std::sync::atomic::Ordering;
@@ -13,15 +13,16 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::{BUCKET_UNREACHABLE, CATALOG_BEHIND};
 use coordinator_core::{
-    BundleLocation, CATALOG_LEVEL, CatalogRecord, Cluster, FindingHandle, FindingScope, LOSS_LEVEL,
-    PointRow, PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State, limits,
+    BUCKET_CHECKS_LEVEL, BundleLocation, CATALOG_LEVEL, CatalogRecord, Cluster, FindingHandle,
+    FindingScope, PointRow, PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State, limits,
 };
 use futures::StreamExt;
 use proto::ApiError;
-use proto_types::{BundleId, ClusterId, Code, LogIndex, Severity, Sha256, SignedHeader};
+use proto_types::{BundleId, ClusterId, Code, LogIndex, Sequence, Severity, Sha256, SignedHeader};
 use storage::bucket::{Bucket, BucketError, PART_BYTES, PutOutcome};
 use storage::bundles::{BundleError, BundleStore};
 
+use super::{RecheckTimer, finding_text};
 use crate::bundle_manager::{BundleManager, BundleManagerInner, store_error};
 use crate::errors::error_chain;
 use crate::state::applied::AppliedStateView;
@@ -37,9 +38,9 @@ pub(crate) const RELIST_MS: u64 = 300_000;
 const REWRITE_MS: u64 = 5_000;
 /// Interval between rounds while the catalog is ahead of the state.
 pub(crate) const AHEAD_RELIST_MS: u64 = 10_000;
-/// Interval at which the leader reads its full records back. A scrub also triggers that.
-const READ_BACK_MS: u64 = 3_600_000;
-/// How long the catalog may lack a cluster's newest backup before that is a finding.
+/// Number of head records that wait for the hourly check in an object store.
+const HEADS_MAX: usize = 16;
+/// How long the catalog may lack a cluster's newest backup before that is critical.
 const BEHIND_MS: u64 = 60_000;
 /// Number of names to try for a record. Each history of the fleet can have taken one.
 const NAMES_MAX: usize = 16;
@@ -55,14 +56,17 @@ struct Fingerprint {
 }
 
 impl Fingerprint {
-    fn of(state: &State, cluster: &Cluster) -> Self {
+    /// Computes the fingerprint. Backups after `head` count only if their keys are new.
+    fn of(state: &State, cluster: &Cluster, head: Sequence) -> Self {
         let (mut urgent, mut routine) = (DefaultHasher::new(), DefaultHasher::new());
         let agent =
             state.principal(&PrincipalId::Agent(cluster.id)).map(|row| (row.least, row.issued));
         (state.location().changed.get(), cluster.lineage, agent).hash(&mut urgent);
         let mut wraps = BundleId::ZERO;
         for point in state.points(&cluster.id) {
-            (point.sequence.get(), point.committed.as_millis()).hash(&mut routine);
+            if point.sequence <= head {
+                (point.sequence.get(), point.committed.as_millis()).hash(&mut routine);
+            }
             if std::mem::replace(&mut wraps, point.wraps) != wraps {
                 wraps.hash(&mut urgent);
             }
@@ -91,6 +95,20 @@ struct WrittenRecord {
     matched: LogIndex,
 }
 
+impl WrittenRecord {
+    /// Returns the backups that are newer than this record, newest first.
+    fn successors<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a PointRow> {
+        state.points(&self.name.cluster).rev().take_while(|it| it.sequence > self.name.head)
+    }
+
+    /// Returns whether a few new backups, which have head records, are the only changes since.
+    fn lacks_only_heads(&self, state: &State, cluster: &Cluster) -> bool {
+        self.successors(state).nth(HEADS_MAX).is_none()
+            && self.successors(state).all(|it| state.point(&cluster.id, it.parent).is_some())
+            && Fingerprint::of(state, cluster, self.name.head) == self.fingerprint
+    }
+}
+
 /// The leader's catalog state between rounds.
 #[derive(Default)]
 struct CatalogSync {
@@ -102,8 +120,7 @@ struct CatalogSync {
     synced: Vec<(ClusterId, Fingerprint)>,
     /// Elapsed time at which the next round is due even if nothing changed.
     next_round_ms: u64,
-    /// The clusters whose last full record is damaged.
-    damaged: BTreeSet<ClusterId>,
+    recheck: RecheckTimer,
     /// The elapsed time since which the catalog has lacked each cluster's newest backup.
     behind: BTreeMap<ClusterId, u64>,
 }
@@ -140,6 +157,7 @@ pub(crate) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
             bundle_manager.inner.cataloged_index.fetch_max(index.get(), Ordering::SeqCst);
         }
         bundle_manager.update_catalog_findings().await;
+        sync.report_behind(bundle_manager, state, result.as_ref().err()).await;
         // One failure may be a lost request or a change of leader.
         if result.is_ok() || has_failed {
             bundle_manager.report_blocked_deletion(result.as_ref().err()).await;
@@ -169,57 +187,31 @@ impl CatalogSync {
         self.written.values().map(|last| last.matched).min().unwrap_or(applied)
     }
 
-    /// Reads the full records back when that is due, and makes the round replace the damaged ones.
-    async fn read_back(
-        &mut self,
-        bundle_manager: &BundleManager,
-        now_ms: u64,
-    ) -> Result<(), ApiError> {
-        let (due_ms, state) =
-            (&bundle_manager.inner.catalog_check_ms, bundle_manager.inner.raft.local().state);
-        if now_ms < due_ms.load(Ordering::SeqCst) || state.is_catalog_ahead() {
-            return Ok(());
-        }
-        for name in Vec::from_iter(self.written.values().map(|last| last.name)) {
-            let bytes = bundle_manager.read_record_unless_archived(name).await?.unwrap_or_default();
-            let decoding = move |_: &_| Ok(CatalogRecord::decode(name, &bytes).is_ok());
-            if !bundle_manager.blocking("check-catalog-record", decoding).await? {
-                tracing::warn!(%name, "a catalog record is damaged or missing; writing it again");
-                self.written.remove(&name.cluster);
-                self.damaged.insert(name.cluster);
-                self.next_round_ms = 0;
-            }
-        }
-        due_ms.store(now_ms + READ_BACK_MS, Ordering::SeqCst);
-        Ok(())
-    }
-
-    /// Makes the `catalog-behind` findings name the clusters that `errors` have kept out of the
-    /// catalog for too long.
+    /// Updates the `catalog-behind` findings after the round for `state`.
     async fn report_behind(
         &mut self,
         bundle_manager: &BundleManager,
-        errors: BTreeMap<ClusterId, &ApiError>,
-        now_ms: u64,
+        state: &State,
+        error: Option<&ApiError>,
     ) {
-        let state = bundle_manager.inner.raft.local().state;
-        self.behind.retain(|id, _| errors.contains_key(id));
-        for id in state.clusters().map(|cluster| cluster.id).filter(|_| state.level() >= LOSS_LEVEL)
-        {
-            let finding = FindingHandle::of_cluster(&CATALOG_BEHIND, id);
-            let error = errors.get(&id).filter(|_| {
-                let since_ms = *self.behind.entry(id).or_insert(now_ms);
-                now_ms >= since_ms + BEHIND_MS || finding.open_finding(&state).is_some()
-            });
-            let due = error.map(|error| {
-                let mut message =
-                    format!("the bucket's catalog lacks the newest backup: {}", error.message());
-                message.truncate(message.floor_char_boundary(limits::FINDING_TEXT_BYTES_MAX));
-                finding.raise(message)
-            });
-            if let Some(command) = finding.reconcile(&state, due) {
-                bundle_manager.record_finding(command).await;
-            }
+        let now_ms = bundle_manager.inner.env.clock.elapsed_millis();
+        for cluster in state.clusters().filter(|_| state.level() >= BUCKET_CHECKS_LEVEL) {
+            let finding = FindingHandle::of_cluster(&CATALOG_BEHIND, cluster.id);
+            let open = finding.open_finding(state).map(|it| it.severity);
+            let command = match (self.behind.get(&cluster.id), error) {
+                (None, _) if open.is_some() => {
+                    // Another head record may have failed during the round.
+                    self.next_round_ms = 0;
+                    finding.clear()
+                }
+                (Some(since_ms), Some(error))
+                    if now_ms >= since_ms + BEHIND_MS && open != Some(Severity::Critical) =>
+                {
+                    finding.raise(behind_message(error.message())).into()
+                }
+                _ => continue,
+            };
+            bundle_manager.record_finding(command).await;
         }
     }
 
@@ -229,25 +221,42 @@ impl CatalogSync {
         view: &AppliedStateView,
         is_written: bool,
     ) -> Result<(), ApiError> {
-        let state = view.state.clone();
+        let (inner, state) = (&bundle_manager.inner, view.state.clone());
+        let now_ms = inner.env.clock.elapsed_millis();
         let in_bucket = is_written && state.location().to == BundleLocation::Bucket;
+        if in_bucket && !state.is_catalog_ahead() && self.recheck.is_due(inner) {
+            bundle_manager.forget_checks(&state);
+            self.written.retain(|_, last| last.successors(&state).next().is_none());
+            self.next_round_ms = 0;
+        }
+        for cluster in state.clusters() {
+            if FindingHandle::of_cluster(&CATALOG_BEHIND, cluster.id).open_finding(&state).is_some()
+            {
+                self.behind.entry(cluster.id).or_insert(now_ms);
+            }
+        }
+        // An older coordinator does not report a head record that it fails to write.
+        let keeps_heads = state.level() >= BUCKET_CHECKS_LEVEL && !inner.is_directory();
+        let written = self.written.clone();
         let current = bundle_manager.blocking("fingerprint-clusters", move |_| {
-            let of = |cluster| match in_bucket {
-                true => Fingerprint::of(&state, cluster),
-                false => Fingerprint { urgent: 0, routine: 0 },
+            let of = |cluster: &Cluster| match written.get(&cluster.id) {
+                _ if !in_bucket => Fingerprint { urgent: 0, routine: 0 },
+                Some(last)
+                    if keeps_heads
+                        && last.name.head != cluster.head.sequence
+                        && last.lacks_only_heads(&state, cluster) =>
+                {
+                    last.fingerprint
+                }
+                _ => Fingerprint::of(&state, cluster, cluster.head.sequence),
             };
             Ok(state.clusters().map(|cluster| (cluster.id, of(cluster))).collect::<Vec<_>>())
         });
         let current = current.await?;
-        let now_ms = bundle_manager.inner.env.clock.elapsed_millis();
-        // An unreadable record must not keep new backups out of the catalog.
-        if let Err(error) = self.read_back(bundle_manager, now_ms).await {
-            tracing::warn!(%error, "cannot read a catalog record back; will retry");
-            bundle_manager.inner.catalog_check_ms.store(now_ms + RELIST_MS, Ordering::SeqCst);
-        }
-        if current == self.synced && now_ms < self.next_round_ms {
+        if current == self.synced && now_ms < self.next_round_ms && self.behind.is_empty() {
             return Ok(());
         }
+        self.next_round_ms = 0;
         let state = &view.state;
         if state.location().changed.get() == 0 {
             // A bucket that the fleet has never used has no marker, unless the fleet was rolled back.
@@ -257,7 +266,7 @@ impl CatalogSync {
         }
         let names = bundle_manager.list_catalog(None).await?;
         // A cluster whose records cannot be read must not keep the others out of the catalog.
-        let checked = bundle_manager.check_catalog(&names).await;
+        let mut errors = bundle_manager.check_catalog(&names).await?;
         let checks = bundle_manager.last_checks(state);
         let generation = self.phase.0;
         let is_obsolete = |name: &RecordName| {
@@ -284,26 +293,36 @@ impl CatalogSync {
             next_round_ms = now_ms + AHEAD_RELIST_MS;
         }
         let log_time = bundle_manager.inner.raft.log_time_now().await;
-        let mut due = Vec::new();
+        let (mut due, mut lacking) = (Vec::new(), Vec::new());
         for (id, fingerprint) in current.iter().copied().filter(|_| in_bucket) {
-            let is_own = |name: &RecordName| name.cluster == id && checks.is_known(name);
-            let own: Vec<RecordName> = names.iter().copied().filter(is_own).collect();
-            let due_ms = match self.written.get(&id).filter(|last| own.contains(&last.name)) {
-                Some(last) if last.fingerprint == fingerprint => continue,
-                Some(last) if last.fingerprint.urgent == fingerprint.urgent => {
-                    match state.newest_point(&id) {
-                        // Its head record is still being written, or the write failed.
-                        Some(head) if own.iter().all(|name| name.head != head.sequence) => {
-                            now_ms
-                                + REWRITE_MS.saturating_sub(log_time.millis_since(head.committed))
-                        }
-                        _ => last.rewrite_after_ms,
+            let listed = Vec::from_iter(names.iter().copied().filter(|name| name.cluster == id));
+            let own = Vec::from_iter(listed.iter().copied().filter(|name| checks.is_known(name)));
+            // A reader needs the last full record and every later one.
+            let last = self.written.get(&id).filter(|last| {
+                listed.contains(&last.name)
+                    && !own.iter().any(|it| {
+                        *it >= last.name && it.generation == generation && checks.is_damaged(it)
+                    })
+            });
+            let is_unlisted = |point: &&PointRow| {
+                let mut candidates = if errors.contains_key(&id) { &listed } else { &own }.iter();
+                !candidates.any(|name| name.head == point.sequence && !checks.is_damaged(name))
+            };
+            let due_ms = match last.filter(|last| last.fingerprint.urgent == fingerprint.urgent) {
+                None => now_ms,
+                Some(last) => match last.successors(state).filter(is_unlisted).last() {
+                    Some(_) if self.behind.contains_key(&id) => now_ms,
+                    // Its head record may still be on its way.
+                    Some(it) => {
+                        now_ms + REWRITE_MS.saturating_sub(log_time.millis_since(it.committed))
                     }
-                }
-                _ => now_ms,
+                    None if last.fingerprint == fingerprint => continue,
+                    None => last.rewrite_after_ms,
+                },
             };
             if due_ms <= now_ms {
-                due.push((id, fingerprint, own));
+                lacking.push(state.newest_point(&id).filter(is_unlisted).map(|_| id));
+                due.push((id, own));
             } else {
                 next_round_ms = next_round_ms.min(due_ms);
             }
@@ -311,15 +330,19 @@ impl CatalogSync {
         if !due.is_empty() {
             bundle_manager.confirm_not_superseded().await?;
         }
-        let lacks_newest = |(id, _, own): &(ClusterId, _, Vec<RecordName>)| {
-            let is_listed = |head: &PointRow| own.iter().any(|name| name.head == head.sequence);
-            state.newest_point(id).is_some_and(|head| !is_listed(head) || self.damaged.contains(id))
-        };
-        let lacking: Vec<_> = due.iter().map(|it| lacks_newest(it).then_some(it.0)).collect();
-        let writes = due.into_iter().map(|(id, fingerprint, own)| {
+        let writes = due.into_iter().map(|(id, own)| {
             let (state, index) = (view.state.clone(), view.applied);
+            let (damaged, own): (Vec<_>, Vec<_>) =
+                own.into_iter().partition(|it| checks.is_damaged(it));
             bundle_manager.blocking("write-full-record", move |inner| {
-                let (name, bytes) = write(inner, &state, index, &id, RecordExtent::Full)?;
+                // The record must sort after those that it replaces, also in an idle fleet.
+                let taken = damaged
+                    .iter()
+                    .filter(|it| it.generation == generation && it.index.get() < u64::MAX / 2);
+                let first = taken.map(|it| LogIndex::new(it.index.get() + 1)).fold(index, Ord::max);
+                let (name, bytes) = write(inner, &state, first, &id, RecordExtent::Full)?;
+                let cluster = state.cluster(&id).expect("its record was written");
+                let fingerprint = Fingerprint::of(&state, cluster, name.head);
                 let mut older = own;
                 let keeps_earlier = state.keeps_earlier_generations();
                 older.retain(|other| match other.generation < generation {
@@ -330,6 +353,11 @@ impl CatalogSync {
                 if let Some(at) = older.iter().rposition(|other| other.generation == generation) {
                     older.remove(at);
                 }
+                older.extend(damaged.into_iter().filter(|it| {
+                    *it != name
+                        && (it.generation == generation
+                            || it.generation < generation && !keeps_earlier)
+                }));
                 // A retention policy may protect them. The next rewrite tries again.
                 if let Err(error) = delete(inner, &older) {
                     tracing::debug!(%error, "cannot delete a replaced catalog record");
@@ -341,12 +369,13 @@ impl CatalogSync {
         let results = futures::stream::iter(writes).buffered(CONCURRENT_CLUSTERS);
         let results: Vec<_> = results.collect().await;
         self.written.extend(results.iter().flatten().copied());
-        self.damaged.retain(|id| !self.written.contains_key(id));
-        let errors =
-            lacking.into_iter().zip(&results).filter_map(|(id, it)| id.zip(it.as_ref().err()));
-        self.report_behind(bundle_manager, errors.collect(), now_ms).await;
+        errors.extend(
+            lacking.into_iter().zip(&results).filter_map(|(id, it)| id.zip(it.clone().err())),
+        );
+        let since = |id: &ClusterId| (*id, self.behind.get(id).copied().unwrap_or(now_ms));
+        self.behind = errors.keys().filter(|_| in_bucket).map(since).collect();
+        errors.into_values().next().map_or(Ok(()), Err)?;
         results.into_iter().try_for_each(|result| result.map(drop))?;
-        checked?;
         (self.synced, self.next_round_ms) = (current, next_round_ms);
         Ok(())
     }
@@ -364,13 +393,12 @@ impl BundleManager {
             && outage.open_finding(&state).is_none()
             && state.objects_to_delete().next().is_some();
         let due = error.filter(|_| is_unreported).map(|error| {
-            let mut message = format!(
+            let message = format!(
                 "cannot update the catalog, so pruned objects are not deleted: {}. If the bucket \
                  is full, add space",
                 error.message()
             );
-            message.truncate(message.floor_char_boundary(limits::FINDING_TEXT_BYTES_MAX));
-            finding.raise_as(Severity::Warning, message)
+            finding.raise_as(Severity::Warning, finding_text(message))
         });
         if let Some(command) = finding.reconcile(&state, due) {
             self.record_finding(command).await;
@@ -378,14 +406,14 @@ impl BundleManager {
     }
 
     /// Records a cluster's newest backup in the catalog. The backup is committed already, so a failure
-    /// is only logged: the leader retries.
+    /// only raises a finding, which makes the leader retry.
     pub(crate) async fn write_head_record(&self, view: &AppliedStateView, cluster: ClusterId) {
         let (state, index) = (view.state.clone(), view.applied);
         if state.location().to != BundleLocation::Bucket || state.level() < CATALOG_LEVEL {
             return;
         }
         let writing = self.blocking("write-head-record", move |inner| {
-            inner.check_bucket_marker()?;
+            inner.check_recent_marker()?;
             write(inner, &state, index, &cluster, RecordExtent::Head)
         });
         let error = match tokio::time::timeout(HEAD_TIMEOUT, writing).await {
@@ -394,6 +422,12 @@ impl BundleManager {
             Err(elapsed) => elapsed.to_string(),
         };
         tracing::warn!(%cluster, error, "the backup is not in the bucket's catalog yet");
+        let finding = FindingHandle::of_cluster(&CATALOG_BEHIND, cluster);
+        let due = finding.raise_as(Severity::Info, behind_message(&error));
+        let command = finding.reconcile(&self.inner.raft.local().state, Some(due));
+        if let Some(command) = command.filter(|_| view.state.level() >= BUCKET_CHECKS_LEVEL) {
+            self.record_finding(command).await;
+        }
     }
 
     /// Writes a full record of every cluster. A move to the bucket needs them before it finishes,
@@ -422,7 +456,7 @@ impl BundleManager {
         cluster: Option<ClusterId>,
     ) -> Result<Vec<RecordName>, ApiError> {
         self.blocking("list-catalog", move |inner| {
-            inner.check_bucket_marker()?;
+            inner.check_recent_marker()?;
             let directory = cluster.map_or(DIRECTORY.to_owned(), |id| format!("{DIRECTORY}/{id}"));
             let listed = bucket(inner)?.list(&directory).map_err(|error| failed(&error))?;
             let parse = |path: &str| path.split_once('/')?.1.parse().ok();
@@ -485,7 +519,12 @@ impl BundleManager {
     }
 }
 
-/// Writes a record and reads it back. Returns its name and size.
+fn behind_message(cause: &str) -> String {
+    finding_text(format!("the newest backup cannot be found in the bucket's catalog: {cause}"))
+}
+
+/// Writes a record and reads it back, except that the leader reads new head records. Returns its
+/// name and size.
 ///
 /// A fleet that was rolled back reuses log indexes, so the name may belong to a record of its other
 /// history. That record stays, and this one takes the next index.
@@ -503,7 +542,9 @@ fn write(
         let (path, bytes) = (path(record.name()), record.encode());
         let (digest, size) = (Sha256::digest(&bytes), bytes.len() as u64);
         let existed = put_new(&bucket, &path, bytes)? == PutOutcome::Existed;
-        if bucket.digest(&path).map_err(|error| failed(&error))? == (digest, size) {
+        if (extent == RecordExtent::Head && !existed)
+            || bucket.digest(&path).map_err(|error| failed(&error))? == (digest, size)
+        {
             return Ok((record.name(), size));
         }
         if !existed {
@@ -530,7 +571,10 @@ pub(crate) fn put_new(bucket: &Bucket, path: &str, bytes: Vec<u8>) -> Result<Put
 }
 
 fn delete(inner: &BundleManagerInner, names: &[RecordName]) -> Result<(), ApiError> {
-    let bucket = bucket(inner)?;
+    if names.is_empty() {
+        return Ok(());
+    }
+    let bucket = inner.bucket_for_deletes()?;
     names.iter().try_for_each(|name| bucket.delete(&path(*name)).map_err(|error| failed(&error)))
 }
 

@@ -1,7 +1,8 @@
 //! Compares the bucket catalog with the coordinators' state, to find backups that the state lacks
 //! after a rollback. Until the comparison has found none, nothing that they may need is deleted.
 //!
-//! Records are immutable, so this comparison reads each one once. The state is always read after the
+//! Records are immutable, so this comparison reads each one once between two hourly checks.
+//! The state is always read after the
 //! listing, so it includes every commit of its own history that a record lists.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,8 @@ struct ClusterCheck {
     own: BTreeSet<RecordName>,
     /// The other records. They are either ahead, or a recovery has merged them.
     other: BTreeSet<RecordName>,
+    /// The records of either kind that cannot be decoded.
+    damaged: BTreeSet<RecordName>,
     unknown: Option<UnknownBackups>,
 }
 
@@ -60,6 +63,10 @@ impl CatalogChecks {
     pub(crate) fn is_merged(&self, name: &RecordName) -> bool {
         let check = self.clusters.get(&name.cluster);
         check.is_some_and(|check| check.unknown.is_none() && check.other.contains(name))
+    }
+
+    pub(super) fn is_damaged(&self, name: &RecordName) -> bool {
+        self.clusters.get(&name.cluster).is_some_and(|check| check.damaged.contains(name))
     }
 
     /// Whether the catalog lists backups that the state lacks.
@@ -88,6 +95,11 @@ impl BundleManager {
 
     pub(crate) fn last_checks(&self, state: &State) -> CatalogChecks {
         self.with_checks(state, |checks| checks.clone())
+    }
+
+    /// Makes the next comparison read the records again.
+    pub(super) fn forget_checks(&self, state: &State) {
+        self.with_checks(state, |checks| checks.clusters.retain(|_, it| it.unknown.is_some()));
     }
 
     fn last_check(&self, state: &State, cluster: ClusterId) -> Option<Arc<ClusterCheck>> {
@@ -135,8 +147,12 @@ impl BundleManager {
         })
     }
 
-    /// Compares the whole catalog, given as its sorted listing, with the state.
-    pub(crate) async fn check_catalog(&self, names: &[RecordName]) -> Result<(), ApiError> {
+    /// Compares the whole catalog, given as its sorted listing, with the state. Returns the error of
+    /// each cluster whose records cannot be read.
+    pub(crate) async fn check_catalog(
+        &self,
+        names: &[RecordName],
+    ) -> Result<BTreeMap<ClusterId, ApiError>, ApiError> {
         let view = self.inner.raft.read().await?;
         let mut clusters: BTreeMap<ClusterId, Vec<RecordName>> =
             view.state.clusters().map(|cluster| (cluster.id, Vec::new())).collect();
@@ -147,13 +163,13 @@ impl BundleManager {
             checks.clusters.retain(|id, _| clusters.contains_key(id));
         });
         let view = &view;
-        let checks = clusters
-            .into_iter()
-            .map(|(id, names)| async move { self.check_cluster(view, id, &names).await });
+        let checks = clusters.into_iter().map(|(id, names)| async move {
+            Some((id, self.check_cluster(view, id, &names).await.err()?))
+        });
         let results: Vec<_> = stream::iter(checks).buffered(CONCURRENT_CLUSTERS).collect().await;
-        results.into_iter().collect::<Result<(), ApiError>>()?;
-        self.with_checks(&view.state, |checks| checks.is_complete = true);
-        Ok(())
+        let errors = BTreeMap::from_iter(results.into_iter().flatten());
+        self.with_checks(&view.state, |checks| checks.is_complete |= errors.is_empty());
+        Ok(errors)
     }
 
     /// Compares one cluster's records with `view`, which must be newer than their listing.
@@ -166,8 +182,12 @@ impl BundleManager {
         let last = self.last_check(&view.state, cluster).unwrap_or_default();
         let mut check = ClusterCheck::default();
         for name in names.iter().copied() {
-            let is_own = last.own.contains(&name)
-                || (!last.other.contains(&name) && self.is_own_record(view, name).await?);
+            let (is_own, is_damaged) = match last.own.contains(&name) || last.other.contains(&name)
+            {
+                true => (last.own.contains(&name), last.damaged.contains(&name)),
+                false => self.classify(view, name).await?,
+            };
+            check.damaged.extend(is_damaged.then_some(name));
             let names = if is_own { &mut check.own } else { &mut check.other };
             names.insert(name);
         }
@@ -179,20 +199,22 @@ impl BundleManager {
         Ok(())
     }
 
-    /// Whether a record is from the past of the state's own history.
-    async fn is_own_record(
+    /// Returns whether a record is from the past of the state's own history, and whether it is damaged.
+    async fn classify(
         &self,
         view: &AppliedStateView,
         name: RecordName,
-    ) -> Result<bool, ApiError> {
-        let Some(bytes) = self.read_record_unless_archived(name).await? else { return Ok(false) };
+    ) -> Result<(bool, bool), ApiError> {
+        let Some(bytes) = self.read_record_unless_archived(name).await? else {
+            return Ok((false, false));
+        };
         let (state, index) = (view.state.clone(), view.applied);
         self.blocking("check-catalog-record", move |_| {
             Ok(match CatalogRecord::decode(name, &bytes) {
                 Ok(record) => {
-                    CatalogMerge::new(State::clone(&state), index, vec![record]).is_empty()
+                    (CatalogMerge::new(State::clone(&state), index, vec![record]).is_empty(), false)
                 }
-                Err(_) => UnknownBackups::of_unreadable(&state, name).is_none(),
+                Err(_) => (UnknownBackups::of_unreadable(&state, name).is_none(), true),
             })
         })
         .await

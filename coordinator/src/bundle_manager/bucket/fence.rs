@@ -155,8 +155,14 @@ impl BundleManagerInner {
     /// Checks that the bucket has this fleet's marker and no newer claim. This call blocks.
     pub(crate) fn check_claims(&self) -> Result<(), ApiError> {
         // A directory whose share is not mounted has no claims either.
-        self.check_bucket_marker()?;
+        self.check_recent_marker()?;
         self.fence.check(&bucket(self)?)
+    }
+
+    /// Checks the claims once for a batch of deletes, which must have been selected before this call.
+    pub(super) fn bucket_for_deletes(&self) -> Result<Bucket, ApiError> {
+        self.check_claims()?;
+        Ok(bucket(self)?.without_delete_guard())
     }
 
     /// Identifies this coordinator until a restore finishes. With an emptied disk, it is a new claimant.
@@ -263,12 +269,19 @@ impl BundleManager {
     }
 
     /// Lists the claims if the fleet needs its bucket, and raises or clears `fleet-superseded`.
-    pub(crate) async fn update_superseded_finding(&self, state: &State, needs_bucket: bool) {
+    /// Fails if the result is unknown.
+    pub(crate) async fn update_superseded_finding(
+        &self,
+        state: &State,
+        needs_bucket: bool,
+    ) -> Result<(), ApiError> {
         if needs_bucket {
             let listing = self.blocking("list-claims", |inner| inner.check_claims()).await;
             if listing.is_err() && self.require_not_superseded().is_ok() {
-                // The result is unknown, and `bucket-unreachable` reports why.
-                return;
+                // A trial ignores the claims.
+                let is_claimed =
+                    state.is_superseded_by(self.inner.fence.seen.load(Ordering::SeqCst));
+                return if is_claimed { Ok(()) } else { listing };
             }
         } else {
             self.inner.fence.seen.store(0, Ordering::SeqCst);
@@ -285,6 +298,7 @@ impl BundleManager {
         if let Some(command) = finding.reconcile(state, due) {
             self.record_finding(command).await;
         }
+        Ok(())
     }
 }
 

@@ -99,13 +99,12 @@ pub(crate) async fn maintain(bundle_manager: &BundleManager) {
 }
 
 fn outdated_finding(cause: &ApiError) -> RaiseFinding {
-    let mut message = format!(
+    let message = format!(
         "cannot update the fleet record in the bucket: {}. If the bucket is full, add space: \
          pruning frees none until the record is written",
         cause.message()
     );
-    message.truncate(message.floor_char_boundary(limits::FINDING_TEXT_BYTES_MAX));
-    FindingHandle::of_fleet(&FLEET_RECORD_OUTDATED).raise(message)
+    FindingHandle::of_fleet(&FLEET_RECORD_OUTDATED).raise(super::finding_text(message))
 }
 
 impl BundleManager {
@@ -272,7 +271,7 @@ fn write(
         }
     }
     // A recovery that claims the bucket after this check reads the record.
-    inner.check_claims()?;
+    let bucket = inner.bucket_for_deletes()?;
     // The previous record stays, in case the new one gets damaged.
     if let Some(previous) = newest.map(FleetRecord::name).filter(|_| !is_current) {
         let first = if state.keeps_earlier_generations() { generation } else { 0 };

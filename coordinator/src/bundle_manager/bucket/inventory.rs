@@ -24,9 +24,12 @@ use crate::bundle_manager::{BundleManager, store_error};
 use crate::raft::core_request;
 use crate::telemetry;
 
-/// Interval between background listings. It is added once more for every ten thousand objects.
+/// Minimum interval between background listings.
 const LIST_INTERVAL: Duration = Duration::from_secs(300);
-const OBJECTS_PER_INTERVAL: usize = 10_000;
+/// The interval per object in a large bucket, which limits the leader to 720 requests a day.
+const INTERVAL_PER_OBJECT: Duration = Duration::from_millis(120);
+/// Followers list this much less often, because the leader records the losses.
+const FOLLOWER_FACTOR: u32 = 12;
 /// Ratio of idle time to listing time, so that listings take at most a third of the time.
 const IDLE_TO_WORK_RATIO: u32 = 2;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -173,12 +176,22 @@ pub(crate) async fn run_listings(bundle_manager: &BundleManager) {
                 )
             }
         };
+        let objects = u32::try_from(known.len()).unwrap_or(u32::MAX);
+        let every = look.at.map(|_| LIST_INTERVAL.max(INTERVAL_PER_OBJECT * objects));
         bucket_listings.last.send_replace(look);
         tokio::time::sleep(rest).await;
-        let factor = u32::try_from(known.len() / OBJECTS_PER_INTERVAL).unwrap_or(u32::MAX);
-        let every = LIST_INTERVAL.saturating_mul(factor.saturating_add(1));
-        // Wake on a request or on the timeout.
-        let _ = tokio::time::timeout(every, bucket_listings.asked.notified()).await;
+        for _ in 0..FOLLOWER_FACTOR {
+            let asked = tokio::time::timeout(
+                every.unwrap_or(LIST_INTERVAL),
+                bucket_listings.asked.notified(),
+            );
+            if asked.await.is_ok()
+                || every.is_none()
+                || bundle_manager.inner.raft.status().is_leader
+            {
+                break;
+            }
+        }
     }
 }
 
@@ -194,6 +207,13 @@ impl BundleManager {
     /// state that is read afterward reflects the losses that the listing found.
     pub(crate) async fn fresh_bucket_listing(&self) -> BucketListingResult {
         self.recent_bucket_listing(Duration::ZERO).await
+    }
+
+    /// Returns a listing for an agent's request. A backup must not cost more in a larger bucket, so
+    /// an object store is listed only if its last listing failed.
+    pub(crate) async fn bucket_listing_for_agent(&self) -> BucketListingResult {
+        let age_max = if self.inner.is_directory() { Duration::ZERO } else { Duration::MAX };
+        self.recent_bucket_listing(age_max).await
     }
 
     /// Returns a listing that began at most `age_max` ago, or the previous one if listings are
@@ -234,6 +254,7 @@ impl BundleManager {
         // Objects missing from the wrong bucket, or from an unmounted share, are not lost.
         self.check_bucket().await?;
         let list = self.blocking("list-bucket", |inner| {
+            inner.check_bucket_marker()?;
             inner.objects(LogIndex::new(0))?.inventory().map_err(store_error)
         });
         let mut found = list.await?;

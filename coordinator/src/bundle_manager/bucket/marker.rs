@@ -13,12 +13,14 @@ use super::catalog;
 use super::probe::{PROBE_PREFIX, failed};
 
 /// Name of the marker object.
-const MARKER: &str = "strongroom.json";
+pub(super) const MARKER: &str = "strongroom.json";
 /// An object name that never exists.
 const NONEXISTENT_OBJECT: &str = "strongroom.none";
 const FORMAT: &str = "strongroom bucket";
 const MARKER_BYTES_MAX: usize = 4096;
 const VERSION: u32 = 2;
+const EARLIER_VERSIONS: &str =
+    "--bucket-at can read their earlier versions; see docs/operations/bucket-damaged.md";
 
 #[derive(Debug, Serialize, Deserialize)]
 struct BucketMarker {
@@ -36,8 +38,8 @@ pub(crate) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
             format!(
                 "{bucket} is not recognized as this fleet's bucket: it has no {MARKER} file. \
                  Check the [bucket] section of the config. If the bucket is a directory, mount \
-                 the network share that holds it. If both are correct, run `strongroom fleet \
-                 bundles --to bucket` again"
+                 the network share that holds it. If objects were deleted, {EARLIER_VERSIONS}. \
+                 Otherwise, run `strongroom fleet bundles --to bucket` again"
             ),
         )
         .with_flags()
@@ -101,6 +103,12 @@ pub(crate) fn mark(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
     read(bucket)?.map_or_else(|| find(bucket, fleet), |found| check(bucket, &found, fleet))
 }
 
+/// Returns whether the store enforces conditional writes, by creating the marker a second time.
+pub(super) fn refuses_overwrite(bucket: &Bucket) -> Result<bool, ApiError> {
+    let content = bucket.read_range(MARKER, 0, MARKER_BYTES_MAX).map_err(|error| failed(&error))?;
+    bucket.check_conditional_writes(MARKER, content).map_err(|error| failed(&error))
+}
+
 fn read(bucket: &Bucket) -> Result<Option<Vec<u8>>, ApiError> {
     match bucket.read_range(MARKER, 0, MARKER_BYTES_MAX) {
         Ok(found) => Ok(Some(found)),
@@ -133,7 +141,10 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
         Some(found) if found.format == FORMAT => Ok(()),
         Some(_) | None => Err(ApiError::new(
             Code::Damaged,
-            format!("{MARKER} in {bucket} is not a strongroom marker file; use another prefix"),
+            format!(
+                "{MARKER} in {bucket} is not a strongroom marker file. If objects were overwritten, \
+                 {EARLIER_VERSIONS}. For a new fleet, use another prefix"
+            ),
         )),
     }
 }

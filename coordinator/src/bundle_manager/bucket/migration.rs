@@ -9,16 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coordinator_core::finding_kinds::{BUCKET_DIFFERS, BUCKET_UNREACHABLE};
+use coordinator_core::finding_kinds::{BUCKET_DIFFERS, BUCKET_OVERWRITES, BUCKET_UNREACHABLE};
 use coordinator_core::{
-    BundleLocation, Command, FindingHandle, Outcome, RECOVERY_LEVEL, RecordObjects,
-    SetBundleLocation, State, Voters,
+    BUCKET_CHECKS_LEVEL, BundleLocation, Command, FindingHandle, Outcome, RECOVERY_LEVEL,
+    RecordObjects, SetBundleLocation, State, Voters,
 };
 use futures::StreamExt;
 use proto::ApiError;
 use proto_types::{BundleId, Code, FleetId, LogIndex, Severity};
 use storage::bundles::{BundleError, BundleStore};
 
+use super::probe::ProbeReuse;
 use super::{access_catalog, catalog, fleet_record, inventory, marker};
 use crate::bundle_manager::{BundleManager, BundleManagerInner, store_error};
 use crate::raft::core_request;
@@ -73,12 +74,21 @@ async fn run_migration(bundle_manager: &BundleManager, is_trial: bool) {
 }
 
 async fn monitor_reachability(bundle_manager: &BundleManager) {
+    let mut has_checked_writes = false;
     loop {
         let view = bundle_manager.inner.raft.local();
         let need = unreachable_severity(&view.state, &view.durable_on());
         if view.state.fleet().is_some() {
-            bundle_manager.update_bucket_findings(&view.state, need).await;
-            bundle_manager.update_superseded_finding(&view.state, need.is_some()).await;
+            let listed =
+                bundle_manager.update_superseded_finding(&view.state, need.is_some()).await;
+            if !has_checked_writes
+                && listed.is_ok()
+                && bundle_manager.inner.raft.status().is_leader
+                && bundle_manager.has_fleet_record(&view.state)
+            {
+                has_checked_writes = bundle_manager.check_conditional_writes().await;
+            }
+            bundle_manager.update_bucket_findings(&view.state, need, listed).await;
         }
         tokio::time::sleep(if need.is_some() { BUCKET_CHECK_INTERVAL } else { IDLE_INTERVAL })
             .await;
@@ -236,9 +246,9 @@ impl BundleManager {
             return Ok(0);
         }
         // In the wrong bucket, the objects would appear to be deleted already.
-        self.confirm_bucket().await?;
+        self.check_bucket_for_write().await?;
+        self.delete_objects(batch.clone()).await?;
         for (generation, bundle) in &batch {
-            self.delete_object(*bundle, *generation).await?;
             telemetry::object_deleted(*bundle, *generation);
         }
         let deleted = batch.len();
@@ -327,17 +337,19 @@ impl BundleManager {
     }
 
     /// Raises or clears the findings for an unreachable bucket and for a bucket that differs from
-    /// the other coordinators'.
-    async fn update_bucket_findings(&self, state: &State, need: Option<Severity>) {
+    /// the other coordinators'. `listed` is the result of listing the claims.
+    async fn update_bucket_findings(
+        &self,
+        state: &State,
+        need: Option<Severity>,
+        listed: Result<(), ApiError>,
+    ) {
         let this = self.inner.this;
         let (mut unreachable, mut differs) = (None, None);
         if need.is_some() {
             let reached = async {
-                let mismatched = self.check_marker_and_probe(false).await?;
-                let listing = self.blocking("list-bucket", |inner| {
-                    marker::require_listable(inner.objects(LogIndex::new(0))?.bucket())
-                });
-                listing.await.map(|()| mismatched)
+                listed?;
+                self.check_marker_and_probe(ProbeReuse::Recent).await
             };
             match reached.await {
                 Ok(mismatched) if mismatched.is_empty() => {}
@@ -377,7 +389,30 @@ impl BundleManager {
             let is_initialized = inner.raft.local().state.fleet().is_some();
             if is_initialized { inner.check_claims() } else { Ok(()) }
         })
-        .await
+        .await?;
+        self.check_conditional_writes().await;
+        Ok(())
+    }
+
+    /// Raises or clears `bucket-overwrites`. Returns whether the result is known and recorded.
+    async fn check_conditional_writes(&self) -> bool {
+        let state = self.inner.raft.local().state;
+        if state.level() < BUCKET_CHECKS_LEVEL
+            || state.fleet().is_none()
+            || self.require_not_superseded().is_err()
+        {
+            return false;
+        }
+        let checking = self.blocking("check-conditional-writes", |inner| {
+            marker::refuses_overwrite(&catalog::bucket(inner)?)
+        });
+        let Ok(is_refused) = checking.await else { return false };
+        let finding = FindingHandle::of_fleet(&BUCKET_OVERWRITES);
+        let message = "the object store ignores conditional writes (If-None-Match)";
+        match finding.reconcile(&state, (!is_refused).then(|| finding.raise(message))) {
+            Some(command) => self.record_finding(command).await,
+            None => true,
+        }
     }
 }
 

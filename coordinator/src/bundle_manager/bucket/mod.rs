@@ -10,6 +10,7 @@ pub(crate) mod catalog_check;
 pub(crate) mod fence;
 mod fleet_record;
 pub(crate) mod inventory;
+mod locks;
 pub(crate) mod marker;
 pub(crate) mod migration;
 pub(crate) mod probe;
@@ -17,6 +18,7 @@ mod scrub;
 pub(crate) mod unreadable;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,11 +44,47 @@ const OBJECTS_VERIFIED_MAX: usize = 4096;
 const LOOKUP_ATTEMPTS: u32 = 3;
 const LOOKUP_RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// How long routine requests to an object store rely on the last check of its marker.
+const MARKER_VALID_MS: u64 = 300_000;
+const RECHECK_MS: u64 = 3_600_000;
+
 /// Number of chunks buffered between the bucket and the disk.
 const PIECES_IN_FLIGHT: usize = 4;
 const PIECE_BYTES: usize = 1 << 20;
 
+/// Schedules a check of the bucket: at first, every hour, and when a user requests a scrub.
+#[derive(Default)]
+struct RecheckTimer {
+    due_ms: u64,
+    scrubs: u64,
+}
+
+impl RecheckTimer {
+    /// Returns whether the check is due, and if so, schedules the next one.
+    fn is_due(&mut self, inner: &BundleManagerInner) -> bool {
+        let (now_ms, scrubs) =
+            (inner.env.clock.elapsed_millis(), inner.scrubs.load(Ordering::SeqCst));
+        let is_due = now_ms >= self.due_ms || scrubs != self.scrubs;
+        if is_due {
+            *self = Self { due_ms: now_ms + RECHECK_MS, scrubs };
+        }
+        is_due
+    }
+}
+
+/// Shortens the message of a finding to the limit.
+fn finding_text(mut message: String) -> String {
+    message.truncate(message.floor_char_boundary(coordinator_core::limits::FINDING_TEXT_BYTES_MAX));
+    message
+}
+
 impl BundleManagerInner {
+    /// Returns whether the bucket is a directory. Its requests are free, and it can be unmounted at
+    /// any time, so its checks are not reused or postponed as those of an object store are.
+    fn is_directory(&self) -> bool {
+        self.bucket.as_ref().is_some_and(|it| it.bucket().to_string().starts_with("file:"))
+    }
+
     /// Returns the bucket store for one generation.
     pub(super) fn objects(&self, generation: LogIndex) -> Result<BucketBundleStore, ApiError> {
         self.bucket.as_ref().map(|bucket| bucket.for_generation(generation)).ok_or_else(|| {
@@ -69,7 +107,21 @@ impl BundleManagerInner {
         let state = self.raft.local().state;
         let nobodys = || ApiError::new(Code::Unavailable, "the fleet is not initialized yet");
         let fleet = state.fleet().ok_or_else(nobodys)?.id;
-        marker::find(self.objects(LogIndex::new(0))?.bucket(), fleet)
+        let found = marker::find(self.objects(LogIndex::new(0))?.bucket(), fleet);
+        let until_ms = match found.is_ok() && !self.is_directory() {
+            true => self.env.clock.elapsed_millis() + MARKER_VALID_MS,
+            false => 0,
+        };
+        self.marked_until_ms.store(until_ms, Ordering::SeqCst);
+        found
+    }
+
+    /// Like [`Self::check_bucket_marker`], but reuses a recent success. Never use it to declare a loss.
+    fn check_recent_marker(&self) -> Result<(), ApiError> {
+        match self.env.clock.elapsed_millis() < self.marked_until_ms.load(Ordering::SeqCst) {
+            true => Ok(()),
+            false => self.check_bucket_marker(),
+        }
     }
 
     pub(super) fn remember_object(&self, bundle: BundleId, generation: LogIndex) {
@@ -201,6 +253,11 @@ impl BundleManager {
         self.inner.raft.local().state.location().to == BundleLocation::Bucket
     }
 
+    /// Returns whether they are stored in a bucket that charges for requests.
+    pub(crate) fn uses_object_store(&self) -> bool {
+        self.stores_in_bucket() && !self.inner.is_directory()
+    }
+
     /// Returns the generation in the names of the objects that are uploaded under a lease.
     pub(super) fn object_generation(&self, lease_index: LogIndex) -> LogIndex {
         self.inner.raft.local().state.object_generation(lease_index)
@@ -278,20 +335,21 @@ impl BundleManager {
         let is_wanted = is_referenced(&state, &upload.bundle, generation);
         // The catalog may still list an object that was committed and pruned since (invariant B7).
         if !is_wanted && !state.is_pruned_object(generation, &upload.bundle) {
-            self.delete_object(upload.bundle, generation).await?;
+            self.delete_objects(vec![(generation, upload.bundle)]).await?;
         }
         Ok(is_wanted)
     }
 
-    /// Deletes one object by name.
-    pub(super) async fn delete_object(
-        &self,
-        bundle: BundleId,
-        generation: LogIndex,
-    ) -> Result<(), ApiError> {
-        lock(&self.inner.verified_objects).remove(&(bundle, generation));
-        self.blocking("delete-object", move |inner| {
-            inner.objects(generation)?.delete(&bundle).map_err(store_error)
+    /// Deletes objects by name.
+    async fn delete_objects(&self, names: Vec<(LogIndex, BundleId)>) -> Result<(), ApiError> {
+        self.blocking("delete-objects", move |inner| {
+            let bucket = inner.bucket_for_deletes()?;
+            names.into_iter().try_for_each(|(generation, bundle)| {
+                inner.forget_object(bundle, generation);
+                BucketBundleStore::new(bucket.clone(), generation)
+                    .delete(&bundle)
+                    .map_err(store_error)
+            })
         })
         .await
     }
@@ -336,7 +394,7 @@ impl BundleManager {
     ) -> Result<SignedHeader, ApiError> {
         let generation = self.object_generation(lease_index);
         self.blocking("read-object-header", move |inner| {
-            inner.objects(generation)?.header(&bundle).map_err(store_error)
+            inner.objects(generation)?.uploaded_header(&bundle).map_err(store_error)
         })
         .await
     }

@@ -5,6 +5,7 @@
 //! every object. Only a fresh write distinguishes them.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,11 @@ const PROBE_TEXT: &[u8] = b"Left for the other coordinators, who look whether th
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long read-only callers may reuse the last result.
 const RECENT_MS: u64 = 10_000;
+/// How long a probe of an object store stays valid once a quorum has seen it. A coordinator changes
+/// its store only in a restart, after which its own probe ends that period on the others.
+const AGREED_MS: u64 = 3_600_000;
+/// How long a node probes without reuse after it has missed a peer's probe, which the peer repeats.
+const DISPUTED_MS: u64 = 120_000;
 /// Number of attempts, because some stores take time to make a write visible to others.
 const PROBE_ATTEMPTS: u32 = 3;
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -36,6 +42,18 @@ pub(crate) struct BucketProbeState {
     /// When the peers were last asked, in elapsed milliseconds, and which of them use a different
     /// bucket.
     last: Option<(u64, Vec<NodeId>)>,
+    /// The Raft term in which a quorum saw that probe, if one did.
+    agreed_in: Option<u64>,
+}
+
+/// The earlier probes that a caller accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ProbeReuse {
+    Never,
+    /// One within [`AGREED_MS`].
+    Agreed,
+    /// Also any within [`RECENT_MS`].
+    Recent,
 }
 
 /// The nodes that do and do not see a probe. Nodes that cannot check are in neither set.
@@ -125,18 +143,23 @@ impl BundleManager {
     /// Checks that this node's bucket is the fleet's. A recent result is reused, which is enough
     /// for read-only callers.
     pub(crate) async fn check_bucket(&self) -> Result<(), ApiError> {
-        self.require_same(self.check_marker_and_probe(false).await?)
+        self.require_same(self.check_marker_and_probe(ProbeReuse::Recent).await?)
+    }
+
+    /// Checks that the other coordinators see this node's writes and deletes.
+    pub(crate) async fn check_bucket_for_write(&self) -> Result<(), ApiError> {
+        self.require_same(self.check_marker_and_probe(ProbeReuse::Agreed).await?)
     }
 
     /// Checks with a fresh probe that this node's bucket is the fleet's. Use this before recording
     /// objects as present or lost.
     pub(crate) async fn confirm_bucket(&self) -> Result<(), ApiError> {
-        self.require_same(self.check_marker_and_probe(true).await?)
+        self.require_same(self.check_marker_and_probe(ProbeReuse::Never).await?)
     }
 
     /// Checks with a fresh probe that the coordinators share a bucket that has no marker yet.
     pub(crate) async fn confirm_unmarked(&self) -> Result<(), ApiError> {
-        self.require_same(self.nodes_with_other_bucket(true).await?)
+        self.require_same(self.nodes_with_other_bucket(ProbeReuse::Never).await?)
     }
 
     fn require_same(&self, mismatched: Vec<NodeId>) -> Result<(), ApiError> {
@@ -168,24 +191,36 @@ impl BundleManager {
 
     /// Checks the fleet's marker, then returns the nodes that use a different bucket. The list is
     /// empty if a quorum shares this node's bucket.
-    pub(crate) async fn check_marker_and_probe(
+    pub(super) async fn check_marker_and_probe(
         &self,
-        was_reported: bool,
+        reuse: ProbeReuse,
     ) -> Result<Vec<NodeId>, ApiError> {
-        self.blocking("look-at-bucket", |inner| inner.check_bucket_marker()).await?;
-        self.nodes_with_other_bucket(was_reported).await
+        self.blocking("look-at-bucket", move |inner| match reuse {
+            ProbeReuse::Never => inner.check_bucket_marker(),
+            ProbeReuse::Agreed | ProbeReuse::Recent => inner.check_recent_marker(),
+        })
+        .await?;
+        self.nodes_with_other_bucket(reuse).await
     }
 
-    async fn nodes_with_other_bucket(&self, was_reported: bool) -> Result<Vec<NodeId>, ApiError> {
+    async fn nodes_with_other_bucket(&self, reuse: ProbeReuse) -> Result<Vec<NodeId>, ApiError> {
         let clock = &self.inner.env.clock;
         let voters = self.inner.raft.local().durable_on();
         if voters.have_majority(&[self.inner.this].into()) {
             return Ok(Vec::new());
         }
         let asked_ms = clock.elapsed_millis();
-        let since_ms = if was_reported { asked_ms } else { asked_ms.saturating_sub(RECENT_MS) };
+        let term = self.inner.raft.status().term;
         // Only one probe runs at a time, and callers that waited reuse its result.
         let mut sign = self.inner.sign.lock().await;
+        let is_agreed = sign.agreed_in == Some(term)
+            && !self.inner.is_directory()
+            && asked_ms >= self.inner.disputed_until_ms.load(Ordering::SeqCst);
+        let since_ms = asked_ms.saturating_sub(match reuse {
+            ProbeReuse::Agreed | ProbeReuse::Recent if is_agreed => AGREED_MS,
+            ProbeReuse::Recent => RECENT_MS,
+            ProbeReuse::Agreed | ProbeReuse::Never => 0,
+        });
         if let Some((_, mismatched)) =
             sign.last.as_ref().filter(|(began_ms, _)| *began_ms > since_ms)
         {
@@ -199,27 +234,29 @@ impl BundleManager {
         if let Some(error) = unwritten {
             // A copy of the bucket could also contain the old probe, so the result serves only
             // read-only callers and is not cached.
-            return if was_reported {
+            return if reuse != ProbeReuse::Recent {
                 Err(error)
             } else {
-                Ok(self.nodes_missing_probe(left, &voters).await)
+                Ok(self.nodes_missing_probe(left, &voters).await.unwrap_or_default())
             };
         }
         let mismatched = self.nodes_missing_probe(left, &voters).await;
+        sign.agreed_in = mismatched.is_none().then_some(term);
+        let mismatched = mismatched.unwrap_or_default();
         sign.last = Some((began_ms, mismatched.clone()));
         Ok(mismatched)
     }
 
-    /// Returns the nodes that do not see a probe, or none if a quorum sees it.
-    async fn nodes_missing_probe(&self, sign: u128, voters: &Voters) -> Vec<NodeId> {
+    /// Returns the nodes that do not see a probe, or `None` if a quorum sees it.
+    async fn nodes_missing_probe(&self, sign: u128, voters: &Voters) -> Option<Vec<NodeId>> {
         let mut look = 1;
         loop {
             let answers = self.ask_peers_for_probe(sign, voters).await;
             if answers.agree(voters) {
-                return Vec::new();
+                return (!voters.have_majority(&answers.yes)).then(Vec::new);
             }
             if look == PROBE_ATTEMPTS {
-                return answers.no.into_iter().collect();
+                return Some(answers.no.into_iter().collect());
             }
             look += 1;
             tokio::time::sleep(PROBE_RETRY_DELAY).await;
@@ -262,6 +299,10 @@ impl BundleManager {
         self.blocking("look-for-sign", move |inner| {
             let store = inner.objects(LogIndex::new(0))?;
             let found = store.bucket().size(&name(node, sign));
+            if matches!(found, Ok(None)) {
+                let until_ms = inner.env.clock.elapsed_millis() + DISPUTED_MS;
+                inner.disputed_until_ms.store(until_ms, Ordering::SeqCst);
+            }
             found.map(|size| size.is_some()).map_err(|error| failed(&error))
         })
         .await

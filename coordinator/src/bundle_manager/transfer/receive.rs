@@ -114,6 +114,9 @@ impl BundleManager {
         let copy = self.begin_copy(receiving, move |receiving, pieces| {
             let (inner, bundle) = (&receiving.inner, receiving.bundle);
             let store = inner.objects(generation)?;
+            if upload.offset == 0 {
+                inner.check_write(store.begin_first(&bundle, upload.bytes))?;
+            }
             let resumed_at = write(inner, &store, bundle, (upload.bytes, upload.offset), pieces)
                 .inspect_err(|_| inner.forget_object(bundle, generation))?;
             if resumed_at == upload.bytes {

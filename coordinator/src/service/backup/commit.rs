@@ -46,9 +46,12 @@ impl BackupService {
             logical_bytes: message.logical_bytes,
         }));
         // A superseded fleet must not add to the catalog, where the new fleet would report the backup.
-        self.0.bundle_manager.confirm_commit_allowed().await?;
-        // Detect objects lost from the bucket before a new backup depends on them (invariant B1).
-        let look = self.0.bundle_manager.fresh_bucket_listing().await;
+        // A fleet with a bucket refuses inline bundles anyway.
+        if !matches!(&command, Command::CommitPoint(commit) if commit.inline_bytes() > 0) {
+            self.0.bundle_manager.confirm_commit_allowed().await?;
+        }
+        // A new backup must not depend on objects that a listing has found lost (invariant B1).
+        let look = self.0.bundle_manager.bucket_listing_for_agent().await;
         let written = self.0.write(message.write_id.as_ref(), command).await;
         let outcome = written.map_err(|error| self.map_lost_head_error(cluster, error))?;
         let Outcome::Committed { sequence, .. } = outcome else {

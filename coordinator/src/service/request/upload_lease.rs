@@ -62,7 +62,7 @@ pub(crate) async fn describe_added_bundles(
     if !in_bucket.is_empty() {
         // This node can see the objects that it wrote, but the other nodes must see them too before
         // a backup is committed (invariant B1).
-        bundle_manager.confirm_bucket().await?;
+        bundle_manager.check_bucket_for_write().await?;
     }
     let on_disks: Vec<BundleId> =
         ids.iter().filter(|id| !in_bucket.contains_key(*id)).copied().collect();

@@ -168,6 +168,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
                 Ok((target.with_session(session), url))
             };
             let (target, url) = release.await.map_err(|error| advise_installation(error, into))?;
+            require_outside(target.snapshots_url().await?.as_deref(), into.and(from))?;
             let view = Box::pin(recover(&target, &url, &options, &prompt, session)).await;
             let view = advised(view, &url).await?;
             RecoverOutput { view, join_commands: Vec::new() }
@@ -185,6 +186,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
                 settings: arguments.settings,
             };
             let target = MachineTarget::new(machine, url, session)?;
+            require_outside(target.snapshots_url(), into.and(from))?;
             prompt.lost_settings = target.lost_settings();
             copy(&options).await?;
             let view = Box::pin(recover(&target, url, &options, &prompt, session)).await;
@@ -199,6 +201,17 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
     };
     context.screen.show(&output, |output| describe(output, &context.fleet_args()))?;
     output.view.require_complete()
+}
+
+/// Fails if the new fleet would save and delete snapshots in the damaged prefix.
+fn require_outside(snapshots: Option<&str>, damaged: Option<&str>) -> Result<()> {
+    match snapshots.zip(damaged).filter(|(to, damaged)| Path::new(to).starts_with(damaged)) {
+        Some((to, _)) => {
+            Err(Error::usage(format!("snapshots.to ({}) is in the damaged prefix", plain(to)))
+                .with_remedy("remove or change that setting, and run this command again"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Names the next step if no Helm release uses the copy at `into` yet.

@@ -12,11 +12,11 @@
 use std::collections::BTreeMap;
 use std::mem::replace;
 
-use proto_types::{BundleId, LeaseId, LogIndex};
+use proto_types::{BundleId, LeaseId, LogIndex, LogTime};
 
 use super::holders;
 use crate::command::{
-    AddedBundle, AnnounceObject, ChangedContent, RecordObjects, RecordReadability,
+    AddedBundle, AnnounceObject, ChangedContent, RecordLocks, RecordObjects, RecordReadability,
     SetBundleLocation,
 };
 use crate::handlers::context::ApplyContext;
@@ -49,6 +49,7 @@ pub(crate) fn set_location(
                 began: index,
                 changed: index,
                 settled: false,
+                locked_until: LogTime::ZERO,
                 ..state.location
             };
         }
@@ -232,6 +233,14 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
         }
     }
     Ok(Outcome::ObjectsRecorded { changed, unknown })
+}
+
+pub(crate) fn record_locks(state: &mut State, command: &RecordLocks) -> Result<Outcome, Refusal> {
+    if state.location.to != BundleLocation::Bucket || state.location.began != command.began {
+        return Err(Refusal::LocationChanged);
+    }
+    state.location.locked_until = command.until;
+    Ok(Outcome::ObjectsRecorded { changed: 0, unknown: 0 })
 }
 
 pub(crate) fn record_readability(

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use proto_types::{BundleId, BundleKind, ClusterId, DekId, LeaseId, LogIndex, NodeId};
+use proto_types::{BundleId, BundleKind, ClusterId, DekId, LeaseId, LogIndex, LogTime, NodeId};
 
 /// Immutable bundle metadata, recorded at commit time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,6 +102,8 @@ pub struct BundleLocationState {
     pub changed: LogIndex,
     /// Added to the log index in the names of new objects. It is 0 unless a restore claimed the bucket.
     pub name_base: u64,
+    /// Object Lock protects every object that a backup needs until this time. It is 0 if unknown.
+    pub locked_until: LogTime,
 }
 
 impl BundleLocationState {
@@ -121,6 +123,7 @@ impl Default for BundleLocationState {
             settled: true,
             changed: never,
             name_base: 0,
+            locked_until: LogTime::ZERO,
         }
     }
 }

@@ -261,6 +261,13 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         19_001,
     )]);
     let numbered = numbered.chain([(
+        (
+            "record_locks",
+            Command::RecordLocks(coordinator_core::RecordLocks {
+                began: LogIndex::new(7),
+                until: LogTime::from_millis(9),
+            }),
+        ),
         ("record_readability", crate::backups::bucket::readability(&["c1"], &["m1"])),
         19_101,
     )]);
@@ -666,7 +673,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
     }
     // Every command needs a sample. The exhaustive match fails to compile until a new command is
     // listed.
-    let mut seen = [false; 73];
+    let mut seen = [false; 74];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -738,13 +745,14 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::ResetSsoUser(_) => 72,
             Command::RecordClusterUids(_) => 65,
             Command::RecordReadability(_) => 66,
+            Command::RecordLocks(_) => 73,
             Command::FinishRecovery(_) => 67,
             Command::SetReceivers(_) => 68,
             Command::RecordVerdicts(_) => 69,
             Command::RecordDelivery(_) => 70,
         }] = true;
     }
-    assert_eq!(seen, [true; 73]);
+    assert_eq!(seen, [true; 74]);
 }
 
 #[test]

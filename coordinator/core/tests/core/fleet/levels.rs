@@ -79,7 +79,7 @@ const SAMPLE_LEVELS: [(u16, &str); 7] = [
          set_cluster_limit-none"),
     (9, "set_receivers record_verdicts record_delivery sso_login reset_sso_user \
          record_readability record_cluster_uids finish_restore-claimed"),
-    (10, "raise_finding-loss clear_finding-loss record_verdicts-reasons"),
+    (10, "raise_finding-loss clear_finding-loss record_verdicts-reasons record_locks"),
 ];
 
 /// A released command never changes its level, because older versions read exactly this set of

@@ -1,244 +1,27 @@
-//! Adds the backups listed in the bucket catalog (an index in the object store) to an older
-//! snapshot of the coordinators' state, before that snapshot is restored.
-//!
-//! Records are not signed, so they serve only as an index. Each backup is checked against the
-//! signed headers of its bundles, as a commit is (invariant K3). A record never removes a backup,
-//! shortens a hold, changes the labels of a known cluster or approves a signing key.
-//!
-//! After a rollback of the coordinators, the records describe more than one history. All of them are
-//! kept, in the order that [`history`] defines.
+//! Merges the catalog records of one cluster into a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use proto_types::{
-    BundleId, BundleKind, ClusterId, FleetId, LogIndex, LogTime, PointStatement, Sequence,
-    SignedHeader, SigningPublicKey,
+    BundleId, BundleKind, ClusterId, FleetId, PointStatement, Sequence, SignedHeader,
+    SigningPublicKey,
 };
 
-use super::fleet::FleetRecord;
-use super::history::{self, BackupIdentity};
-use super::listing::{BucketInventory, object_in};
-use super::{CatalogRecord, RecordExtent, RecordName};
-use crate::finding_kinds::CATALOG_AHEAD;
+use super::{CatalogMerge, RecoveredCluster, recency};
+use crate::catalog::fleet::FleetRecord;
+use crate::catalog::history::{self, BackupIdentity};
+use crate::catalog::{CatalogRecord, RecordExtent};
 use crate::handlers::lineage;
 use crate::levels::{RECOVERY_LEVEL, RENUMBERING_LEVEL};
 use crate::model::{
-    BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, ObjectRow, PointRow, PrincipalId,
+    BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, PointRow, PrincipalId,
 };
 use crate::state::State;
 
-/// The changes that the catalog made to one cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RecoveredCluster {
-    /// The cluster's name.
-    pub name: String,
-    /// Backups that were added, oldest first.
-    pub added: Vec<Sequence>,
-    /// Backups that were left out because they failed verification.
-    pub rejected: Vec<Sequence>,
-    /// Whether the cluster enrolled after the snapshot.
-    pub is_new: bool,
-    /// The cluster's signing key, if the snapshot does not know it.
-    pub new_signing_key: Option<SigningPublicKey>,
-    /// The new name of an earlier cluster that had the same name.
-    pub renamed_predecessor: Option<String>,
-    /// Whether some backups are encrypted to a recovery key that is newer than the snapshot.
-    pub has_newer_recovery_key: bool,
-    /// Whether some added backups are encrypted to a recovery key that the snapshot has retired.
-    pub has_retired_recovery_key: bool,
-    /// Whether the backups come from more than one history.
-    pub is_forked: bool,
-    /// The original and the new number of each renumbered backup, oldest first.
-    pub renumbered: Vec<(Sequence, Sequence)>,
-}
-
-/// A snapshot and the catalog records that are newer than it.
-#[derive(Debug)]
-pub struct CatalogMerge {
-    snapshot: State,
-    index: LogIndex,
-    /// Per cluster, oldest first: the newest full record and all later ones, or every record of a
-    /// forked cluster.
-    pub(super) records: BTreeMap<ClusterId, Vec<CatalogRecord>>,
-    /// The clusters whose records contradict the snapshot or each other.
-    forked: BTreeSet<ClusterId>,
-    /// The signed record that `snapshot` was taken from, if any. The clusters' records cannot override it.
-    fleet_record: Option<Box<FleetRecord>>,
-}
-
-impl CatalogMerge {
-    /// Selects the records that supply the backups of a fleet record.
-    pub fn of_fleet_record(record: &FleetRecord, records: Vec<CatalogRecord>) -> Self {
-        let merge = Self::new(record.state().clone(), LogIndex::new(0), records);
-        Self { fleet_record: Some(Box::new(record.clone())), ..merge }
-    }
-
-    /// Selects the records that add to a snapshot of log index `index`.
-    pub fn new(snapshot: State, index: LogIndex, records: Vec<CatalogRecord>) -> Self {
-        let mut merge = Self {
-            snapshot,
-            index,
-            records: BTreeMap::new(),
-            forked: BTreeSet::new(),
-            fleet_record: None,
-        };
-        let fleet = |state: &State| state.fleet().map(|fleet| fleet.id);
-        let mut by_cluster: BTreeMap<ClusterId, Vec<CatalogRecord>> = BTreeMap::new();
-        for record in records {
-            let id = record.name.cluster;
-            if fleet(&record.state) == fleet(&merge.snapshot) && !merge.snapshot.was_deleted(&id) {
-                by_cluster.entry(id).or_default().push(record);
-            }
-        }
-        for (id, mut records) in by_cluster {
-            let listed = records.iter().flat_map(|record| record.state.points(&id));
-            if history::is_forked(listed.chain(merge.snapshot.points(&id))) {
-                // Names order the records only within one history.
-                records.sort_by_key(|it| (recency(&it.state, &id, it.name.index), it.name));
-                merge.forked.insert(id);
-            } else {
-                records.retain(|record| merge.is_relevant(record.name));
-                records.sort_by_key(CatalogRecord::name);
-                let full = records.iter().rposition(|it| it.name.extent == RecordExtent::Full);
-                records.drain(..full.unwrap_or(0));
-            }
-            if !records.is_empty() {
-                merge.records.insert(id, records);
-            }
-        }
-        merge
-    }
-
-    /// Whether a record of this name may list backups that neither the snapshot nor a full record has.
-    pub fn is_relevant(&self, name: RecordName) -> bool {
-        let generation = self.snapshot.fleet().map_or(0, |fleet| fleet.generation);
-        let is_newer = self.snapshot.cluster(&name.cluster).is_none_or(|cluster| {
-            (name.head, name.generation, name.index)
-                > (cluster.head.sequence, generation, self.index)
-        });
-        let records = self.records.get(&name.cluster).map_or(&[][..], Vec::as_slice);
-        let is_forked = self.forked.contains(&name.cluster);
-        let is_superseded = records.iter().any(|record| {
-            // After a fork, a higher number may belong to the other history.
-            record.name.extent == RecordExtent::Full
-                && record.name > name
-                && (!is_forked || record.name.head == name.head)
-        });
-        is_newer && !is_superseded && !self.snapshot.was_deleted(&name.cluster)
-    }
-
-    /// Whether no record adds to the snapshot.
-    pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
-    }
-
-    /// Finds the records' objects in a listing of the bucket. A repair gives them new names.
-    pub fn locate(&mut self, objects: &BucketInventory) {
-        for record in self.records.values_mut().flatten() {
-            for (id, row) in record.state.bundles.clone() {
-                let found = object_in(id, &row, objects).filter(|it| row.object != Some(*it));
-                if let Some(found) = found
-                    && let Some(row) = record.state.bundle_mut(&id)
-                {
-                    row.object = Some(found);
-                }
-            }
-        }
-    }
-
-    /// Whether a cluster's records can list backups that were pruned. From [`RECOVERY_LEVEL`], a
-    /// full record drops a backup before its objects are deleted (invariant B7).
-    pub(super) fn may_list_pruned(&self, cluster: &ClusterId) -> bool {
-        let mut records = self.records.get(cluster).into_iter().flatten();
-        self.forked.contains(cluster) || records.any(|record| record.state.level < RECOVERY_LEVEL)
-    }
-
-    /// The objects whose signed headers [`Self::apply`] needs, with their generations.
-    pub fn objects(&self) -> BTreeMap<BundleId, LogIndex> {
-        let rows = self.records.values().flatten().flat_map(|record| record.state.bundles());
-        rows.filter(|(id, _)| self.snapshot.bundle(id).is_none())
-            .filter_map(|(id, row)| Some((*id, row.object?)))
-            .collect()
-    }
-
-    /// Returns the snapshot with the newer backups added. A bundle without an entry in `headers`
-    /// counts as absent. `has_bundles` is whether the snapshot file contains its own bundles.
-    pub fn apply(
-        &self,
-        headers: &BTreeMap<BundleId, SignedHeader>,
-        has_bundles: bool,
-    ) -> (State, Vec<RecoveredCluster>) {
-        let mut state = self.snapshot.clone();
-        let mut reports = Vec::new();
-        for records in self.records.values() {
-            let Some(catalog) = ClusterCatalog::new(self, records, headers) else { continue };
-            let mut report = catalog.merge_backups(&mut state, has_bundles);
-            catalog.merge_metadata(&mut state);
-            report.renamed_predecessor =
-                rename_predecessor(&mut state, catalog.cluster, catalog.fleet_record);
-            reports.push(report);
-        }
-        let findings = state.findings.clone().into_iter();
-        state.findings = findings.filter(|(key, _)| key.kind != CATALOG_AHEAD.name).collect();
-        // The agents then encrypt these keys for the current recovery key.
-        if reports.iter().any(|report| report.has_retired_recovery_key)
-            && let Some(former) = state.keys.former.back_mut()
-        {
-            Arc::make_mut(former).finished = false;
-        }
-        // Replaced wrapped keys may still be in the bucket, where they were kept for the snapshot.
-        for (id, row) in &self.snapshot.bundles {
-            if let (BundleKind::Wraps, Some(generation)) = (row.facts.kind, row.object)
-                && state.bundle(id).is_none()
-            {
-                state.objects.insert((generation, *id), ObjectRow::unneeded(row.facts.bytes));
-            }
-        }
-        // An upload that was running during the snapshot has been committed since: keep its objects.
-        for (id, row) in &state.bundles {
-            if let Some(generation) = row.object {
-                state.objects.remove(&(generation, *id));
-            }
-        }
-        (state, reports)
-    }
-}
-
-/// Orders states of different histories: by the time of a cluster's newest backup, and then by log
-/// position.
-fn recency(
-    state: &State,
-    cluster: &ClusterId,
-    index: LogIndex,
-) -> (Option<LogTime>, u32, LogIndex) {
-    let generation = state.fleet().map_or(0, |fleet| fleet.generation);
-    (state.newest_point(cluster).map(history::order_time), generation, index)
-}
-
-/// Renames the earlier of two clusters with the same name, which was deleted or lost in a rollback.
-/// A cluster of the fleet record always keeps its name.
-fn rename_predecessor(
-    state: &mut State,
-    cluster: &Cluster,
-    record: Option<&FleetRecord>,
-) -> Option<String> {
-    let merged = state.cluster(&cluster.id)?;
-    let other = state.clusters().find(|row| row.name == merged.name && row.id != merged.id)?;
-    let rank = |row: &Cluster| {
-        (record.is_some_and(|record| record.state().cluster(&row.id).is_some()), row.registered)
-    };
-    let mut old = if rank(merged) < rank(other) { merged } else { other }.clone();
-    old.name = format!("deleted-{}", old.id);
-    old.kube_system_uid = None;
-    let renamed = old.name.clone();
-    state.clusters.insert(old.id, Arc::new(old));
-    Some(renamed)
-}
-
 /// The combined records of one cluster.
-struct ClusterCatalog<'a> {
+pub(super) struct ClusterCatalog<'a> {
     snapshot: &'a State,
     fleet_record: Option<&'a FleetRecord>,
     fleet: FleetId,
@@ -246,15 +29,14 @@ struct ClusterCatalog<'a> {
     records: &'a [CatalogRecord],
     /// The newest record.
     newest: &'a State,
-    cluster: &'a Cluster,
+    pub(super) cluster: &'a Cluster,
     is_forked: bool,
-    may_list_pruned: bool,
     /// Whether the newest record is more recent than the snapshot. Only then does it define the
     /// cluster's keys and findings.
     is_newer: bool,
     points: BTreeMap<BackupIdentity, &'a PointRow>,
     bundles: OrdMap<BundleId, Arc<BundleRow>>,
-    headers: &'a BTreeMap<BundleId, SignedHeader>,
+    headers: Option<&'a BTreeMap<BundleId, SignedHeader>>,
     /// Every signing key that the snapshot or a record has for the cluster.
     signers: Vec<SigningPublicKey>,
     /// Bundles whose header is not signed by one of `signers`, or contradicts the record.
@@ -262,10 +44,10 @@ struct ClusterCatalog<'a> {
 }
 
 impl<'a> ClusterCatalog<'a> {
-    fn new(
+    pub(super) fn new(
         merge: &'a CatalogMerge,
         records: &'a [CatalogRecord],
-        headers: &'a BTreeMap<BundleId, SignedHeader>,
+        headers: Option<&'a BTreeMap<BundleId, SignedHeader>>,
     ) -> Option<Self> {
         let snapshot = &merge.snapshot;
         let CatalogRecord { name, state: newest } = records.last()?;
@@ -304,10 +86,11 @@ impl<'a> ClusterCatalog<'a> {
         let mut invalid = BTreeSet::new();
         for (id, mut row) in bundles.clone() {
             let changed = Arc::make_mut(&mut row);
-            match (snapshot.bundle(&id), headers.get(&id)) {
+            match (snapshot.bundle(&id), headers.map(|it| it.get(&id))) {
                 (Some(known), _) => changed.facts = known.facts.clone(),
-                (None, None) => changed.object = None,
-                (None, Some(signed)) => {
+                (None, None) => {}
+                (None, Some(None)) => changed.object = None,
+                (None, Some(Some(signed))) => {
                     let is_signed = signers.iter().any(|key| signed.verify(key).is_ok());
                     if !is_signed || !header_matches_row(signed, fleet.id, &changed.facts) {
                         invalid.insert(id);
@@ -327,7 +110,6 @@ impl<'a> ClusterCatalog<'a> {
             newest,
             cluster,
             is_forked,
-            may_list_pruned: merge.may_list_pruned(&cluster.id),
             is_newer,
             points,
             bundles,
@@ -343,7 +125,24 @@ impl<'a> ClusterCatalog<'a> {
         [self.snapshot].into_iter().chain(records.iter().rev().map(|record| &record.state))
     }
 
-    /// Whether a backup was pruned after its record was written.
+    /// Returns the row of a bundle that the snapshot lacks, if its object is in the bucket.
+    fn added_bundle(&self, id: &BundleId) -> Option<&BundleRow> {
+        let row = self.bundles.get(id).filter(|_| self.snapshot.bundle(id).is_none())?;
+        let is_present = self.headers.map_or(row.object.is_some(), |it| it.contains_key(id));
+        is_present.then_some(row.as_ref())
+    }
+
+    /// Returns the backups after the newest full list that have a successor, but no record.
+    fn unlisted(&self, snapshot_head: Sequence) -> Vec<Sequence> {
+        let full = self.records.iter().filter(|record| record.name.extent == RecordExtent::Full);
+        let covered = full.map(|record| record.name.head).fold(snapshot_head, Ord::max);
+        let numbers: BTreeSet<Sequence> = self.points.values().map(|it| it.sequence).collect();
+        let parents: BTreeSet<Sequence> = self.points.values().map(|it| it.parent).collect();
+        parents.difference(&numbers).copied().filter(|parent| *parent > covered).collect()
+    }
+
+    /// Whether a backup was pruned after its record was written. From [`RECOVERY_LEVEL`], a full record
+    /// drops a backup before its objects are deleted (invariant B7), so a missing object proves nothing.
     fn was_pruned(&self, point: &PointRow) -> bool {
         let is_gone = |id: &BundleId| {
             self.bundles[id].object.is_none()
@@ -351,14 +150,17 @@ impl<'a> ClusterCatalog<'a> {
         };
         let full = self.records.iter().filter(|record| record.name.extent == RecordExtent::Full);
         let mut lists = full.map(|record| &record.state).chain([self.snapshot]);
+        let deletes_first = self.records.iter().any(|it| it.state.level < RECOVERY_LEVEL);
         // Later backups may still need the manifest as their base.
-        is_gone(&point.manifest)
-            || (point.needs.iter().any(is_gone)
+        (deletes_first && is_gone(&point.manifest))
+            || ((deletes_first || self.is_forked)
+                && point.needs.iter().any(is_gone)
                 && lists.any(|list| history::has_pruned(list, point)))
     }
 
     /// Verifies a backup, and returns the keys that signed the parts that the snapshot lacks.
     fn verify(&self, point: &PointRow) -> Option<Vec<SigningPublicKey>> {
+        let Some(headers) = self.headers else { return Some(Vec::new()) };
         let facts = |id: &BundleId| &self.bundles[id].facts;
         let (manifest, wraps) = (facts(&point.manifest), facts(&point.wraps));
         let key_bundle = facts(&point.key_bundle);
@@ -373,8 +175,8 @@ impl<'a> ClusterCatalog<'a> {
         if !is_consistent {
             return None;
         }
-        let headers = point.needs.iter().filter_map(|id| self.headers.get(id));
-        let mut signers: Vec<_> = headers.map(|signed| signed.header().signer).collect();
+        let present = point.needs.iter().filter_map(|id| headers.get(id));
+        let mut signers: Vec<_> = present.map(|signed| signed.header().signer).collect();
         if let Some(signature) = &point.statement {
             let statement = PointStatement {
                 fleet: self.fleet,
@@ -390,7 +192,7 @@ impl<'a> ClusterCatalog<'a> {
             return Some(signers);
         }
         // A manifest is valid for one sequence number, so an old one cannot be replayed.
-        let is_own_manifest = match self.headers.get(&point.manifest).map(SignedHeader::header) {
+        let is_own_manifest = match headers.get(&point.manifest).map(SignedHeader::header) {
             Some(header) => {
                 (header.sequence, header.lineage) == (point.signed_sequence(), point.lineage)
                     && point.original_sequence.is_none_or(|_| header.created == point.taken)
@@ -417,7 +219,7 @@ impl<'a> ClusterCatalog<'a> {
     }
 
     /// Adds the cluster's newer backups, and updates the locations of its older ones.
-    fn merge_backups(&self, state: &mut State, has_bundles: bool) -> RecoveredCluster {
+    pub(super) fn merge_backups(&self, state: &mut State, has_bundles: bool) -> RecoveredCluster {
         let id = self.cluster.id;
         let known = self.snapshot.cluster(&id);
         let mut cluster = known
@@ -430,6 +232,7 @@ impl<'a> ClusterCatalog<'a> {
             ..RecoveredCluster::default()
         };
         let snapshot_head = cluster.head.sequence;
+        report.unlisted = self.unlisted(snapshot_head);
         let ours = self.snapshot.points(&id).map(|point| (BackupIdentity::of(point), point));
         let ours: BTreeMap<BackupIdentity, &PointRow> = ours.collect();
         let head = self.newest.newest_point(&id).filter(|_| self.is_newer).map(BackupIdentity::of);
@@ -445,9 +248,11 @@ impl<'a> ClusterCatalog<'a> {
         for (identity, point) in self.points.iter().filter(|(it, _)| !ours.contains_key(it)) {
             // The newest backup is never pruned, so it is kept with its bundles marked absent.
             let is_head = head == Some(*identity);
-            if (!self.is_forked && point.sequence <= snapshot_head)
-                || (!is_head && self.may_list_pruned && self.was_pruned(point))
-            {
+            if !self.is_forked && point.sequence <= snapshot_head {
+                continue;
+            }
+            if !is_head && self.was_pruned(point) {
+                report.pruned.push(PointRow::clone(point));
                 continue;
             }
             let Some(signers) = self.verify(point) else {
@@ -526,7 +331,7 @@ impl<'a> ClusterCatalog<'a> {
     fn wraps_generation(&self, wraps: &BundleId, key_bundle: BundleId) -> Option<u32> {
         let row = match self.snapshot.bundle(wraps) {
             Some(known) => Some(known).filter(|known| !known.has_no_copy()),
-            None => self.headers.get(wraps).and(self.bundles.get(wraps)).map(Arc::as_ref),
+            None => self.added_bundle(wraps),
         };
         let facts = &row.filter(|_| !self.invalid.contains(wraps))?.facts;
         ((facts.kind, facts.predecessor) == (BundleKind::Wraps, Some(key_bundle)))
@@ -542,7 +347,7 @@ impl<'a> ClusterCatalog<'a> {
         }
         let generation = |wraps| self.wraps_generation(wraps, point.key_bundle);
         if !has_bundles
-            && self.headers.contains_key(&listed.wraps)
+            && self.added_bundle(&listed.wraps).is_some()
             && generation(&listed.wraps) >= generation(&point.wraps).or(Some(0))
         {
             replace_wraps(point, listed.wraps);
@@ -569,7 +374,7 @@ impl<'a> ClusterCatalog<'a> {
     }
 
     /// Merges holds, findings, key rotation orders and the state of the agent's certificates.
-    fn merge_metadata(&self, state: &mut State) {
+    pub(super) fn merge_metadata(&self, state: &mut State) {
         let (id, newest) = (self.cluster.id, self.newest);
         let numbers = state.points(&id).map(|point| (BackupIdentity::of(point), point.sequence));
         let numbers: BTreeMap<BackupIdentity, Sequence> = numbers.collect();
@@ -639,7 +444,7 @@ impl<'a> ClusterCatalog<'a> {
     }
 }
 
-pub(super) fn replace_wraps(point: &mut PointRow, wraps: BundleId) {
+fn replace_wraps(point: &mut PointRow, wraps: BundleId) {
     point.needs = point.needs.without(&point.wraps).update(wraps);
     point.wraps = wraps;
 }

@@ -1,0 +1,237 @@
+//! Extends the S3 Object Lock of every object that a kept backup needs.
+//!
+//! The bucket's default retention locks new objects, but backups reuse old ones indefinitely. The leader
+//! therefore extends all locks four times per period, and records their end in the log.
+
+use std::time::Duration;
+
+use coordinator_core::finding_kinds::{BUCKET_LOCK_FAILING, BUCKET_LOCK_WEAK};
+use coordinator_core::{
+    BUCKET_CHECKS_LEVEL, BundleLocation, CLAIMS_DIRECTORY, Command, FindingHandle, RecordLocks,
+    State,
+};
+use coordinator_snapshot::AuditObjectName;
+use proto::ApiError;
+use proto_types::{Code, FindingKind, LogTime, count};
+use storage::bucket::bundle_objects::parse_path;
+use storage::bucket::{DefaultRetention, StoredVersion};
+
+use super::catalog::{self, BACKOFF, POLL_INTERVAL, RELIST_MS, bucket, failed};
+use super::marker::MARKER;
+use super::{RecheckTimer, finding_text};
+use crate::bundle_manager::BundleManager;
+use crate::raft::core_request;
+
+const DAY_MS: u64 = 86_400_000;
+const CONCURRENT_REQUESTS: usize = 8;
+/// An attempt stops after this many failed requests.
+const FAILURES_MAX: usize = 64;
+/// Locks cannot be removed, so other programs' objects under the prefix must not get one.
+const OWN_NAMES: [&str; 5] =
+    [MARKER, catalog::DIRECTORY, CLAIMS_DIRECTORY, AuditObjectName::DIRECTORY, "snapshots"];
+
+/// The extension of all locks to one time. A retry continues with the remaining versions.
+#[derive(Default)]
+struct LockPass {
+    until: LogTime,
+    remaining: Vec<StoredVersion>,
+    /// Whether a user's scrub has asked for a new pass.
+    is_requested: bool,
+}
+
+/// Returns whether locks that end at `until` need no new pass. They also do if the period has been
+/// shortened, because new objects are then locked for less.
+fn is_current(until: LogTime, now: LogTime, period_ms: u64) -> bool {
+    (period_ms / 4 * 3..=period_ms).contains(&until.millis_since(now))
+}
+
+/// Selects every version of the needed objects, because the newest may be an intruder's. `state` must
+/// be newer than the listing.
+fn needed_versions(state: &State, mut versions: Vec<StoredVersion>) -> Vec<StoredVersion> {
+    versions.retain(|it| !it.is_delete_marker);
+    let existing = versions.iter().filter(|it| it.is_latest).map(|it| it.name.clone());
+    let existing = std::collections::BTreeSet::from_iter(existing);
+    versions.retain(|StoredVersion { name, .. }| match parse_path(name) {
+        Some((bundle, generation)) => state.needs_object(generation, &bundle),
+        None => {
+            existing.contains(name)
+                && name.split('/').next().is_some_and(|it| OWN_NAMES.contains(&it))
+        }
+    });
+    versions
+}
+
+/// Describes the setting that weakens the protection, if there is one.
+fn weakness(lock_days: Option<u32>, retention: &DefaultRetention) -> Option<String> {
+    let days = count(u64::from(retention.days), "day");
+    Some(match lock_days {
+        None => format!(
+            "bucket.lock_days is not set, so each lock expires {days} after its upload, even if \
+             the newest backup needs the object"
+        ),
+        Some(wanted) if wanted > retention.days => format!(
+            "backups are locked for only {days}, because the bucket's default retention is \
+             shorter than bucket.lock_days"
+        ),
+        _ if !retention.is_compliance => "the bucket's default retention is in governance mode, which an administrator can bypass".to_owned(),
+        _ if retention.has_event_hold => "the bucket has a default event hold, so the locks of pruned objects never expire".to_owned(),
+        _ => return None,
+    })
+}
+
+impl BundleManager {
+    /// Keeps the needed objects locked while this node is the leader, until the future is dropped.
+    pub(crate) async fn maintain_locks(&self, lock_days: Option<u32>) {
+        let (mut timer, mut pass) = (RecheckTimer::default(), LockPass::default());
+        let mut has_failed = false;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let state = self.inner.raft.local().state;
+            // A lock with a wrong date could never be shortened (invariant T1).
+            if !self.inner.raft.status().is_leader
+                || self.inner.is_trial
+                || state.time_is_frozen()
+                || state.level() < BUCKET_CHECKS_LEVEL
+                || self.require_not_superseded().is_err()
+            {
+                (timer.due_ms, pass) = (0, LockPass::default());
+                continue;
+            }
+            if state.location().to != BundleLocation::Bucket || !state.location().settled {
+                (timer.due_ms, pass) = (0, LockPass::default());
+                if state.location().to != BundleLocation::Bucket {
+                    self.report_lock(&BUCKET_LOCK_WEAK, None).await;
+                    self.report_lock(&BUCKET_LOCK_FAILING, None).await;
+                }
+                continue;
+            }
+            let scrubs = timer.scrubs;
+            if !timer.is_due(&self.inner) {
+                continue;
+            }
+            pass.is_requested |= scrubs != timer.scrubs;
+            let error = self.extend_locks(&state, lock_days, &mut pass).await.err();
+            if let Some(error) = &error {
+                tracing::warn!(%error, "cannot extend the bucket's locks; will retry");
+                let delay = if has_failed { Duration::from_millis(RELIST_MS) } else { BACKOFF };
+                timer.due_ms = self.inner.env.clock.elapsed_millis() + delay.as_secs() * 1000;
+            }
+            // One failure may be a lost request or a change of leader.
+            if std::mem::replace(&mut has_failed, error.is_some()) || error.is_none() {
+                let message = error.map(|it| format!("cannot extend the locks: {}", it.message()));
+                self.report_lock(&BUCKET_LOCK_FAILING, message).await;
+            }
+        }
+    }
+
+    async fn report_lock(&self, kind: &'static FindingKind, message: Option<String>) {
+        let (state, finding) = (self.inner.raft.local().state, FindingHandle::of_fleet(kind));
+        let command =
+            match (message.map(|it| finding.raise(finding_text(it))), finding.open_finding(&state))
+            {
+                // The messages of errors vary, and say nothing new.
+                (Some(due), Some(open))
+                    if *kind == BUCKET_LOCK_WEAK && due.message != open.message =>
+                {
+                    Some(due.into())
+                }
+                (due, _) => finding.reconcile(&state, due),
+            };
+        if let Some(command) = command {
+            self.record_finding(command).await;
+        }
+    }
+
+    async fn extend_locks(
+        &self,
+        state: &State,
+        lock_days: Option<u32>,
+        pass: &mut LockPass,
+    ) -> Result<(), ApiError> {
+        let reading = self.blocking("read-default-retention", |inner| {
+            bucket(inner)?.default_retention().map_err(|error| failed(&error))
+        });
+        let retention = match reading.await {
+            // Other stores cannot answer, and the permission is optional.
+            Err(_) if lock_days.is_none() => return self.record_locks(state, LogTime::ZERO).await,
+            read => read?,
+        };
+        self.report_lock(
+            &BUCKET_LOCK_WEAK,
+            retention.as_ref().and_then(|it| weakness(lock_days, it)),
+        )
+        .await;
+        let Some((days, retention)) = lock_days.zip(retention.filter(|it| it.days > 0)) else {
+            self.record_locks(state, LogTime::ZERO).await?;
+            let message = "the bucket has no Object Lock with a default retention";
+            return lock_days.map_or(Ok(()), |_| Err(ApiError::new(Code::InvalidConfig, message)));
+        };
+        let (period_ms, is_compliance) =
+            (u64::from(days.min(retention.days)) * DAY_MS, retention.is_compliance);
+        let now = self.inner.raft.log_time_now().await;
+        if pass.remaining.is_empty() || pass.is_requested || !is_current(pass.until, now, period_ms)
+        {
+            if !pass.is_requested && is_current(state.location().locked_until, now, period_ms) {
+                return Ok(());
+            }
+            self.confirm_bucket().await?;
+            let listing = self.blocking("list-versions", |inner| {
+                bucket(inner)?.versions().map_err(|error| failed(&error))
+            });
+            let versions = listing.await?;
+            let remaining = needed_versions(&self.inner.raft.read().await?.state, versions);
+            let until = LogTime::from_millis((now.as_millis() + period_ms) / 1000 * 1000);
+            *pass = LockPass { until, remaining, is_requested: false };
+        }
+        let (until_ms, mut failures, mut result) = (pass.until.as_millis(), Vec::new(), Ok(()));
+        while !pass.remaining.is_empty() && failures.len() < FAILURES_MAX {
+            let batch =
+                pass.remaining.split_off(pass.remaining.len().saturating_sub(CONCURRENT_REQUESTS));
+            let requests = batch.iter().cloned().map(|version| {
+                self.blocking("extend-lock", move |inner| {
+                    match bucket(inner)?.extend_lock(&version, until_ms, is_compliance) {
+                        Err(error) if !error.is_not_found() => Err(failed(&error)),
+                        _ => Ok(()),
+                    }
+                })
+            });
+            let results = futures::future::join_all(requests).await;
+            for (version, error) in batch.into_iter().zip(results).filter(|(_, it)| it.is_err()) {
+                failures.push(version);
+                result = error;
+            }
+        }
+        // The next attempt tries the others first.
+        pass.remaining.splice(..0, failures);
+        result?;
+        tracing::info!(event = "locks_extended", until_ms, "extended the bucket's locks");
+        self.record_locks(state, pass.until).await
+    }
+
+    async fn record_locks(&self, state: &State, until: LogTime) -> Result<(), ApiError> {
+        if state.location().locked_until != until {
+            let command =
+                Command::RecordLocks(RecordLocks { began: state.location().began, until });
+            self.inner.raft.propose_here(core_request(None, command)).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hourly_checks_keep_22_of_30_days_with_four_passes() {
+        let (period_ms, mut until, mut passes) = (30 * DAY_MS, LogTime::ZERO, 0);
+        for now in (1..=720).map(|hour| LogTime::from_millis(hour * 3_600_000)) {
+            assert!(passes == 0 || until.millis_since(now) > 22 * DAY_MS);
+            if !is_current(until, now, period_ms) {
+                (until, passes) = (now.plus_millis(period_ms), passes + 1);
+                assert!([7, 90].iter().all(|days| !is_current(until, now, days * DAY_MS)));
+            }
+        }
+        assert_eq!(passes, 4);
+    }
+}
