@@ -14,7 +14,7 @@ use proto_types::{ClusterId, LogTime, NodeId, Sequence, Sha256};
 
 use super::{RecordExtent, RecordName};
 use crate::codec::{self, DecodeError};
-use crate::finding_kinds::FLEET_RECORD_OUTDATED;
+use crate::finding_kinds::{CATALOG_BEHIND, FLEET_RECORD_OUTDATED};
 use crate::model::{
     AccessState, Cluster, ClusterHead, FindingScope, KeyManagementState, PointRow, PrincipalId,
     SsoState, SsoUser,
@@ -162,7 +162,15 @@ impl FleetRecord {
             && before.change_delay == after.change_delay
             && old_certificates.eq(new_certificates)
             && old_clusters.eq(new_clusters);
-        !is_same
+        // Only this record can tell a recovery of the backups that the catalog lacks.
+        let newest = |row: &Cluster| row.sequence_floor.max(row.head.sequence);
+        let is_unrecorded = |(old, new): (&Cluster, &Cluster)| {
+            newest(old) != newest(new)
+                && after
+                    .findings_of(FindingScope::Cluster(new.id))
+                    .any(|(key, _)| key.kind == CATALOG_BEHIND.name)
+        };
+        !is_same || before.clusters().zip(after.clusters()).any(is_unrecorded)
     }
 
     /// Describes the revocations and rotations that this record has and that `state`, which was read

@@ -39,6 +39,8 @@ struct AccidentRun {
     /// The intact content of every object that the bucket has had.
     versions: BTreeMap<String, Vec<u8>>,
     damaged: Vec<String>,
+    /// Whether the last recovery lacked the newest backup, which the agent then reports.
+    has_lost_newest: bool,
 }
 
 fn is_bundle(name: &str) -> bool {
@@ -132,6 +134,8 @@ impl AccidentRun {
                 let cluster = before.iter().find_map(|it| record(it)).unwrap().cluster;
                 self.it.store.refuse(Some(format!("{method} catalog/{cluster}")));
                 self.back_up().await;
+                // The leader needs a moment to name the backup in the fleet record.
+                pass(2).await;
             }
             Accident::DelayedDeletes => {
                 self.it.store.delay_deletes();
@@ -160,7 +164,7 @@ impl AccidentRun {
         verdict["protected"] == true
     }
 
-    async fn recover(&mut self) {
+    async fn recover(&mut self, accident: Accident) {
         let kept = backups(&self.it.run("backup list --limit 0").await.success());
         let holds = self.it.json("backup holds").await.to_string();
         // Retention may be about to prune the others.
@@ -203,12 +207,14 @@ impl AccidentRun {
             let is_named = view["damaged_backups"].to_string().contains(&format!("@{number}\""));
             match recovered.get(&number) {
                 Some(is_intact) => assert!(*is_intact || (is_named && output.exit != 0)),
-                // Without a trace of the newest backups, the bucket looks as it did before them.
-                None => assert!(is_incomplete || Some(number) > newest_record, "{number} is lost"),
+                // Once the newest records are deleted, the bucket looks as it did before them.
+                None if accident == Accident::Records && Some(number) > newest_record => {}
+                None => assert!(is_incomplete, "{number} is lost"),
             }
         }
+        self.has_lost_newest = self.contents.keys().next_back() != recovered.keys().next_back();
         // Records that come back after the recovery would be a second history.
-        if is_incomplete || self.contents.keys().next_back() != recovered.keys().next_back() {
+        if is_incomplete || self.has_lost_newest {
             self.versions.retain(|name, _| record(name).is_none());
         }
         self.damaged.retain(|name| is_bundle(name));
@@ -222,6 +228,27 @@ impl AccidentRun {
         self.it.store.deliver_deletes();
         std::mem::take(&mut self.damaged).iter().for_each(|name| self.put_back(name));
         self.back_up().await;
+        if std::mem::take(&mut self.has_lost_newest) {
+            pass(5).await;
+            let findings = self.it.json("finding list").await;
+            for finding in
+                findings.as_array().unwrap().iter().filter(|it| it["kind"] == "head-rolled-back")
+            {
+                let subject = finding["subject"].as_str().unwrap();
+                self.it
+                    .admin
+                    .json(&[
+                        "finding",
+                        "clear",
+                        "harbour",
+                        "--kind",
+                        "head-rolled-back",
+                        "--subject",
+                        subject,
+                    ])
+                    .await;
+            }
+        }
         until_true("the cluster is protected, and every backup is intact", async || {
             pass(5).await;
             let listed = backups(&self.it.run("backup list --limit 0").await);
@@ -252,7 +279,7 @@ async fn bucket_accidents_lose_no_backup_silently() {
     random.shuffle(&mut accidents);
     let (it, (contents, versions, damaged)) =
         (SimulatedFleet::start(KEEP_LAST).await, Default::default());
-    let mut run = AccidentRun { it, random, contents, versions, damaged };
+    let mut run = AccidentRun { it, random, contents, versions, damaged, has_lost_newest: false };
     for accident in accidents {
         println!("{accident:?}");
         for _ in 0..run.random.u8(1..4) {
@@ -270,7 +297,7 @@ async fn bucket_accidents_lose_no_backup_silently() {
         }
         if !is_checked || accident == LateBundles {
             tokio::time::sleep(Duration::from_millis(run.random.u64(..8_000))).await;
-            run.recover().await;
+            run.recover(accident).await;
         }
         run.heal().await;
     }

@@ -16,7 +16,7 @@ use crate::finding_kinds::{ACT_WAITS, RESTORED};
 use crate::handlers::access::{enrollment, grants, sso};
 use crate::handlers::context::ApplyContext;
 use crate::handlers::findings;
-use crate::levels::CATALOG_LEVEL;
+use crate::levels::{BUCKET_CHECKS_LEVEL, CATALOG_LEVEL};
 use crate::model::{
     AuditLog, BundleLocation, BundleLocationState, Cluster, Event, Field, FindingScope, LeaseEnd,
     Limit, NodeRow, NodeState, ObjectRow, Outcome, PrincipalId, Refusal, RestoreProblem,
@@ -326,8 +326,12 @@ fn import_snapshot(
     state.ca_rotation.moved = nodes.cloned().collect();
     state.sessions = state.sessions.clone().union(snapshot.sessions);
     state.accepted_findings = snapshot.accepted_findings;
+    // One finding pauses pruning, so that one command resumes it.
+    let replaces_restored = keep_in_bucket && state.level >= BUCKET_CHECKS_LEVEL;
     let kept = snapshot.findings.into_iter().filter(|(key, _)| {
-        !matches!(key.scope, FindingScope::Node(_)) && key.kind != ACT_WAITS.name
+        !matches!(key.scope, FindingScope::Node(_))
+            && key.kind != ACT_WAITS.name
+            && !(replaces_restored && key.kind == RESTORED.name)
     });
     for (key, finding) in kept {
         if !state.findings.contains_key(&key) {

@@ -268,6 +268,9 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 until: LogTime::from_millis(9),
             }),
         ),
+        32_001,
+    )]);
+    let numbered = numbered.chain([(
         ("record_readability", crate::backups::bucket::readability(&["c1"], &["m1"])),
         19_101,
     )]);
