@@ -18,6 +18,7 @@ const RUNBOOKS: &[(&str, &str)] = runbooks![
     "alerts",
     "all-lost",
     "authority",
+    "bucket-damaged",
     "bucket-left",
     "certificates-ended",
     "cluster-lost",

@@ -1,5 +1,8 @@
 //! Reads a versioned bucket as it was at an earlier time, and recommends that time after damage.
 
+use std::collections::BTreeMap;
+
+use coordinator_core::{FleetRecordName, RecordExtent, RecordName};
 use proto::detail::BUCKET_URL;
 use proto::env::Env;
 use proto_types::{Code, LogTime};
@@ -40,24 +43,39 @@ impl ObjectClient {
     }
 }
 
-/// Returns when objects were first overwritten or deleted in a way that coordinators do not, and the
-/// last earlier time at which the catalog got a new record.
+/// Returns when the damage began that is not repaired, and the last time before the catalog's damage
+/// at which it got a new record.
 fn find_damage(versions: &[StoredVersion]) -> Option<(u64, u64)> {
     let histories = histories(versions, u64::MAX);
-    let changes = histories.iter().filter_map(|(name, history)| {
-        let mut written = history.iter().rev().filter(|it| *name == MARKER || !it.is_delete_marker);
-        let is_written_once = *name == MARKER
-            || name.starts_with(CATALOG)
-            || bundle_objects::parse_path(name).is_some();
-        // A repair restores the original size.
-        let (original, last) = (written.next()?, written.clone().next_back()?);
-        let changed = written.next().filter(|_| is_written_once && last.bytes != original.bytes);
-        changed.map(|it| it.modified_ms)
-    });
-    let damaged = changes.min()?;
+    let record = |name: &str| name.strip_prefix(CATALOG)?.get(1..)?.parse::<RecordName>().ok();
+    let mut full = Vec::from_iter(histories.keys().filter_map(|name| record(name)));
+    full.retain(|it| it.extent == RecordExtent::Full);
+    full.sort_unstable();
+    let newest_full = BTreeMap::from_iter(full.into_iter().map(|it| (it.cluster, it)));
+    let fleet_record = histories.keys().filter_map(|it| it.parse::<FleetRecordName>().ok()).max();
+    let fleet_record = fleet_record.map(|it| it.to_string());
+    let (mut in_catalog, mut in_bundles) = (Vec::new(), Vec::new());
+    for (name, history) in &histories {
+        let is_permanent = *name == MARKER || Some(*name) == fleet_record.as_deref();
+        // A repair restores the original size, or replaces the record with a newer one.
+        let size = history.iter().rfind(|it| !it.is_delete_marker).map(|it| it.bytes);
+        let changes = history.iter().filter(|it| is_permanent || !it.is_delete_marker);
+        let changed =
+            changes.take_while(|it| Some(it.bytes) != size).last().map(|it| it.modified_ms);
+        if is_permanent || record(name).is_some_and(|it| Some(&it) >= newest_full.get(&it.cluster))
+        {
+            in_catalog.extend(changed);
+        } else if bundle_objects::parse_path(name).is_some() {
+            in_bundles.extend(changed);
+        }
+    }
+    // A bundle is read in its original version at any time.
+    let damaged = in_catalog.into_iter().min();
     let records = histories.values().filter_map(|history| history.last());
     let records = records.filter(|it| it.name.starts_with(CATALOG) && !it.is_delete_marker);
-    Some((damaged, records.map(|it| it.modified_ms).filter(|time| *time < damaged).max()?))
+    let intact =
+        records.map(|it| it.modified_ms).filter(|time| damaged.is_none_or(|it| *time < it));
+    damaged.or(in_bundles.into_iter().max()).zip(intact.max())
 }
 
 /// Recommends `--bucket-at` if `error` is about missing or damaged objects in the bucket at `url`.
@@ -75,8 +93,8 @@ pub async fn advise(error: Error, url: &str, time: Option<LogTime>, env: &Env) -
         Ok(Some((damaged, intact))) if time != Some(LogTime::from_millis(intact)) => {
             let [damaged, intact] = [damaged, intact].map(|it| rfc3339(LogTime::from_millis(it)));
             format!(
-                "objects were overwritten or deleted at {damaged}: to read the bucket as it was \
-                 before, pass `--bucket-at {intact}`"
+                "objects were overwritten or deleted at {damaged}: to read their earlier versions, \
+                 pass `--bucket-at {intact}`, which omits any later backups and revocations"
             )
         }
         _ if time.is_some() => {
@@ -105,12 +123,19 @@ mod tests {
             is_latest: false,
             is_delete_marker: bytes == 0,
         };
-        let usual = [(MARKER, 1, 9), ("catalog/a", 2, 9), ("catalog/b", 3, 9), ("catalog/a", 4, 0)];
+        let names = [1, 2, 3].map(|it| format!("catalog/{}/{it}-0-{it}.full", "1".repeat(32)));
+        let [a, b, c] = names.each_ref().map(String::as_str);
+        let bundle = &*format!("11/11/{}-1", "1".repeat(64));
+        let usual = [(MARKER, 1, 9), (bundle, 1, 9), (a, 2, 9), (b, 3, 9), (a, 4, 0)];
         for (later, expected) in [
             (&[][..], None),
-            (&[("catalog/b", 5, 1), ("catalog/b", 6, 9)], None),
-            (&[("catalog/b", 5, 1), ("catalog/c", 6, 9), ("catalog/b", 7, 0)], Some((5, 3))),
-            (&[("catalog/b", 5, 0), (MARKER, 6, 0)], Some((6, 3))),
+            (&[(b, 5, 1), (b, 6, 9)], None),
+            (&[(b, 5, 1), (b, 7, 0), (MARKER, 8, 0)], Some((5, 3))),
+            (&[(b, 5, 0), (MARKER, 6, 0)], Some((6, 3))),
+            (&[(bundle, 5, 1), (c, 6, 9)], Some((5, 6))),
+            // The first accident is over when the second one begins.
+            (&[(b, 5, 1), (bundle, 5, 1), (c, 6, 9), (b, 7, 0), (c, 8, 1)], Some((8, 6))),
+            (&[(MARKER, 5, 0), (MARKER, 6, 9), (c, 7, 9), (MARKER, 8, 1)], Some((8, 7))),
         ] {
             let versions: Vec<_> = usual.iter().chain(later).map(version).collect();
             assert_eq!(find_damage(&versions), expected, "{later:?}");

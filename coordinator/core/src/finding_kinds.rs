@@ -96,7 +96,8 @@ proto_types::finding_kinds! {
     /// it is repaired.
     BUNDLE_DAMAGED = "bundle-damaged", Critical, ByItself,
         "start the coordinators that are down (`strongroom node list`), then run `strongroom node \
-         scrub`; if the finding persists, restore the affected backups from an export, or take a \
+         scrub`. With a versioned bucket, put the object back; see docs/operations/bucket-damaged.md. \
+         If the finding persists, restore the affected backups from an export, or take a \
          new full backup (`strongroom backup now --full` where the agent runs). To accept the loss, \
          clear the finding bundles-absent";
     /// An agent is rejected because its cluster is not registered, so that cluster is not being

@@ -69,6 +69,10 @@ impl BundleManager {
         progress: &mpsc::Sender<Result<v1::PeerScrubProgress, tonic::Status>>,
     ) -> Result<(), ApiError> {
         self.inner.scrubs.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        // A listing finds the objects that were put back.
+        if !self.inner.raft.local().state.absent_bundles().is_empty() {
+            self.fresh_bucket_listing().await;
+        }
         let bundles = self.scrub_targets().await?;
         let mut report =
             v1::PeerScrubProgress { total: bundles.len() as u64, ..Default::default() };

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use proto_types::{BundleId, LogIndex, Sha256, SignedHeader, lock};
 
 use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
-use crate::bucket::bundle_objects::{self, ObjectVersion, name, parse_object_name};
+use crate::bucket::bundle_objects::{name, parse_object_name};
 use crate::bucket::{Bucket, BucketError, ObjectWriter, PART_BYTES, PutOutcome};
 
 const QUARANTINE: &str = "quarantine";
@@ -109,12 +109,6 @@ impl BucketBundleStore {
                     .then_some((StoredBundle { id, bytes: object.bytes }, generation))
             })
             .collect())
-    }
-
-    /// Returns the size and version of the bundle objects of all generations, for comparison with
-    /// the log.
-    pub fn inventory(&self) -> Result<HashMap<(BundleId, LogIndex), ObjectVersion>, BundleError> {
-        bundle_objects::inventory(&self.bucket).map_err(bundle_error(&BundleId::ZERO))
     }
 
     /// Moves a bundle from another generation to this one. The copy is read back and verified, and

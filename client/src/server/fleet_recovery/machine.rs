@@ -309,7 +309,7 @@ fn require_same_bucket(
     let message =
         format!("[bucket] in the --settings file names {named}, but the recovery reads {read}");
     Err(Error::usage(escape::plain(&message)).with_flags().with_remedy(
-        "correct or remove that section; the new coordinators must use the bucket that you recover from",
+        "correct or remove that section; the new coordinators must use the bucket in --from, or the one in --into if you pass that",
     ))
 }
 

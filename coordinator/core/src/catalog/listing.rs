@@ -12,7 +12,7 @@ use proto_types::{ClusterId, FleetId, LogIndex, Sequence};
 use super::fleet::FleetRecord;
 use super::merge::{BucketInventory, CatalogMerge, RecoveredCluster};
 use super::{CatalogRecord, RecordExtent, RecordName};
-use crate::model::{Cluster, PointRow};
+use crate::model::{Cluster, ClusterHead, PointRow};
 use crate::state::State;
 
 /// The clusters and backups that a bucket has.
@@ -57,7 +57,10 @@ impl CatalogListing {
             };
             self.unlisted.insert((cluster.id, head));
             if listed.is_none() && self.state.cluster_named(&cluster.name).is_none() {
-                self.state.clusters.insert(cluster.id, Arc::new(cluster.clone()));
+                let head = ClusterHead { sequence: head, manifest: None };
+                self.state
+                    .clusters
+                    .insert(cluster.id, Arc::new(Cluster { head, ..cluster.clone() }));
             }
         }
     }

@@ -3,15 +3,16 @@
 //!
 //! The coordinator that takes an important change writes a record before it answers. The leader writes
 //! any that are missing, and one in every interval. A writer reads the state after listing the records,
-//! and can only create the next serial, so a higher serial never has an older state.
+//! and creates the next serial or that state's log time, so a higher serial never has an older state.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use coordinator_core::finding_kinds::FLEET_RECORD_OUTDATED;
 use coordinator_core::{
-    BundleLocation, FLEET_RECORD_DIRECTORY, FLEET_RECORD_INTERVAL_MS, FindingHandle, FleetRecord,
-    FleetRecordName, RECOVERY_LEVEL, RaiseFinding, RecordedMember, State, limits,
+    BUCKET_CHECKS_LEVEL, BundleLocation, FLEET_RECORD_DIRECTORY, FLEET_RECORD_INTERVAL_MS,
+    FindingHandle, FleetRecord, FleetRecordName, RECOVERY_LEVEL, RaiseFinding, RecordedMember,
+    State, limits,
 };
 use proto::ApiError;
 use proto::messages::record_signature::{self, SignedRecord};
@@ -257,7 +258,10 @@ fn write(
             name: member.name.clone(),
             address: member.address.clone(),
         });
-        let serial = highest.map_or(1, |name| name.serial.saturating_add(1));
+        // Log time also orders the states, and keeps this record ahead of deleted ones that are put back.
+        let least =
+            if state.level() >= BUCKET_CHECKS_LEVEL { state.log_time().as_millis() } else { 0 };
+        let serial = highest.map_or(1, |name| name.serial.saturating_add(1)).max(least);
         let record = FleetRecord::of(state, serial, now, members.collect())
             .ok_or_else(|| ApiError::new(Code::Unavailable, "the fleet is not initialized yet"))?;
         let path = record.name().to_string();

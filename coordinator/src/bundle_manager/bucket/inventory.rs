@@ -16,10 +16,11 @@ use coordinator_core::{BundleLocation, BundleRow, Command, RecordObjects, State,
 use futures::StreamExt;
 use proto::ApiError;
 use proto_types::{BundleId, LogIndex, LogTime};
+use storage::bucket::bundle_objects::parse_path;
 use storage::bundles::ObjectVersion;
 use tokio::sync::{Notify, watch};
 
-use super::{BucketObjectStatus, check_object};
+use super::{BucketObjectStatus, catalog, check_object};
 use crate::bundle_manager::{BundleManager, store_error};
 use crate::raft::core_request;
 use crate::telemetry;
@@ -255,9 +256,15 @@ impl BundleManager {
         self.check_bucket().await?;
         let list = self.blocking("list-bucket", |inner| {
             inner.check_bucket_marker()?;
-            inner.objects(LogIndex::new(0))?.inventory().map_err(store_error)
+            let (mut found, mut records) = (BucketInventory::new(), Vec::new());
+            let listing = catalog::bucket(inner)?.for_each_object(|path, bytes, mark| {
+                found.extend(parse_path(path).map(|name| (name, ObjectVersion { bytes, mark })));
+                records.extend(catalog::parse_path(path));
+            });
+            listing.map(|()| (found, records)).map_err(|error| catalog::failed(&error))
         });
-        let mut found = list.await?;
+        let (mut found, records) = list.await?;
+        self.report_missing_records(state, records).await;
         let InventoryDiff { lost: mut suspects, changed } = compare(objects(state), &found, known);
         let mut suspected = BTreeSet::new();
         let mut bytes_read = 0;

@@ -20,7 +20,7 @@ use proto_types::{BundleId, Code, FleetId, LogIndex, Severity};
 use storage::bundles::{BundleError, BundleStore};
 
 use super::probe::ProbeReuse;
-use super::{access_catalog, catalog, fleet_record, inventory, marker};
+use super::{access_catalog, catalog, catalog_sync, fleet_record, inventory, marker};
 use crate::bundle_manager::{BundleManager, BundleManagerInner, store_error};
 use crate::raft::core_request;
 use crate::state::applied::AppliedStateView;
@@ -54,7 +54,7 @@ pub(crate) async fn maintain_bucket(bundle_manager: &BundleManager) {
         monitor_reachability(bundle_manager),
         inventory::run_listings(bundle_manager),
         access_catalog::maintain(bundle_manager, is_trial),
-        catalog::maintain(bundle_manager, is_trial),
+        catalog_sync::maintain(bundle_manager, is_trial),
         fleet_record::maintain(bundle_manager)
     );
 }

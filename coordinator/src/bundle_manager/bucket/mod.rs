@@ -7,6 +7,7 @@
 pub(crate) mod access_catalog;
 mod catalog;
 pub(crate) mod catalog_check;
+mod catalog_sync;
 pub(crate) mod fence;
 mod fleet_record;
 pub(crate) mod inventory;
@@ -22,6 +23,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coordinator_core::finding_kinds::BUCKET_UNREACHABLE;
 use coordinator_core::{AnnounceObject, BundleLocation, Command, Outcome, RecordObjects, State};
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex, SignedHeader, lock};
@@ -118,7 +120,12 @@ impl BundleManagerInner {
 
     /// Like [`Self::check_bucket_marker`], but reuses a recent success. Never use it to declare a loss.
     fn check_recent_marker(&self) -> Result<(), ApiError> {
-        match self.env.clock.elapsed_millis() < self.marked_until_ms.load(Ordering::SeqCst) {
+        // Another coordinator may have found the marker missing since.
+        let is_doubted =
+            self.raft.local().state.critical_fleet_findings().contains(&BUCKET_UNREACHABLE.name);
+        match !is_doubted
+            && self.env.clock.elapsed_millis() < self.marked_until_ms.load(Ordering::SeqCst)
+        {
             true => Ok(()),
             false => self.check_bucket_marker(),
         }

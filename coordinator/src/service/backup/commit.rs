@@ -46,10 +46,7 @@ impl BackupService {
             logical_bytes: message.logical_bytes,
         }));
         // A superseded fleet must not add to the catalog, where the new fleet would report the backup.
-        // A fleet with a bucket refuses inline bundles anyway.
-        if !matches!(&command, Command::CommitPoint(commit) if commit.inline_bytes() > 0) {
-            self.0.bundle_manager.confirm_commit_allowed().await?;
-        }
+        self.0.bundle_manager.confirm_commit_allowed().await?;
         // A new backup must not depend on objects that a listing has found lost (invariant B1).
         let look = self.0.bundle_manager.bucket_listing_for_agent().await;
         let written = self.0.write(message.write_id.as_ref(), command).await;
@@ -163,6 +160,13 @@ impl BackupService {
                     .map_err(|_| convert::invalid("unchanged.signature: expected 64 bytes"))?,
             }),
             Some(Wire::Changed(changed)) if !changed.carried.is_empty() => {
+                // In `apply`, this routine refusal would cost a bucket request and an audit event.
+                if self.0.bundle_manager.stores_in_bucket() {
+                    return Err(ApiError::new(
+                        Code::UploadFirst,
+                        coordinator_core::Refusal::UploadFirst.to_string(),
+                    ));
+                }
                 let added = self.inline_bundles(&changed).await?;
                 let lengths = added.iter().map(|bundle| (bundle.id, bundle.bytes));
                 self.0.uploads.check_commit(&self.0.raft.local().state, cluster, lengths)?;

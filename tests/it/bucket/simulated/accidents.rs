@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordinator_core::RecordName;
+use coordinator_core::{FleetRecordName, RecordName};
 use tests::cli::CliOutput;
 use tests::wait::until_true;
 
@@ -213,7 +213,7 @@ impl AccidentRun {
             }
         }
         self.has_lost_newest = self.contents.keys().next_back() != recovered.keys().next_back();
-        // Records that come back after the recovery would be a second history.
+        // Records that are put back after the recovery would be a second history.
         if is_incomplete || self.has_lost_newest {
             self.versions.retain(|name, _| record(name).is_none());
         }
@@ -305,4 +305,24 @@ async fn bucket_accidents_lose_no_backup_silently() {
     for number in backups(&run.it.run("backup list --limit 0").await.success()).into_keys() {
         run.assert_restores(&format!("harbour@{number} --from {}", run.it.url), number).await;
     }
+}
+
+#[tests::simulated(second_tier)]
+async fn deleted_catalog_is_rewritten_and_outranks_its_old_records() {
+    let it = SimulatedFleet::start(KEEP_LAST).await;
+    it.back_up("first").await;
+    pass(20).await;
+    let bucket = it.store.without_faults();
+    let catalog = || bucket.list("catalog").unwrap().into_iter().map(|object| object.name);
+    let newest = || catalog().filter_map(|name| name.parse::<FleetRecordName>().ok()).max();
+    it.json("cluster label harbour step=1").await;
+    let old = newest();
+    catalog().for_each(|name| bucket.delete(&name).unwrap());
+
+    it.json("backup list").await;
+    pass(5).await;
+    it.json(&format!("backup verify harbour --from {}", it.url)).await;
+    it.json("cluster label harbour step=2").await;
+    assert!(newest() > old);
+    assert!(!it.json("audit list").await.to_string().contains("UPLOAD_FIRST"));
 }

@@ -54,7 +54,9 @@ fn describe(view: &BundleLocationView) -> String {
         count(view.bundles, "bundle"),
         ByteCount::new(view.bytes)
     );
-    text.push_str(if view.settled {
+    text.push_str(if view.settled && view.home == "bucket" && there < view.bundles {
+        "; the others are missing from it, see `strongroom finding list`\n"
+    } else if view.settled {
         ", nothing left to move\n"
     } else if there >= view.bundles {
         "; the move finishes when the leader has verified them all\n"

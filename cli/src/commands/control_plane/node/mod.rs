@@ -108,7 +108,8 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
         views.push(client.scrub_node(node).await?);
     }
     context.screen.show(&views, |views| views.iter().map(describe).collect())?;
-    let bad: usize = views.iter().map(|view| view.unrepaired.len()).sum();
+    let bad =
+        std::collections::BTreeSet::from_iter(views.iter().flat_map(|view| &view.unrepaired)).len();
     if bad > 0 {
         return Err(Error::new(
             Code::Damaged,
@@ -120,7 +121,8 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
         )
         .with_remedy(
             "start all coordinators, check for a disk-full or bundles-unreadable finding, and scrub \
-             again; otherwise, a bundle that cannot be repaired is lost unless an export contains it",
+             again; otherwise, the bundles are lost, unless an export or a versioned bucket has them \
+             (docs/operations/bucket-damaged.md)",
         ));
     }
     Ok(())

@@ -31,6 +31,7 @@ pub(super) struct ClusterCatalog<'a> {
     newest: &'a State,
     pub(super) cluster: &'a Cluster,
     is_forked: bool,
+    listed: &'a BTreeSet<BundleId>,
     /// Whether the newest record is more recent than the snapshot. Only then does it define the
     /// cluster's keys and findings.
     is_newer: bool,
@@ -110,6 +111,7 @@ impl<'a> ClusterCatalog<'a> {
             newest,
             cluster,
             is_forked,
+            listed: &merge.listed,
             is_newer,
             points,
             bundles,
@@ -146,6 +148,7 @@ impl<'a> ClusterCatalog<'a> {
     fn was_pruned(&self, point: &PointRow) -> bool {
         let is_gone = |id: &BundleId| {
             self.bundles[id].object.is_none()
+                && !self.listed.contains(id)
                 && self.snapshot.bundle(id).is_none_or(BundleRow::has_no_copy)
         };
         let full = self.records.iter().filter(|record| record.name.extent == RecordExtent::Full);

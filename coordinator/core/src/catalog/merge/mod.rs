@@ -69,6 +69,8 @@ pub struct CatalogMerge {
     records: BTreeMap<ClusterId, Vec<CatalogRecord>>,
     /// The clusters whose records contradict the snapshot or each other.
     forked: BTreeSet<ClusterId>,
+    /// The bundles that a listing showed, even if truncated. Retention has not deleted them.
+    listed: BTreeSet<BundleId>,
     /// The signed record that `snapshot` was taken from, if any. The clusters' records cannot override it.
     fleet_record: Option<Box<FleetRecord>>,
 }
@@ -87,6 +89,7 @@ impl CatalogMerge {
             index,
             records: BTreeMap::new(),
             forked: BTreeSet::new(),
+            listed: BTreeSet::new(),
             fleet_record: None,
         };
         let fleet = |state: &State| state.fleet().map(|fleet| fleet.id);
@@ -141,6 +144,7 @@ impl CatalogMerge {
 
     /// Finds the records' objects in a listing of the bucket. A repair gives them new names.
     pub fn locate(&mut self, objects: &BucketInventory) {
+        self.listed = objects.keys().map(|(id, _)| *id).collect();
         for record in self.records.values_mut().flatten() {
             for (id, row) in record.state.bundles.clone() {
                 let all = objects.range((id, LogIndex::new(0))..=(id, LogIndex::new(u64::MAX)));
