@@ -209,6 +209,12 @@ async fn histories_of_release_0_2_0_are_merged_and_its_agent_continues() {
         back_up(&agent, seed).await;
     }
     let lost = back_up(&agent, 4).await;
+    // After the rollback, this release may delete the head record of the first backup 2.
+    until_true("a full record lists the lost history", async || {
+        let records = files(&bucket.path().join("catalog"));
+        records.iter().any(|it| text(it).contains("/4-") && text(it).ends_with(".full"))
+    })
+    .await;
     roll_back(&mut fleet).await;
     let newest = back_up(&agent, 5).await;
     let snapshot = save_snapshot(&fleet, "rolled-back").await;

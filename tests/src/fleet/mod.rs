@@ -508,9 +508,12 @@ impl Fleet {
                 let is_late_heartbeat = ["Seen a higher vote", "HeartbeatProgress"]
                     .iter()
                     .any(|what| event.field("message").contains(&format!("failed to send {what}")));
+                // It logs this for a request that is in progress during a shutdown.
+                let is_shutdown = event.field("message").ends_with("error: raft stopped");
                 assert!(
                     event.level() != "ERROR"
                         || is_late_heartbeat
+                        || is_shutdown
                         || allowed.contains(&event.name()),
                     "unexpected in the log of node {}: {}",
                     node.id,
