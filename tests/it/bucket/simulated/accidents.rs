@@ -95,9 +95,12 @@ impl AccidentRun {
 
     async fn cause(&mut self, accident: Accident) {
         if accident == Accident::IdleCatalog {
-            // The scrub merges the head records.
-            self.it.json("node scrub").await;
-            pass(20).await;
+            // The first scrub merges the head records, and the second reads the result.
+            for _ in 0..2 {
+                pass(15).await;
+                self.it.json("node scrub").await;
+            }
+            pass(5).await;
         }
         let before = self.objects();
         match accident {
