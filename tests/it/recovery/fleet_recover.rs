@@ -1,5 +1,4 @@
-//! Tests `fleet recover` on plain machines. They need real processes, because a simulated command
-//! cannot open a bucket.
+//! Tests `fleet recover` on plain machines, with real processes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -442,11 +441,11 @@ async fn cluster_is_unprotected_while_the_catalog_lacks_its_newest_backup() {
     let is_protected = async || {
         it.admin.run(&["status"]).await.json()["clusters"][0]["verdict"]["protected"] == true
     };
-    let is_reported =
-        async || it.finding_kinds().await.contains(&json!("catalog-behind")).then_some(());
+    // The finding is only informational for the first minute.
+    let is_reported = async || (!is_protected().await).then_some(());
     let deadline = std::time::Duration::from_secs(300);
     tests::wait::until_with_timeout(deadline, "it is reported", is_reported).await;
-    assert!(!is_protected().await);
+    assert!(it.finding_kinds().await.contains(&json!("catalog-behind")));
     std::fs::remove_file(directory).unwrap();
     until_true("the cluster is protected", is_protected).await;
 }
