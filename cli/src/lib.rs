@@ -87,7 +87,7 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Changes(arguments) => commands::changes::run(&arguments, context).await,
         Command::Restore(arguments) => commands::restore::run(*arguments, context).await,
         Command::Open(arguments) => Box::pin(commands::open::run(&arguments, context)).await,
-        Command::Undo(arguments) => commands::undo::run(&arguments, context).await,
+        Command::Undo(arguments) => commands::undo::run(arguments, context).await,
         Command::Source(verb) => commands::backup_sources::source::run(verb, context).await,
         Command::Vault(verb) => commands::backup_sources::vault::run(verb, context),
         Command::Consul(verb) => commands::backup_sources::consul::run(verb, context),

@@ -22,6 +22,7 @@ const RUNBOOKS: &[(&str, &str)] = runbooks![
     "bucket-left",
     "certificates-ended",
     "cluster-lost",
+    "consul-lost",
     "disk-full",
     "disks-rolled-back",
     "fleet-moves",

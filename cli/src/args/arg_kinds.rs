@@ -57,6 +57,7 @@ pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
         (_, "fleet recover", "from" | "bucket_at") => None,
         (_, _, "bucket_at") => Some(ArgValueKind::BucketTime),
         (_, "fleet recover", "snapshot") => file(&[K::Snapshot]),
+        (_, "restore", "from") => file(&[K::Export, K::ServerSnapshot, K::NeuVectorExport]),
         (_, _, "from") => file(&[K::Export]),
         (_, "key verify", "file") => file(&[K::Export, K::Bundle]),
         (_, "key verify", "wraps") => file(&[K::Bundle]),

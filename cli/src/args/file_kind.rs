@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use client::backup::formats::server_file::ServerFile;
 use client::files::age_file::is_age_file;
 use proto_types::{LEAD_MAGIC, file_text};
 use zeroize::Zeroizing;
@@ -13,7 +14,7 @@ use zeroize::Zeroizing;
 const HEAD_BYTES: usize = bundle::MAX_KEY_FILE_BYTES;
 /// Name of the first entry in an export.
 const POINT: &[u8] = b"point.json\0";
-/// Name of the first entry in a coordinator, Vault or Consul snapshot.
+/// Name of the first entry in a coordinator snapshot.
 const META: &[u8] = b"meta.json\0";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +31,7 @@ pub(crate) enum FileKind {
     Bundle,
     Snapshot,
     ServerSnapshot,
+    NeuVectorExport,
     Audit,
     AgentConfig,
     CoordinatorConfig,
@@ -69,6 +71,7 @@ impl FileKind {
             Self::ServerSnapshot => {
                 ("a Vault or Consul snapshot", "a snapshot file saved by the server")
             }
+            Self::NeuVectorExport => ("a NeuVector export", "a file exported from NeuVector"),
             Self::Audit => ("an exported audit log", "a file written by `strongroom audit export`"),
             Self::AgentConfig => ("an agent config", "agent.toml"),
             Self::CoordinatorConfig => ("a coordinator config", "coordinator.toml"),
@@ -117,8 +120,12 @@ pub(crate) fn detect(path: &Path) -> Vec<FileKind> {
         Some(FileKind::Age)
     } else if holds(open().and_then(|file| zstd::Decoder::new(file).ok()).map(read_head)) {
         Some(FileKind::Snapshot)
-    } else if holds(open().map(flate2::read::GzDecoder::new).map(read_head)) {
-        Some(FileKind::ServerSnapshot)
+    } else if let Some(file) = ServerFile::detect(path) {
+        Some(if file == ServerFile::Snapshot {
+            FileKind::ServerSnapshot
+        } else {
+            FileKind::NeuVectorExport
+        })
     } else if POINT.starts_with(&head) {
         None
     } else {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use client::backup::formats::server_file::ServerFile;
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
     ConflictPolicy, UndoAction, UndoCommand, UndoObserver, UndoOptions, UndoReport, UndoRequest,
@@ -75,12 +76,17 @@ enum OnChange {
     Overwrite,
 }
 
-pub(crate) async fn run(arguments: &UndoArgs, context: &Context) -> Result<()> {
+pub(crate) async fn run(mut arguments: UndoArgs, context: &Context) -> Result<()> {
     if arguments.list {
         let restores = journaled_restores(&context.session)?;
         return context
             .screen
             .show(&restores, |restores| journal_rows(restores, context.now.time_zone()));
+    }
+    let restores = journaled_restores(&context.session).unwrap_or_default();
+    let restore = restores.iter().find(|it| arguments.id.as_ref().is_none_or(|id| it.id == *id));
+    if restore.is_some_and(|it| ServerFile::has_backup_id(&it.point)) {
+        arguments.key.default_to(ServerFile::existing_key_file(&context.session));
     }
     let key = arguments.key.read(context)?;
     let request = UndoRequest {
@@ -94,7 +100,7 @@ pub(crate) async fn run(arguments: &UndoArgs, context: &Context) -> Result<()> {
         kubeconfig: arguments.kubeconfig.clone(),
         context: arguments.context.clone(),
     };
-    let printer = UndoPrinter { arguments, context };
+    let printer = UndoPrinter { arguments: &arguments, context };
     client::restore::undo(&context.session, &key, request, &printer).await.map(drop)
 }
 

@@ -91,7 +91,7 @@ restore --to new --from point.srx {--kek,--recovery-key,--share} @
 RESTORE --to-kubernetes {--kubeconfig,--transform,--rules} @
 RESTORE --to-vault --vault-address https://ADDRESS {--vault-token-file,--seal-config,--seal-key,--vault-keys} @
 RESTORE --to-consul --consul-address https://ADDRESS --consul-token-file @
-RESTORE --to-neuvector --neuvector-address https://ADDRESS {--neuvector-key-file,--neuvector-password-file} @
+RESTORE --to-neuvector --neuvector-address https://ADDRESS {--neuvector-secret,--neuvector-key-file,--neuvector-password-file} @
 snapshot fetch new --config @
 snapshot inspect @streamed
 snapshot restore --recovery-key recovery.key @streamed

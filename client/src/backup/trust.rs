@@ -15,7 +15,7 @@ pub struct TrustView {
     /// Whether a user on this machine has replaced the pinned signing key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub signer_replaced: bool,
-    /// Fingerprint of the signing key, for the user to compare.
+    /// Fingerprint of the signing key, for the user to compare. Empty for a server's own file.
     pub signer: String,
     /// `proven`, `unproven`, or `None` if the latest backup was not requested.
     pub freshness: Option<&'static str>,
@@ -35,13 +35,19 @@ pub struct TrustView {
 impl TrustView {
     /// Returns the status of `opened`.
     pub fn of(opened: &OpenedPoint) -> Self {
+        let is_unsigned = opened.info().is_server_file() && !opened.is_safety_file();
         Self {
             origin: match opened.origin() {
+                _ if is_unsigned => "unproven",
                 BundleOrigin::Proven => "proven",
                 BundleOrigin::Unproven(_) => "unproven",
             },
             signer_replaced: opened.is_signer_replaced(),
-            signer: opened.signer().fingerprint().to_string(),
+            signer: if is_unsigned {
+                String::new()
+            } else {
+                opened.signer().fingerprint().to_string()
+            },
             freshness: opened.freshness().map(|freshness| match freshness {
                 Freshness::Proven => "proven",
                 Freshness::Unproven => "unproven",
@@ -88,8 +94,12 @@ impl TrustView {
     /// Returns a one-line summary of the checks that this machine cannot make yet, which is normal
     /// on first use.
     pub fn summary(&self) -> Option<String> {
-        let origin = (self.origin == "unproven" && !self.signer_replaced)
-            .then(|| format!("origin: unverified (signing key {} is not pinned)", self.signer));
+        let origin = (self.origin == "unproven" && !self.signer_replaced).then(|| {
+            match self.signer.as_str() {
+                "" => "origin: unverified (the file is not signed)".to_owned(),
+                signer => format!("origin: unverified (signing key {signer} is not pinned)"),
+            }
+        });
         // A user who asks for an earlier time knows that newer backups exist.
         let freshness =
             (self.freshness == Some("unproven") && self.newer_seen.is_none()).then(|| {

@@ -8,6 +8,7 @@ use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime};
 
 use super::RestoreContext;
+use crate::backup::formats::server_file::ServerFile;
 use crate::backup::{
     BackupLocation, LocatedPoint, find_backup, open_export_file, point_not_found_at,
 };
@@ -16,7 +17,12 @@ use crate::{Result, datetime};
 pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedPoint> {
     let (cluster, selector, at) = match context.backup {
         BackupLocation::File { path, partial } => {
-            return open_export_file(context.session, path, *partial).await;
+            let Some(kind) = ServerFile::detect(path) else {
+                return open_export_file(context.session, path, *partial).await;
+            };
+            let store =
+                kind.open(path, (&context.request.targets, context.key), context.session).await?;
+            return Ok(LocatedPoint::without_fleet(store));
         }
         BackupLocation::Fleet { cluster, selector, at } => (cluster, *selector, at.as_ref()),
     };

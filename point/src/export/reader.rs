@@ -357,6 +357,14 @@ pub struct ExportPointStore {
 }
 
 impl ExportPointStore {
+    /// Reads the description of an export without verifying it.
+    pub fn peek(path: &Path) -> Option<PointInfo> {
+        let mut archive = tar::Archive::new(proto::input_file::open_regular(path).ok()?);
+        let text = archive.entries().ok()?.next()?.ok()?.take(TEXT_BYTES_MAX);
+        let description = serde_json::from_reader(std::io::BufReader::new(text)).ok();
+        description.map(|description: ExportDescription| description.point)
+    }
+
     /// Opens an export file and verifies its checksums, names, hashes and signatures.
     ///
     /// Fails if the file is truncated, damaged, not an export, from a newer version, or has another

@@ -177,6 +177,12 @@ impl PointInfo {
         self.proofs.iter().any(|proof| proof.state == "proved")
     }
 
+    /// Returns whether this was converted from a server's own snapshot or export, or is a safety file
+    /// from the restore of one. It then belongs to no fleet.
+    pub fn is_server_file(&self) -> bool {
+        self.fleet == FleetId::ZERO
+    }
+
     /// Returns whether the backup equals its predecessor and has no manifest of its own.
     pub const fn is_unchanged(&self) -> bool {
         self.statement.is_some()

@@ -19,6 +19,7 @@ mod review;
 mod run;
 mod safety;
 mod selected_items;
+mod server_file;
 mod server_undo;
 mod source_assignment;
 mod target;
@@ -49,6 +50,7 @@ pub use review::{PlanReview, ReviewedState, TargetReview};
 pub use run::{RestoreMode, RestoreOutcome, RestoreTargetOutput};
 pub use safety::{SafetyFile, hold};
 pub use selected_items::{SelectionSurvey, TerminatingItem};
+pub use server_file::convert_server_file;
 pub use server_undo::ServerUndo;
 pub use target::{
     Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,

@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bundle::{
-    BundleIdentity, Item, KeyBundleSecrets, Keyring, Manifest, ManifestForm, ManifestTotals, Proof,
-    ProofState, SealError, SigningKey,
+    BundleIdentity, Item, Kek, KeyBundleSecrets, Keyring, Manifest, ManifestForm, ManifestTotals,
+    Proof, ProofState, RecoveryPublic, SealError, SigningKey,
 };
+use proto::env::Env;
 use proto_types::env::Random;
-use proto_types::{BundleFormat, BundleId, BundleKind, LogTime};
+use proto_types::{BundleFormat, BundleId, BundleKind, Code, LogTime};
 
 use super::{JournalRecord, RestoreError};
 use crate::encrypt::{self, EncryptError, EncryptInput, EncryptOutput};
 use crate::export::safety_marker::{self, REASON};
 use crate::export::{ExportKind, ExportWriter};
-use crate::keys::personal_access::PersonalAccess;
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::{BundleEntry, PointInfo, ProofInfo, read_small};
 use crate::progress::{NoProgress, Progress};
@@ -52,6 +52,8 @@ pub struct SafetyFile {
     keys: Vec<u8>,
     wraps: Vec<u8>,
     out: PathBuf,
+    kind: ExportKind,
+    proof: Proof,
 }
 
 impl SafetyFile {
@@ -74,7 +76,7 @@ impl SafetyFile {
             },
         )?;
         let store = point.store();
-        let mut info = point.info().clone();
+        let info = point.info().clone();
         let now = point.env().clock.now();
         let mut name = target.to_owned();
         // Use milliseconds, because two restores can run within one second.
@@ -93,21 +95,41 @@ impl SafetyFile {
             created: now,
         };
         let (keyring, keys, wraps) = match point.personal_access() {
-            Some(access) => personal_key_files(access, &identity, &*point.env().random)
-                .map_err(|error| RestoreError::SafetyEncrypt(error.into()))?,
+            // A personal key cannot sign with the backup's keys.
+            Some(access) => {
+                let kek = access.key.safety_file_kek(identity.cluster);
+                new_key_files(&kek, &access.recovery, &identity, &*point.env().random)
+                    .map_err(|error| RestoreError::SafetyEncrypt(error.into()))?
+            }
             None => (
                 point.keyring().clone(),
                 small(info.key_bundle, BundleKind::Key).await?,
                 small(info.wraps, BundleKind::Wraps).await?,
             ),
         };
+        let proof = Proof {
+            source: Self::SOURCE.to_owned(),
+            state: ProofState::Unproved(REASON.to_owned()),
+        };
+        let (keys, content) = ((keyring, keys, wraps), (ExportKind::Safety, proof));
+        Ok(Self::new(point.env(), (info, identity), keys, content, out, progress))
+    }
+
+    pub(super) fn new(
+        env: &Env,
+        (mut info, identity): (PointInfo, BundleIdentity),
+        (keyring, keys, wraps): KeyFiles,
+        (kind, proof): (ExportKind, Proof),
+        out: PathBuf,
+        progress: &Arc<dyn Progress>,
+    ) -> Self {
         (info.key_bundle, info.wraps) = (BundleId::of(&keys), BundleId::of(&wraps));
         let mut spool = OsString::from(&out);
         spool.push(".spool");
         let input = EncryptInput {
             // Use the oldest format, so that older versions can read the file.
             format: BundleFormat::V1,
-            env: point.env().clone(),
+            env: env.clone(),
             keyring,
             identity,
             known: Arc::default(),
@@ -117,7 +139,7 @@ impl SafetyFile {
             bytes_total: 0,
             secret_bytes_left: None,
         };
-        Ok(Self { input, info, keys, wraps, out })
+        Self { input, info, keys, wraps, out, kind, proof }
     }
 
     /// Writes a safety file with the items of `record`, and returns its path.
@@ -142,13 +164,19 @@ impl SafetyFile {
     ) -> Result<PathBuf, RestoreError> {
         let progress: Arc<dyn Progress> = Arc::new(NoProgress);
         let file = Self::begin(point, directory, OsStr::new(target), &progress).await?;
-        let write = move || {
-            let (entries, _) =
-                list_all(&*source).map_err(|e| RestoreError::SafetyEncrypt(e.into()))?;
-            let output = file.encrypt(source, entries)?;
-            file.finish(output)
-        };
-        point.env().blocking("create a safety file", write).await?
+        point.env().blocking("create a safety file", move || file.write_source(source)).await?
+    }
+
+    /// Writes all items of a source, and returns the file's path. Blocking.
+    pub fn write_source(self, source: Arc<dyn Source>) -> Result<PathBuf, RestoreError> {
+        let (entries, _) = list_all(&*source).map_err(|e| RestoreError::SafetyEncrypt(e.into()))?;
+        let output = self.encrypt(source, entries)?;
+        if output.lost.contains(&true) {
+            let source = "cannot read the data that has to be saved; nothing was changed".into();
+            let remedy = Some("check the disk that holds TMPDIR for errors");
+            return Err(RestoreError::Target { code: Code::LocalIo, remedy, source }.unchanged());
+        }
+        self.finish(output)
     }
 
     /// Reads and encrypts the entries to save. Blocking.
@@ -172,10 +200,7 @@ impl SafetyFile {
             form: ManifestForm::Full,
             totals: ManifestTotals::of(&items),
             items,
-            proofs: vec![Proof {
-                source: Self::SOURCE.to_owned(),
-                state: ProofState::Unproved(REASON.to_owned()),
-            }],
+            proofs: vec![self.proof.clone()],
             metadata: Default::default(),
         };
         let (encrypted, bytes) = bundle::encrypt_manifest(
@@ -202,6 +227,10 @@ impl SafetyFile {
     }
 
     fn describe(&self, manifest: &Manifest) -> PointInfo {
+        let (state, reason) = match self.kind {
+            ExportKind::Safety => ("unproved", REASON),
+            ExportKind::RecoveryPoint => ("proved", ""),
+        };
         PointInfo {
             original_sequence: None,
             base: None,
@@ -212,9 +241,9 @@ impl SafetyFile {
             added_bytes: 0,
             statement: None,
             proofs: vec![ProofInfo {
-                source: Self::SOURCE.to_owned(),
-                state: "unproved".to_owned(),
-                reason: REASON.to_owned(),
+                source: self.proof.source.clone(),
+                state: state.to_owned(),
+                reason: reason.to_owned(),
             }],
             ..self.info.clone()
         }
@@ -226,7 +255,7 @@ impl SafetyFile {
         config: Option<&Path>,
         manifest: &[u8],
     ) -> Result<(), crate::export::ExportError> {
-        let mut writer = ExportWriter::create(&self.out, ExportKind::Safety, info)?;
+        let mut writer = ExportWriter::create(&self.out, self.kind, info)?;
         for entry in &info.bundles {
             match (entry.kind.as_str(), config) {
                 ("config", Some(path)) => {
@@ -248,17 +277,16 @@ impl SafetyFile {
 /// A keyring, and the files of its key bundle and wrapped keys.
 type KeyFiles = (Arc<Keyring>, Vec<u8>, Vec<u8>);
 
-/// Creates a keyring for one safety file, with its key bundle and wrapped keys. The personal key and
-/// the recovery key decrypt them.
-fn personal_key_files(
-    access: &PersonalAccess,
+/// Creates a keyring for one file, with its key bundle and wrapped keys, which `kek` and the recovery
+/// key decrypt.
+pub(super) fn new_key_files(
+    kek: &Kek,
+    recovery: &RecoveryPublic,
     identity: &BundleIdentity,
     random: &dyn Random,
 ) -> Result<KeyFiles, SealError> {
-    let (kek, signing) =
-        (access.key.safety_file_kek(identity.cluster), SigningKey::generate(random));
-    let keyring = Keyring::create(identity.lineage, &kek, &signing, identity.created, random);
-    let (secrets, recovery) = (KeyBundleSecrets::new(), &access.recovery);
+    let (signing, secrets) = (SigningKey::generate(random), KeyBundleSecrets::new());
+    let keyring = Keyring::create(identity.lineage, kek, &signing, identity.created, random);
     let (encrypted, key, keys) = bundle::encrypt_key_bundle(
         Vec::new(),
         &keyring,

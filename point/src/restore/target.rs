@@ -157,6 +157,11 @@ pub trait TargetRestore {
     fn is_saved_in(&self, _newest: &OpenedPoint) -> bool {
         false
     }
+    /// Returns whether the target has checked its source itself, and found that `reason`, for which the
+    /// backup marks the source as not complete, does not hold.
+    fn disproves(&self, _reason: &str) -> bool {
+        false
+    }
     /// Returns whether a restore that failed is known to have changed no data at the target. Its
     /// safety file is then deleted.
     fn is_untouched(&self) -> bool {

@@ -63,8 +63,9 @@ pub(super) fn evaluate(
         return terminating;
     }
     if selection.is_some_and(RestoreItemSelection::selects_everything)
-        && let Some(proof) =
-            incomplete_sources(point).into_iter().find(|proof| is_restored(&proof.source))
+        && let Some(proof) = incomplete_sources(point).into_iter().find(|proof| {
+            is_restored(&proof.source) && !plan.parts().any(|part| part.disproves(&proof.reason))
+        })
     {
         return RestoreVerdict::IncompleteSource(proof);
     }

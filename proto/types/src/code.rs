@@ -70,7 +70,8 @@ codes! {
     /// no leader.
     Unavailable = "UNAVAILABLE", retry true, exit 3,
         "check with `strongroom status` that a quorum of coordinators is running. Even with no \
-         coordinator running, you can restore an export with `restore --from`";
+         coordinator running, you can list and restore backups with --from and the bucket's URL \
+         or an export file";
     /// The request timed out. It may or may not have taken effect.
     DeadlineExceeded = "DEADLINE_EXCEEDED", retry true, exit 3,
         "check with `strongroom status` whether the request took effect, then try again";

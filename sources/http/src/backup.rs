@@ -12,7 +12,7 @@ use point::restore::{
     RestoreError, RestoreItemSelection, RestoreOptions, SafetyCopy, SafetyFile, TargetFit,
     contents, qualified_path, read_pieces,
 };
-use point::source::{Source, ValidationError, ValidationInput, list_all};
+use point::source::{Source, ValidationError, ValidationInput};
 use proto_types::Code;
 use vault_format::{Product, Snapshot};
 use zeroize::Zeroizing;
@@ -93,6 +93,7 @@ impl<'p> BackedUpSource<'p> {
         let info = self.point.info();
         match self.point.is_safety_file() {
             true => "--from SAFETY_FILE".to_owned(),
+            false if info.is_server_file() => "--from FILE".to_owned(),
             false => format!("{}@{}", info.cluster_name, info.sequence),
         }
     }
@@ -136,6 +137,11 @@ impl<'p> BackedUpSource<'p> {
 
     fn item(&self, name: &str) -> Option<(usize, &'p Item)> {
         self.items().find(|(_, item)| item.key.path == name.as_bytes())
+    }
+
+    /// Returns whether the source has a file with this name.
+    pub fn has_file(&self, name: &str) -> bool {
+        self.item(name).is_some()
     }
 
     /// Reads one of the source's small files.
@@ -201,19 +207,7 @@ pub async fn write_safety_file(
     progress: &Arc<dyn Progress>,
 ) -> Result<Option<SafetyCopy>, RestoreError> {
     let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
-    let made = point.env().blocking("write a safety file", move || {
-        let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetyEncrypt(e.into()))?;
-        let output = file.encrypt(Arc::new(taken), entries)?;
-        if output.lost.contains(&true) {
-            let message = "cannot create the safety file; nothing was changed";
-            return Err(refusal(
-                Code::LocalIo,
-                message,
-                "check the disk that holds TMPDIR for errors",
-            )
-            .unchanged());
-        }
-        file.finish(output)
-    });
+    let made =
+        point.env().blocking("write a safety file", move || file.write_source(Arc::new(taken)));
     Ok(Some(SafetyCopy::File(made.await??)))
 }

@@ -104,6 +104,10 @@ impl From<ServerError> for RestoreError {
 impl From<SnapshotAttemptError> for RestoreError {
     fn from(miss: SnapshotAttemptError) -> Self {
         let remedy = match miss.code() {
+            _ if matches!(miss, SnapshotAttemptError::Server(ServerError::Certificate { .. })) => {
+                "pass the server's CA with --vault-ca or --consul-ca. If its certificate has another \
+                 name, set VAULT_TLS_SERVER_NAME or CONSUL_TLS_SERVER_NAME"
+            }
             Code::PermissionDenied => {
                 "use a token with the required permissions; see docs/vault.md or docs/consul.md \
                  for the policies"

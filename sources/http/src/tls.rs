@@ -9,7 +9,7 @@ use proto_types::file_text;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::{ServerEndpoint, ServerError, Token};
+use super::{ServerClient, ServerEndpoint, ServerError, Token};
 
 /// One address, or the addresses of several nodes.
 #[derive(Deserialize)]
@@ -87,6 +87,30 @@ impl TlsFiles {
         }
         endpoint.server_name = self.server_name.clone().or(endpoint.server_name);
         Ok(endpoint)
+    }
+}
+
+impl ServerEndpoint {
+    /// Adds the CA of the backed-up server, and then its name, if this endpoint's certificate is not
+    /// trusted without them. The nodes behind a load balancer have other addresses than the backup.
+    #[proto::boxed]
+    pub async fn with_recorded_trust(self, recorded: &[Self]) -> Self {
+        let is_tls = self.url().is_ok_and(|url| url.scheme() == "https");
+        let Some(recorded) = recorded.iter().find(|it| is_tls && it.url().is_ok()) else {
+            return self;
+        };
+        let host = recorded.url().ok().and_then(|url| url.domain().map(str::to_owned));
+        let server_name = self.server_name.clone().or(recorded.server_name.clone()).or(host);
+        let with_ca = Self { ca: self.ca.clone().or(recorded.ca.clone()), ..self.clone() };
+        for endpoint in [self.clone(), with_ca.clone(), Self { server_name, ..with_ca }] {
+            let Ok(server) = ServerClient::new(&endpoint, None).await else { continue };
+            match server.probe("").await {
+                Ok(_) => return endpoint,
+                Err(ServerError::Certificate { .. }) => {}
+                Err(_) => break,
+            }
+        }
+        self
     }
 }
 

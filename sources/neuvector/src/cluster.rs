@@ -16,6 +16,7 @@ use zeroize::Zeroizing;
 
 use super::api::Controller;
 
+pub(super) const DEFAULT_NAMESPACE: &str = "neuvector";
 pub(super) const CERTIFICATE_SECRET: &str = "neuvector-controller-secret";
 pub(super) const BOOTSTRAP_SECRET: &str = "neuvector-bootstrap-secret";
 /// API group of NeuVector's custom resources.

@@ -74,7 +74,7 @@ enum Sections {
 pub(super) fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
     let keys: RawNeuVectorConfig = table.deserialize()?;
     let addresses = Addresses::checked(keys.address, table);
-    let namespace = keys.namespace.unwrap_or_else(|| "neuvector".to_owned());
+    let namespace = keys.namespace.unwrap_or_else(|| super::cluster::DEFAULT_NAMESPACE.to_owned());
     let is_policy_only = keys.sections == Sections::Policy;
     let restores = keys.auto_restore == AutoRestore::OnEmpty;
     let is_clear = |address: &String| address.trim().to_lowercase().starts_with("http:");

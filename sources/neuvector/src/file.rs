@@ -9,7 +9,8 @@ use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use super::items::{HEADER, NeuVectorBackup};
+use super::cluster::DEFAULT_NAMESPACE;
+use super::items::{ExportSource, HEADER, NeuVectorBackup, NeuVectorInstallation};
 
 /// Backup directory, relative to the mount point of the controllers' volume.
 const ON_VOLUME: &str = "config/backup";
@@ -103,6 +104,22 @@ pub struct SavedExport {
 }
 
 impl SavedExport {
+    /// Returns whether a file or directory looks like one that [`Self::read`] accepts.
+    pub fn is_at(path: &Path) -> bool {
+        let markers = [path.join(HEADER), path.join(VERSION_FILE), path.join(ON_VOLUME)];
+        markers.iter().any(|marker| marker.exists())
+            || input_file::open_regular(path).is_ok_and(Export::is_detected_in)
+    }
+
+    /// Returns the export as a backup source. It does not record its cluster.
+    pub fn into_source(self) -> impl point::source::Source {
+        let mut installation = NeuVectorInstallation::default();
+        DEFAULT_NAMESPACE.clone_into(&mut installation.route.namespace);
+        let Self { export, secret } = self;
+        let backup = NeuVectorBackup { export, secret, api_key: None, admin_key: None };
+        ExportSource::new(super::KIND.name, &installation, backup)
+    }
+
     /// Reads an export file, a directory into which a source was restored, or the files of the
     /// controllers' volume.
     pub fn read(path: &Path) -> Result<Self, FileError> {

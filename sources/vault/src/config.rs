@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use toml::de::Error;
 
 use super::api::login::VaultLogin;
+use super::api::root_token::RootTokenCheck;
 use super::binding::{BindingName, Unsealer};
 use super::seal::SealAccess;
 use super::{cluster, finding_kinds, issues, source};
@@ -48,6 +49,7 @@ pub struct VaultConfig {
     /// Access to the seal key, with which the agent verifies the snapshots of an auto-unsealed Vault.
     pub(super) seal: Option<SealAccess>,
     pub(super) wait_limit: SnapshotRetryPolicy,
+    pub(super) root_token_check: RootTokenCheck,
     /// Cached location of the unseal keys, from the last time the AppBinding was read.
     unsealer: Arc<Mutex<Option<Unsealer>>>,
 }
@@ -117,6 +119,7 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         keys_file,
         seal: SealAccess::checked(keys.seal_config, keys.seal_key, keys.seal_command, table),
         wait_limit: SnapshotRetryPolicy::checked(keys.wait_seconds, keys.stall_seconds, table),
+        root_token_check: RootTokenCheck::default(),
         unsealer: Arc::default(),
     }))
 }

@@ -10,11 +10,24 @@ proto_types::finding_kinds! {
          To test keys against a snapshot, run `strongroom vault verify FILE --keys FILE`. The agent's log \
          identifies the set of unseal keys that the snapshot needs";
     /// The unseal keys are correct, but part of the Vault snapshot cannot be decrypted, so Vault's
-    /// storage is damaged. The snapshot is stored, but the backup is marked as failed.
+    /// storage is damaged. The backup is marked as failed, but it has the snapshot and the keys, and
+    /// its intact entries can be restored.
     DAMAGED = "source-vault-damaged", Critical, ByItself,
-        "protect the newest complete backup with `strongroom backup hold NAME@NUMBER --until 90d`, \
-         then check Vault's \
-         log and disks";
+        "protect the newest complete backup with `strongroom backup hold NAME@NUMBER --until 90d`. \
+         With a key, `strongroom backup show NAME` lists the damaged entries: restore them from that \
+         backup, destroy damaged KV versions, and check Vault's log and disks";
+    /// Vault has revoked the root token that is stored with its unseal keys. After a restore into
+    /// new nodes, that token does not give access, and Vault 2 refuses `generate-root` without a
+    /// token by default.
+    ROOT_TOKEN_REVOKED = "source-vault-root-token-revoked", Warning, ByItself,
+        "put a valid root token into `keys_file` or the unsealer's Secret. If you keep no root token \
+         on purpose, remove the revoked one there, and rehearse \"Regaining access\" in \
+         docs/operations/vault-lost.md";
+    /// The backup contains no Vault token, because the agent logs in and the unseal keys come without
+    /// a root token. To verify and use a restored Vault, you need another way to log in.
+    NO_TOKEN = "source-vault-no-token", Info, ByItself,
+        "add a root token to `keys_file`, or rehearse \"Regaining access\" in \
+         docs/operations/vault-lost.md";
     /// Vault is not backed up, because its storage backend does not support snapshots. Snapshots
     /// need the Raft or Consul backend. For example, `backend: postgresql` is not supported.
     BACKEND = "source-vault-backend", Critical, ByItself,

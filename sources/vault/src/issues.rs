@@ -15,6 +15,17 @@ pub(super) const DAMAGED: SourceIssue = SourceIssue::failure(&IssueDetails::of_s
     "the unseal keys are correct, but part of the latest snapshot cannot be decrypted",
     Some("part of the snapshot cannot be decrypted"),
 ));
+pub(super) const ROOT_TOKEN_REVOKED: SourceIssue =
+    SourceIssue::of_source(&IssueDetails::of_source(
+        &finding::ROOT_TOKEN_REVOKED,
+        "the backed-up root token was revoked, so it gives no access to a restored Vault",
+        None,
+    ));
+pub(super) const NO_TOKEN: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::NO_TOKEN,
+    "the backup has no token that gives access to a restored Vault",
+    None,
+));
 pub(super) const BACKEND: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::BACKEND,
     "Vault is not backed up, because its storage is neither Raft nor a Consul that the agent \
@@ -64,9 +75,11 @@ pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::o
     None,
 ));
 
-pub(super) const ALL: [SourceIssue; 11] = [
+pub(super) const ALL: [SourceIssue; 13] = [
     KEYS_WRONG,
     DAMAGED,
+    ROOT_TOKEN_REVOKED,
+    NO_TOKEN,
     BACKEND,
     RELAY,
     SEAL_UNREADABLE,

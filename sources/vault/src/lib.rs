@@ -19,6 +19,7 @@ mod rbac;
 mod records;
 pub mod restore;
 mod seal;
+mod server_file;
 mod source;
 mod validation;
 
@@ -30,4 +31,5 @@ pub use key_file::{KeyFileError, read_keys};
 pub use rbac::rbac_objects;
 pub use records::{RestorableVersion, version_to_restore};
 pub use seal::SealAccess;
+pub use server_file::source_of_snapshot;
 pub use validation::verify_with_seal;

@@ -9,12 +9,15 @@ use source_http::{
     SnapshotSource, TOKEN, Token, blocking, read_token,
 };
 use source_kubernetes::{ApiFailure, KubeApi};
-use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
+use vault_format::vault::{
+    DamagedEntry, DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline,
+};
 
 use super::api::login::{self, VaultLogin};
 use super::api::{ActiveVaultNode, FORCE, SNAPSHOT, VaultEndpoints, has_capabilities, snapshot};
 use super::binding::{ConsulBackend, Unsealer, VaultServer};
 use super::cluster::VaultKubernetesAccess;
+use super::consul::auth_methods::AuthMethods;
 use super::key_file::{KeyFile, read_keys, read_keys_or_root_token};
 use super::{VaultConfig, consul, issues, records};
 
@@ -38,6 +41,8 @@ struct VaultBackupRun<'a> {
 /// Result of decrypting a snapshot with the unseal keys.
 enum UnsealKeyCheck {
     Opened(Box<DecryptedVault>, KeyFile),
+    /// The keys decrypt the keyring, but the snapshot as a whole is unusable.
+    Damaged(String, KeyFile),
     Not(SourceIssue, String),
 }
 
@@ -58,6 +63,10 @@ struct VaultAccessReport {
     is_too_weak: bool,
     /// Remaining lifetime of a static token that expires soon.
     expires_in: Option<Duration>,
+    /// Whether Vault accepts the root token that is stored with the keys, if there is one.
+    is_root_token_valid: Option<bool>,
+    /// The ACL auth methods of the Consul that stores Vault's data.
+    auth_methods: AuthMethods,
 }
 
 pub(super) async fn take_backup(
@@ -212,22 +221,45 @@ impl<'a> VaultBackupRun<'a> {
                 // Consul can be backed up while Vault is down.
                 let node = self.nodes.any_unsealed().await;
                 let cluster_id = node.map(|node| node.seal_status.cluster_id).unwrap_or_default();
-                (outline, VaultAccessReport { cluster_id, ..VaultAccessReport::default() })
+                let auth_methods = AuthMethods::fetch(&server, token.as_ref()).await?;
+                (outline, VaultAccessReport { cluster_id, auth_methods, ..Default::default() })
             }
         };
         match self.verify_keys(&outline).await {
             // A rekey may have happened between the snapshot and its checksums, or may not have
             // reached the key store yet.
-            UnsealKeyCheck::Not(issue, reason)
-                if !is_last && [issues::KEYS_WRONG, issues::DAMAGED].contains(&issue) =>
-            {
+            UnsealKeyCheck::Not(issue, reason) if !is_last && issue == issues::KEYS_WRONG => {
+                Err(SnapshotAttemptError::Discarded(reason))
+            }
+            UnsealKeyCheck::Damaged(reason, _) if !is_last => {
                 Err(SnapshotAttemptError::Discarded(reason))
             }
             proof => {
                 let recovery = self.recovery_keys(&outline).await;
+                let recovery_file = recovery.as_ref().ok().and_then(Option::as_ref);
+                let is_root_token_valid =
+                    self.check_root_token(&outline, &proof, recovery_file).await;
+                let access = VaultAccessReport { is_root_token_valid, ..access };
                 Ok(SnapshotAttempt { outline, proof, recovery, access })
             }
         }
+    }
+
+    /// Returns whether the root token that the backup stores is valid, or `None` if it stores none.
+    async fn check_root_token(
+        &self,
+        outline: &VaultOutline,
+        proof: &UnsealKeyCheck,
+        recovery: Option<&KeyFile>,
+    ) -> Option<bool> {
+        let snapshot = outline.snapshot();
+        if let UnsealKeyCheck::Opened(opened, file) = proof
+            && let Some(token) = &file.root_token
+        {
+            return Some(opened.catalog.tokens.accepts(token, snapshot.archive.taken));
+        }
+        let token = Token::new(recovery?.root_token.clone()?);
+        Some(!self.config.root_token_check.is_revoked(&self.nodes, &token, snapshot).await)
     }
 
     async fn raft_snapshot(
@@ -242,7 +274,7 @@ impl<'a> VaultBackupRun<'a> {
         let access = VaultAccessReport {
             cluster_id: active.cluster_id.clone(),
             is_too_weak: rights.is_some_and(|rights| rights.contains(&false)),
-            expires_in: None,
+            ..VaultAccessReport::default()
         };
         Ok((snapshot.vault(None)?, access))
     }
@@ -310,9 +342,16 @@ impl<'a> VaultBackupRun<'a> {
                     opened.namespace_shares.iter().map(|share| share.hex().to_string()).collect();
                 UnsealKeyCheck::Opened(Box::new(opened), file)
             }
-            Err(VaultDecryptError::Flaw(flaw)) => {
-                UnsealKeyCheck::Not(issues::DAMAGED, flaw.to_string())
-            }
+            Err(VaultDecryptError::Flaw(flaw)) => match outline.matching_shares(&keys) {
+                Err(_) if outline.seal.is_shamir() => {
+                    UnsealKeyCheck::Not(issues::DAMAGED, flaw.to_string())
+                }
+                shares => {
+                    let file =
+                        KeyFile::new(&outline.seal, &shares.unwrap_or_default(), &keys, prefix);
+                    UnsealKeyCheck::Damaged(flaw.to_string(), file)
+                }
+            },
             Err(error @ VaultDecryptError::Seal { .. }) => {
                 UnsealKeyCheck::Not(issues::SEAL_FAILED, error.to_string())
             }
@@ -357,10 +396,21 @@ impl<'a> VaultBackupRun<'a> {
         &self,
         SnapshotAttempt { outline, proof, mut recovery, access }: SnapshotAttempt,
     ) -> SnapshotSource {
-        let VaultAccessReport { cluster_id, is_too_weak, expires_in } = access;
+        let VaultAccessReport {
+            cluster_id,
+            is_too_weak,
+            expires_in,
+            is_root_token_valid,
+            auth_methods,
+        } = access;
         let mut about = records::about(&outline);
         if matches!(&proof, UnsealKeyCheck::Not(issue, _) if *issue == issues::SEAL_UNREADABLE) {
             about.push_str("; decryption was not checked");
+        }
+        if let UnsealKeyCheck::Opened(opened, _) = &proof
+            && !opened.catalog.damaged.is_empty()
+        {
+            about += &format!("; damaged: {}", DamagedEntry::list(&opened.catalog.damaged));
         }
         let has_sealed_namespaces =
             matches!(&proof, UnsealKeyCheck::Opened(opened, _) if opened.catalog.unopened > 0);
@@ -371,6 +421,15 @@ impl<'a> VaultBackupRun<'a> {
         | VaultStorageBackend::Consul { token: Some(token), .. } = &self.storage
         {
             taken.add_key(TOKEN, token.as_bytes().to_vec().into());
+        }
+        auth_methods.add_to(&mut taken);
+        let logs_in = matches!(self.storage, VaultStorageBackend::RaftWithLogin(_));
+        match is_root_token_valid {
+            Some(false) => {
+                taken.add_issue(issues::ROOT_TOKEN_REVOKED, "Vault rejects the root token")
+            }
+            None if logs_in => taken.add_issue(issues::NO_TOKEN, "there is no root token"),
+            Some(true) | None => {}
         }
         let has_keys = match proof {
             UnsealKeyCheck::Opened(opened, file) => {
@@ -384,6 +443,17 @@ impl<'a> VaultBackupRun<'a> {
                     .for_each(|(path, record)| taken.add_record(path, record));
                 if opened.catalog.unopened > 0 {
                     taken.add_issue(issues::SEAL_UNREADABLE, "a namespace has its own seal");
+                }
+                // The names are only in the backup, because the reason is logged (invariant K1).
+                if let damaged @ 1.. = opened.catalog.damaged.len() {
+                    taken.add_issue(issues::DAMAGED, format!("damaged entries: {damaged}"));
+                }
+                true
+            }
+            UnsealKeyCheck::Damaged(reason, file) => {
+                taken.add_issue(issues::DAMAGED, reason);
+                if outline.seal.is_shamir() {
+                    taken.add_key(KEYS, file.bytes());
                 }
                 true
             }

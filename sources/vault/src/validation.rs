@@ -6,7 +6,7 @@ use point::OpenedPoint;
 use point::source::{ValidationError, ValidationInput, ValidationResult};
 use proto_types::{Code, DrillDepth};
 use source_http::{BackedUpSource, KEYS, blocking};
-use vault_format::vault::{SealKey, UnsealKeySet, VaultDecryptError, VaultOutline};
+use vault_format::vault::{DamagedEntry, SealKey, UnsealKeySet, VaultDecryptError, VaultOutline};
 
 use super::config::VaultConfig;
 use super::key_file::KeyFile;
@@ -42,9 +42,15 @@ pub async fn verify_with_seal(point: &OpenedPoint) -> Result<Option<u64>, Valida
             continue;
         }
         keys.seal = Some(seal.clone());
-        blocking(move || outline.open(&keys).map(drop)).await.map_err(|error| {
+        let opened = blocking(move || outline.open(&keys).map(|it| it.catalog.damaged)).await;
+        let damaged = opened.map_err(|error| {
             ValidationError::new(error.code(), format!("{error}; {}", error.remedy()))
         })?;
+        if !damaged.is_empty() {
+            let names = point::text::escape::plain(&DamagedEntry::list(&damaged));
+            let message = format!("these entries of the Vault snapshot are damaged: {names}");
+            return Err(ValidationError::new(Code::Damaged, message));
+        }
         decrypted += 1;
     }
     Ok(Some(decrypted))
@@ -62,8 +68,14 @@ pub(super) async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
         let seal = seal.load();
         keys.seal = Some(seal.map_err(|it| ValidationError::new(Code::KeyMissing, it.message))?);
     }
-    match blocking(move || outline.open(&keys).map(|opened| opened.catalog.unopened)).await {
-        Ok(0) => Ok(DrillDepth::Validate),
+    let open =
+        move || outline.open(&keys).map(|it| (it.catalog.damaged.len(), it.catalog.unopened));
+    match blocking(open).await {
+        Ok((damaged @ 1.., _)) => Err(ValidationError::new(
+            Code::Damaged,
+            format!("the Vault snapshot has damaged entries: {damaged}"),
+        )),
+        Ok((_, 0)) => Ok(DrillDepth::Validate),
         // A namespace has its own seal, and the backup does not have its keys.
         Ok(_) => Ok(DrillDepth::Decrypt),
         // Whatever keeps the configured seal from answering would also prevent a restore.

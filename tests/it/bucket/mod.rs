@@ -10,7 +10,7 @@ mod mismatch;
 mod personal_keys;
 mod providers;
 mod read_requests;
-mod reader;
+pub(crate) mod reader;
 mod recovery;
 mod resumed_upload;
 mod rollback;

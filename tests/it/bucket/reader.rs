@@ -74,6 +74,25 @@ async fn start_using_directory(fleet: &mut Fleet) -> (PathBuf, BareMachine) {
     (bucket, machine)
 }
 
+/// Moves the backups to a bucket, and destroys the coordinator and the agent. Returns the runbook
+/// variables of a user who has only the bucket, the shares and the fingerprint.
+pub(crate) async fn lose_coordinators(
+    fleet: &mut Fleet,
+    agent: &mut Agent,
+) -> [(&'static str, String); 3] {
+    let (_, machine) = start_using_directory(fleet).await;
+    let verified = agent.cli.json(&["backup", "verify", &agent.cluster]).await;
+    agent.kill();
+    fleet.node_mut(1).kill();
+    let shares = share_flags(&fleet.recovery_shares()).join(" ");
+    let fingerprint = verified["signer"].as_str().expect("a fingerprint");
+    [
+        ("CLUSTER", agent.cluster.clone()),
+        ("FROM", format!("--from {}", machine.url)),
+        ("DECRYPT", format!("{shares} --fingerprint {fingerprint}")),
+    ]
+}
+
 fn share_flags(shares: &[PathBuf]) -> Vec<&str> {
     shares.iter().flat_map(|share| ["--share", text(share)]).collect()
 }

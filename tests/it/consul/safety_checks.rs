@@ -13,7 +13,7 @@ use crate::vault::backup::{back_up_complete, enroll_agent, outcome, restore};
 
 const OVERWRITE: [&str; 3] = ["--to-consul", "--on-conflict", "overwrite"];
 
-async fn enroll(consul: &Consul) -> (SharedFleet, Agent) {
+pub(super) async fn enroll(consul: &Consul) -> (SharedFleet, Agent) {
     enroll_agent(&format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address()))
         .await
 }

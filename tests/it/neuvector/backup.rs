@@ -305,11 +305,14 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
     let point =
         expect_backup("failed encrypted fields are damaged", &["secret-replaced", "damaged"]).await;
-    restore_to_neuvector(&neuvector, &agent, point, &[]).await.assert_refused(
-        "damaged",
-        Code::Damaged,
-        &["registry/quay-hub"],
-    );
+    // The rest of the backup is restored, and the damaged field is named and left empty.
+    change(&neuvector, "group/quay-web", |group| *group = Value::Null).await;
+    let done =
+        restore_to_neuvector(&neuvector, &agent, point, &["--on-conflict", "overwrite"]).await;
+    assert!(done.exit == 6 && done.stdout.contains("/password is damaged"), "{done:?}");
+    let restored = state(&neuvector).await;
+    assert!(restored.contains_key("group/quay-web"));
+    assert_eq!(restored["registry/quay-hub"]["password"], "");
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = field.into()).await;
 
     let soon = json!(std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() + 86_400);

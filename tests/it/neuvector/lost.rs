@@ -9,13 +9,14 @@ use proto_types::Code;
 use serde_json::json;
 use tests::servers::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
 use tests::wait::{until_true, until_with_timeout};
-use tests::{Runbook, text};
+use tests::{Agent, Fleet, Runbook, text};
 
-use crate::kubernetes::backup::{account_with_permissions, items};
+use crate::bucket::reader::lose_coordinators;
+use crate::kubernetes::backup::{account_with_permissions, items, newest};
 use crate::neuvector::backup::{
-    OBJECTS, change, enrol_with, find_finding, restore_to_neuvector, state,
+    OBJECTS, change, enrol_with, find_finding, restore_to_neuvector, state, table,
 };
-use crate::vault::backup::{back_up_complete, enroll_agent, restore};
+use crate::vault::backup::{back_up_complete, enroll_agent, kek_flag, restore};
 
 /// Controllers count as stopped only after 15 s, each start takes seconds, and the test machine may
 /// be busy.
@@ -107,11 +108,12 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     let (kubeconfig, _) =
         account_with_permissions(server, &agent.cli, "restorer", source, &["--restore"]).await;
     let (kek, name, work) =
-        (agent.kek(), format!("{}@{point}", agent.cluster), fleet.scratch("work"));
+        (kek_flag(&agent), format!("{}@{point}", agent.cluster), fleet.scratch("work"));
     let variables = [
         ("CLUSTER", &*agent.cluster),
         ("POINT", &name),
-        ("KEK", text(&kek)),
+        ("DECRYPT", &kek),
+        ("FROM", ""),
         ("KUBECONFIG", text(&kubeconfig)),
         ("WORK", text(&work)),
         ("VOLUME", text(&volume)),
@@ -378,4 +380,47 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
     .await
     .success();
     assert_eq!((state(&new).await, new.controller().await.sessions()), (then, 0));
+}
+
+#[tests::second_tier]
+async fn operations_neuvector_lost_with_the_coordinators() {
+    let test = "operations_neuvector_lost_with_the_coordinators";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let (mut fleet, admin) = (Fleet::start_single().await, neuvector.admin());
+    let tables = format!(
+        "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {admin:?}\n{OBJECTS}{}",
+        table(&neuvector).await
+    );
+    let (work, volume) = (fleet.scratch("work"), fleet.scratch("volume"));
+    let mut agent = Agent::enroll_with(&fleet, "harbour", &work, &tables).await;
+    until_true("the watcher's first backup", async || newest(&agent).await > 0).await;
+    let (point, then) =
+        (format!("harbour@{}", back_up_complete(&agent).await), state(&neuvector).await);
+    let access = lose_coordinators(&mut fleet, &mut agent).await;
+    neuvector.server.delete(STORE_SECRET).await;
+    neuvector.kill().await;
+    neuvector.await_start(2).await;
+
+    let mut variables = vec![
+        ("POINT", &*point),
+        ("KUBECONFIG", text(&admin)),
+        ("WORK", text(&work)),
+        ("VOLUME", text(&volume)),
+    ];
+    variables.extend(access.iter().map(|(name, value)| (*name, value.as_str())));
+    let mut page = Runbook::open(&fleet, "neuvector-lost.md", &[]);
+    for expected in [" complete", "to create", "all equal"] {
+        let printed = page.run(&variables).await;
+        assert!(printed.contains(expected), "{printed}");
+    }
+    assert_eq!(state(&neuvector).await, then);
+
+    neuvector.scale(0).await;
+    neuvector.server.delete(STORE_SECRET).await;
+    page.run(&variables).await;
+    page.run(&variables).await;
+    neuvector.configure_next_start(|next| next.volume = Some(volume.join("config/backup")));
+    neuvector.scale(3).await;
+    assert!(page.run(&variables).await.contains("0 to create, 0 to overwrite"));
+    page.finish();
 }

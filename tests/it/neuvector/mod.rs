@@ -6,3 +6,4 @@ mod lost;
 mod replicas;
 mod resources;
 mod restore;
+mod server_file;

@@ -201,13 +201,13 @@ async fn balance_with_outages(active: String, port: &Port) -> AbortOnDropHandle<
 }
 
 /// Starts a load balancer that picks a node for each connection, in turn.
-async fn balance_connections(nodes: Vec<String>, port: &Port) -> AbortOnDropHandle<()> {
+pub(crate) async fn balance_connections(nodes: Vec<String>, port: &Port) -> AbortOnDropHandle<()> {
     let listener = tokio::net::TcpListener::bind(port.address()).await.expect("a free port");
     AbortOnDropHandle::new(tokio::spawn(async move {
         let mut connections = tokio::task::JoinSet::new();
         for turn in 0_usize.. {
             let Ok((mut client, _)) = listener.accept().await else { return };
-            let node = nodes[turn % nodes.len()].replace("http://", "");
+            let node = nodes[turn % nodes.len()].replace("http://", "").replace("https://", "");
             connections.spawn(async move {
                 let mut server = tokio::net::TcpStream::connect(node).await?;
                 tokio::io::copy_bidirectional(&mut client, &mut server).await

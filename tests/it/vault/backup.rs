@@ -59,6 +59,11 @@ pub(crate) async fn undo(agent: &Agent, report: &Value, flags: &[&str]) -> CliOu
     tests::Cli::finish(command).await
 }
 
+/// Returns the value of a runbook's `DECRYPT` variable for the agent's cluster key.
+pub(crate) fn kek_flag(agent: &Agent) -> String {
+    format!("--kek {}", text(&agent.kek()))
+}
+
 /// Runs a CLI command with the agent's cluster key.
 pub(crate) async fn run_with_kek(agent: &Agent, arguments: &[&str]) -> CliOutput {
     agent.cli.run(&[arguments, &["--kek", text(&agent.kek())]].concat()).await

@@ -16,8 +16,8 @@ use tests::wait::until_true;
 use tests::{Agent, Cli, KubeServer, Runbook, text};
 
 use crate::vault::backup::{
-    assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
-    restore, show,
+    assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, kek_flag,
+    outcome, restore, show,
 };
 
 pub(crate) const PREFIX: &str = "k8s.kubevault.com.demo.vault";
@@ -430,12 +430,14 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     );
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
     put(&server, &binding(&fresh.address(0), prefix, "raft")).await;
-    let (kek, admin, safety) = (agent.kek(), server.kubeconfig("admin"), fleet.scratch("safety"));
+    let (kek, admin, safety) =
+        (kek_flag(&agent), server.kubeconfig("admin"), fleet.scratch("safety"));
     let (point, nodes) = (format!("{}@{point}", agent.cluster), fresh.addresses().join(","));
     let variables = [
         ("CLUSTER", &*agent.cluster),
         ("POINT", &point),
-        ("KEK", text(&kek)),
+        ("DECRYPT", &kek),
+        ("FROM", ""),
         ("KUBECONFIG", text(&admin)),
         ("BINDING", "demo/vault"),
         ("NODES", &nodes),

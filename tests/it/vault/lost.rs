@@ -10,10 +10,14 @@ use tests::host::ports::Port;
 use tests::servers::http_helpers;
 use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::wait::until_true;
-use tests::{KubeServer, Runbook, text};
+use tests::{Agent, Fleet, KubeServer, Runbook, text};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::vault::backup::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, table};
+use crate::bucket::reader::lose_coordinators;
+use crate::vault::access::balance_connections;
+use crate::vault::backup::{
+    back_up_complete, enroll_agent, kek_flag, outcome, restore, run_with_kek, table,
+};
 use crate::vault::kubevault::{
     KEYS, PREFIX, binding, cluster, put, put_all, secret, source, stored_unseal_keys,
 };
@@ -80,12 +84,13 @@ async fn operations_vault_lost_with_auto_unseal_needs_same_key() {
 
     service.call("POST", "transit/keys/north/rotate", json!({})).await;
     let (kek, safety, file) =
-        (agent.kek(), fleet.scratch("safety").join("new"), fresh.path("keys.json"));
+        (kek_flag(&agent), fleet.scratch("safety").join("new"), fresh.path("keys.json"));
     let (point, nodes) = (format!("{}@{point}", agent.cluster), fresh.address(0));
     let variables = [
         ("CLUSTER", &*agent.cluster),
         ("POINT", &point),
-        ("KEK", text(&kek)),
+        ("DECRYPT", &kek),
+        ("FROM", ""),
         ("NODES", &nodes),
         ("SAFETY", text(&safety)),
         ("KEYS", text(&file)),
@@ -180,13 +185,14 @@ async fn operations_vault_lost_after_new_unsealer_initialized() {
     run_unsealer_once(&server, &mut fresh, prefix, new_host).await;
     fresh.wait_for_all_voters().await;
 
-    let (kek, admin) = (agent.kek(), server.kubeconfig("admin"));
+    let (kek, admin) = (kek_flag(&agent), server.kubeconfig("admin"));
     let safety = fleet.scratch("safety").join("does/not/exist");
     let (point, nodes) = (format!("{}@{point}", agent.cluster), fresh.addresses().join(","));
     let variables = [
         ("CLUSTER", &*agent.cluster),
         ("POINT", &point),
-        ("KEK", text(&kek)),
+        ("DECRYPT", &kek),
+        ("FROM", ""),
         ("KUBECONFIG", text(&admin)),
         ("BINDING", "demo/vault"),
         ("NODES", &nodes),
@@ -273,5 +279,48 @@ async fn vault_state_restore_works_behind_per_request_balancer() {
         run_with_kek(&agent, &[&arguments[..], &OVERWRITE].concat()).await.success().json();
     assert_eq!(outcome(&report, "vault.snap"), "overwritten");
     assert_eq!(vault.tap.calls().iter().filter(|call| *call == "POST snapshot").count(), 2);
+    assert_eq!(vault.get("secret/first").await["is"], "there");
+}
+
+#[tests::second_tier]
+async fn operations_vault_lost_with_the_coordinators_and_a_private_ca() {
+    let test = "operations_vault_lost_with_the_coordinators_and_a_private_ca";
+    let plan = VaultClusterOptions { nodes: 3, has_tls: true, ..VaultClusterOptions::default() };
+    let Some(mut vault) = Vault::start(test, plan).await else { return };
+    let (port, mut fleet) = (Port::reserve(), Fleet::start_single().await);
+    let balancer = balance_connections(vault.addresses(), &port).await;
+    let (nodes, balanced) =
+        (format!("{:?}", vault.addresses()), format!("\"https://{}\"", port.address()));
+    let tls = format!("ca = {:?}\nserver_name = \"vault.test\"\n", vault.path("ca.pem"));
+    let tables = table(&vault).await.replace(&nodes, &balanced) + &tls;
+    let mut agent = Agent::enroll_with(&fleet, "harbour", &fleet.scratch("source"), &tables).await;
+    let point = format!("harbour@{}", back_up_complete(&agent).await);
+
+    // A Vault with another CA is refused, and the error names the flag.
+    let plan = VaultClusterOptions { has_tls: true, ..VaultClusterOptions::default() };
+    let other = Vault::empty(test, plan).await.expect("it started once");
+    let done = restore(&agent, 1, &["--to-vault", "--vault-address", &other.address(0)]).await;
+    assert!(done.error().1.contains("--vault-ca"), "{done:?}");
+    drop((other, balancer));
+
+    let access = lose_coordinators(&mut fleet, &mut agent).await;
+    vault.wipe().await;
+    // The certificates do not have the name of a forwarded port.
+    let nodes = vault.addresses().join(",").replace("127.0.0.1", "localhost");
+    let (safety, keys) = (vault.path("safety"), vault.path("keys.json"));
+    let mut variables = vec![
+        ("POINT", &*point),
+        ("NODES", &nodes),
+        ("SAFETY", text(&safety)),
+        ("KEYS", text(&keys)),
+    ];
+    variables.extend(access.iter().map(|(name, value)| (*name, value.as_str())));
+    let mut page = Runbook::open(&fleet, "vault-lost.md", &[]);
+    assert!(page.run(&variables).await.contains(" complete"));
+    let _with_kubevault = page.split(3);
+    for expected in ["1 to create", "3 nodes serving", "1 already equal"] {
+        let printed = page.run(&variables).await;
+        assert!(printed.contains(expected), "{printed}");
+    }
     assert_eq!(vault.get("secret/first").await["is"], "there");
 }

@@ -16,7 +16,7 @@ use tests::wait::until;
 use tests::{Runbook, text};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::vault::backup::{back_up_complete, enroll_agent, policy, restore};
+use crate::vault::backup::{back_up_complete, enroll_agent, kek_flag, policy, restore};
 use crate::vault::kubevault::{PREFIX, binding, cluster, put, put_all, source};
 use crate::vault::lost::transit_seal;
 
@@ -91,14 +91,15 @@ async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> 
     if is_initialized {
         fresh.initialize(5, 3).await;
     }
-    let (kek, safety, keys) = (agent.kek(), fresh.path("safety"), fresh.path("keys.json"));
+    let (kek, safety, keys) = (kek_flag(&agent), fresh.path("safety"), fresh.path("keys.json"));
     let (point, nodes) = (format!("{}@{sequence}", agent.cluster), fresh.addresses().join(","));
     let (token, messages) = (fresh.file("root", &fresh.root), fresh.path("messages"));
     let profile = fresh.file("profile", &format!("exec 2> >(tee {messages:?} >&2)\n"));
     let variables = [
         ("CLUSTER", &*agent.cluster),
         ("POINT", &point),
-        ("KEK", text(&kek)),
+        ("DECRYPT", &kek),
+        ("FROM", ""),
         ("NODES", &nodes),
         ("SAFETY", text(&safety)),
         ("KEYS", text(&keys)),

@@ -1,7 +1,9 @@
 //! Tests of Vault backup and restore.
 
-mod access;
+pub(crate) mod access;
 pub(crate) mod backup;
+mod credentials;
+mod damage;
 mod files;
 mod items;
 mod kubevault;
@@ -10,6 +12,7 @@ mod lost_three_nodes;
 mod preview;
 mod seal;
 mod secrets;
+mod server_file;
 mod slow;
 mod snapshot_verification;
 mod state;

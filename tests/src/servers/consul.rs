@@ -31,6 +31,15 @@ impl Consul {
     ///
     /// Reports the test as skipped and returns `None` if Consul is unavailable.
     pub async fn start(test: &str, is_guarded: bool) -> Option<Self> {
+        Self::start_with(test, is_guarded, |_| {}).await
+    }
+
+    /// Starts a server whose configuration `adjust` has changed.
+    pub async fn start_with(
+        test: &str,
+        is_guarded: bool,
+        adjust: impl FnOnce(&mut Value),
+    ) -> Option<Self> {
         let program = peers::server("consul", VERSION)
             .inspect_err(|reason| crate::skip::skip(test, reason))
             .ok()?;
@@ -49,6 +58,7 @@ impl Consul {
             config["primary_datacenter"] = "dc1".into();
             config["acl"] = json!({"enabled": true, "default_policy": "deny"});
         }
+        adjust(&mut config);
         let file = directory.path().join("consul.json");
         std::fs::write(&file, config.to_string()).expect("a file can be made");
         let mut command = peers::tied_to_stdin(&program);

@@ -76,6 +76,13 @@ impl KeyArgs {
         key_flags(self.key.kek.as_ref(), &self.key.recovery)
     }
 
+    /// Uses this cluster key if no key was given.
+    pub(crate) fn default_to(&mut self, file: Option<PathBuf>) {
+        if self.to_args().is_empty() {
+            self.key.kek = file;
+        }
+    }
+
     /// Reads the given key, or the personal key if there is none.
     pub(crate) fn read(&self, context: &Context) -> Result<PointKey> {
         self.key.read(context)?.map_or_else(|| personal_key(context), Ok)

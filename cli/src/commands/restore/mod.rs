@@ -80,8 +80,8 @@ pub struct RestoreArgs {
     /// Restore only the items of this loss, from its last good backup. `finding list` shows the ID
     #[arg(long, value_name = "ID", conflicts_with_all = ["at", "prune"], help_heading = BACKUP)]
     pub loss: Option<u64>,
-    /// Restore without coordinators, from a bucket (s3://BUCKET/PREFIX), an export file or a
-    /// safety file (see --safety-dir)
+    /// Restore without coordinators, from a bucket (s3://BUCKET/PREFIX), an export file, a safety
+    /// file (see --safety-dir), a Vault or Consul snapshot, or a NeuVector export
     #[arg(long, value_name = "URL|FILE", help_heading = BACKUP)]
     pub from: Option<PathBuf>,
     /// Read the versioned S3 bucket in --from as it was at this time, such as before an attack
@@ -189,6 +189,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     targets::expand_short_names(&mut arguments);
     let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
     // Detect local errors before contacting the coordinators.
+    point::prepare_server_file(&mut arguments, context)?;
     let key = arguments.key.read(context)?;
     loop {
         let request = request(&arguments, names.clone())?;
@@ -415,7 +416,7 @@ mod tests {
          keys-to socket",
         // or a file to read, whose content an error could quote,
         "transform rules vault-ca vault-token-file consul-ca consul-token-file neuvector-ca \
-         neuvector-key-file neuvector-password-file",
+         neuvector-secret neuvector-key-file neuvector-password-file",
         // or a server that would receive the user's credentials.
         "vault-address app-binding consul-address neuvector-address",
     ];

@@ -9,7 +9,7 @@ use neuvector_format::endpoint;
 use point::restore::RestoreTarget;
 use source_http::TlsFiles;
 use source_neuvector::restore::NeuVectorTarget;
-use source_neuvector::{read_api_key, read_password};
+use source_neuvector::{read_api_key, read_password, read_secret};
 
 use super::kubernetes::KubernetesArgs;
 
@@ -40,6 +40,10 @@ pub(super) struct NeuVectorArgs {
     /// CA certificate [default: trust only the certificate in the NeuVector controllers' Secret]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_ca: Option<PathBuf>,
+    /// File with the store Secret (neuvector-store-secret) that decrypts an export [default: from
+    /// the backup]
+    #[arg(long, value_name = "FILE", requires = "to_neuvector")]
+    neuvector_secret: Option<PathBuf>,
     /// File with an admin API key, as NAME:SECRET [default: credentials from the backup]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_key_file: Option<PathBuf>,
@@ -75,6 +79,7 @@ impl NeuVectorArgs {
             namespace: self.neuvector_namespace.clone(),
             addresses: self.neuvector_address.clone(),
             tls: TlsFiles { ca: self.neuvector_ca.clone(), ..TlsFiles::default() },
+            store_secret: self.neuvector_secret.as_deref().map(read_secret).transpose()?,
             key: self.neuvector_key_file.as_deref().map(read_api_key).transpose()?,
             login: password.map(|password| ("admin".to_owned(), password)),
             keeps_sessions: self.keep_sessions,

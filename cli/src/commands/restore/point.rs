@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
+use client::backup::formats::server_file::ServerFile;
 use client::backup::{BackupLocation, PointKey, status_word};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
 use client::restore::{BackupBeforeDeletion, RestoreRequest, before_deletion, before_loss};
@@ -75,6 +76,25 @@ pub(super) async fn selection(
     }
 }
 
+/// Checks the flags if `--from` names a server's own file. That needs no key, but its safety file does.
+pub(super) fn prepare_server_file(arguments: &mut RestoreArgs, context: &Context) -> Result<()> {
+    if arguments.export_file().is_some_and(ServerFile::is_safety_file) {
+        arguments.key.default_to(ServerFile::existing_key_file(&context.session));
+    }
+    if arguments.export_file().and_then(ServerFile::detect).is_none() {
+        return Ok(());
+    }
+    if arguments.partial || arguments.fingerprint.is_some() {
+        let flag = if arguments.partial { "--partial" } else { "--fingerprint" };
+        return Err(Error::usage(format!("{flag} applies only to files that strongroom wrote")));
+    }
+    if arguments.key.to_args().is_empty() {
+        let fallback = arguments.safety_dir.clone().unwrap_or_else(|| ".".into());
+        arguments.key.default_to(Some(ServerFile::key_file(&context.session, &fallback)?));
+    }
+    Ok(())
+}
+
 /// Returns whether a person at a terminal can answer a question.
 fn can_ask(context: &Context) -> bool {
     let screen = &context.screen;
@@ -121,6 +141,17 @@ pub(super) fn describe_point(opened: &OpenedPoint, context: &Context) -> String 
 
 /// Formats the header line with the backup's ID and times.
 fn point_head(info: &PointInfo, safety_file: bool, zone: &TimeZone, now: LogTime) -> String {
+    if info.is_server_file() && !safety_file {
+        return match info.taken_ms.as_millis() {
+            0 => format!("{}, taken at an unknown time\n", info.cluster_name),
+            _ => format!(
+                "{}, taken {} ({} ago)\n",
+                info.cluster_name,
+                datetime::local(info.taken_ms, zone),
+                datetime::age(info.taken_ms, LogTime::max(now, info.taken_ms))
+            ),
+        };
+    }
     let what = if safety_file { "safety file from the restore of" } else { "backup" };
     let mut text = format!(
         "{what} {}@{}, committed {} ({} ago), taken {} by the agent's clock, {}\n",

@@ -4,4 +4,5 @@
 
 pub mod archive;
 pub mod neuvector;
+pub mod server_file;
 pub mod vault;

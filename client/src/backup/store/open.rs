@@ -98,7 +98,8 @@ pub(crate) struct LocatedPoint {
 /// Remedy for an export that is entirely unusable.
 const UNUSABLE_EXPORT_REMEDY: &str = "use another copy of the file, or another backup";
 /// Remedy for a file that is not an export.
-const NOT_AN_EXPORT_REMEDY: &str = "pass a file that `strongroom backup export` wrote";
+const NOT_AN_EXPORT_REMEDY: &str = "pass a file that `strongroom backup export` wrote. `restore` also \
+     accepts Vault and Consul snapshots, and NeuVector exports";
 /// Maximum number of items named in an error. The rest are counted.
 const NAMED_MAX: usize = 20;
 
@@ -207,7 +208,8 @@ pub enum BackupLocation {
         /// The point in time as the user entered it, for error messages.
         at: Option<TimeArgument>,
     },
-    /// An export or a safety file, which needs no coordinator.
+    /// An export or a safety file, which needs no coordinator. A restore also accepts a
+    /// [server's own file](crate::backup::formats::server_file), with a cluster key for its safety file.
     File {
         path: PathBuf,
         /// Accepts a damaged file, and uses its intact items.
@@ -333,6 +335,11 @@ const NO_READ_KEYS: &str = "you have a grant, but have not received this backup'
 const OTHER_KEYS: &str = "pass the cluster key with --kek, or the shares with --shares";
 
 impl LocatedPoint {
+    /// Wraps a backup that belongs to no fleet.
+    pub(crate) fn without_fleet(store: SharedStore) -> Self {
+        Self { store, heads: KnownHeads::default(), repository: None }
+    }
+
     /// Returns the connection to the coordinators, if the backup comes from them.
     fn client(&self) -> Option<&Client> {
         self.repository.as_ref()?.client()

@@ -29,6 +29,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
     pub(super) async fn read(
         point: &'p OpenedPoint,
         request: RestoreOptions,
+        store_secret: Option<&StoreSecret>,
     ) -> Result<Self, RestoreError> {
         let items = &point.manifest().items;
         let named = items.iter().filter(|item| request.choice.matches_name(item));
@@ -54,11 +55,35 @@ impl<'p> NeuVectorRestoreInput<'p> {
             )
         };
         let mut backup = NeuVectorBackup::of_files(&files).ok_or_else(other)?;
+        backup.secret = store_secret.cloned().or(backup.secret);
         let taken = i64::try_from(point.info().taken_ms.as_millis() / 1000).ok();
         let taken = taken.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
         backup.export.header.created_at = taken.unwrap_or_default().to_string();
         let opener = RefCell::new(FieldDecryptor::of(&backup.secret));
-        Ok(Self { point, request, installation, backup, opener, source })
+        let input = Self { point, request, installation, backup, opener, source };
+        if point.info().is_server_file() || store_secret.is_some() {
+            input.require_store_secret().await?;
+        }
+        Ok(input)
+    }
+
+    /// Fails if the user's store Secret is missing, or does not belong to the export.
+    async fn require_store_secret(&self) -> Result<(), RestoreError> {
+        let by_key = self.verdict(&self.backup.export).await.by_key();
+        let Some((number, _)) = by_key.iter().find(|(_, (_, opened))| *opened == 0) else {
+            return Ok(());
+        };
+        let (code, problem) = match &self.backup.secret {
+            _ if self.point.is_safety_file() => return Ok(()),
+            None => (Code::KeyMissing, "which an export does not contain"),
+            Some(_) => (Code::WrongKey, "and the given Secret does not have that key"),
+        };
+        let message = format!(
+            "the export is encrypted with key {number} of NeuVector's store Secret, {problem}"
+        );
+        let remedy = "pass --neuvector-secret with the output of `kubectl get secret -n neuvector \
+                      neuvector-store-secret -o yaml` from the installation that wrote the export";
+        Err(refusal(code, message, remedy))
     }
 
     fn matches(&self, patterns: &Patterns, key: &str) -> bool {
@@ -129,7 +154,8 @@ impl<'p> NeuVectorRestoreInput<'p> {
         };
         // Restoring the safety file needs credentials that work both after this restore and after
         // its own.
-        let NeuVectorBackup { api_key, admin_key, .. } = self.backup.clone();
+        let [api_key, admin_key] = [&self.backup.api_key, &self.backup.admin_key]
+            .map(|key| key.clone().filter(|key| connection.keys_to_send().contains(key)));
         let backup = NeuVectorBackup {
             export,
             secret,

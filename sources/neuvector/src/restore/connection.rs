@@ -91,6 +91,8 @@ pub(super) struct NeuVectorConnection<'t> {
     is_other: bool,
     /// API keys to try, in order of preference.
     pub(super) keys: Vec<ApiKey>,
+    /// Whether the target is the backed-up installation, or is receiving the backup's API keys anyway.
+    pub(super) may_send_backed_up_keys: Cell<bool>,
     /// Version of the controllers that were backed up.
     release: Option<NeuVectorVersion>,
     has_entered: Cell<bool>,
@@ -108,31 +110,8 @@ impl<'t> NeuVectorConnection<'t> {
         let api =
             KubeApi::connect_as(&target.connection, target.restorer == RestoreInitiator::Person)
                 .await?;
-        let (uid, name) = (api.cluster_uid().await?, api.name());
+        let uid = api.cluster_uid().await?;
         let is_other = uid != input.installation.cluster;
-        match &target.into_cluster {
-            Some(named) if named != name => {
-                return Err(KubeRestoreError::OtherName {
-                    expected: named.clone(),
-                    found: name.to_owned(),
-                }
-                .into());
-            }
-            None if is_other => {
-                let message = format!(
-                    "the backup was not taken from cluster {name:?}; nothing was changed. \
-                     NeuVector's vendor advises against this restore: \
-                     {OTHER_CLUSTER_WARNING}. To restore anyway, pass --into-cluster {name}"
-                );
-                return Err(refusal(
-                    Code::WrongCluster,
-                    message,
-                    "a rebuilt cluster also counts as a different cluster",
-                )
-                .with_flags());
-            }
-            _ => {}
-        }
         let known = input.installation.route.clone();
         let ServerEndpoint { ca, server_name, .. } =
             target.tls.apply_to(ServerEndpoint::default()).map_err(with_remedy)?;
@@ -157,7 +136,40 @@ impl<'t> NeuVectorConnection<'t> {
             keys.extend(Some(key.clone()).filter(|key| !keys.contains(key)));
         }
         let cluster = NeuVectorCluster { api, connection: target.connection.clone(), route };
+        let live = cluster.store_secret().await.ok().flatten();
+        let has_backed_up_secret =
+            live.zip(input.backup.secret.as_ref()).is_some_and(|(live, own)| {
+                live.secret.keys().any(|key| own.keys().any(|other| other == key))
+            });
+        // NeuVector's own exports do not record their cluster, so only the Secret identifies it.
+        let is_unknown = input.installation.cluster.is_empty();
+        let is_other = is_other && !(is_unknown && has_backed_up_secret);
+        let name = cluster.api.name();
+        match &target.into_cluster {
+            Some(named) if named != name => {
+                let (expected, found) = (named.clone(), name.to_owned());
+                return Err(KubeRestoreError::OtherName { expected, found }.into());
+            }
+            None if is_other => {
+                let problem = match is_unknown {
+                    true => format!(
+                        "cannot tell whether the export was taken from cluster {name:?}, because \
+                         namespace {} there does not have the export's store Secret",
+                        cluster.route.namespace
+                    ),
+                    false => format!("the backup was not taken from cluster {name:?}"),
+                };
+                let message = format!(
+                    "{problem}; nothing was changed. NeuVector's vendor advises against this \
+                     restore: {OTHER_CLUSTER_WARNING}. To restore anyway, pass --into-cluster {name}"
+                );
+                let remedy = "a rebuilt cluster also counts as a different cluster";
+                return Err(refusal(Code::WrongCluster, message, remedy).with_flags());
+            }
+            _ => {}
+        }
         Ok(Self {
+            may_send_backed_up_keys: Cell::new(!is_other || has_backed_up_secret),
             target,
             cluster,
             uid,
@@ -168,6 +180,14 @@ impl<'t> NeuVectorConnection<'t> {
             has_connected: Cell::default(),
             may_be_importing: Cell::default(),
         })
+    }
+
+    /// Returns the API keys with which a login may be tried.
+    pub(super) fn keys_to_send(&self) -> &[ApiKey] {
+        match self.may_send_backed_up_keys.get() {
+            true => &self.keys,
+            false => self.target.key.as_slice(),
+        }
     }
 
     /// Returns the target's display name.
@@ -225,7 +245,7 @@ impl<'t> NeuVectorConnection<'t> {
         need: RequiredAccess,
     ) -> Result<ControllerLoginState, SnapshotAttemptError> {
         let mut knows_a_key = false;
-        for key in &self.keys {
+        for key in self.keys_to_send() {
             let Some(role) = controller.role_of(key).await? else { continue };
             if need == RequiredAccess::Read || ["admin", "fedAdmin"].contains(&&*role) {
                 return Ok(ControllerLoginState::Open(ControllerSession {

@@ -106,7 +106,7 @@ impl NeuVectorConnection<'_> {
     }
 
     async fn knows_a_key(&self, controller: &Controller) -> bool {
-        for key in &self.keys {
+        for key in self.keys_to_send() {
             match controller.role_of(key).await {
                 Ok(None) => {}
                 found => return found.is_ok(),

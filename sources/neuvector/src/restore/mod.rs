@@ -15,7 +15,7 @@ mod startup;
 use std::time::Duration;
 
 use bundle::Item;
-use neuvector_format::ApiKey;
+use neuvector_format::{ApiKey, StoreSecret};
 use point::opened::OpenedPoint;
 use point::restore::{
     ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
@@ -47,6 +47,8 @@ pub struct NeuVectorTarget {
     pub addresses: Vec<String>,
     /// TLS settings for verifying the controllers.
     pub tls: TlsFiles,
+    /// The store Secret that decrypts the export, in place of the one in the backup.
+    pub store_secret: Option<StoreSecret>,
     /// A currently valid API key, used in addition to those in the backup.
     pub key: Option<ApiKey>,
     /// A currently valid user name and password.
@@ -80,6 +82,7 @@ impl Default for NeuVectorTarget {
             namespace: None,
             addresses: Vec::new(),
             tls: TlsFiles::default(),
+            store_secret: None,
             key: None,
             login: None,
             keeps_sessions: false,
@@ -135,7 +138,8 @@ impl RestoreTarget for NeuVectorTarget {
                 )
                 .with_flags());
             }
-            let input = NeuVectorRestoreInput::read(point, request).await?;
+            let input =
+                NeuVectorRestoreInput::read(point, request, self.store_secret.as_ref()).await?;
             if !is_whole {
                 input.require_a_key()?;
             }

@@ -218,7 +218,7 @@ impl PartialNeuVectorRestore<'_> {
                 &controller_session.controller,
                 &controller_session.by,
                 &reduced,
-                &self.connection.keys,
+                self.connection.keys_to_send(),
                 false,
                 self.connection.target.wait,
             )

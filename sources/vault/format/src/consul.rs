@@ -11,6 +11,10 @@ use crate::{ArchiveError, ContentFingerprint, Product, Snapshot, fingerprint_par
 
 const REGISTRATION: u8 = 0;
 const TOKEN: u8 = 17;
+const BINDING_RULE: u8 = 25;
+const AUTH_METHOD: u8 = 27;
+/// The secret of the anonymous token, which is the same in every cluster.
+pub const ANONYMOUS_TOKEN: &str = "anonymous";
 /// ID of the `global-management` policy.
 const MANAGEMENT: &[u8] = b"00000000-0000-0000-0000-000000000001";
 
@@ -29,11 +33,20 @@ pub struct ConsulSnapshotKvEntry {
     pub is_locked: bool,
 }
 
-/// A summary of the catalog in a Consul snapshot.
+/// A summary of the catalog and the ACL system in a Consul snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct ConsulCatalog {
     /// The IDs of the registered nodes.
     pub node_ids: BTreeSet<String>,
+    /// The datacenter of those nodes.
+    pub datacenter: String,
+    /// The creation time of the anonymous ACL token, in Unix nanoseconds. It identifies an ACL
+    /// system: it is readable without a token, and a restore preserves it.
+    pub acl_created: Option<i128>,
+    /// The names of the ACL auth methods.
+    pub auth_methods: BTreeSet<String>,
+    /// The auth methods that binding rules refer to.
+    pub bound_auth_methods: BTreeSet<String>,
     /// Whether a service other than Consul itself is registered.
     pub has_services: bool,
 }
@@ -116,23 +129,42 @@ impl Snapshot {
         Ok(oldest.map(|(_, secret)| secret))
     }
 
-    /// Summarizes the nodes and services of a Consul snapshot.
+    /// Summarizes the nodes, services and ACL system of a Consul snapshot.
     pub fn consul_catalog(&self) -> Result<ConsulCatalog, ArchiveError> {
         let mut catalog = ConsulCatalog::default();
         self.for_each_record(&mut |record| {
-            if let StateRecord::Other(REGISTRATION, node) = record {
-                // Nodes that are imported from a peer belong to another cluster.
-                let id = bytes(&node, "ID");
-                if !id.is_empty() && bytes(&node, "PeerName").is_empty() {
-                    catalog.node_ids.insert(String::from_utf8_lossy(id).into_owned());
+            let StateRecord::Other(kind, record) = record else { return Ok(()) };
+            let text = |name| String::from_utf8_lossy(bytes(&record, name)).into_owned();
+            match kind {
+                REGISTRATION => {
+                    // Nodes that are imported from a peer belong to another cluster.
+                    if !text("ID").is_empty() && text("PeerName").is_empty() {
+                        catalog.node_ids.insert(text("ID"));
+                        catalog.datacenter = text("Datacenter");
+                    }
+                    let service = field(&record, "Service").map(|it| bytes(it, "Service"));
+                    catalog.has_services |= !matches!(service, None | Some(b"" | b"consul"));
                 }
-                let service = field(&node, "Service").map(|service| bytes(service, "Service"));
-                catalog.has_services |= !matches!(service, None | Some(b"" | b"consul"));
+                TOKEN if bytes(&record, "SecretID") == ANONYMOUS_TOKEN.as_bytes() => {
+                    catalog.acl_created = unix_nanos(bytes(&record, "CreateTime"));
+                }
+                BINDING_RULE => _ = catalog.bound_auth_methods.insert(text("AuthMethod")),
+                AUTH_METHOD => _ = catalog.auth_methods.insert(text("Name")),
+                _ => {}
             }
             Ok(())
         })?;
         Ok(catalog)
     }
+}
+
+/// Decodes a time in Go's binary format: a version, the seconds since the year 1, and nanoseconds.
+fn unix_nanos(encoded: &[u8]) -> Option<i128> {
+    const UNIX_EPOCH: i128 = 62_135_596_800;
+    let (seconds, rest) = encoded.get(1..)?.split_first_chunk()?;
+    let seconds = i128::from(i64::from_be_bytes(*seconds)) - UNIX_EPOCH;
+    (seconds > 0)
+        .then_some(seconds * 1_000_000_000 + i128::from(u32::from_be_bytes(*rest.first_chunk()?)))
 }
 
 fn is_management(token: &Value) -> bool {

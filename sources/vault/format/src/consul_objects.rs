@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rmpv::Value;
 
 use crate::consul::{bytes, field};
-use crate::records::StateRecord;
+use crate::records::{DEPTH_MAX, StateRecord};
 use crate::{ArchiveError, ContentFingerprint, Snapshot, fingerprint_parts};
 
 /// Fields that change without a change in configuration: Raft indexes, which a restore rewrites,
@@ -14,7 +14,6 @@ use crate::{ArchiveError, ContentFingerprint, Snapshot, fingerprint_parts};
 const VOLATILE_FIELDS: [&str; 5] = ["CreateIndex", "ModifyIndex", "Hash", "Status", "Output"];
 /// Fields that distinguish objects with the same name.
 const SCOPE_FIELDS: [&str; 3] = ["PeerName", "Partition", "Namespace"];
-const DEPTH_MAX: usize = 64;
 
 impl Snapshot {
     /// Returns the fingerprints of a Consul snapshot's objects by path, such as

@@ -10,6 +10,8 @@ pub(crate) const ROOT_KEY: &str = "core/hsm/barrier-unseal-keys";
 pub(crate) const CLUSTER: &str = "core/cluster/local/info";
 pub(crate) const CLUSTER_NAME: &str = "core/cluster/local/name";
 pub(crate) const NAMESPACES: &str = "core/namespaces";
+pub(crate) const TOKENS: &str = "sys/token/id/";
+pub(crate) const LEASES: &str = "sys/expire/id/";
 pub(crate) const TABLES: [&str; 4] =
     ["core/mounts", "core/local-mounts", "core/auth", "core/local-auth"];
 
@@ -61,6 +63,7 @@ pub(crate) struct VaultCoreEntries {
     pub(crate) entries: BTreeMap<String, Vec<u8>>,
     pub(crate) versioned: ContentFingerprint,
     data: ContentFingerprint,
+    unleased_tokens: u128,
 }
 
 impl crate::Snapshot {
@@ -68,6 +71,12 @@ impl crate::Snapshot {
     /// It does not cover tokens and leases, which change constantly.
     pub const fn data_fingerprint(&self) -> ContentFingerprint {
         self.core.data
+    }
+
+    /// Returns a value that changes when a token without a lease is created or revoked. The root
+    /// tokens of `operator init` and `operator generate-root` are such tokens.
+    pub const fn root_tokens_fingerprint(&self) -> u128 {
+        self.core.unleased_tokens
     }
 }
 
@@ -86,6 +95,12 @@ impl VaultCoreEntries {
                 key.starts_with("auth/") && key.split('/').nth(2) == Some("secret_id");
             let content = if is_secret_id { &[][..] } else { tag };
             self.data = fingerprint_parts(&[&self.data, key.as_bytes(), content]);
+        }
+        // A token and its lease end with the same hash, so they cancel out. Other leases have
+        // shorter names.
+        let last = key.rsplit('/').next().unwrap_or_default();
+        if last.len() >= 40 && (key.contains(TOKENS) || key.contains(LEASES)) {
+            self.unleased_tokens ^= u128::from_be_bytes(fingerprint_parts(&[last.as_bytes()]));
         }
         let mut parts = key.split('/');
         if parts.next() == Some("logical") && matches!(parts.nth(2), Some("metadata" | "versions"))

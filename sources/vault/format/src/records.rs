@@ -15,7 +15,8 @@ use crate::{ArchiveError, Product};
 /// Maximum size of a record. Servers accept entries of about 1 MiB, but Consul keeps all in-flight
 /// chunked writes in a single record.
 const RECORD_BYTES_MAX: u64 = 64 << 20;
-const DEPTH_MAX: usize = 64;
+/// A service's proxy configuration is arbitrary JSON. The decoder counts each level twice.
+pub(crate) const DEPTH_MAX: usize = 512;
 /// Start of a MessagePack map with the single key `LastIndex`.
 const CONSUL_HEADER: &[u8] = b"\x81\xa9LastIndex";
 const CONSUL_KEY: u8 = 2;

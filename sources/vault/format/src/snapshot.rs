@@ -58,6 +58,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns whether a file starts like a snapshot.
+    pub fn is_detected_in(file: impl Read) -> bool {
+        let mut name = [0; 10];
+        flate2::read::GzDecoder::new(file).read_exact(&mut name).is_ok() && name == *b"meta.json\0"
+    }
+
     /// Validates the archive and its checksums in one pass, without parsing the state. Stops at the
     /// first error.
     pub fn check_archive(from: &mut dyn Read) -> Result<(), ArchiveError> {

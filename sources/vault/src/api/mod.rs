@@ -3,6 +3,7 @@
 
 pub(crate) mod login;
 mod login_backoff;
+pub(crate) mod root_token;
 pub(crate) mod snapshot;
 
 use std::collections::BTreeSet;

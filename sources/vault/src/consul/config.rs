@@ -18,7 +18,7 @@ use super::{finding_kinds, source};
 pub const KIND: SourceKind = SourceKind {
     name: "consul",
     read,
-    source_issues: &[source::NO_GOSSIP_KEY],
+    source_issues: &[source::NO_GOSSIP_KEY, source::OMITS_AUTH_METHODS],
     items: Some(ITEMS),
     document_renderer: Some(&super::document::RENDERER),
     diff_renderer: None,

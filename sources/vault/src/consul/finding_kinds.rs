@@ -7,4 +7,8 @@ proto_types::finding_kinds! {
     GOSSIP_KEY = "source-consul-gossip-key", Warning, ByItself,
         "add keyring = \"read\" to the token's ACL policy. The agent's log shows Consul's \
          response";
+    /// This Consul version leaves ACL auth methods out of its snapshots. The backup has them in a
+    /// separate file. `restore --to-consul` recreates them, but `consul snapshot restore` loses them.
+    AUTH_METHODS = "source-consul-auth-methods", Info, ByItself,
+        "restore with `strongroom restore --to-consul`, or upgrade Consul";
 }

@@ -10,7 +10,8 @@ use source_http::{
 };
 use vault_format::{ArchiveError, Snapshot};
 
-use super::finding_kinds::GOSSIP_KEY;
+use super::auth_methods::AuthMethods;
+use super::finding_kinds::{AUTH_METHODS, GOSSIP_KEY};
 use super::keys::{ConsulKeyFile, path_of, record_of};
 use super::{ConsulConfig, snapshot};
 
@@ -19,6 +20,14 @@ pub(super) const NO_GOSSIP_KEY: SourceIssue = SourceIssue::of_source(&IssueDetai
     "the snapshot is intact, but the agent cannot read the gossip encryption keys",
     Some("cannot read the gossip encryption keys"),
 ));
+
+pub(super) const OMITS_AUTH_METHODS: SourceIssue =
+    SourceIssue::of_source(&IssueDetails::of_source(
+        &AUTH_METHODS,
+        "Consul's snapshots omit ACL auth methods; the backup stores them separately, and only \
+     strongroom restores them",
+        None,
+    ));
 
 pub(super) async fn take(
     name: &str,
@@ -32,13 +41,19 @@ pub(super) async fn take(
     let attempt = async |_| {
         let server = snapshot::connect(&endpoints).await?;
         let (directory, stall) = (opening.state_dir, config.wait_limit.stall);
-        Ok((snapshot::take_consistent(&server, token.as_ref(), directory, stall).await?, server))
+        let snapshot = snapshot::take_consistent(&server, token.as_ref(), directory, stall).await?;
+        Ok((snapshot, AuthMethods::fetch(&server, token.as_ref()).await?, server))
     };
-    let (snapshot, server) =
+    let (snapshot, methods, server) =
         config.wait_limit.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
     let gossip = gossip_keys(&server, token.as_ref()).await;
+    let (read, index) = (snapshot.clone(), snapshot.archive.meta.index);
     let mut taken =
         items(name, endpoints, snapshot, gossip.as_ref().cloned().unwrap_or_default()).await?;
+    methods.add_to(&mut taken);
+    if methods.is_omitted_from(&blocking(move || read.consul_catalog()).await?, index) {
+        taken.add_issue(OMITS_AUTH_METHODS, "the snapshot lacks an auth method that the API lists");
+    }
     token.into_iter().for_each(|token| taken.add_key(TOKEN, token.as_bytes().to_vec().into()));
     if let Err(error) = gossip {
         taken.add_issue(NO_GOSSIP_KEY, error);
@@ -47,7 +62,7 @@ pub(super) async fn take(
 }
 
 /// Builds the backup items from a snapshot.
-pub(super) async fn items(
+pub(crate) async fn items(
     name: &str,
     endpoints: Vec<ServerEndpoint>,
     snapshot: Snapshot,

@@ -10,7 +10,7 @@ use proto_types::count;
 use source_http::SnapshotEntryRecord;
 use vault_format::Product;
 use vault_format::vault::{
-    ConfigItem, KvSecret, KvVersionState, VaultCatalog, VaultMount, VaultOutline,
+    ConfigItem, DamagedEntry, KvSecret, KvVersionState, VaultCatalog, VaultMount, VaultOutline,
 };
 
 /// Secrets count toward a mass loss, grouped by mount. A secret whose newest version is deleted counts as deleted.
@@ -116,13 +116,22 @@ fn mount_record(mount: &VaultMount) -> SnapshotEntryRecord {
     SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None }
 }
 
-/// Returns the records of all mounts, secrets and configuration items, with their Vault paths.
+/// Returns the record of a damaged entry. A secret with a damaged version has a record of its own.
+fn damage_record(entry: &DamagedEntry) -> (&str, SnapshotEntryRecord) {
+    let path = entry.path.as_deref().filter(|_| entry.version.is_none()).unwrap_or(&entry.key);
+    let (about, mark) = (format!("damaged entry: {entry}"), Default::default());
+    (path, SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None })
+}
+
+/// Returns the records of all mounts, secrets, configuration items and damaged entries, with their
+/// Vault paths.
 pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, SnapshotEntryRecord)> {
     let mounts = catalog.mounts.iter().map(|mount| (mount.path.as_str(), mount_record(mount)));
     let items = catalog.config_items.iter();
     mounts
         .chain(items.map(|(path, item)| (path.as_str(), config_item_record(item))))
         .chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), secret_record(secret))))
+        .chain(catalog.damaged.iter().map(damage_record))
 }
 
 #[cfg(test)]

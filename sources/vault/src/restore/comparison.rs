@@ -109,6 +109,9 @@ pub(super) fn is_same_data(backup: &InspectedSnapshot, now: &InspectedSnapshot) 
     let is_readable =
         |of: &InspectedSnapshot| of.opened.as_ref().is_some_and(|of| of.catalog.unopened == 0);
     let data = |of: &InspectedSnapshot| of.outline.snapshot().data_fingerprint();
+    let damaged =
+        |of: &InspectedSnapshot| Vec::from_iter(of.damaged().iter().map(|it| it.key.clone()));
     (is_readable(backup) && is_readable(now) || data(backup) == data(now))
+        && damaged(backup) == damaged(now)
         && changes(backup, now).is_none_or(|changes| changes.is_empty())
 }

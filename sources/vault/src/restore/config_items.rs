@@ -12,7 +12,7 @@ use vault_format::vault::{
     ConfigFields, ConfigItem, ConfigItemKind, IdentityAlias, config_changes, normalize_role,
 };
 
-use super::kv::{KvClient, MODIFIED};
+use super::kv::{self, KvClient, MODIFIED};
 
 /// For each kind of group member: its field in a backup, and in Vault's API.
 const MEMBERS: [(ConfigItemKind, &str, &str); 2] = [
@@ -317,6 +317,9 @@ impl PlannedConfigItem {
             Err(error) if error.is_forbidden() => {
                 let cause = "the token lacks read permission on this item, sys/auth or identity/";
                 (line(RestoreAction::Refused, cause), None)
+            }
+            Err(error) if kv::is_damaged(&error) => {
+                (line(RestoreAction::Refused, kv::DAMAGED), None)
             }
             decided => decided?,
         };

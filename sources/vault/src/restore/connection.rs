@@ -229,6 +229,14 @@ async fn nodes(
     if addresses.is_empty() && vault.app_binding.is_none() {
         addresses = origin.vault.iter().map(|endpoint| endpoint.address.clone()).collect();
     }
+    if cluster.is_none() && addresses.iter().all(String::is_empty) {
+        let remedy = "pass --vault-address or --app-binding, or set VAULT_ADDR";
+        return Err(refusal(
+            Code::InvalidArgument,
+            "the file does not record Vault's address",
+            remedy,
+        ));
+    }
     let mut endpoint = origin.vault.iter().find(is_named).cloned().unwrap_or_default();
     if let Some(cluster) = cluster {
         let (own, tls) = (cluster.binding.endpoint.clone(), cluster.binding.tls_secret.as_deref());
@@ -243,7 +251,11 @@ async fn nodes(
             addresses = pods.into_iter().flatten().chain([endpoint.address.clone()]).collect();
         }
     }
-    Ok(VaultEndpoints::new(&vault.tls.apply_to(endpoint)?, &addresses, cluster))
+    let mut nodes = VaultEndpoints::new(&vault.tls.apply_to(endpoint)?, &addresses, cluster);
+    for endpoint in nodes.endpoints.iter_mut().filter(|_| vault.tls.ca.is_none()) {
+        *endpoint = endpoint.clone().with_recorded_trust(&origin.vault).await;
+    }
+    Ok(nodes)
 }
 
 #[cfg(test)]

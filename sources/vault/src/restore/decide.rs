@@ -31,6 +31,8 @@ pub(super) struct LiveKvSecret {
     /// Whether the engine returns every number as the nearest float, regardless of the stored
     /// value.
     pub(super) is_rounded: bool,
+    /// Whether Vault cannot decrypt the stored value. `data` is then `None`.
+    pub(super) is_damaged: bool,
 }
 
 /// Returns `data` with every number converted to the nearest float.
@@ -191,6 +193,7 @@ pub(super) fn decide(
             let oldest = secret.versions.iter().find(|of| of.data.is_some()).map(|of| of.number);
             SecretRestoreDecision { oldest, ..only(RestoreAction::Create, reason) }
         }
+        (None, _) if live.is_damaged => only(RestoreAction::Create, "damaged in Vault"),
         (None, 0) => only(RestoreAction::Create, "missing"),
         (None, _) => only(RestoreAction::Create, "the latest version is deleted"),
         (Some(_), _) => {

@@ -70,6 +70,8 @@ struct KvSecretSettings {
     delete_version_after: String,
     #[serde(default)]
     metadata_cas_required: bool,
+    #[serde(default)]
+    current_version: u64,
     custom_metadata: Option<BTreeMap<String, String>>,
 }
 
@@ -88,7 +90,7 @@ pub(super) struct KvSecretLocation {
 }
 
 impl KvSecretLocation {
-    fn api_path(&self, what: &str) -> String {
+    pub(super) fn api_path(&self, what: &str) -> String {
         match self.is_versioned {
             true => format!("{}{what}/{}", self.mount, self.path),
             false => format!("{}{}", self.mount, self.path),
@@ -125,6 +127,15 @@ impl KvSecretSettings {
 
 fn mentions(error: &ServerError, text: &str) -> bool {
     matches!(error, ServerError::Refused { message, .. } if message.contains(text))
+}
+
+/// The reason for refusing an item that cannot be replaced through the API.
+pub(super) const DAMAGED: &str =
+    "Vault cannot decrypt the live item; delete it there and retry, or restore the full state";
+
+/// Returns whether Vault failed to decrypt one of its storage entries.
+pub(super) fn is_damaged(error: &ServerError) -> bool {
+    mentions(error, "decryption failed")
 }
 
 /// Returns whether a new mount is still being set up, or has not reached this node yet.
@@ -251,19 +262,19 @@ impl KvClient {
 
     pub(super) async fn read(&self, place: &KvSecretLocation) -> Result<LiveKvSecret, ServerError> {
         let answer = self.get(&place.api_path("data")).await?;
+        let mut live = LiveKvSecret { is_rounded: place.is_versioned, ..LiveKvSecret::default() };
         // A deleted version also returns 404, but the body has its version number.
         let found = match (answer.is_not_found(), place.is_versioned) {
-            (true, true) => answer.body::<KvResponse<KvVersionedData>>().ok(),
-            (true, false) => None,
-            (false, true) => Some(answer.json()?),
-            (false, false) => {
-                return Ok(LiveKvSecret {
-                    data: Some(answer.json::<KvResponse<_>>()?.data),
-                    ..LiveKvSecret::default()
-                });
-            }
+            (true, true) => Ok(answer.body::<KvResponse<KvVersionedData>>().ok()),
+            (true, false) => Ok(None),
+            (false, true) => answer.json().map(Some),
+            (false, false) => answer.json().map(|KvResponse { data }| {
+                live.data = Some(data);
+                None
+            }),
         };
-        let mut live = LiveKvSecret { is_rounded: place.is_versioned, ..LiveKvSecret::default() };
+        live.is_damaged = found.as_ref().is_err_and(is_damaged);
+        let found = if live.is_damaged { None } else { found? };
         if let Some(KvResponse { data: KvVersionedData { data, metadata } }) = found {
             (live.current, live.data) = (metadata.version, data);
             live.custom_metadata = metadata.custom_metadata.unwrap_or_default();
@@ -273,6 +284,9 @@ impl KvClient {
             if !answer.status.is_client_error() {
                 let KvResponse::<KvSecretSettings> { data } = answer.json()?;
                 live.keeping = Some(data.keeping());
+                if live.is_damaged {
+                    live.current = data.current_version;
+                }
                 live.custom_metadata = data.custom_metadata.unwrap_or_default();
             }
         }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use source_http::{
     ServerClient, SnapshotAttemptError, SnapshotRetryPolicy, Token, blocking, refusal,
 };
-use vault_format::vault::{DecryptedVault, VaultOutline};
+use vault_format::vault::{DamagedEntry, DecryptedVault, VaultOutline};
 
 use super::super::api::{
     FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration, snapshot,
@@ -29,8 +29,8 @@ pub(super) struct InspectedSnapshot {
 }
 
 impl InspectedSnapshot {
-    /// Tries to decrypt a snapshot. Wrong keys are not an error, but a snapshot that fails to
-    /// decrypt with its own keys is.
+    /// Tries to decrypt a snapshot. Wrong keys and damaged entries are not errors, but a snapshot
+    /// that is unusable as a whole is.
     pub(super) async fn of(
         outline: VaultOutline,
         connection: &VaultConnection,
@@ -41,6 +41,11 @@ impl InspectedSnapshot {
             opened => Ok(Self { opened: opened.ok(), outline }),
         })
         .await
+    }
+
+    /// Returns the entries that are known to be damaged.
+    pub(super) fn damaged(&self) -> &[DamagedEntry] {
+        self.opened.as_ref().map_or(&[], |opened| &opened.catalog.damaged)
     }
 
     /// Returns whether a node belongs to the Vault of this backed-up snapshot, if that is known.

@@ -20,14 +20,15 @@ use source_http::{
     unusable_snapshot,
 };
 use vault_format::vault::{
-    ConfigItem, ConfigItemKind, KvSecret, KvSecretVersion, KvSettings, KvVersionState, VaultMount,
+    ConfigItem, ConfigItemKind, DamagedEntry, KvSecret, KvSecretVersion, KvSettings,
+    KvVersionState, VaultMount,
 };
 use zeroize::Zeroizing;
 
 use super::config_items::{self, PlannedConfigItem};
 use super::connection::{VaultConnection, is_same_vault};
 use super::decide::{KvWrite, LiveKvSecret, SecretRestoreDecision, decide};
-use super::kv::{KvClient, KvSecretLocation, KvWriteError, LiveMountState, MODIFIED};
+use super::kv::{self, KvClient, KvSecretLocation, KvWriteError, LiveMountState, MODIFIED};
 use super::{KIND, VaultTarget, unsupported};
 use crate::{api, records};
 
@@ -43,6 +44,12 @@ struct SelectedSecrets {
     secrets: BTreeMap<String, KvSecret>,
     #[serde(default)]
     config_items: BTreeMap<String, ConfigItem>,
+    /// Plan lines for the selected items that are damaged.
+    #[serde(skip)]
+    damaged: Vec<ServerPlanEntry>,
+    /// Names the other damaged entries.
+    #[serde(skip)]
+    warning: Option<String>,
 }
 
 struct PlannedSecret {
@@ -67,11 +74,13 @@ pub(super) struct VaultSecretsRestore<'p> {
     lines: Vec<(ServerPlanEntry, Option<String>)>,
     secrets: Vec<PlannedSecret>,
     config_items: Vec<PlannedConfigItem>,
+    warning: Option<String>,
 }
 
 async fn read_selected_secrets(
     source: &BackedUpSource<'_>,
     connection: &VaultConnection,
+    version: Option<u64>,
 ) -> Result<SelectedSecrets, RestoreError> {
     let outline = source
         .snapshot()
@@ -102,13 +111,43 @@ async fn read_selected_secrets(
         let remedy = "pass its unseal keys with --vault-keys, or select only other paths";
         return Err(refusal(Code::KeyMissing, plain(&message), remedy));
     }
-    let paths = opened.catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
-    let paths: Vec<String> = paths.cloned().collect();
+    let catalog = &opened.catalog;
+    let paths = catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
+    let paths: Vec<String> =
+        paths.filter(|path| catalog.damage_of(path, version).is_none()).cloned().collect();
+    let is_wanted = |entry: &&DamagedEntry| match (&entry.path, &entry.mount) {
+        (Some(path), _) => {
+            is_chosen(path.as_bytes())
+                && catalog.damage_of(path, version).is_some_and(|it| it.version == entry.version)
+        }
+        // It may be any item of its mount.
+        (None, mount) => mount.iter().any(|mount| is_chosen(format!("{mount}?").as_bytes())),
+    };
+    let (wanted, others): (Vec<_>, Vec<_>) = catalog.damaged.iter().partition(is_wanted);
+    let reason = "damaged in this backup; restore it from an earlier one";
+    let line = |entry: &DamagedEntry| {
+        let path = entry.path.clone().unwrap_or_else(|| entry.to_string());
+        ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, reason)
+    };
+    let damaged = wanted.into_iter().map(line).collect();
+    let warning = (!others.is_empty()).then(|| {
+        format!(
+            "these entries are damaged in the backup, and are not restored: {}",
+            DamagedEntry::list(others)
+        )
+    });
     blocking(move || {
         let secrets = opened.secrets(paths.iter().map(String::as_str));
         let (cluster_id, mounts) = (opened.catalog.cluster_id, opened.catalog.mounts);
         let config_items = opened.catalog.config_items;
-        secrets.map(|secrets| SelectedSecrets { cluster_id, mounts, secrets, config_items })
+        secrets.map(|secrets| SelectedSecrets {
+            cluster_id,
+            mounts,
+            secrets,
+            config_items,
+            damaged,
+            warning,
+        })
     })
     .await
     .map_err(unusable_snapshot)
@@ -141,7 +180,7 @@ pub(super) async fn plan<'p>(
                 "upgrade strongroom",
             )
         })?,
-        None => read_selected_secrets(&source, &connection).await?,
+        None => read_selected_secrets(&source, &connection, vault.version).await?,
     };
     let is_chosen = source.path_filter();
     chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
@@ -201,6 +240,7 @@ pub(super) async fn plan<'p>(
                 Err(error) if error.is_forbidden() => {
                     unfit = Some("the token lacks read permission".to_owned())
                 }
+                Err(error) if kv::is_damaged(&error) => unfit = Some(kv::DAMAGED.to_owned()),
                 Err(error) => return Err(error),
             },
             Some(LiveMountState::Unfit(cause)) => unfit = Some(cause.clone()),
@@ -224,9 +264,14 @@ pub(super) async fn plan<'p>(
     }
     let config_items = stream::iter(items).map(|item| PlannedConfigItem::plan(&kv, item, policy));
     let config_items: Vec<_> = config_items.buffered(CALLS_AT_ONCE).try_collect().await?;
+    lines.extend(chosen.damaged.into_iter().map(|line| (line, None)));
     if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {
         if let Some(line) = skipped.first() {
             return Err(unsupported::error(line));
+        }
+        if let Some(warning) = chosen.warning.filter(|_| unnamed.is_empty()) {
+            let message = format!("no intact item matches; {warning}");
+            return Err(refusal(Code::Damaged, plain(&message), "choose an earlier backup"));
         }
         let (path, item) = unnamed.first().ok_or(RestoreError::NothingMatches)?;
         let message = format!("{path} is {}", config_items::selection_hint(path, item));
@@ -249,6 +294,7 @@ pub(super) async fn plan<'p>(
         lines,
         secrets,
         config_items,
+        warning: chosen.warning,
     })
 }
 
@@ -315,7 +361,8 @@ impl VaultSecretsRestore<'_> {
             taken.add_record(path.as_str(), records::config_item_record(item));
         }
         let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
-        let kept = SelectedSecrets { cluster_id, mounts, secrets, config_items };
+        let kept =
+            SelectedSecrets { cluster_id, mounts, secrets, config_items, ..Default::default() };
         taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
         if self.is_own {
             taken.add_key(KEYS, self.connection.of_point.bytes());
@@ -343,6 +390,10 @@ impl VaultSecretsRestore<'_> {
             let now = self.kv.read(place).await.map_err(|error| error.to_string())?;
             if !now.has_data(live.data.as_deref()) {
                 return Err(MODIFIED.to_owned());
+            }
+            // Vault reads a secret before it overwrites it.
+            if now.is_damaged {
+                self.kv.delete_path(&place.api_path("data")).await.map_err(|it| it.to_string())?;
             }
         }
         let is_replay = decision.oldest.is_some();
@@ -457,6 +508,10 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         Box::pin(
             async move { Ok(self.all_lines().filter_map(ServerPlanEntry::difference).collect()) },
         )
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warning.iter().cloned().collect()
     }
 
     fn logs_writes(&self) -> bool {

@@ -121,7 +121,8 @@ impl Vault {
         made["root_token"].as_str().expect("a root token").clone_into(&mut self.root);
         self.unseal(0).await;
         for node in 1..self.nodes.len() {
-            let join = json!({"leader_api_addr": self.address(0)});
+            let ca = std::fs::read_to_string(self.path("ca.pem")).unwrap_or_default();
+            let join = json!({"leader_api_addr": self.address(0), "leader_ca_cert": ca});
             until_true("the node joins", async || {
                 self.request(node, "POST", "sys/storage/raft/join", "", &join)
                     .await
@@ -363,6 +364,15 @@ impl Vault {
         self.nodes[node].process.iter_mut().for_each(|process| process.signal(signal));
     }
 
+    /// Destroys the storage of all nodes, and starts them again with the same certificates.
+    pub async fn wipe(&mut self) {
+        (0..self.nodes.len()).for_each(|node| self.kill(node));
+        for node in 0..self.nodes.len() {
+            std::fs::remove_dir_all(self.path(&format!("node-{node}"))).expect("it has storage");
+            self.start_node(node).await;
+        }
+    }
+
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].process.take().into_iter().for_each(Process::kill);
@@ -377,7 +387,7 @@ impl Drop for Vault {
 
 /// Writes a CA and a server certificate for `vault.test` and, for the tests' client, loopback.
 /// Returns the CA certificate.
-fn certify(directory: &Path) -> String {
+pub fn certify(directory: &Path) -> String {
     let mut ca = rcgen::CertificateParams::default();
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     ca.distinguished_name.push(rcgen::DnType::CommonName, "the tests' CA");

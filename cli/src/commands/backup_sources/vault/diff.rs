@@ -29,7 +29,7 @@ pub struct DiffArgs {
 }
 
 pub(super) fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
-    let [old, new] = arguments.keys.open([&arguments.old, &arguments.new])?;
+    let [old, new] = arguments.keys.open([&arguments.old, &arguments.new], context)?;
     let folder = arguments.path.as_deref().unwrap_or_default();
     let view =
         vault::diff((&arguments.old, &old), (&arguments.new, &new), folder, arguments.show_values)?;

@@ -42,9 +42,16 @@ pub(super) fn format_value(value: &RawValue) -> String {
 }
 
 pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
-    let [opened] = arguments.keys.open([&arguments.file])?;
+    let [opened] = arguments.keys.open([&arguments.file], context)?;
     let (catalog, screen) = (&opened.catalog, &context.screen);
     let path = resolve_path(catalog, &arguments.path);
+    if let Some(entry) = catalog.damage_of(&path, arguments.version) {
+        return Err(Error::new(
+            Code::Damaged,
+            plain(&format!("{entry} is damaged in this snapshot")),
+        )
+        .with_remedy("read it from an earlier snapshot"));
+    }
     if let Some(item) = catalog.config_items.get(&path) {
         return show_config_item(&path, item, arguments, context);
     }

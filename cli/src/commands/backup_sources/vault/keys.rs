@@ -9,11 +9,14 @@ use client::{Error, Result};
 use point::text::escape;
 use proto_types::Code;
 use source_vault::read_keys;
-use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
+use vault_format::vault::{
+    DamagedEntry, DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline,
+};
 use vault_format::{ArchiveError, Product};
 use zeroize::Zeroizing;
 
 use super::seal::SealArgs;
+use crate::context::Context;
 use crate::terminal::share_entry::{MAX_INVALID_ENTRIES, NoEchoGuard};
 
 const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \
@@ -52,6 +55,12 @@ pub(super) fn decrypt_error(path: &Path) -> impl Fn(VaultDecryptError) -> Error 
         Error::new(error.code(), format!("{}: {error}", escape::path(path)))
             .with_remedy(error.remedy())
     }
+}
+
+/// Names the damaged entries of the snapshot at `path`.
+pub(super) fn damage_message(path: &Path, damaged: &[DamagedEntry]) -> String {
+    let names = escape::plain(&DamagedEntry::list(damaged));
+    format!("{} has damaged entries, which cannot be decrypted: {names}", escape::path(path))
 }
 
 impl KeyArgs {
@@ -94,7 +103,11 @@ impl KeyArgs {
     }
 
     /// Decrypts each file. Keys entered for one file are also tried on the following files.
-    pub(super) fn open<const N: usize>(&self, paths: [&Path; N]) -> Result<[DecryptedVault; N]> {
+    pub(super) fn open<const N: usize>(
+        &self,
+        paths: [&Path; N],
+        context: &Context,
+    ) -> Result<[DecryptedVault; N]> {
         let outlines = paths.iter().map(|path| self.outline(path)).collect::<Result<Vec<_>>>()?;
         let mut keys = self.read(&outlines)?;
         let mut opened = Vec::new();
@@ -105,7 +118,11 @@ impl KeyArgs {
             {
                 keys.extend(prompt_for_keys(path, &outline)?);
             }
-            opened.push(outline.open(&keys).map_err(decrypt_error(path))?);
+            let vault = outline.open(&keys).map_err(decrypt_error(path))?;
+            if !vault.catalog.damaged.is_empty() {
+                context.screen.warn(&damage_message(path, &vault.catalog.damaged));
+            }
+            opened.push(vault);
         }
         opened.try_into().map_err(|_| {
             Error::new(

@@ -102,7 +102,7 @@ pub(super) fn resolve_path(catalog: &VaultCatalog, typed: &str) -> String {
 }
 
 pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let [opened] = arguments.keys.open([&arguments.file])?;
+    let [opened] = arguments.keys.open([&arguments.file], context)?;
     let catalog = &opened.catalog;
     let path = resolve_path(catalog, arguments.path.as_deref().unwrap_or_default());
     let secrets = catalog.secrets.iter().filter(|(name, _)| is_within(name.as_bytes(), &path));

@@ -4,14 +4,14 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::Result;
 use client::backup::formats::archive::flaw_to_error;
+use client::{Error, Result};
 use point::text::escape::plain;
-use proto_types::count;
+use proto_types::{Code, count};
 use serde::Serialize;
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
 
-use super::keys::{KeyArgs, decrypt_error};
+use super::keys::{KeyArgs, damage_message, decrypt_error};
 use crate::commands::backup_sources::snapshot_summary::{ArchiveView, labeled_rows};
 use crate::context::Context;
 
@@ -84,6 +84,10 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
         .then(|| outline.open(&given))
         .transpose()
         .map_err(decrypt_error(file))?;
+    if let Some(opened) = opened.as_ref().filter(|it| !it.catalog.damaged.is_empty()) {
+        return Err(Error::new(Code::Damaged, damage_message(file, &opened.catalog.damaged))
+            .with_remedy("the other entries can be read and restored; take the damaged ones from an earlier snapshot"));
+    }
     let reason = match &opened {
         Some(opened) => (opened.catalog.unopened > 0)
             .then(|| "a namespace has its own seal: pass its unseal keys with --keys".to_owned()),

@@ -41,6 +41,21 @@ pub(crate) fn text_of(bytes: &[u8]) -> Result<(String, Option<&'static str>), Ne
     Ok((proto_types::file_text(&bytes).ok_or_else(other)?, remark))
 }
 
+/// Returns whether the first bytes of a file look like an export in any of these containers.
+pub(crate) fn is_export(head: &[u8]) -> bool {
+    let mut text = Vec::new();
+    // The bytes before the end of `head` are enough.
+    let _ = MultiGzDecoder::new(head).take(1024).read_to_end(&mut text);
+    if text.is_empty() {
+        text.extend(head.iter().take(1024));
+    }
+    // Without its zero bytes, UTF-16 reads as ASCII.
+    text.retain(|byte| *byte != 0);
+    let text = String::from_utf8_lossy(&text);
+    let is_multipart = boundary(text.as_bytes()).is_some() && text.contains("\nContent-");
+    is_multipart || text.lines().next().is_some_and(|header| header.contains("\"kv_version\""))
+}
+
 fn decompress(bytes: &[u8]) -> Result<Vec<u8>, NeuVectorFileError> {
     let mut text = Vec::new();
     match MultiGzDecoder::new(bytes).take(BYTES_MAX + 1).read_to_end(&mut text) {

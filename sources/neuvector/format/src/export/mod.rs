@@ -6,7 +6,7 @@ pub(crate) mod order;
 pub(crate) mod version;
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{Read, Write};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -98,6 +98,21 @@ impl Export {
         let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::from_iter(remark) };
         export.add_lines(rest, 2)?;
         Ok(export)
+    }
+
+    /// Returns whether a file starts like an export.
+    pub fn is_detected_in(file: impl Read) -> bool {
+        let mut head = Vec::new();
+        file.take(4096).read_to_end(&mut head).is_ok() && container::is_export(&head)
+    }
+
+    /// Empties an encrypted field.
+    pub fn clear(&mut self, field: &crate::EncryptedField) {
+        let mut value = self.value(&field.key);
+        if let Some(text) = value.pointer_mut(&field.pointer) {
+            *text = "".into();
+            self.pairs.insert(field.key.clone(), value.to_string());
+        }
     }
 
     /// Builds an export from the files of a controller volume, keyed by file name.

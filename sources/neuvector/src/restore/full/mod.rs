@@ -7,7 +7,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use neuvector_format::{Export, ExportPair, KeyComparison, OF_RESOURCE, endpoint};
+use neuvector_format::{EncryptedField, Export, ExportPair, KeyComparison, OF_RESOURCE, endpoint};
 use point::history::HistoryItemFilter;
 use point::opened::OpenedPoint;
 use point::restore::{
@@ -48,6 +48,8 @@ pub(in super::super) struct FullNeuVectorRestore<'p> {
     lines: Vec<ServerPlanEntry>,
     objects: Vec<ServerPlanEntry>,
     warnings: Vec<String>,
+    /// The damaged fields, which are imported without a value.
+    cleared: Vec<EncryptedField>,
     /// Whether the cluster has no NeuVector custom resources.
     lacks_resources: bool,
     /// The later backup whose custom resources an interrupted restore did not finish.
@@ -394,6 +396,7 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
         run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
+            self.connection.may_send_backed_up_keys.set(true);
             match &mut self.found {
                 LiveControllerState::Unseen => self.inspect_controllers().await?,
                 // Export again, because the user may have spent a long time reviewing the plan.
@@ -427,6 +430,19 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
     fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
             let mut report = std::mem::take(&mut self.report);
+            report.items.extend(self.cleared.iter().map(|field| {
+                let line = ServerPlanEntry::new(
+                    &endpoint::path_of(&field.key),
+                    "key",
+                    RestoreAction::Create,
+                    "",
+                );
+                let note = format!(
+                    "{} is damaged in the backup and was left empty; enter it again in the console",
+                    field.pointer
+                );
+                line.report_with(ItemOutcome::Failed, note)
+            }));
             if let Some(keys) = &self.input.backup.secret {
                 let live =
                     self.connection.secret().await?.map(|live| live.secret).unwrap_or_default();

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use neuvector_format::{
-    ApiKeyStatus, Export, ExportPair, FieldDecryptError, ImportSideEffect, KeyComparison, endpoint,
-    has_password,
+    ApiKeyStatus, EncryptedField, Export, ExportPair, FieldDecryptError, ImportSideEffect,
+    KeyComparison, endpoint, has_password,
 };
 use point::restore::{ConflictPolicy, RestoreAction, RestoreError, TargetReport};
 use proto_types::Code;
@@ -30,11 +30,18 @@ const FIRST_START_DEFAULTS: [&str; 5] =
     ["pwd_profile", "dlp_rule", "waf_rule", "compliance", "vulnerability"];
 
 pub(in super::super) async fn plan<'p>(
-    input: NeuVectorRestoreInput<'p>,
+    mut input: NeuVectorRestoreInput<'p>,
     connection: NeuVectorConnection<'p>,
 ) -> Result<FullNeuVectorRestore<'p>, RestoreError> {
-    require_complete_backup(&input).await?;
+    let cleared = require_complete_backup(&input).await?;
     let mut warnings = connection.warnings();
+    for field in &cleared {
+        input.backup.export.clear(field);
+        warnings.push(format!(
+            "field {} of {} is damaged in the backup, and will be empty after the restore",
+            field.pointer, field.key
+        ));
+    }
     warnings.extend(check_access_after_import(&input, &connection)?);
     let (pods, live_secret) = (connection.pods().await?, connection.secret().await?);
     input.add_live_keys(live_secret.as_ref().map(|live| &live.secret));
@@ -142,6 +149,7 @@ pub(in super::super) async fn plan<'p>(
         lines,
         objects,
         warnings,
+        cleared,
         lacks_resources,
         pending,
         resource_policy,
@@ -157,12 +165,19 @@ pub(in super::super) async fn plan<'p>(
     Ok(whole)
 }
 
-/// Refuses an incomplete or damaged backup. An import purges keys that its file lacks, and stores
-/// an undecryptable field as if it were the password.
-async fn require_complete_backup(input: &NeuVectorRestoreInput<'_>) -> Result<(), RestoreError> {
+/// Refuses a backup that is incomplete or has the wrong keys, because an import purges the keys that
+/// its file lacks. Returns the damaged fields, which an import would store as if they were passwords.
+async fn require_complete_backup(
+    input: &NeuVectorRestoreInput<'_>,
+) -> Result<Vec<EncryptedField>, RestoreError> {
     let verdict = input.verdict(&input.backup.export).await;
-    let remedy = "choose a complete backup from `strongroom backup list`, or restore part of this one with \
-     --include";
+    let remedy = match input.point.info().is_server_file() {
+        true => "use another export, or restore part of this one with --include",
+        false => {
+            "choose a complete backup from `strongroom backup list`, or restore part of this one with \
+             --include"
+        }
+    };
     if !verdict.lacking.is_empty() {
         let message = format!(
             "the backup has no keys for {}, so an import would delete the live ones",
@@ -170,19 +185,26 @@ async fn require_complete_backup(input: &NeuVectorRestoreInput<'_>) -> Result<()
         );
         return Err(refusal(Code::Partial, message, remedy));
     }
-    match verdict
-        .undecryptable_fields()
-        .find(|(_, failure)| *failure != FieldDecryptError::OtherBuild)
-    {
-        Some((field, failure)) => {
+    let (by_key, mut damaged) = (verdict.by_key(), Vec::new());
+    for (field, failure) in verdict.undecryptable_fields() {
+        let is_damaged = match failure {
+            FieldDecryptError::OtherBuild => continue,
+            FieldDecryptError::Wrapped | FieldDecryptError::Malformed => true,
+            // If most of a key's fields fail, another Secret may still decrypt them.
+            FieldDecryptError::WrongKey(key) | FieldDecryptError::KeyMissing(key) => {
+                by_key.get(&key).is_some_and(|(all, opened)| opened * 2 >= *all)
+            }
+        };
+        if !is_damaged {
             let message = format!(
                 "field {} of {} in the backup is unusable: {failure}",
                 field.pointer, field.key
             );
-            Err(refusal(Code::Damaged, message, remedy))
+            return Err(refusal(Code::Damaged, message, remedy));
         }
-        None => Ok(()),
+        damaged.push(field.clone());
     }
+    Ok(damaged)
 }
 
 /// Refuses an import that no available credential could verify, and warns about one that could not

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::barrier::{SealWrappedValue, VaultPlaintext};
 use super::config_item::{ConfigItem, ConfigItemReader};
+use super::damage::DamagedEntry;
 use super::inventory::VaultInventory;
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::kv;
@@ -16,6 +17,7 @@ use super::metadata::VaultOutline;
 use super::mounts::{self, VaultMount, split_namespace};
 use super::namespaces::NamespaceBarriers;
 use super::secret::{KvSecret, KvSecretVersion, KvVersionState};
+use super::tokens::VaultTokens;
 use super::unseal::{UnsealOutcome, VaultDecryptError};
 use crate::core_entries::{AUDIT_TABLES, CLUSTER};
 use crate::{ArchiveError, ContentFingerprint, fingerprint_parts};
@@ -36,6 +38,11 @@ pub struct VaultCatalog {
     pub opened: u64,
     /// Number of entries skipped because their namespace is sealed.
     pub unopened: u64,
+    /// The entries that cannot be decrypted although their keys are available.
+    pub damaged: Vec<DamagedEntry>,
+    /// All tokens if the snapshot was opened with its inventory, and otherwise only the provided
+    /// root token.
+    pub tokens: VaultTokens,
     /// Paths of the namespaces that have their own seal, and whose keys were not provided.
     pub sealed_namespaces: Vec<String>,
     /// Log files of the file audit devices.
@@ -47,6 +54,13 @@ pub struct VaultCatalog {
 }
 
 impl VaultCatalog {
+    /// Returns the damaged entry that holds an item, or a secret's `version` or else its newest.
+    pub fn damage_of(&self, path: &str, version: Option<u64>) -> Option<&DamagedEntry> {
+        let version = version.or(self.secrets.get(path).map(|secret| secret.current));
+        let mut entries = self.damaged.iter().filter(|entry| entry.path.as_deref() == Some(path));
+        entries.find(|entry| entry.version.is_none() || entry.version == version)
+    }
+
     /// Returns the sealed namespace that contains `path`, if any.
     pub fn sealed_namespace_of(&self, path: &str) -> Option<&str> {
         let path = format!("{path}/");
@@ -83,7 +97,8 @@ impl VaultOutline {
 
     /// Decrypts the keyring, the sealed checksums and every entry.
     ///
-    /// Fails if the keys are wrong, or if any data cannot be decrypted with the correct keys.
+    /// Fails if the keys are wrong, or if the checksums do not match. Entries that cannot be
+    /// decrypted are listed in [`VaultCatalog::damaged`].
     pub fn open(&self, keys: &UnsealKeySet) -> Result<DecryptedVault, VaultDecryptError> {
         self.decrypt(keys, false)
     }
@@ -119,11 +134,20 @@ impl VaultOutline {
             VaultCatalogBuilder::new(mounts::read(&self.core, &barrier)?, archive.taken);
         reading.inventory =
             with_inventory.then(|| VaultInventory::new(&barrier.namespaces, archive.taken));
+        if !with_inventory {
+            reading.catalog.tokens =
+                VaultTokens::only(keys.root_token.as_ref().map_or("", |it| it));
+        }
         self.for_each_entry(&mut |key, value| {
             if barrier.is_sealed(key) {
                 reading.catalog.unopened += 1;
-            } else if barrier.is_encrypted(key, value) {
-                reading.add(key, &barrier.open(key, value).ok_or(UNDECRYPTABLE_ENTRY)?)?;
+            } else if barrier.is_encrypted(key, value)
+                && barrier.open(key, value).is_none_or(|plain| reading.add(key, &plain).is_err())
+            {
+                let catalog = &mut reading.catalog;
+                let place = mount_of(&reading.by_storage, key);
+                let place = place.map(|(at, name)| (&catalog.mounts[at], name));
+                catalog.damaged.push(DamagedEntry::new(key, place));
             }
             Ok(())
         })?;
@@ -169,6 +193,14 @@ fn add_secret(inventory: &mut Option<VaultInventory>, path: &str, content: &[u8]
     }
 }
 
+/// Returns the index of the mount that stores `key`, and the entry's name within it.
+fn mount_of<'k>(by_storage: &HashMap<String, usize>, key: &'k str) -> Option<(usize, &'k str)> {
+    let (folder, rest) = split_namespace(key);
+    let (end, _) = rest.match_indices('/').nth(1)?;
+    let (storage, name) = key.split_at(folder.len() + end + 1);
+    Some((*by_storage.get(storage)?, name))
+}
+
 impl VaultCatalogBuilder {
     fn new(mounts: Vec<VaultMount>, taken: u64) -> Self {
         let by_storage =
@@ -193,18 +225,15 @@ impl VaultCatalogBuilder {
         if let Some(inventory) = &mut self.inventory {
             inventory.add_setting(key, plain);
         }
+        self.catalog.tokens.add(key, plain);
         let VaultCatalog { mounts, secrets, opened, cluster_id, .. } = &mut self.catalog;
         *opened += 1;
         if key == CLUSTER {
             let info: serde_json::Value = serde_json::from_slice(plain).unwrap_or_default();
             *cluster_id = info["id"].as_str().map(str::to_owned);
         }
-        let (folder, rest) = split_namespace(key);
-        let Some((end, _)) = rest.match_indices('/').nth(1) else { return Ok(()) };
-        let (storage, name) = key.split_at(folder.len() + end + 1);
-        let Some(mount) = self.by_storage.get(storage).map(|at| &mut mounts[*at]) else {
-            return Ok(());
-        };
+        let Some((at, name)) = mount_of(&self.by_storage, key) else { return Ok(()) };
+        let mount = &mut mounts[at];
         mount.entries += 1;
         self.config_items.add(mount, name, plain);
         match (mount.kv_version, name.strip_prefix(&mount.inner)) {
@@ -255,9 +284,25 @@ impl VaultCatalogBuilder {
     }
 
     fn finish(mut self) -> (VaultCatalog, VaultInventory, HashMap<String, VaultPlaintext>) {
-        let versioned =
-            self.catalog.secrets.iter_mut().filter(|(_, secret)| secret.kv_version == 2);
-        for (path, secret) in versioned {
+        let VaultCatalog { mounts, secrets, damaged, .. } = &mut self.catalog;
+        let by_key: HashMap<String, usize> =
+            (0..).zip(&*damaged).map(|(at, entry)| (entry.key.clone(), at)).collect();
+        // Names the damaged entry that makes a version unreadable. Without the salt, that is every version.
+        let mut blame = |mount: &str, name: &str, path: &String, version: u64| {
+            let mount = mounts.iter().find(|it| it.path == mount)?;
+            let find = |name| by_key.get(&format!("{}{}{name}", mount.storage, mount.inner));
+            let (at, is_salt) =
+                find(name).map(|at| (*at, false)).or(find("salt").map(|at| (*at, true)))?;
+            let (path, version) = (Some(path.clone()), Some(version));
+            let named = DamagedEntry { path, version, ..damaged[at].clone() };
+            if is_salt {
+                damaged.push(named)
+            } else {
+                damaged[at] = named
+            }
+            Some(())
+        };
+        for (path, secret) in secrets.iter_mut().filter(|(_, secret)| secret.kv_version == 2) {
             let salt = self.salts.get(&secret.mount).map_or(&[][..], |salt| salt);
             let mut values = Vec::with_capacity(secret.versions.len());
             for version in &mut secret.versions {
@@ -269,8 +314,12 @@ impl VaultCatalogBuilder {
                     Some(value) if version.state != KvVersionState::Destroyed => {
                         values.push(*value)
                     }
+                    Some(_) | None if version.state == KvVersionState::Destroyed => {}
                     // Permanently deleting a secret deletes its versions first.
-                    Some(_) | None => version.state = KvVersionState::Destroyed,
+                    Some(_) | None => {
+                        blame(&secret.mount, &name, path, version.number);
+                        version.state = KvVersionState::Destroyed;
+                    }
                 }
             }
             add_secret(&mut self.inventory, path, values.as_flattened());

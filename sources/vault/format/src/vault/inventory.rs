@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::barrier::VaultPlaintext;
-use super::catalog::VaultCatalog;
+use super::catalog::{DecryptedVault, VaultCatalog};
 use super::config_item::ConfigItemKind;
 use super::mounts::{self, VaultMount, split_namespace};
 use super::namespaces::Namespace;
-use super::roles;
+use super::{roles, tokens};
 use crate::core_entries::{AUDIT_TABLES, is_canary, is_setting};
 use crate::{ContentFingerprint, fingerprint_parts};
 
@@ -82,6 +82,19 @@ pub struct InventoryItem {
     pub is_routine: bool,
     /// Unix time from which Vault may remove the item.
     expires: Option<u64>,
+    /// The credential that becomes valid again if a restore has this effect on the item.
+    revives: Option<(RestoreEffect, RevivedCredential)>,
+}
+
+/// A credential that was revoked or used up after a snapshot, and that restoring it makes valid again.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+pub struct RevivedCredential {
+    /// `certificate`, `secret ID` or `token`.
+    pub kind: &'static str,
+    /// The serial number or accessor with which it can be revoked again.
+    pub name: String,
+    /// Path of the mount that issued it.
+    pub mount: String,
 }
 
 /// The effect of a full restore on one item.
@@ -110,7 +123,7 @@ pub struct VaultInventory {
     taken: u64,
 }
 
-fn api_name(engine: &str, name: &str) -> String {
+pub(super) fn api_name(engine: &str, name: &str) -> String {
     let mut folders = API_FOLDERS.iter().filter(|(of, ..)| *of == engine);
     let renamed =
         folders.find_map(|(_, from, to)| Some(format!("{to}{}", name.strip_prefix(from)?)));
@@ -122,13 +135,6 @@ fn json_without(plain: &[u8], fields: &[&str]) -> Option<Vec<u8>> {
     let mut object: BTreeMap<String, Value> = serde_json::from_slice(plain).ok()?;
     object.retain(|name, _| !fields.contains(&name.as_str()));
     serde_json::to_vec(&object).ok()
-}
-
-fn secret_id_expiry(plain: &[u8]) -> Option<u64> {
-    let entry: Value = serde_json::from_slice(plain).ok()?;
-    let time: prost_types::Timestamp = entry["expiration_time"].as_str()?.parse().ok()?;
-    // A secret ID that does not expire has the year 1.
-    u64::try_from(time.seconds).ok()
 }
 
 impl VaultInventory {
@@ -188,12 +194,25 @@ impl VaultInventory {
         if is_skipped {
             return;
         }
+        let mut revives = None;
+        let credential = |kind, name| RevivedCredential { kind, name, mount: mount.path.clone() };
         let (stable, expires) = match engine {
-            // A login counts down the remaining uses.
-            "approle" if name.starts_with("secret_id") => (
-                json_without(plain, &["secret_id_num_uses", "last_updated_time"]),
-                secret_id_expiry(plain),
-            ),
+            "approle" if name.starts_with("secret_id") => {
+                let entry: Value = serde_json::from_slice(plain).unwrap_or_default();
+                let accessor = entry["secret_id_accessor"].as_str().unwrap_or_default();
+                let credential = credential("secret ID", format!("accessor {accessor}"));
+                revives = Some((RestoreEffect::Create, credential));
+                (
+                    // A login counts down the remaining uses.
+                    json_without(plain, &["secret_id_num_uses", "last_updated_time"]),
+                    entry["expiration_time"].as_str().and_then(tokens::expiry),
+                )
+            }
+            "pki" if let Some(serial) = name.strip_prefix("revoked/") => {
+                let name = format!("serial {}", serial.replace('-', ":"));
+                revives = Some((RestoreEffect::Delete, credential("certificate", name)));
+                (None, None)
+            }
             "identity" if name.starts_with("oidc_tokens/named_keys/") => {
                 let rotated = ["key_ring", "signing_key", "next_signing_key", "next_rotation"];
                 (json_without(plain, &rotated), None)
@@ -204,7 +223,7 @@ impl VaultInventory {
         };
         let path = format!("{}{}", mount.path, api_name(engine, name));
         let item = self.add(path, &format!("{engine} entry"), stable.as_deref().unwrap_or(plain));
-        (item.is_routine, item.expires) = (is_in(&ROUTINE), expires);
+        (item.is_routine, item.expires, item.revives) = (is_in(&ROUTINE), expires, revives);
     }
 
     /// Adds the mounts and the configuration items.
@@ -254,6 +273,29 @@ impl VaultInventory {
             changes.push(InventoryChange { path, effect, item });
         }
         changes
+    }
+}
+
+impl DecryptedVault {
+    /// Returns the credentials that restoring this snapshot makes valid again in `live`, a later state
+    /// of the same Vault. Both must have their inventory.
+    pub fn revived_credentials(&self, live: &Self) -> Vec<RevivedCredential> {
+        let changes = self.inventory.changes_to(&live.inventory).into_iter();
+        let of_engines = changes.filter_map(|change| {
+            let (effect, credential) = change.item.revives.as_ref()?;
+            // A CA that was created after the snapshot disappears with its revocations.
+            let is_restored = self.inventory.items.contains_key(&credential.mount);
+            (*effect == change.effect && is_restored).then(|| credential.clone())
+        });
+        let tokens = self.catalog.tokens.revoked_in(&live.catalog.tokens, live.inventory.taken);
+        let tokens = tokens.into_iter().map(|name| RevivedCredential {
+            kind: "token",
+            name: name.to_owned(),
+            mount: "auth/token/".to_owned(),
+        });
+        let mut all: Vec<RevivedCredential> = of_engines.chain(tokens).collect();
+        all.sort();
+        all
     }
 }
 

@@ -8,6 +8,7 @@ mod barrier;
 mod catalog;
 mod changes;
 mod config_item;
+mod damage;
 mod identity;
 mod inventory;
 mod keys;
@@ -18,18 +19,23 @@ mod namespaces;
 mod roles;
 mod seal_key;
 mod secret;
+mod tokens;
 mod unseal;
 
 pub use barrier::SealWrappedValue;
 pub use catalog::{DecryptedVault, VaultCatalog};
 pub use changes::{FieldChange, changes, field_changes, is_same};
 pub use config_item::{ConfigFields, ConfigItem, ConfigItemKind, config_changes, is_unset};
+pub use damage::DamagedEntry;
 pub use identity::IdentityAlias;
-pub use inventory::{InventoryChange, InventoryItem, RestoreEffect, VaultInventory};
+pub use inventory::{
+    InventoryChange, InventoryItem, RestoreEffect, RevivedCredential, VaultInventory,
+};
 pub use keys::{UnsealKeyParseError, UnsealKeySet, UnsealKeyShare};
 pub use metadata::{VaultOutline, VaultSealConfig};
 pub use mounts::VaultMount;
 pub use roles::normalize_role;
 pub use seal_key::{SealError, SealKey};
 pub use secret::{KvSecret, KvSecretVersion, KvSettings, KvVersionState};
+pub use tokens::VaultTokens;
 pub use unseal::VaultDecryptError;

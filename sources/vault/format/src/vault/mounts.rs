@@ -165,13 +165,13 @@ pub(super) fn read(
     for (key, value) in core.iter().filter(|(key, _)| !barrier.is_sealed(key)) {
         let (_, name) = split_namespace(key);
         let is_in = |folder: &str| name.strip_prefix(folder).is_some_and(|n| n.starts_with('/'));
-        let open = || {
-            barrier.open(key, value).ok_or(ArchiveError::Damaged("an entry cannot be decrypted"))
-        };
-        if let Some(table) = TABLES.into_iter().find(|table| name == *table || is_in(table)) {
+        // The catalog reports a damaged table.
+        if let Some(table) = TABLES.into_iter().find(|table| name == *table || is_in(table))
+            && let Some(plain) = barrier.open(key, value)
+        {
             let found = match name == table {
-                true => json::<MountTable>(&open()?)?.entries.unwrap_or_default(),
-                false => vec![json::<MountTableEntry>(&open()?)?],
+                true => json::<MountTable>(&plain)?.entries.unwrap_or_default(),
+                false => vec![json::<MountTableEntry>(&plain)?],
             };
             entries.extend(found.into_iter().map(|entry| (table.ends_with("auth"), entry)));
         }

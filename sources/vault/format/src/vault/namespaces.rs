@@ -13,7 +13,7 @@ use super::metadata::VaultSealConfig;
 use super::mounts::{self, split_namespace};
 use super::unseal::{SealedKeyring, VaultDecryptError};
 use crate::ArchiveError;
-use crate::core_entries::{KEYRING, NAMESPACES, SEAL_CONFIG};
+use crate::core_entries::{KEYRING, NAMESPACES, SEAL_CONFIG, TABLES};
 
 #[derive(Deserialize)]
 pub(super) struct Namespace {
@@ -60,8 +60,8 @@ impl NamespaceBarriers {
             let records = format!("{parent}{NAMESPACES}/");
             let children = core.range(records.clone()..);
             for (key, value) in children.take_while(|(key, _)| key.starts_with(&records)) {
-                let record = all.open(key, value);
-                let record = record.ok_or(ArchiveError::Damaged("an entry cannot be decrypted"))?;
+                // The catalog reports a damaged record.
+                let Some(record) = all.open(key, value) else { continue };
                 // Vault Enterprise stores namespaces in an undocumented format.
                 let Ok(namespace) = mounts::json::<Namespace>(&record) else { continue };
                 let prefix = format!("namespaces/{}/", namespace.uuid);
@@ -122,13 +122,22 @@ impl NamespaceBarriers {
         self.barrier_of(key).is_none()
     }
 
-    /// Returns whether the entry must decrypt with its namespace's keyring. Outside the listed
-    /// prefixes, Vault stores a few plaintext entries that vary by version.
+    /// Returns whether the entry must decrypt with its namespace's keyring. The entries that Vault
+    /// stores unencrypted vary by version, so they are recognized by their content.
     pub(super) fn is_encrypted(&self, key: &str, value: &[u8]) -> bool {
         let name = split_namespace(key).1;
-        ![KEYRING, SEAL_CONFIG].contains(&name)
-            && (["logical/", "auth/", "sys/"].iter().any(|folder| name.starts_with(folder))
-                || self.barrier_of(key).is_some_and(|barrier| barrier.has_key_for(key, value)))
+        let is_in = |folders: &[&str]| folders.iter().any(|folder| name.starts_with(folder));
+        // Consul's UI stores a folder as an empty key.
+        if [KEYRING, SEAL_CONFIG].contains(&name) || name.ends_with('/') && value.is_empty() {
+            false
+        } else if is_in(&["logical/", "auth/", NAMESPACES]) || is_in(&TABLES) {
+            true
+        } else if is_in(&["sys/"]) {
+            // Unlike a header, this test also detects ciphertext whose first bytes are damaged.
+            !str::from_utf8(value).is_ok_and(|text| !text.is_empty() && !text.contains('\0'))
+        } else {
+            self.barrier_of(key).is_some_and(|barrier| barrier.has_key_for(key, value))
+        }
     }
 
     pub(super) fn open(&self, key: &str, value: &[u8]) -> Option<VaultPlaintext> {

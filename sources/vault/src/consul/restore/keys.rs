@@ -1,7 +1,5 @@
 //! Restores selected KV entries to a running Consul, with their flags, using check-and-set.
 
-use std::collections::BTreeSet;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures::future::LocalBoxFuture;
@@ -15,15 +13,16 @@ use point::restore::{
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use source_http::{
-    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotOrigin, SnapshotSource, blocking,
-    refusal, unusable_snapshot,
+    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotOrigin, SnapshotSource, Token,
+    blocking, refusal, unusable_snapshot,
 };
-use vault_format::consul::ConsulSnapshotKvEntry;
+use vault_format::Snapshot;
+use vault_format::consul::{ConsulCatalog, ConsulSnapshotKvEntry};
 use zeroize::Zeroizing;
 
 use super::super::keys::{ConsulKeyFile, FOLDER, path_of, record_of};
 use super::safety_checks::{VAULT_KEYRING, VAULT_LOCK, vault_prefix};
-use super::{ConsulConnection, KIND};
+use super::{ConsulConnection, KIND, identity};
 
 /// The file that a safety file contains instead of a snapshot: KV entries in the format of Consul's
 /// API.
@@ -87,7 +86,7 @@ fn is_url_safe(key: &ConsulSnapshotKvEntry) -> bool {
     name.strip_suffix('/').unwrap_or(name).split('/').all(|part| !["", ".", ".."].contains(&part))
 }
 
-async fn read(
+pub(super) async fn read(
     consul: &ConsulConnection,
     path: &str,
 ) -> Result<Option<ConsulSnapshotKvEntry>, ServerError> {
@@ -99,22 +98,6 @@ async fn read(
     Ok(answer.json::<Vec<ConsulKvEntry>>()?.into_iter().find_map(ConsulKvEntry::into_key))
 }
 
-/// Returns the IDs of the nodes that the token may see.
-async fn live_node_ids(consul: &ConsulConnection) -> Result<BTreeSet<String>, ServerError> {
-    #[derive(Deserialize)]
-    struct CatalogNode {
-        #[serde(rename = "ID")]
-        id: String,
-    }
-    match consul.server.get("catalog/nodes", consul.token.as_ref()).await?.json() {
-        Err(error) if error.is_forbidden() => Ok(BTreeSet::new()),
-        Err(error) => Err(error),
-        Ok::<Vec<CatalogNode>, _>(nodes) => {
-            Ok(nodes.into_iter().map(|node| node.id).filter(|id| !id.is_empty()).collect())
-        }
-    }
-}
-
 /// Returns whether `error` concerns only the requested key name, rather than the whole server.
 /// Some Consul versions respond with 500 in both cases.
 async fn is_name_rejected(consul: &ConsulConnection, error: &ServerError) -> bool {
@@ -122,44 +105,63 @@ async fn is_name_rejected(consul: &ConsulConnection, error: &ServerError) -> boo
         && read(consul, "kv/strongroom").await.err().is_none_or(|error| error.is_forbidden())
 }
 
-/// Plans the restore of the selected keys. `kept` holds the entries from a safety file, if one is
-/// being restored.
+/// Plans the restore of the selected keys of a safety file.
+pub(super) async fn plan_saved<'p>(
+    source: BackedUpSource<'p>,
+    consul: ConsulConnection,
+    saved: &[u8],
+) -> Result<ConsulKeysRestore<'p>, RestoreError> {
+    let entries: Vec<ConsulKvEntry> = serde_json::from_slice(saved).map_err(|_| {
+        refusal(
+            Code::UnsupportedVersion,
+            "the saved Consul keys have an unsupported format",
+            "upgrade strongroom",
+        )
+    })?;
+    let (keys, is_chosen) =
+        (entries.into_iter().filter_map(ConsulKvEntry::into_key), source.path_filter());
+    let chosen = keys.filter(|key| is_chosen(&path_of(key))).collect();
+    plan_keys(source, consul, chosen, Vec::new()).await
+}
+
+/// Plans the restore of the selected keys of a snapshot.
 pub(super) async fn plan<'p>(
     source: BackedUpSource<'p>,
     consul: ConsulConnection,
-    kept: Option<Zeroizing<Vec<u8>>>,
+    snapshot: Snapshot,
+    catalog: &ConsulCatalog,
 ) -> Result<ConsulKeysRestore<'p>, RestoreError> {
-    let chooser = source.path_filter();
-    let is_chosen = move |key: &ConsulSnapshotKvEntry| chooser(&path_of(key));
-    let (chosen, vault_prefixes): (Vec<ConsulSnapshotKvEntry>, Vec<String>) = match kept {
-        Some(bytes) => {
-            let entries: Vec<ConsulKvEntry> = serde_json::from_slice(&bytes).map_err(|_| {
-                refusal(
-                    Code::UnsupportedVersion,
-                    "the saved Consul keys have an unsupported format",
-                    "upgrade strongroom",
-                )
-            })?;
-            let keys = entries.into_iter().filter_map(ConsulKvEntry::into_key);
-            (keys.filter(is_chosen).collect(), Vec::new())
-        }
-        None => {
-            let snapshot = source.snapshot().await?;
-            let (chosen, prefixes, catalog) = blocking(move || {
-                let (mut chosen, mut prefixes) = (Vec::new(), Vec::new());
-                snapshot.consul(&mut |key| {
-                    prefixes.extend(vault_prefix(&key.name, VAULT_KEYRING));
-                    chosen.extend(Some(key).filter(&is_chosen));
-                })?;
-                snapshot.consul_catalog().map(|catalog| (chosen, prefixes, catalog))
-            })
-            .await
-            .map_err(unusable_snapshot)?;
-            let (address, live) = (consul.server.address(), live_node_ids(&consul).await?);
-            consul.overrides.require_same_cluster(address, &catalog.node_ids, &live)?;
-            (chosen, prefixes)
-        }
-    };
+    let (read, is_chosen) = (snapshot.clone(), source.path_filter());
+    let (chosen, prefixes, object) = blocking(move || {
+        let (mut chosen, mut prefixes) = (Vec::new(), Vec::new());
+        read.consul(&mut |key| {
+            prefixes.extend(vault_prefix(&key.name, VAULT_KEYRING));
+            chosen.extend(Some(key).filter(|key| is_chosen(&path_of(key))));
+        })?;
+        let objects = if chosen.is_empty() { read.consul_objects()? } else { Default::default() };
+        Ok((chosen, prefixes, objects.into_keys().find(|path| is_chosen(path.as_bytes()))))
+    })
+    .await
+    .map_err(unusable_snapshot)?;
+    if let Some(path) = object {
+        let message =
+            format!("cannot restore {path} individually: only KV entries can be selected");
+        let remedy = "omit --include to replace all of Consul's data, and preview that with --diff; or \
+                      restore the backup into a spare Consul and copy the object from there";
+        return Err(refusal(Code::InvalidArgument, point::text::escape::plain(&message), remedy));
+    }
+    let live = identity::live_nodes(&consul).await?;
+    identity::require_same_cluster(&consul, (&snapshot, catalog), &live).await?;
+    plan_keys(source, consul, chosen, prefixes).await
+}
+
+/// Compares keys with the live ones. `vault_prefixes` are the folders that hold a Vault's storage.
+async fn plan_keys<'p>(
+    source: BackedUpSource<'p>,
+    consul: ConsulConnection,
+    chosen: Vec<ConsulSnapshotKvEntry>,
+    vault_prefixes: Vec<String>,
+) -> Result<ConsulKeysRestore<'p>, RestoreError> {
     if chosen.is_empty() {
         return Err(RestoreError::NothingMatches);
     }
@@ -198,9 +200,13 @@ pub(super) async fn plan<'p>(
                     ..line(ServerPlanEntry::by_policy(source.request.on_conflict), "differs")
                 }
             }
-            Err(error) if error.is_forbidden() => {
-                line(RestoreAction::Refused, "the token lacks read permission")
-            }
+            Err(error) if error.is_forbidden() => line(
+                RestoreAction::Refused,
+                match consul.token {
+                    Some(_) => "the token lacks read permission",
+                    None => "a token is needed: set CONSUL_HTTP_TOKEN or pass --consul-token-file",
+                },
+            ),
             Err(error) if is_name_rejected(&consul, error).await => {
                 line(RestoreAction::Refused, &format!("Consul rejects the key name: {error}"))
             }
@@ -223,7 +229,10 @@ impl ConsulKeysRestore<'_> {
         keys.iter().for_each(|key| taken.add_record(path_of(key), record_of(key)));
         let entries: Vec<ConsulKvEntry> = keys.into_iter().map(ConsulKvEntry::of).collect();
         taken.add_key(KV_FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
-        let acl_bootstrap_token = self.consul.backup_tokens.first().map(|token| token.to_string());
+        // An undo sends this token without an identity check, so it must be one that the server knows.
+        let ConsulConnection { backup_tokens, has_backed_up_acls, token, .. } = &self.consul;
+        let is_known = |it: &&Token| *has_backed_up_acls || token.as_ref() == Some(it);
+        let acl_bootstrap_token = backup_tokens.iter().find(is_known).map(|it| it.to_string());
         taken.add_key(KEYS, ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes());
         taken
     }

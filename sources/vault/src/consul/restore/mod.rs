@@ -1,6 +1,7 @@
 //! The Consul restore target. Selected keys are written through the KV API. Without a selection,
 //! the snapshot replaces Consul's whole state.
 
+mod identity;
 mod keys;
 mod safety_checks;
 mod snapshot_restore;
@@ -13,8 +14,10 @@ use point::restore::{
 };
 use proto_types::Code;
 use source_http::{
-    BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, TlsFiles, Token, refusal,
+    BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, TlsFiles, Token, blocking,
+    refusal, unusable_snapshot,
 };
+use vault_format::consul::ConsulCatalog;
 use zeroize::Zeroizing;
 
 pub use self::safety_checks::ConsulOverrides;
@@ -28,7 +31,7 @@ pub struct ConsulTarget {
     pub address: Option<String>,
     /// TLS settings for the connection.
     pub tls: TlsFiles,
-    /// ACL token. If `None`, a token from the backup is used.
+    /// ACL token. If `None`, the cluster that was backed up gets a token from the backup.
     pub token: Option<Zeroizing<String>>,
     /// The checks to skip.
     pub overrides: ConsulOverrides,
@@ -45,13 +48,20 @@ struct ConsulConnection {
     token: Option<Token>,
     /// The tokens stored in the backup.
     backup_tokens: Vec<Token>,
+    /// Whether the cluster has the ACL system that issued those tokens, so that it may receive them.
+    has_backed_up_acls: bool,
     overrides: ConsulOverrides,
 }
 
 impl ConsulTarget {
-    async fn connect(&self, source: &BackedUpSource<'_>) -> Result<ConsulConnection, RestoreError> {
+    async fn reach(&self, source: &BackedUpSource<'_>) -> Result<ServerClient, RestoreError> {
         let known = &source.origin.consul;
         let endpoints = match &self.address {
+            None if source.point.info().is_server_file() && !source.point.is_safety_file() => {
+                let message = "the file does not record Consul's address";
+                let remedy = "pass --consul-address, or set CONSUL_HTTP_ADDR";
+                return Err(refusal(Code::InvalidArgument, message, remedy));
+            }
             None => known.clone(),
             Some(address) => {
                 let named = ServerEndpoint::default().at(address);
@@ -61,7 +71,20 @@ impl ConsulTarget {
         };
         let endpoints: Result<Vec<_>, _> =
             endpoints.into_iter().map(|of| self.tls.apply_to(of)).collect();
-        let server = snapshot::connect(&endpoints?).await?;
+        let mut endpoints = endpoints?;
+        if let ([named], Some(_), None) = (&mut endpoints[..], &self.address, &self.tls.ca) {
+            *named = named.clone().with_recorded_trust(known).await;
+        }
+        Ok(snapshot::connect(&endpoints).await?)
+    }
+
+    /// Chooses the token. `catalog` is that of the backup's snapshot, if it has one.
+    async fn log_in(
+        &self,
+        server: ServerClient,
+        source: &BackedUpSource<'_>,
+        catalog: Option<&ConsulCatalog>,
+    ) -> Result<ConsulConnection, RestoreError> {
         let file = source
             .file(KEYS)
             .await?
@@ -70,18 +93,32 @@ impl ConsulTarget {
         let backup_tokens: Vec<Token> =
             bootstrap.into_iter().chain(source.token().await?).collect();
         let mut token = self.token.clone();
-        for candidate in backup_tokens.iter().filter(|_| self.token.is_none()) {
+        let backed_up = catalog.and_then(|catalog| catalog.acl_created);
+        let has_backed_up_acls =
+            backed_up.is_some() && identity::acl_created(&server).await? == backed_up;
+        // A safety file has the tokens that its restore used with the server at its address.
+        let is_undo = source.point.is_safety_file()
+            && source.origin.consul.iter().any(|it| it.address == server.address());
+        let may_send = self.token.is_none() && (has_backed_up_acls || is_undo);
+        for candidate in backup_tokens.iter().filter(|_| may_send) {
             if server.get("acl/token/self", Some(candidate)).await?.status.is_success() {
                 token = Some(candidate.clone());
                 break;
             }
         }
-        Ok(ConsulConnection { server, token, backup_tokens, overrides: self.overrides })
+        Ok(ConsulConnection {
+            server,
+            token,
+            backup_tokens,
+            has_backed_up_acls,
+            overrides: self.overrides,
+        })
     }
 }
 
 fn forbidden(what: &str) -> RestoreError {
-    let remedy = "set CONSUL_HTTP_TOKEN or pass --consul-token-file. On a new cluster, create the first \
+    let remedy = "set CONSUL_HTTP_TOKEN or pass --consul-token-file, because backed-up tokens are sent \
+     only to the cluster that issued them. On a new cluster, create the first \
      token with `consul acl bootstrap`";
     refusal(
         Code::PermissionDenied,
@@ -111,12 +148,21 @@ impl RestoreTarget for ConsulTarget {
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
             let source = BackedUpSource::of(point, request, is_consul_origin)?;
-            let (kept, connection) =
-                (source.file(keys::KV_FILE).await?, self.connect(&source).await?);
-            Ok(match source.is_whole() && kept.is_none() {
-                true => Box::new(snapshot_restore::plan(source, connection).await?)
+            let server = self.reach(&source).await?;
+            if let Some(kept) = source.file(keys::KV_FILE).await? {
+                let consul = self.log_in(server, &source, None).await?;
+                return Ok(Box::new(keys::plan_saved(source, consul, &kept).await?)
+                    as Box<dyn TargetRestore>);
+            }
+            let snapshot = source.snapshot().await?;
+            let read = snapshot.clone();
+            let catalog =
+                blocking(move || read.consul_catalog()).await.map_err(unusable_snapshot)?;
+            let consul = self.log_in(server, &source, Some(&catalog)).await?;
+            Ok(match source.is_whole() {
+                true => Box::new(snapshot_restore::plan(source, consul, snapshot).await?)
                     as Box<dyn TargetRestore>,
-                false => Box::new(keys::plan(source, connection, kept).await?),
+                false => Box::new(keys::plan(source, consul, snapshot, &catalog).await?),
             })
         })
     }

@@ -1,6 +1,4 @@
-//! Refuses a Consul restore into the wrong cluster, or under a running Vault. Performs no I/O.
-
-use std::collections::BTreeSet;
+//! Refuses a Consul restore under a running Vault. Performs no I/O.
 
 use point::restore::RestoreError;
 use proto_types::Code;
@@ -21,28 +19,6 @@ pub struct ConsulOverrides {
 }
 
 impl ConsulOverrides {
-    /// Fails if the clusters share no node. Consul has no cluster ID, but node IDs are random and
-    /// persistent. An empty set means that the nodes are unknown.
-    pub(super) fn require_same_cluster(
-        self,
-        address: &str,
-        backed_up: &BTreeSet<String>,
-        live: &BTreeSet<String>,
-    ) -> Result<(), RestoreError> {
-        let is_other = !backed_up.is_empty() && !live.is_empty() && backed_up.is_disjoint(live);
-        if self.other_cluster || !is_other {
-            return Ok(());
-        }
-        Err(refusal(
-            Code::WrongCluster,
-            format!(
-                "{address} has none of the nodes of the Consul cluster that was backed up; nothing \
-                 was changed"
-            ),
-            "check the address. To restore into this cluster anyway, pass --into-other-consul",
-        ))
-    }
-
     /// Fails if a Vault holds its lock below `prefix`. Vault caches its storage, so it would keep
     /// serving the old data, and write it back.
     pub(super) fn require_no_vault(self, prefix: Option<&str>) -> Result<(), RestoreError> {

@@ -12,16 +12,17 @@ use point::restore::{
 };
 use proto_types::Code;
 use source_http::{
-    BackedUpSource, ServerPlanEntry, SnapshotAttemptError, SnapshotRetryPolicy, Token, blocking,
-    unusable_snapshot,
+    BackedUpSource, ServerError, ServerPlanEntry, SnapshotAttemptError, SnapshotRetryPolicy, Token,
+    blocking, unusable_snapshot,
 };
 use vault_format::consul::ConsulCatalog;
 use vault_format::{ArchiveError, ContentFingerprint, Product, Snapshot};
 
+use super::super::auth_methods::{self, AuthMethods};
 use super::super::keys::{FOLDER, path_of};
 use super::super::{snapshot, source};
 use super::safety_checks::{VAULT_LOCK, vault_prefix};
-use super::{ConsulConnection, KIND, forbidden};
+use super::{ConsulConnection, KIND, forbidden, identity};
 
 const SNAPSHOT_FILE: &str = "consul.snap";
 const ONLY_IN_BACKUP: &str = "only in the backup";
@@ -82,6 +83,10 @@ pub(super) struct ConsulSnapshotRestore<'p> {
     objects: Vec<ServerPlanEntry>,
     /// The objects that exist only in the live Consul.
     extras: Vec<ExtraItem>,
+    /// The auth methods that the backup stores beside its snapshot, and the live ones.
+    auth_methods: [AuthMethods; 2],
+    /// The auth methods that could not be recreated.
+    failures: Vec<(String, ServerError)>,
 }
 
 async fn take_live_snapshot(
@@ -97,12 +102,12 @@ async fn take_live_snapshot(
 pub(super) async fn plan(
     source: BackedUpSource<'_>,
     consul: ConsulConnection,
+    snapshot: Snapshot,
 ) -> Result<ConsulSnapshotRestore<'_>, RestoreError> {
-    let snapshot = source.snapshot().await?;
     snapshot.require_exact(Product::Consul).map_err(unusable_snapshot)?;
-    let backup = IndexedConsulSnapshot::of(snapshot).await.map_err(unusable_snapshot)?;
+    let mut backup = IndexedConsulSnapshot::of(snapshot).await.map_err(unusable_snapshot)?;
     // Taking and restoring a snapshot require the same permission.
-    let before = match take_live_snapshot(&consul, consul.token.as_ref()).await {
+    let mut before = match take_live_snapshot(&consul, consul.token.as_ref()).await {
         Err(miss) if miss.code() == Code::PermissionDenied => {
             return Err(forbidden("take and restore snapshots"));
         }
@@ -110,8 +115,18 @@ pub(super) async fn plan(
     };
     // New servers have other node IDs, but no data to lose.
     if before.keys > 0 || before.catalog.has_services {
-        let (backed_up, live) = (&backup.catalog.node_ids, &before.catalog.node_ids);
-        consul.overrides.require_same_cluster(consul.server.address(), backed_up, live)?;
+        let backed_up = (&backup.snapshot, &backup.catalog);
+        identity::require_same_cluster(&consul, backed_up, &before.catalog).await?;
+    }
+    let saved = source.file(auth_methods::FILE).await?;
+    let saved: Option<AuthMethods> = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let live = AuthMethods::fetch(&consul.server, consul.token.as_ref()).await?;
+    // The two forms have different fingerprints, so the API's is used if both sides have it.
+    backup.marks.extend(saved.iter().flat_map(AuthMethods::marks));
+    for (path, mark) in live.marks() {
+        if saved.is_some() || !before.marks.contains_key(&path) {
+            before.marks.insert(path, mark);
+        }
     }
     consul.overrides.require_no_vault(before.running_vault.as_deref())?;
     let differing = backup.differing(&before);
@@ -146,7 +161,26 @@ pub(super) async fn plan(
             _ => objects.push(ServerPlanEntry::new(&path, kind, action, how)),
         }
     }
-    Ok(ConsulSnapshotRestore { source, consul, backup, before, line, objects, extras })
+    let (auth_methods, failures) = ([saved.unwrap_or_default(), live], Vec::new());
+    Ok(ConsulSnapshotRestore {
+        source,
+        consul,
+        backup,
+        before,
+        line,
+        objects,
+        extras,
+        auth_methods,
+        failures,
+    })
+}
+
+impl ConsulSnapshotRestore<'_> {
+    /// Returns a token that Consul accepts once it has the snapshot.
+    fn token_after(&self) -> Option<&Token> {
+        let backed_up = self.backup.token.as_ref().or(self.consul.backup_tokens.first());
+        backed_up.or(self.consul.token.as_ref())
+    }
 }
 
 impl TargetRestore for ConsulSnapshotRestore<'_> {
@@ -164,6 +198,36 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
 
     fn extras(&self) -> Vec<ExtraItem> {
         self.extras.clone()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        if matches!(self.line.action, RestoreAction::Unchanged | RestoreAction::Skip) {
+            return Vec::new();
+        }
+        let mut warnings = Vec::new();
+        let is_revived = |it: &&ServerPlanEntry| {
+            it.reason == ONLY_IN_BACKUP && it.path.starts_with("acl/token/")
+        };
+        match self.objects.iter().filter(is_revived).count() as u64 {
+            0 => {}
+            revived if self.consul.has_backed_up_acls => warnings.push(format!(
+                "ACL tokens that were deleted after the backup become valid again, unless they have \
+                 expired: {revived}. --diff lists them; delete them again after the restore"
+            )),
+            _ => warnings.push(
+                "any ACL tokens that were deleted after the backup become valid again, and cannot be \
+                 listed here; delete them again after the restore"
+                    .to_owned(),
+            ),
+        }
+        let bound = self.backup.catalog.bound_auth_methods.iter();
+        let is_lost = |name: &&String| {
+            !self.backup.marks.contains_key(format!("{}{name}", auth_methods::FOLDER).as_bytes())
+        };
+        warnings.extend(bound.filter(is_lost).map(|name| {
+            format!("Consul left the ACL auth method {name} out of the snapshot; create it again after the restore")
+        }));
+        warnings
     }
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
@@ -204,8 +268,9 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             let mut taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new())
                 .await
                 .map_err(unusable_snapshot)?;
+            self.auth_methods[1].add_to(&mut taken);
             // An undo has to log in to the restored state.
-            if let Some(token) = self.consul.backup_tokens.first() {
+            if let Some(token) = self.backup.token.as_ref().or(self.consul.backup_tokens.first()) {
                 taken.add_key(source_http::TOKEN, token.as_bytes().to_vec().into());
             }
             self.source.write_safety_file(KIND.name, taken, &run.progress).await
@@ -218,6 +283,9 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                 let request =
                     self.consul.server.request(Method::PUT, "snapshot", self.consul.token.as_ref());
                 request.upload(&self.backup.snapshot).await?.ok()?;
+                let (restored, server) = (&self.backup.catalog, &self.consul.server);
+                self.failures =
+                    self.auth_methods[0].recreate(restored, server, self.token_after()).await;
             }
             Ok(())
         })
@@ -231,14 +299,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                 return Ok(report);
             }
             report.bytes_written = self.line.bytes;
-            // Consul now accepts the tokens from the backup.
-            let token = self
-                .backup
-                .token
-                .as_ref()
-                .or(self.consul.backup_tokens.first())
-                .or(self.consul.token.as_ref());
-            match take_live_snapshot(&self.consul, token).await {
+            match take_live_snapshot(&self.consul, self.token_after()).await {
                 Ok(now) => {
                     report.compared = self.backup.keys;
                     let extras = self.extras.iter().map(|extra| extra.path.clone());
@@ -260,6 +321,10 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                     report.items = vec![self.line.report_with(ItemOutcome::NotCompared, miss)]
                 }
             }
+            report.items.extend(self.failures.iter().map(|(path, error)| {
+                ServerPlanEntry::new(path, "object", RestoreAction::Create, "")
+                    .report_with(ItemOutcome::Failed, error)
+            }));
             let note = "only KV data was compared. The catalog and ACL tokens were also restored, and \
              Consul agents will update the catalog";
             report.notes.push(note.to_owned());

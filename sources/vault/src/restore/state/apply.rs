@@ -10,7 +10,7 @@ use proto_types::Code;
 use source_http::{ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal};
 
 use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
-use crate::api::{Canary, FORCE, SNAPSHOT, VaultEndpoints};
+use crate::api::{Canary, FORCE, SNAPSHOT, VaultEndpoints, root_token};
 use crate::key_file::KeyFile;
 use crate::restore::nodes::{self, NodeWait, PAUSE};
 use crate::restore::preflight::{self, READ_TIMEOUT_REMEDY};
@@ -29,10 +29,7 @@ pub(super) async fn accepts_root_token(
     keys: &KeyFile,
 ) -> Result<bool, SnapshotAttemptError> {
     let token = Token::new(keys.root_token.clone().unwrap_or_default());
-    match nodes.active().await?.server.get("auth/token/lookup-self", Some(&token)).await?.ok() {
-        Err(error) if error.is_forbidden() => Ok(false),
-        known => Ok(known.map(|_| true)?),
-    }
+    Ok(root_token::look_up(&nodes.active().await?.server, &token).await?.is_some())
 }
 
 /// Returns the HTTP status with which the server refused a request.

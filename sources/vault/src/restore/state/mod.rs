@@ -6,6 +6,7 @@
 //! again resumes an interrupted restore at any step.
 
 mod apply;
+mod caveats;
 mod plan;
 mod preview;
 mod raft_key;
@@ -28,7 +29,7 @@ use super::{KIND, VaultTarget, comparison, nodes};
 use crate::api::VaultNode;
 use crate::cluster::VaultKubernetesAccess;
 use crate::key_file::KeyFile;
-use crate::records;
+use crate::{issues, records};
 pub(super) use plan::plan;
 
 /// How long to wait for the nodes to load the state and elect a leader.
@@ -119,6 +120,13 @@ impl TargetRestore for FullVaultRestore<'_> {
 
     fn extras(&self) -> Vec<ExtraItem> {
         self.deletions()
+    }
+
+    fn disproves(&self, reason: &str) -> bool {
+        // Version 0.3.0 mistook unencrypted entries for damage.
+        let catalog = self.backup.opened.as_ref().map(|opened| &opened.catalog);
+        issues::DAMAGED.details().incomplete_reason == Some(reason)
+            && catalog.is_some_and(|it| it.damaged.is_empty() && it.unopened == 0)
     }
 
     fn is_untouched(&self) -> bool {

@@ -5,10 +5,10 @@ use point::restore::{ConflictPolicy, RestoreAction, RestoreError};
 use point::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
-use source_http::{BackedUpSource, ServerPlanEntry, refusal, unusable_snapshot};
+use source_http::{BackedUpSource, ServerError, ServerPlanEntry, refusal, unusable_snapshot};
 
 use super::apply::accepts_root_token;
-use super::{EQUAL, FullVaultRestore, InitialVaultState};
+use super::{EQUAL, FullVaultRestore, InitialVaultState, caveats};
 use crate::api::VaultNode;
 use crate::key_file::KeyFile;
 use crate::restore::connection::VaultConnection;
@@ -41,6 +41,7 @@ pub(in super::super) async fn plan<'p>(
     source_http::blocking(move || outline.check_seal_key(&keys))
         .await
         .map_err(|error| refusal(error.code(), &error, error.remedy()))?;
+    caveats::require_startable(&backup)?;
     preflight::require_seal(&nodes, &backup.outline)?;
     let shares = backup.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
     let mut keys = KeyFile::new(
@@ -52,6 +53,10 @@ pub(in super::super) async fn plan<'p>(
     keys.namespace_keys_hex.clone_from(&connection.of_point.namespace_keys_hex);
     keys.root_token =
         keys.root_token.take().or(vault.keys.root_token.as_ref().map(|token| token.to_string()));
+    if keys.recovery_keys_hex.is_empty() && !backup.outline.seal.is_shamir() {
+        keys.recovery_keys_hex =
+            vault.keys.recovery_keys.iter().map(|key| key.to_string()).collect();
+    }
 
     let of_address = hex::encode(&Sha256::digest(nodes[0].server.address())[..6]);
     let first_keys = source.safety_directory().join(format!("vault-first-keys-{of_address}.json"));
@@ -114,6 +119,7 @@ async fn reachable_nodes(
         }
     }
     match silent.filter(|_| nodes.is_empty()) {
+        Some(error @ ServerError::Certificate { .. }) => Err(error.into()),
         Some(error) => Err(refusal(
             error.code(),
             error,
@@ -254,8 +260,13 @@ impl FullVaultRestore<'_> {
                 seal_version::check(outline, live, self.line.action.writes())?
             }
         };
-        self.warnings = seal.into_iter().chain(version).chain(audit).collect();
-        self.line.changes = [differing, keys, doubt].into_iter().flatten().chain(changes).collect();
+        let is_uploaded = self.line.action != RestoreAction::Skip;
+        let caveats = if is_uploaded { self.caveats() } else { Vec::new() };
+        self.warnings = seal.into_iter().chain(version).chain(audit).chain(caveats).collect();
+        let revived = self.revived().filter(|_| is_uploaded).unwrap_or_default();
+        let first = [differing, keys, doubt].into_iter().flatten();
+        self.line.changes =
+            first.chain(revived.iter().map(caveats::describe)).chain(changes).collect();
         Ok(())
     }
 }

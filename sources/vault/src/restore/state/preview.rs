@@ -19,7 +19,7 @@ fn describe(change: &InventoryChange<'_>) -> String {
 }
 
 impl FullVaultRestore<'_> {
-    fn live(&self) -> Option<&InspectedSnapshot> {
+    pub(super) fn live(&self) -> Option<&InspectedSnapshot> {
         match &self.start {
             InitialVaultState::Serving(serving) => Some(&serving.now),
             _ => None,

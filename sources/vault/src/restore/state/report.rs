@@ -5,10 +5,14 @@ use point::text::escape;
 use proto_types::{Code, count};
 use source_http::{KEYS, ServerPlanEntry};
 
+use super::apply::accepts_root_token;
+use super::caveats::REGAIN_ACCESS;
 use super::{EQUAL, FullVaultRestore};
 use crate::api::FORCE;
 use crate::restore::comparison;
 use crate::restore::preflight::{self, InspectedSnapshot};
+
+const NO_TOKEN: &str = "the restored Vault accepts none of the available tokens";
 
 impl FullVaultRestore<'_> {
     pub(super) async fn report(&self) -> TargetReport {
@@ -39,13 +43,26 @@ impl FullVaultRestore<'_> {
         match self.state_now().await {
             Ok(now) => self.verify(&now, &mut report),
             Err(reason) => {
+                if reason == NO_TOKEN {
+                    report.advice.push(format!(
+                        "the snapshot was loaded. To get a token, {REGAIN_ACCESS}, and then verify \
+                         with --diff instead of restoring again"
+                    ));
+                }
                 report.items.push(self.line.report_with(ItemOutcome::NotCompared, reason))
             }
+        }
+        self.report_caveats(&mut report);
+        let is_root_token_revoked = self.keys.root_token.is_some()
+            && accepts_root_token(&self.connection.nodes, &self.keys).await.is_ok_and(|is| !is);
+        if is_root_token_revoked {
+            report.notes.push(format!("the root token is revoked. To log in, {REGAIN_ACCESS}"));
         }
         let outline = &self.backup.outline;
         let keys = match &self.vault.keys_to {
             Some(path) => format!("the keys are in {}", escape::path(path)),
             None if self.secret.is_some() => "the unsealer has the keys".to_owned(),
+            None if !self.source.has_file(KEYS) => "the backup does not contain them".to_owned(),
             None => format!(
                 "to get the keys, run `strongroom restore {} --to DIR --include {KEYS}`",
                 self.source.selector()
@@ -58,8 +75,14 @@ impl FullVaultRestore<'_> {
                 outline.seal,
                 outline.short_generation()
             ),
-            false if self.vault.keys_to.is_none() && self.keys.root_token.is_none() => {
+            false
+                if self.vault.keys_to.is_none()
+                    && (self.keys.root_token.is_none() || !self.source.has_file(KEYS)) =>
+            {
                 format!("{serve} serving")
+            }
+            false if is_root_token_revoked => {
+                format!("{serve} serving, with the backed-up recovery keys: {keys}")
             }
             false => {
                 format!("{serve} serving, with the backed-up recovery keys and root token: {keys}")
@@ -100,7 +123,7 @@ impl FullVaultRestore<'_> {
 
     /// Takes a snapshot of the restored state with any token that works.
     async fn state_now(&self) -> Result<InspectedSnapshot, String> {
-        let mut reason = "the restored Vault accepts none of the available tokens".to_owned();
+        let mut reason = NO_TOKEN.to_owned();
         for token in self.connection.tokens_after() {
             match preflight::snapshot(&self.connection, token).await {
                 Ok((outline, _)) => {

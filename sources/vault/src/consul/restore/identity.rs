@@ -1,0 +1,104 @@
+//! Recognizes the Consul cluster that was backed up, which has no cluster ID. Node IDs are random and
+//! persistent, but a recovery replaces the nodes. A recovered cluster is recognized by its data.
+
+use std::collections::BTreeSet;
+
+use point::restore::RestoreError;
+use proto_types::Code;
+use serde::Deserialize;
+use source_http::{ServerClient, ServerError, Token, blocking, refusal, unusable_snapshot};
+use vault_format::Snapshot;
+use vault_format::consul::{ANONYMOUS_TOKEN, ConsulCatalog};
+
+use super::super::keys::FOLDER;
+use super::{ConsulConnection, keys};
+
+/// Number of keys that are compared with a cluster that has no ACLs.
+const SAMPLES: usize = 15;
+
+/// Returns when the cluster's ACL system was created, without sending it a secret. See
+/// [`ConsulCatalog::acl_created`].
+pub(super) async fn acl_created(server: &ServerClient) -> Result<Option<i128>, ServerError> {
+    let anonymous = Token::new(ANONYMOUS_TOKEN.to_owned());
+    let answer = server.get("acl/token/self", Some(&anonymous)).await?;
+    let token: serde_json::Value = answer.json().unwrap_or_default();
+    let time = token["CreateTime"].as_str().and_then(|time| time.parse::<jiff::Timestamp>().ok());
+    Ok(time.map(jiff::Timestamp::as_nanosecond))
+}
+
+/// Returns the nodes that the token may see.
+pub(super) async fn live_nodes(consul: &ConsulConnection) -> Result<ConsulCatalog, ServerError> {
+    #[derive(Deserialize)]
+    struct CatalogNode {
+        #[serde(rename = "ID")]
+        id: String,
+        #[serde(rename = "Datacenter", default)]
+        datacenter: String,
+    }
+    let answer = consul.server.get("catalog/nodes", consul.token.as_ref()).await?;
+    let nodes: Vec<CatalogNode> = match answer.json() {
+        Err(error) if error.is_forbidden() => Vec::new(),
+        nodes => nodes?,
+    };
+    let datacenter = nodes.first().map(|node| node.datacenter.clone()).unwrap_or_default();
+    let node_ids: BTreeSet<String> =
+        nodes.into_iter().map(|node| node.id).filter(|id| !id.is_empty()).collect();
+    Ok(ConsulCatalog { node_ids, datacenter, ..ConsulCatalog::default() })
+}
+
+/// Returns whether most of a sample of the snapshot's keys exist with the same value and Raft index,
+/// which only a restore of the same history gives them.
+async fn has_same_keys(
+    consul: &ConsulConnection,
+    snapshot: &Snapshot,
+) -> Result<bool, RestoreError> {
+    let snapshot = snapshot.clone();
+    let sample = blocking(move || {
+        let step = snapshot.types.get(&2).map_or(1, |keys| keys.div_ceil(SAMPLES as u64).max(1));
+        let (mut sample, mut seen) = (Vec::new(), 0..);
+        let read = snapshot
+            .consul(&mut |key| sample.extend(seen.next().filter(|at| at % step == 0).map(|_| key)));
+        read.map(|_| sample)
+    });
+    let (sample, mut same) = (sample.await.map_err(unusable_snapshot)?, 0);
+    for key in &sample {
+        let path = format!("{FOLDER}{}", String::from_utf8_lossy(&key.name));
+        let live = keys::read(consul, &path).await.ok().flatten();
+        same += usize::from(
+            live.is_some_and(|it| it.modify_index == key.modify_index && it.value == key.value),
+        );
+    }
+    Ok(same * 2 > sample.len())
+}
+
+/// Fails if the target is known to be another cluster, unless the user allows that. An empty set of
+/// nodes means that they are unknown.
+pub(super) async fn require_same_cluster(
+    consul: &ConsulConnection,
+    (snapshot, backed_up): (&Snapshot, &ConsulCatalog),
+    live: &ConsulCatalog,
+) -> Result<(), RestoreError> {
+    let has_other_nodes = !backed_up.node_ids.is_empty()
+        && !live.node_ids.is_empty()
+        && backed_up.node_ids.is_disjoint(&live.node_ids);
+    if consul.overrides.other_cluster || !has_other_nodes {
+        return Ok(());
+    }
+    // Federated datacenters share their ACL system.
+    let is_recovered = live.datacenter == backed_up.datacenter
+        && match backed_up.acl_created {
+            Some(_) => consul.has_backed_up_acls,
+            None => has_same_keys(consul, snapshot).await?,
+        };
+    if is_recovered {
+        return Ok(());
+    }
+    Err(refusal(
+        Code::WrongCluster,
+        format!(
+            "{} has none of the nodes of the Consul cluster that was backed up; nothing was changed",
+            consul.server.address()
+        ),
+        "check the address. To restore into this cluster anyway, pass --into-other-consul",
+    ))
+}

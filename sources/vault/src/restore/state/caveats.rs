@@ -1,0 +1,112 @@
+//! Warns of the side effects of a full Vault restore: damaged entries, revoked credentials that
+//! become valid again, and a Vault that no available token can access.
+
+use point::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
+use point::text::escape::plain;
+use proto_types::{Code, count};
+use source_http::{ServerPlanEntry, refusal};
+use vault_format::vault::{DamagedEntry, RevivedCredential};
+
+use super::FullVaultRestore;
+use crate::restore::preflight::InspectedSnapshot;
+
+pub(super) const REGAIN_ACCESS: &str =
+    "follow \"Regaining access\" in docs/operations/vault-lost.md";
+
+/// Refuses a snapshot with which Vault would not start.
+pub(super) fn require_startable(backup: &InspectedSnapshot) -> Result<(), RestoreError> {
+    let fatal = DamagedEntry::list(backup.damaged().iter().filter(|it| it.prevents_startup));
+    if fatal.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "Vault would not start with this snapshot, because these entries are damaged: {fatal}; \
+         nothing was changed"
+    );
+    let remedy = "restore the full state from an earlier backup, and then this backup's secrets \
+                  with --include '**' --on-conflict overwrite";
+    Err(refusal(Code::Damaged, plain(&message), remedy).unchanged())
+}
+
+pub(super) fn describe(RevivedCredential { kind, name, mount }: &RevivedCredential) -> String {
+    format!("{mount}: the {kind} with {name} becomes valid again")
+}
+
+/// Counts the credentials of each kind, as in "2 certificates, 1 token".
+fn counts(revived: &[RevivedCredential]) -> String {
+    let kinds = revived.chunk_by(|one, other| one.kind == other.kind);
+    kinds.map(|all| count(all.len() as u64, all[0].kind)).collect::<Vec<_>>().join(", ")
+}
+
+impl FullVaultRestore<'_> {
+    /// Returns the revoked credentials that become valid again, or `None` if the target does not show
+    /// what was revoked.
+    pub(super) fn revived(&self) -> Option<Vec<RevivedCredential>> {
+        let live = self.live().filter(|_| !self.replaces_other_vault())?.opened.as_ref()?;
+        Some(self.backup.opened.as_ref()?.revived_credentials(live))
+    }
+
+    /// Returns whether the restored state accepts a token, if that is known.
+    fn will_accept(&self, token: &str) -> Option<bool> {
+        let now = self.source.point.env().clock.now().as_millis() / 1000;
+        Some(self.backup.opened.as_ref()?.catalog.tokens.accepts(token, now))
+    }
+
+    /// Returns the warnings for a plan that uploads the snapshot.
+    pub(super) fn caveats(&self) -> Vec<String> {
+        let revived = match self.revived() {
+            Some(revived) if revived.is_empty() => None,
+            Some(revived) => Some(format!(
+                "credentials that were revoked after the backup become valid again: {}. --diff \
+                 lists them; revoke them again after the restore",
+                counts(&revived)
+            )),
+            None => Some(
+                "any certificates, tokens and secret IDs that were revoked after the backup become \
+                 valid again, and cannot be listed here; repeat those revocations after the restore"
+                    .to_owned(),
+            ),
+        };
+        let is_rejected = |token: &str| self.will_accept(token) == Some(false);
+        let access = if self.connection.tokens_after().all(|token| is_rejected(token)) {
+            Some(format!(
+                "no available token is valid in the backup, so the restore cannot verify its result \
+                 and exits with code 6. Afterward, {REGAIN_ACCESS}"
+            ))
+        } else {
+            self.keys.root_token.as_deref().is_some_and(is_rejected).then(|| {
+                format!("the root token was revoked before the backup. To log in afterward, {REGAIN_ACCESS}")
+            })
+        };
+        let damaged = self.backup.damaged();
+        let damaged = (!damaged.is_empty()).then(|| {
+            format!(
+                "these entries are damaged in the backup, and Vault will not be able to read them: {}",
+                DamagedEntry::list(damaged)
+            )
+        });
+        [revived, access, damaged].into_iter().flatten().collect()
+    }
+
+    /// Adds the damaged entries and the revived credentials to the result of an upload.
+    pub(super) fn report_caveats(&self, report: &mut TargetReport) {
+        for entry in self.backup.damaged() {
+            let line =
+                ServerPlanEntry::new(&entry.to_string(), "secret", RestoreAction::Refused, "");
+            report.items.push(line.report_with(ItemOutcome::Failed, "damaged in the backup"));
+        }
+        if !self.backup.damaged().is_empty() {
+            let advice = "everything else was restored; write the damaged items again, or restore \
+                          them from an earlier backup with --include";
+            report.advice.push(advice.to_owned());
+        }
+        let Some(revived) = self.revived().filter(|all| !all.is_empty()) else { return };
+        report.notes.push(format!("revoke these credentials again ({}):", counts(&revived)));
+        // All are listed, because the restored Vault no longer shows them.
+        let line = |it: &RevivedCredential| {
+            plain(&format!("  {}: {} with {}", it.mount, it.kind, it.name))
+        };
+        report.notes.extend(revived.iter().map(line));
+        report.details.insert("valid_again".to_owned(), serde_json::json!(revived));
+    }
+}

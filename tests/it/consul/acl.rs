@@ -1,0 +1,110 @@
+//! Tests how Consul backups and restores treat ACL tokens and auth methods.
+
+use std::sync::{Arc, Mutex};
+
+use proto_types::Code;
+use serde_json::json;
+use tests::host::ports::Port;
+use tests::servers::consul::Consul;
+use tests::servers::http_helpers;
+use tests::{Agent, SharedFleet, text};
+
+use crate::vault::backup::{assert_findings, back_up_complete, enroll_agent, restore, undo};
+
+const OVERWRITE: [&str; 3] = ["--to-consul", "--on-conflict", "overwrite"];
+
+/// Enrolls an agent with the documented policy. Also returns its token.
+async fn enroll(consul: &Consul) -> (SharedFleet, Agent, String) {
+    let token = consul.token("backup", "acl = \"write\"\nkeyring = \"read\"").await;
+    let (fleet, agent) = enroll_agent(&format!(
+        "[[sources]]\nkind = \"consul\"\naddress = {:?}\ntoken_file = {:?}\n",
+        consul.address(),
+        consul.file("token", &token)
+    ))
+    .await;
+    (fleet, agent, token)
+}
+
+#[tests::second_tier]
+async fn consul_backed_up_tokens_go_only_to_the_backed_up_cluster() {
+    let test = "consul_backed_up_tokens_go_only_to_the_backed_up_cluster";
+    let Some(consul) = Consul::start(test, true).await else { return };
+    let (_fleet, agent, token) = enroll(&consul).await;
+    let point = back_up_complete(&agent).await;
+    let guarded = Consul::start(test, true).await.expect("it started once");
+    let open = Consul::start(test, false).await.expect("it started once");
+    for (target, is_own) in [(&guarded, false), (&open, false), (&consul, true)] {
+        let (port, client, upstream) =
+            (Port::reserve(), http_helpers::client(None), target.address());
+        let received = Arc::new(Mutex::new(String::new()));
+        let record = received.clone();
+        let _proxy = http_helpers::serve(&port, move |request| {
+            let (head, body) = request.into_parts();
+            let values = head.headers.values().map(|it| String::from_utf8_lossy(it.as_bytes()));
+            record.lock().expect("whole").extend(values);
+            let url = format!("{upstream}{}", head.uri);
+            let request = client.request(head.method, url).headers(head.headers).body(body);
+            async move {
+                let response = request.send().await.ok()?;
+                let (status, headers) = (response.status().as_u16(), response.headers().clone());
+                let mut answer =
+                    http_helpers::complete_response(status, response.bytes().await.ok()?);
+                *answer.headers_mut() = headers;
+                Some(answer)
+            }
+        })
+        .await;
+        let address = format!("http://{}", port.address());
+        for more in
+            [&["--dry-run"][..], &["--diff", "--into-other-consul"], &["--include", "kv/first"]]
+        {
+            let flags = [&OVERWRITE[..], &["--consul-address", &address], more].concat();
+            let done = restore(&agent, point, &flags).await;
+            assert!(!is_own || done.exit == 0, "{done:?}");
+        }
+        let received = received.lock().expect("whole");
+        assert_eq!(received.contains(&consul.root) || received.contains(&token), is_own);
+    }
+}
+
+#[tests::second_tier]
+async fn consul_full_restore_keeps_auth_methods_and_warns_of_deleted_tokens() {
+    let test = "consul_full_restore_keeps_auth_methods_and_warns_of_deleted_tokens";
+    let Some(consul) = Consul::start(test, true).await else { return };
+    let ca = rcgen::generate_simple_self_signed([]).expect("a certificate").cert.pem();
+    let jwt = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJ4In0.c2ln";
+    let config = json!({"Host": "https://127.0.0.1:1", "CACert": ca, "ServiceAccountJWT": jwt});
+    for name in ["east", "west"] {
+        let method = json!({"Name": name, "Type": "kubernetes", "Config": config});
+        consul.call("PUT", "acl/auth-method", method.to_string()).await;
+        let rule = json!({"AuthMethod": name, "BindType": "service", "BindName": "web"});
+        consul.call("PUT", "acl/binding-rule", rule.to_string()).await;
+    }
+    let leaked = consul.call("PUT", "acl/token", "{}").await["AccessorID"].take();
+    let (fleet, agent, _) = enroll(&consul).await;
+    let point = back_up_complete(&agent).await;
+    assert_findings(&agent, &["consul-auth-methods"]).await;
+    let dry_run = [&OVERWRITE[..], &["--dry-run"]].concat();
+    assert_eq!(restore(&agent, point, &dry_run).await.success().json()["totals"]["unchanged"], 1);
+    let one = restore(&agent, point, &["--to-consul", "--include", "acl/policy/backup"]).await;
+    one.assert_refused("a policy", Code::InvalidArgument, &["only KV entries"]);
+
+    let methods =
+        async || consul.call("GET", "acl/auth-methods", "").await.as_array().map(Vec::len);
+    consul.call("DELETE", &format!("acl/token/{}", leaked.as_str().expect("an ID")), "").await;
+    let warnings = restore(&agent, point, &dry_run).await.success().json()["warnings"].to_string();
+    assert!(warnings.contains("become valid again") && !warnings.contains("west"), "{warnings}");
+    let report = restore(&agent, point, &OVERWRITE).await.success().json();
+    assert_eq!(methods().await, Some(2));
+    undo(&agent, &report, &OVERWRITE[1..]).await.success();
+    assert_eq!(methods().await, Some(2));
+    assert_eq!(consul.call("GET", "acl/auth-method/west", "").await["Config"], config);
+
+    // Consul's own snapshot has only one of them.
+    let out = fleet.scratch("out");
+    restore(&agent, point, &["--to", text(&out)]).await.success();
+    let (file, address) = (out.join("consul.snap"), consul.address());
+    let from_file = ["restore", "--from", text(&file), "--consul-address", &address];
+    let plan = agent.cli.json(&[&from_file[..], &dry_run].concat()).await;
+    assert!(plan["warnings"].to_string().contains("auth method west"), "{plan}");
+}

@@ -1,0 +1,169 @@
+//! Tests what a Vault backup and its restore report about credentials: those that become valid again,
+//! and a root token that no longer gives access.
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tests::servers::vault::{Vault, VaultClusterOptions};
+use tests::{Cli, text, until};
+
+use crate::vault::backup::{
+    assert_findings, back_up_complete, enroll_agent, policy, restore, start_vault, table,
+};
+use crate::vault::lost::transit_seal;
+
+const OVERWRITE: [&str; 3] = ["--to-vault", "--on-conflict", "overwrite"];
+
+fn string(value: &Value) -> String {
+    value.as_str().expect("a string").to_owned()
+}
+
+#[tests::second_tier]
+async fn vault_full_restore_names_the_credentials_that_become_valid_again() {
+    let test = "vault_full_restore_names_the_credentials_that_become_valid_again";
+    let Some(mut vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
+    let post = async |path: &str, body: Value| vault.call("POST", path, body).await;
+    post("sys/mounts/pki", json!({"type": "pki"})).await;
+    post("pki/root/generate/internal", json!({"common_name": "ca", "key_type": "ec"})).await;
+    post("pki/roles/web", json!({"allow_any_name": true, "key_type": "ec", "ttl": "1h"})).await;
+    post("sys/auth/approle", json!({"type": "approle"})).await;
+    post("sys/policies/acl/backup", json!({"policy": policy()})).await;
+    post("auth/approle/role/ci", json!({"role_id": "ci", "token_policies": "backup"})).await;
+    let issue = async || {
+        [
+            post("pki/issue/web", json!({"common_name": "web"})).await["data"].take(),
+            post("auth/approle/role/ci/secret-id", json!({})).await["data"].take(),
+            post("auth/token/create", json!({"policies": ["default"]})).await["auth"].take(),
+        ]
+    };
+    let ([certificate, secret_id, token], kept) = (issue().await, issue().await);
+    let (_fleet, agent) = enroll_agent(&format!(
+        "[[sources]]\nkind = \"vault\"\naddress = {:?}\nkeys_file = {:?}\n\
+         auth = {{ method = \"approle\", role_id = \"ci\", secret_id_file = {:?} }}\n",
+        vault.address(0),
+        vault.keys_file(),
+        vault.file("secret-id", &string(&kept[1]["secret_id"]))
+    ))
+    .await;
+    let short = json!({"policies": ["default"], "ttl": "5s"});
+    let short = string(&post("auth/token/create", short).await["auth"]["client_token"]);
+    let point = back_up_complete(&agent).await;
+    let preview = async |flag: &str| {
+        restore(&agent, point, &[&OVERWRITE[..], &[flag]].concat()).await.success().json()
+    };
+
+    // An expired token and the agent's own login are no reason for a warning.
+    until("the token expires", async || {
+        let answer = vault.request(0, "GET", "auth/token/lookup-self", &short, &Value::Null).await;
+        answer.filter(|(status, _)| *status == 403)
+    })
+    .await;
+    vault.put("secret/later", json!({"is": "there"})).await;
+    let plan = preview("--dry-run").await;
+    assert!(!plan.to_string().contains("valid again"), "{plan}");
+
+    let names =
+        [&certificate["serial_number"], &secret_id["secret_id_accessor"], &token["accessor"]];
+    post("pki/revoke", json!({"serial_number": names[0]})).await;
+    post(
+        "auth/approle/role/ci/secret-id-accessor/destroy",
+        json!({"secret_id_accessor": names[1]}),
+    )
+    .await;
+    post("auth/token/revoke-accessor", json!({"accessor": names[2]})).await;
+    let warnings = preview("--dry-run").await["warnings"].to_string();
+    assert!(warnings.contains("valid again: 1 certificate, 1 secret ID, 1 token"), "{warnings}");
+    let diff = preview("--diff").await.to_string();
+    let report = restore(&agent, point, &OVERWRITE).await.success().stdout;
+    for name in names.map(string) {
+        assert!(diff.contains(&name) && report.contains(&name), "{name}: {diff} {report}");
+    }
+    let (token, null) = (string(&token["client_token"]), Value::Null);
+    let answer = vault.request(0, "GET", "auth/token/lookup-self", &token, &null).await;
+    assert_eq!(answer.expect("it answers").0, 200);
+
+    // Without the old Vault, the revocations are unknown.
+    vault.wipe().await;
+    let warnings = preview("--dry-run").await["warnings"].to_string();
+    assert!(warnings.contains("cannot be listed here"), "{warnings}");
+}
+
+/// Follows "Regaining access" in the runbook, and returns the new root token.
+async fn regain_access(vault: &mut Vault, keys: &[String]) -> String {
+    let page = tests::host::binary::workspace().join("docs/operations/vault-lost.md");
+    let page = std::fs::read_to_string(page).expect("a page");
+    let setting = page.split("## Regaining access").nth(1).and_then(|it| it.split("```").nth(1));
+    let setting = setting.and_then(|it| it.strip_prefix("hcl")).expect("a setting");
+    let config = std::fs::read_to_string(vault.path("node-0.hcl")).expect("a config");
+    vault.file("node-0.hcl", &(config + setting));
+    vault.signal(0, Signal::HUP);
+    let run = async |more: &[&str]| {
+        let words = [&["operator", "generate-root", "-format=json"], more].concat();
+        let mut command = vault.command(&words).await;
+        command.env_remove("VAULT_TOKEN");
+        Some(Cli::finish(command).await).filter(|done| done.exit == 0).map(|done| done.json())
+    };
+    let begun = until("Vault has reloaded", async || run(&["-init"]).await).await;
+    let mut state = Value::Null;
+    for key in &keys[..3] {
+        state = run(&["-nonce", &string(&begun["nonce"]), key]).await.expect("a valid key");
+    }
+    let decode = ["-decode", &string(&state["encoded_token"]), "-otp", &string(&begun["otp"])];
+    string(&run(&decode).await.expect("a token")["token"])
+}
+
+#[tests::second_tier]
+async fn vault_revoked_root_token_is_reported_and_the_runbook_regains_access() {
+    let test = "vault_revoked_root_token_is_reported_and_the_runbook_regains_access";
+    let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
+    back_up_complete(&agent).await;
+    assert_findings(&agent, &[]).await;
+    vault.request(0, "POST", "auth/token/revoke-self", &vault.root, &json!({})).await;
+    let point = back_up_complete(&agent).await;
+    assert_findings(&agent, &["vault-root-token-revoked"]).await;
+
+    vault.wipe().await;
+    let file = vault.path("keys.json");
+    let flags = ["--to-vault", "--keys-to", text(&file)];
+    for more in [&["--dry-run"][..], &[]] {
+        let printed = restore(&agent, point, &[&flags[..], more].concat()).await.success().stdout;
+        assert!(printed.contains("Regaining access"), "{printed}");
+    }
+    let written: Value = serde_json::from_slice(&std::fs::read(file).expect("keys")).expect("JSON");
+    let keys: Vec<String> =
+        serde_json::from_value(written["unseal_keys_hex"].clone()).expect("keys");
+    vault.root = regain_access(&mut vault, &keys).await;
+    assert_eq!(vault.get("secret/first").await["is"], "there");
+    vault.keys_file();
+    back_up_complete(&agent).await;
+    assert_findings(&agent, &[]).await;
+}
+
+#[tests::second_tier]
+async fn vault_with_auto_unseal_is_asked_about_its_root_token_only_after_a_change() {
+    let test = "vault_with_auto_unseal_is_asked_about_its_root_token_only_after_a_change";
+    let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
+    service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
+    let vault = Vault::start(test, transit_seal(&service, "seal").await).await.expect("a Vault");
+    let (tables, log) = (table(&vault).await, vault.path("audit.log"));
+    let keys = json!({"recovery_keys_hex": vault.recovery_keys, "root_token": vault.root});
+    vault.file("init.json", &keys.to_string());
+    let login = vault.token("other", r#"path "auth/token/*" { capabilities = ["update"] }"#).await;
+    vault
+        .call("POST", "sys/audit/file", json!({"type": "file", "options": {"file_path": log}}))
+        .await;
+    let (_fleet, agent) = enroll_agent(&tables).await;
+    let root_uses = || {
+        let log = std::fs::read_to_string(&log).expect("an audit log");
+        log.matches(r#""display_name":"root""#).count()
+    };
+    back_up_complete(&agent).await;
+    let uses = root_uses();
+    vault.request(0, "POST", "auth/token/create", &login, &json!({})).await;
+    back_up_complete(&agent).await;
+    assert_eq!(root_uses(), uses);
+    assert_findings(&agent, &["vault-seal-unreadable"]).await;
+
+    vault.request(0, "POST", "auth/token/revoke-self", &vault.root, &json!({})).await;
+    back_up_complete(&agent).await;
+    assert_findings(&agent, &["vault-root-token-revoked", "vault-seal-unreadable"]).await;
+}
