@@ -7,8 +7,9 @@ use tracing_subscriber::filter::{LevelFilter, ParseError};
 use crate::global_args::LogFormat;
 use crate::process::log_file::{self, LogWriter};
 
-/// Silences openraft, which warns about an unreachable peer several times per second.
-const QUIET_DIRECTIVE: &str = "openraft=error";
+/// Silences openraft, which warns about an unreachable peer several times per second, and the TLS
+/// verifier, whose errors are reported by its callers.
+const QUIET_DIRECTIVE: &str = "openraft=error,rustls_platform_verifier=off";
 
 /// Known log targets: strongroom's crates and the libraries that log about connections.
 const KNOWN_TARGETS: [&str; 22] = [

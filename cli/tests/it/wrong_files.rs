@@ -51,7 +51,11 @@ fn a_wrong_file_type_is_identified_in_the_error() {
         ("source discover --kubeconfig", "a kubeconfig", "INVALID_CONFIG"),
     ] {
         // Coordinator snapshots also contain the audit log.
-        let is_taken = |file: &str| words == "audit verify" && file == "fleet.snap";
+        // A restore accepts a server's own snapshot.
+        let is_taken = |file: &str| {
+            words == "audit verify" && file == "fleet.snap"
+                || words.starts_with("restore --to") && file == "vault.snap"
+        };
         for (file, is) in files.iter().filter(|(file, is)| *is != wanted && !is_taken(file)) {
             let ran = run_in(directory.path(), words.split(' ').chain([*file]));
             let (first_line, help) = ran.stderr.split_once('\n').unwrap();

@@ -41,7 +41,7 @@ struct VaultBackupRun<'a> {
 /// Result of decrypting a snapshot with the unseal keys.
 enum UnsealKeyCheck {
     Opened(Box<DecryptedVault>, KeyFile),
-    /// The keys decrypt the keyring, but the snapshot as a whole is unusable.
+    /// The keys decrypt the keyring, but the entire snapshot is unusable.
     Damaged(String, KeyFile),
     Not(SourceIssue, String),
 }

@@ -70,7 +70,7 @@ async fn operations_consul_lost_with_the_coordinators_and_a_private_ca() {
     assert_eq!(fresh.get("first").await.0, "dGhlcmU=");
 }
 
-/// Does at once what a new leader does within a minute: it replaces the old servers in the catalog.
+/// Replaces the old servers in the catalog. A new leader would take up to a minute to do so.
 async fn remove_old_nodes(consul: &Consul) {
     let own = consul.call("GET", "agent/self", "").await["Config"].take();
     for node in consul.call("GET", "catalog/nodes", "").await.as_array().expect("nodes") {

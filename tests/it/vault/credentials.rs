@@ -1,4 +1,4 @@
-//! Tests what a Vault backup and its restore report about credentials: those that become valid again,
+//! Tests the warnings about Vault credentials: those that a restore makes valid again,
 //! and a root token that no longer gives access.
 
 use rustix::process::Signal;
@@ -7,7 +7,7 @@ use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::{Cli, text, until};
 
 use crate::vault::backup::{
-    assert_findings, back_up_complete, enroll_agent, policy, restore, start_vault, table,
+    assert_findings, back_up_complete, enroll_agent, policy, restore, start_vault, table, undo,
 };
 use crate::vault::lost::transit_seal;
 
@@ -117,9 +117,14 @@ async fn vault_revoked_root_token_is_reported_and_the_runbook_regains_access() {
     let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
     back_up_complete(&agent).await;
     assert_findings(&agent, &[]).await;
+    let writer = vault.token("writer", r#"path "secret/*" { capabilities = ["create"] }"#).await;
     vault.request(0, "POST", "auth/token/revoke-self", &vault.root, &json!({})).await;
     let point = back_up_complete(&agent).await;
     assert_findings(&agent, &["vault-root-token-revoked"]).await;
+    // An undo logs in with the agent's token instead.
+    vault.request(0, "POST", "secret/data/later", &writer, &json!({"data": {"is": "new"}})).await;
+    let report = restore(&agent, point, &OVERWRITE).await.success().json();
+    undo(&agent, &report, &OVERWRITE[1..]).await.success();
 
     vault.wipe().await;
     let file = vault.path("keys.json");

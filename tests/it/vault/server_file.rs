@@ -63,6 +63,11 @@ async fn vault_snapshot_file_is_restored_with_the_usual_checks_and_undo() {
     assert_eq!(outcome(&report, "vault.snap"), "created");
     assert_eq!(vault.get("secret/first").await["is"], "there");
 
+    let unknown = run(&[&restore, &target, &with_keys, &["--include", "secret/data/first"]]).await;
+    unknown.assert_refused("an API path", Code::NothingMatches, &["vault list"]);
+    let missing = run(&[&["restore", "--from", "missing.snap"], &target]).await;
+    assert!(missing.error().1.contains("missing.snap"), "{missing:?}");
+
     let bytes = std::fs::read(&file).expect("a snapshot");
     std::fs::write(&file, &bytes[..bytes.len() - 200]).expect("it is writable");
     let done = run(&[&restore, &target, &with_keys, &OVERWRITE]).await;

@@ -190,7 +190,8 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
     // Detect local errors before contacting the coordinators.
     point::prepare_server_file(&mut arguments, context)?;
-    let key = arguments.key.read(context)?;
+    let key =
+        arguments.key.read(context).map_err(|it| point::explain_missing_key(it, &arguments))?;
     loop {
         let request = request(&arguments, names.clone())?;
         let backup = point::selection(&arguments, &key, &request, context).await?;

@@ -95,6 +95,15 @@ pub(super) fn prepare_server_file(arguments: &mut RestoreArgs, context: &Context
     Ok(())
 }
 
+/// Replaces the error for a missing key if `--from` was probably meant to be a server's own file.
+pub(super) fn explain_missing_key(error: Error, arguments: &RestoreArgs) -> Error {
+    let is_snapshot = arguments.vault.to_vault || arguments.consul.to_consul;
+    let kind = is_snapshot.then_some(ServerFile::Snapshot);
+    let kind = kind.or(arguments.neuvector.to_neuvector.then_some(ServerFile::NeuVectorExport));
+    let file = arguments.export_file().filter(|_| arguments.key.to_args().is_empty());
+    kind.zip(file).and_then(|(kind, file)| kind.diagnose(file)).unwrap_or(error)
+}
+
 /// Returns whether a person at a terminal can answer a question.
 fn can_ask(context: &Context) -> bool {
     let screen = &context.screen;

@@ -47,6 +47,15 @@ impl ServerFile {
         }
     }
 
+    /// Returns why a file is not of this kind, unless it is an export of strongroom.
+    pub fn diagnose(self, path: &Path) -> Option<Error> {
+        match self {
+            _ if ExportPointStore::peek(path).is_some() => None,
+            Self::Snapshot => archive::open(path).err(),
+            Self::NeuVectorExport => SavedExport::read(path).err().map(Error::from),
+        }
+    }
+
     /// Returns whether a file is a safety file from the restore of a server's file.
     pub fn is_safety_file(path: &Path) -> bool {
         ExportPointStore::peek(path).is_some_and(|info| info.is_server_file())

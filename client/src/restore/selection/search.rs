@@ -83,6 +83,12 @@ impl UnmatchedRestore<'_> {
             let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
             return Error::new(error.code(), text).with_remedy(remedy);
         }
+        if info.is_server_file() && !self.opened.is_safety_file() {
+            return error.with_remedy(
+                "list the file's paths with `strongroom vault list`, `consul list` or `neuvector list`. \
+                 A Vault path has no data/, and a Consul key starts with kv/",
+            );
+        }
         if self.context.backup.is_file() {
             return error.with_remedy(
                 "an export file contains one backup. To search all backups, run `strongroom backup history OBJECT`; \

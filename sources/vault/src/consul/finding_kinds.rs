@@ -10,5 +10,5 @@ proto_types::finding_kinds! {
     /// This Consul version leaves ACL auth methods out of its snapshots. The backup has them in a
     /// separate file. `restore --to-consul` recreates them, but `consul snapshot restore` loses them.
     AUTH_METHODS = "source-consul-auth-methods", Info, ByItself,
-        "restore with `strongroom restore --to-consul`, or upgrade Consul";
+        "restore with strongroom instead of Consul's own command, or upgrade Consul";
 }

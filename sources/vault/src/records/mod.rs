@@ -130,7 +130,13 @@ pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, Snapsho
     let items = catalog.config_items.iter();
     mounts
         .chain(items.map(|(path, item)| (path.as_str(), config_item_record(item))))
-        .chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), secret_record(secret))))
+        .chain(catalog.secrets.iter().map(|(path, secret)| {
+            let mut record = secret_record(secret);
+            if catalog.damage_of(path, None).is_some() {
+                "secret, newest version damaged".clone_into(&mut record.about);
+            }
+            (path.as_str(), record)
+        }))
         .chain(catalog.damaged.iter().map(damage_record))
 }
 

@@ -133,12 +133,14 @@ impl VaultConnection {
                  or the server provides no cluster ID; nothing was changed"
             ),
         };
-        Err(refusal(
-            Code::WrongCluster,
-            message,
-            "to restore into this Vault anyway, pass --into-other-vault",
-        )
-        .unchanged())
+        let remedy = match self.keys.shares.is_empty() && self.cluster_id.is_none() {
+            true => {
+                "pass the snapshot's unseal keys with --vault-keys, so that it can be identified. To \
+                 restore into this Vault anyway, pass --into-other-vault"
+            }
+            false => "to restore into this Vault anyway, pass --into-other-vault",
+        };
+        Err(refusal(Code::WrongCluster, message, remedy).unchanged())
     }
 
     pub(super) fn given_token(&self) -> Option<&Token> {

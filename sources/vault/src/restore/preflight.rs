@@ -30,7 +30,7 @@ pub(super) struct InspectedSnapshot {
 
 impl InspectedSnapshot {
     /// Tries to decrypt a snapshot. Wrong keys and damaged entries are not errors, but a snapshot
-    /// that is unusable as a whole is.
+    /// that is entirely unusable is.
     pub(super) async fn of(
         outline: VaultOutline,
         connection: &VaultConnection,

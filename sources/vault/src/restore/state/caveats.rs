@@ -4,10 +4,10 @@
 use point::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
 use point::text::escape::plain;
 use proto_types::{Code, count};
-use source_http::{ServerPlanEntry, refusal};
+use source_http::{ServerPlanEntry, Token, refusal};
 use vault_format::vault::{DamagedEntry, RevivedCredential};
 
-use super::FullVaultRestore;
+use super::{FullVaultRestore, InitialVaultState};
 use crate::restore::preflight::InspectedSnapshot;
 
 pub(super) const REGAIN_ACCESS: &str =
@@ -40,7 +40,7 @@ fn counts(revived: &[RevivedCredential]) -> String {
 
 impl FullVaultRestore<'_> {
     /// Returns the revoked credentials that become valid again, or `None` if the target does not show
-    /// what was revoked.
+    /// the revocations.
     pub(super) fn revived(&self) -> Option<Vec<RevivedCredential>> {
         let live = self.live().filter(|_| !self.replaces_other_vault())?.opened.as_ref()?;
         Some(self.backup.opened.as_ref()?.revived_credentials(live))
@@ -50,6 +50,14 @@ impl FullVaultRestore<'_> {
     fn will_accept(&self, token: &str) -> Option<bool> {
         let now = self.source.point.env().clock.now().as_millis() / 1000;
         Some(self.backup.opened.as_ref()?.catalog.tokens.accepts(token, now))
+    }
+
+    /// Returns the token that the restored state is most likely to accept.
+    pub(super) fn best_token_after(&self) -> Option<&Token> {
+        let works_now = |token: &Token| matches!(&self.start, InitialVaultState::Serving(it) if it.token == *token);
+        let tokens = || self.connection.tokens_after();
+        let accepted = tokens().find(|token| self.will_accept(token).unwrap_or(works_now(token)));
+        accepted.or(tokens().next())
     }
 
     /// Returns the warnings for a plan that uploads the snapshot.
@@ -85,7 +93,14 @@ impl FullVaultRestore<'_> {
                 DamagedEntry::list(damaged)
             )
         });
-        [revived, access, damaged].into_iter().flatten().collect()
+        let lacks_live_keys = matches!(&self.start, InitialVaultState::Serving(it)
+            if it.changes_keys && it.now.opened.is_none() && it.now.outline.seal.is_shamir());
+        let undo = lacks_live_keys.then(|| {
+            "keep Vault's current unseal keys: the safety file will lack them, so an undo needs them \
+             in --vault-keys, and --keys-to"
+                .to_owned()
+        });
+        [revived, access, damaged, undo].into_iter().flatten().collect()
     }
 
     /// Adds the damaged entries and the revived credentials to the result of an upload.

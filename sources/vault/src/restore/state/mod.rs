@@ -196,7 +196,7 @@ impl TargetRestore for FullVaultRestore<'_> {
             }
             keys.iter().for_each(|keys| taken.add_key(KEYS, keys.bytes()));
             // An undo has to log in to the restored state.
-            if let Some(token) = self.connection.tokens_after().next() {
+            if let Some(token) = self.best_token_after() {
                 taken.add_key(source_http::TOKEN, token.as_bytes().to_vec().into());
             }
             self.source.write_safety_file(KIND.name, taken, &run.progress).await

@@ -144,7 +144,8 @@ impl FullVaultRestore<'_> {
             return Err(refusal(
                 error.code(),
                 message,
-                "pass the unseal keys with --vault-keys, or choose a complete backup",
+                "pass the unseal keys from the time of the snapshot with --vault-keys, or choose a \
+                 complete backup",
             ));
         }
         let place = self.connection.cluster.as_ref().and_then(|cluster| cluster.keys_location());

@@ -55,8 +55,12 @@ impl FullVaultRestore<'_> {
         self.report_caveats(&mut report);
         let is_root_token_revoked = self.keys.root_token.is_some()
             && accepts_root_token(&self.connection.nodes, &self.keys).await.is_ok_and(|is| !is);
-        if is_root_token_revoked {
-            report.notes.push(format!("the root token is revoked. To log in, {REGAIN_ACCESS}"));
+        let is_rebuilt = self.live().is_none() || self.replaces_other_vault();
+        if is_root_token_revoked || is_rebuilt && self.keys.root_token.is_none() {
+            let state = if is_root_token_revoked { "revoked" } else { "not in the backup" };
+            report.notes.push(format!(
+                "the root token is {state}. If no admin can log in, {REGAIN_ACCESS}"
+            ));
         }
         let outline = &self.backup.outline;
         let keys = match &self.vault.keys_to {
