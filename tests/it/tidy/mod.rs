@@ -328,6 +328,8 @@ fn tidy_source_kinds_stay_in_their_modules() {
         "cli/src/args/help.rs",
         // Commands for Consul snapshot files.
         "cli/src/commands/backup_sources/consul.rs",
+        // Recognizes the files that servers write.
+        "client/src/backup/formats/server_file.rs",
         // Item display, and the example config.
         "point/src/inspect.rs",
         "cli/src/dev/",

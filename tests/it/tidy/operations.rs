@@ -20,6 +20,7 @@ fn operations_every_runbook_has_a_test() {
         "kubernetes/lost_cluster.rs",
         "recovery/loss.rs",
         "incidents/bucket_ransomware.rs",
+        "consul/lost.rs",
         "neuvector/lost.rs",
         "raft/rolled_back.rs",
         "vault/kubevault.rs",

@@ -260,7 +260,7 @@ async fn vault_files_from_openbao_decrypt_with_namespaces() {
     run(&["verify", "moved.snap"]).await.assert_refused(
         "an entry elsewhere",
         Code::Damaged,
-        &["entry"],
+        &["secret/dd"],
     );
 }
 

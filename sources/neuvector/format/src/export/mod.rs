@@ -106,12 +106,12 @@ impl Export {
         file.take(4096).read_to_end(&mut head).is_ok() && container::is_export(&head)
     }
 
-    /// Empties an encrypted field.
-    pub fn clear(&mut self, field: &crate::EncryptedField) {
-        let mut value = self.value(&field.key);
-        if let Some(text) = value.pointer_mut(&field.pointer) {
+    /// Empties the field of a key at a JSON pointer.
+    pub fn clear(&mut self, key: &str, pointer: &str) {
+        let mut value = self.value(key);
+        if let Some(text) = value.pointer_mut(pointer) {
             *text = "".into();
-            self.pairs.insert(field.key.clone(), value.to_string());
+            self.pairs.insert(key.to_owned(), value.to_string());
         }
     }
 

@@ -36,7 +36,7 @@ pub(in super::super) async fn plan<'p>(
     let cleared = require_complete_backup(&input).await?;
     let mut warnings = connection.warnings();
     for field in &cleared {
-        input.backup.export.clear(field);
+        input.backup.export.clear(&field.key, &field.pointer);
         warnings.push(format!(
             "field {} of {} is damaged in the backup, and will be empty after the restore",
             field.pointer, field.key
