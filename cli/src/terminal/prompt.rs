@@ -64,7 +64,7 @@ pub(crate) fn choose(question: &str, options: &[String]) -> Result<usize> {
 }
 
 /// Asks on the terminal, even if standard input is a pipe.
-pub(super) fn visible(prompt: &str) -> Result<Zeroizing<String>> {
+pub(crate) fn visible(prompt: &str) -> Result<Zeroizing<String>> {
     let mut terminal =
         File::options().read(true).write(true).open("/dev/tty").map_err(unreadable)?;
     write!(terminal, "{prompt}").map_err(unreadable)?;

@@ -1,5 +1,6 @@
 //! Reads recovery key shares from the terminal or a pipe. Terminal input is hidden, and each share
-//! is validated immediately so that typos can be corrected. Piped input has one share per line.
+//! is validated immediately so that typos can be corrected. The prompt also accepts the answers of
+//! holders in other places. Piped input has one share per line.
 
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal};
@@ -10,6 +11,7 @@ use bundle::{MAX_SHARES, RecoveryShare, check_next};
 use clap::Args;
 use client::files::age_file::is_age_file;
 use client::files::keys::damaged_share;
+use client::files::share_request::ShareRequester;
 use client::keyring::recovery::{LoadedRecoveryKey, ProvidedShare, combine_error};
 use client::{Error, Result, Session};
 use point::text::escape::plain;
@@ -28,7 +30,10 @@ const INPUT_LIMIT: InputLimit = InputLimit::new(64 << 10, "a list of shares");
 
 /// Adds to the `given` shares: prompts until the threshold is reached, or reads from a pipe. Fails
 /// on invalid or conflicting shares.
-fn read_shares(given: Vec<ProvidedShare>, wanted: Option<usize>) -> Result<Vec<ProvidedShare>> {
+pub(crate) fn read_shares(
+    given: Vec<ProvidedShare>,
+    wanted: Option<usize>,
+) -> Result<Vec<ProvidedShare>> {
     if std::io::stdin().is_terminal() {
         prompt_for_shares(given, wanted)
     } else {
@@ -82,7 +87,19 @@ fn prompt_for_shares(
 ) -> Result<Vec<ProvidedShare>> {
     let _unseen = NoEchoGuard::begin().map_err(|error| unreadable("the terminal", &error))?;
     let mut slips = 0;
-    let mut slip = String::new();
+    let requester = ShareRequester::generate();
+    let request = requester.request();
+    // The text before the next prompt. A holder's own share needs no request.
+    let mut slip = match wanted {
+        Some(_) => String::new(),
+        None => format!(
+            "Enter the shares. A holder in another place instead runs this command there, and sends you \
+             the answer:\n  strongroom key answer --request {request} SHARE_FILE\n\
+             It asks for this code. Read it to them in a call, and do not send it: {}\n",
+            request.code()
+        ),
+    };
+    let mut is_in_comment = false;
     loop {
         let needed = given.first().map(|first| usize::from(first.share.set().threshold()));
         let needed = wanted.or(needed);
@@ -95,18 +112,27 @@ fn prompt_for_shares(
             Some(needed) => format!("share {number} of {needed} (not shown): "),
             None => format!("share {number} (not shown): "),
         };
-        let typed = match rpassword::prompt_password(format!("{slip}{prompt}")) {
+        let prompt =
+            if is_in_comment { String::new() } else { std::mem::take(&mut slip) + &prompt };
+        let typed = match rpassword::prompt_password(prompt) {
             Ok(typed) => Zeroizing::new(typed),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(given),
             Err(error) => return Err(unreadable("the terminal", &error)),
         };
-        if typed.trim().is_empty() {
+        // A share file starts with comments.
+        is_in_comment =
+            typed.trim_start().starts_with('#') || is_in_comment && typed.trim().is_empty();
+        if is_in_comment {
+            continue;
+        } else if typed.trim().is_empty() {
             return Ok(given);
         }
-        match parse_next_share(&typed, format!("share {number} as typed"), &given) {
+        let text = requester.open(&typed).unwrap_or(Ok(typed));
+        match text
+            .and_then(|text| parse_next_share(&text, format!("share {number} as typed"), &given))
+        {
             Ok(share) => {
                 slips = 0;
-                slip.clear();
                 given.push(share);
             }
             Err(error) => {
@@ -177,8 +203,9 @@ pub(crate) struct ShareArgs {
     /// each share
     #[arg(long, value_name = "FILE")]
     pub share: Vec<PathBuf>,
-    /// Prompt for the shares with hidden input, or read one per line if standard input is not a
-    /// terminal. With --share, asks only for the missing shares
+    /// Prompt for the shares with hidden input, and print a request for holders in other places. Reads
+    /// one share per line if standard input is not a terminal. With --share, asks only for the missing
+    /// shares
     #[arg(long)]
     pub shares: bool,
     #[command(flatten)]

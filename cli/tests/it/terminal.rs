@@ -39,18 +39,22 @@ impl Terminal {
 
 /// Starts `key verify` on a terminal, where it prompts for shares to decrypt a backup.
 fn verify(holders: &ShareFixture) -> Terminal {
-    let verify =
-        format!("'{}' key verify --file point.srx --shares", env!("CARGO_BIN_EXE_strongroom"));
+    start(holders, "key verify --file point.srx --shares")
+}
+
+fn start(holders: &ShareFixture, arguments: &str) -> Terminal {
+    let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_strongroom"));
     Terminal::start(
         Command::new("script")
-            .args(["-qec", &verify, "/dev/null"])
+            .args(["-qec", &line, "/dev/null"])
             .current_dir(holders.directory())
             .env_remove("STRONGROOM_OUTPUT"),
     )
 }
 
 fn assert_shares_not_echoed(holders: &ShareFixture, shown: &str) {
-    let shown = shown.to_lowercase();
+    // The request before the first prompt is random, and could contain a group by chance.
+    let shown = shown[shown.find("share 1").unwrap()..].to_lowercase();
     for share in [1, 4, 5].map(|index| holders.text(index)) {
         for group in share.split(' ').skip(1) {
             assert!(!shown.contains(group), "{group} of a share was shown: {shown}");
@@ -92,6 +96,51 @@ fn shares_pasted_together_are_not_echoed() {
     all += &terminal.read_until("agent keys`)");
     assert!(all.contains("The shares of set"), "{all}");
     assert_shares_not_echoed(&holders, &all);
+    drop(terminal.child.stdin.take());
+    assert!(terminal.child.wait().unwrap().success());
+}
+
+/// Answers a request as the holder of a share, and returns the screen after the code.
+fn answer(holders: &ShareFixture, share: u8, request: &str, code: &str) -> String {
+    let mut terminal = start(holders, &format!("key answer --request {request} share-{share}"));
+    let question = terminal.read_until("reads to you: ");
+    assert!(question.contains("full share") && !question.contains(code), "{question}");
+    terminal.type_line(code);
+    std::io::read_to_string(terminal.child.stdout.take().unwrap()).unwrap()
+}
+
+#[test]
+fn shares_of_remote_holders_open_only_for_their_request() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
+    let (mut terminal, mut other) = (verify(&holders), verify(&holders));
+    let [(request, code), (other_request, other_code)] = [&mut terminal, &mut other].map(|it| {
+        let shown = it.read_until("share 1 (not shown): ");
+        let after =
+            |text: &str| shown.split(text).nth(1).unwrap().lines().next().unwrap().to_owned();
+        (after("--request ").replace(" SHARE_FILE", ""), after("do not send it: "))
+    });
+    let line_of = |screen: String| {
+        screen.lines().find(|line| line.starts_with("sranswer1")).map(str::to_owned).ok_or(screen)
+    };
+    // Someone has replaced the request in the chat, but the holder gets the code by voice.
+    let refused = line_of(answer(&holders, 1, &other_request, &code)).unwrap_err();
+    assert!(refused.contains("does not belong") && !refused.contains(&other_code), "{refused}");
+
+    let first = line_of(answer(&holders, 1, &request, &code)).unwrap();
+    other.type_line(&first);
+    other.read_until("answers another request");
+    other.child.kill().unwrap();
+    other.child.wait().unwrap();
+    terminal.type_line(&first[..first.len() - 8]);
+    terminal.read_until("incomplete");
+    terminal.type_line(&format!(" {first} "));
+    terminal.read_until("share 2 of 3 (not shown): ");
+    terminal.type_line(&line_of(answer(&holders, 4, &request, &code.replace(' ', "-"))).unwrap());
+    terminal.read_until("share 3 of 3 (not shown): ");
+    // The output of `age -d` is a whole share file.
+    terminal.type_line(&std::fs::read_to_string(holders.directory().join("share-5")).unwrap());
+    let shown = terminal.read_until("agent keys`)");
+    assert!(shown.contains("The shares of set") && !shown.contains("again"), "{shown}");
     drop(terminal.child.stdin.take());
     assert!(terminal.child.wait().unwrap().success());
 }

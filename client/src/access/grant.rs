@@ -14,10 +14,11 @@ use proto_types::{AccessHash, ClusterId, Code};
 use serde::Serialize;
 
 use super::agents::{ClusterStatus, PendingCluster, leaf_of, pinned_key};
-use super::list::{matches_any, unsigned};
+use super::list::{matches_any, outside_limit, unsigned};
 use super::wait::AccessWait;
 use super::{AccessKeys, UserKey, lockout};
 use crate::keyring::access_log::{AccessLog, Tolerance};
+use crate::name_list::first_names;
 use crate::selector::{Selector, unknown_cluster};
 use crate::{Client, Error, Result};
 
@@ -192,8 +193,16 @@ impl Client {
         let awaited = leaves.iter().map(|leaf| leaf.id).collect();
         let after = ClusterSet::new(before.leaves().iter().cloned().chain(leaves));
         let is_named = matches!(choice, ClusterChoice::Named(_));
+        let (users, clusters) = self.cluster_statuses("").await?;
+        let outside = outside_limit(&after, users.iter().find(|it| it.user == user), &clusters);
+        if !outside.is_empty() {
+            self.observer().warn(&plain(&format!(
+                "the cluster limit of {user} excludes {}, but the grant decrypts their backups in the bucket",
+                first_names(&outside)
+            )));
+        }
         let grants = vec![PlannedGrant { key, selectors, before, after, awaited, is_named }];
-        let lockout_warning = lockout::warning(&grants, &self.cluster_statuses("").await?.1, keys);
+        let lockout_warning = lockout::warning(&grants, &clusters, keys);
         Ok(AccessPlan { grants, removed_signer: None, log, lockout_warning })
     }
 
@@ -269,15 +278,27 @@ impl Client {
         };
         let (mut grants, mut warnings) = (Vec::new(), BTreeSet::new());
         for (user, grant) in &log.state.grants {
-            // The previous key may have been stolen, so its grant must not grow.
-            if !users.iter().any(|it| it.user == *user && it.public_key == grant.key.to_vec()) {
-                let user = plain(user);
-                warnings.insert(format!("skipping {user}, who was revoked or has a new key"));
+            let before = sets.get(&grant.clusters).cloned().unwrap_or_default();
+            let registered =
+                users.iter().find(|it| it.user == *user && it.public_key == grant.key.to_vec());
+            // The previous key may have been stolen, or the user may have left, so the grant must not grow.
+            let problem = match registered {
+                None => Some("was revoked or has a new key"),
+                Some(it) if it.inactive => Some("has not signed in for 90 days"),
+                Some(_) => (!outside_limit(&before, registered, &clusters).is_empty())
+                    .then_some("can decrypt clusters outside their limit"),
+            };
+            if let Some(problem) = problem {
+                warnings.insert(format!(
+                    "skipping {}, who {problem}; see `strongroom access list`",
+                    plain(user)
+                ));
                 continue;
             }
-            let before = sets.get(&grant.clusters).cloned().unwrap_or_default();
             let mut leaves = before.leaves().to_vec();
-            for ClusterStatus { leaf, .. } in unsigned(&before, &grant.selectors, &clusters) {
+            for ClusterStatus { leaf, .. } in
+                unsigned(&before, (registered, &grant.selectors), &clusters)
+            {
                 let warning = match check_leaf(self, &pins, &sets, leaf) {
                     Ok(()) if can_sign => {
                         leaves.push(leaf.clone());

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use point::text::escape::plain;
+use proto::v1;
 use proto_types::KeyFingerprint;
 use proto_types::access::ClusterSet;
 use serde::Serialize;
@@ -10,6 +12,7 @@ use super::UserKeyView;
 use super::agents::{AgentState, ClusterStatus, PendingCluster};
 use super::review::AccessReviewView;
 use super::signers::SignersView;
+use super::users::OperatorView;
 use crate::keyring::access_log::Tolerance;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
@@ -31,12 +34,18 @@ pub struct GrantView {
     pub without_keys: Vec<String>,
     /// The clusters that match a selector or have a new signing key, and are not signed yet.
     pub unsigned: Vec<String>,
+    /// The signed clusters that are outside the user's cluster limit.
+    pub outside_limit: Vec<String>,
+    /// Whether an SSO user has not signed in for 90 days.
+    pub is_inactive: bool,
 }
 
 /// The verified contents of the access log.
 #[derive(Debug, Serialize)]
 pub struct AccessListView {
     pub signers: Vec<UserKeyView>,
+    /// The signers who were revoked, or are no longer admins of all clusters.
+    pub former_admins: Vec<String>,
     pub grants: Vec<GrantView>,
     /// The clusters whose agents have not acknowledged the latest change.
     pub pending: Vec<PendingCluster>,
@@ -56,10 +65,28 @@ fn parse(selectors: &[String]) -> Vec<Selector> {
     selectors.iter().filter_map(parse).collect()
 }
 
-/// Returns the clusters that a grant should have a leaf for, but does not.
+/// Returns a test for whether a cluster's labels are within a user's cluster limit.
+pub(super) fn limit_of(user: Option<&v1::UserKey>) -> impl Fn(&ClusterStatus) -> bool + use<> {
+    let limit = parse(user.map(|it| it.cluster_limit.clone()).as_slice());
+    move |cluster| limit.iter().all(|limit| limit.matches(|key| cluster.labels.get(key)))
+}
+
+/// Returns the names of the clusters in `set` that are outside a user's cluster limit.
+pub(super) fn outside_limit(
+    set: &ClusterSet,
+    user: Option<&v1::UserKey>,
+    clusters: &[ClusterStatus],
+) -> Vec<String> {
+    let is_allowed = limit_of(user);
+    let outside =
+        clusters.iter().filter(|it| !set.leaves_of(it.leaf.id).is_empty() && !is_allowed(it));
+    outside.map(|cluster| cluster.leaf.name.clone()).collect()
+}
+
+/// Returns the clusters that a user's grant should have a leaf for, but does not.
 pub(super) fn unsigned<'a>(
     set: &ClusterSet,
-    selectors: &[String],
+    (user, selectors): (Option<&v1::UserKey>, &[String]),
     clusters: &'a [ClusterStatus],
 ) -> Vec<&'a ClusterStatus> {
     let selectors = parse(selectors);
@@ -67,7 +94,8 @@ pub(super) fn unsigned<'a>(
         [] => selectors.iter().any(|selector| selector.matches(|key| cluster.labels.get(key))),
         signed => !signed.contains(&cluster.leaf),
     };
-    clusters.iter().filter(is_unsigned).collect()
+    let is_allowed = limit_of(user);
+    clusters.iter().filter(is_unsigned).filter(|cluster| is_allowed(cluster)).collect()
 }
 
 impl Client {
@@ -119,7 +147,9 @@ impl Client {
                     .filter(|it| !it.holders.contains(&fingerprint))
                     .map(name)
                     .collect(),
-                unsigned: unsigned(set, &grant.selectors, &clusters)
+                outside_limit: outside_limit(set, registered, &clusters),
+                is_inactive: registered.is_some_and(|it| it.inactive),
+                unsigned: unsigned(set, (registered, &grant.selectors), &clusters)
                     .into_iter()
                     .map(name)
                     .collect(),
@@ -138,7 +168,62 @@ impl Client {
         let pending = clusters.iter().filter_map(pending).collect();
         let (signers, review) =
             (SignersView::of(&log).signers, self.access_review(&clusters).await?);
-        Ok((AccessListView { signers, grants, pending, review }, log.rollback))
+        let is_former_admin = |user: &OperatorView| match user.state {
+            "enrolled" => !["", "admin"].contains(&&*user.role) || !user.cluster_limit.is_empty(),
+            state => state == "revoked",
+        };
+        let former = self.list_users(false).await?.into_iter().filter(is_former_admin);
+        let former_admins =
+            former.map(|it| it.name).filter(|it| log.state.signers.contains_key(it)).collect();
+        Ok((AccessListView { signers, former_admins, grants, pending, review }, log.rollback))
+    }
+
+    /// Returns the users whose grants have a selector that matches a new cluster with these labels.
+    #[proto::boxed]
+    pub async fn grants_matching(&self, labels: &BTreeMap<String, String>) -> Result<Vec<String>> {
+        let grants =
+            self.access_log_if_any().await?.map(|log| log.state.grants).unwrap_or_default();
+        let matching = grants.iter().filter(|(_, grant)| matches_any(&grant.selectors, labels));
+        Ok(matching.map(|(user, _)| user.clone()).collect())
+    }
+
+    /// Returns the next step before this user can restore with a personal key, if one is left.
+    #[proto::boxed]
+    pub async fn missing_for_restore(&self) -> Result<Option<String>> {
+        let Some(log) = self.access_log_if_any().await? else {
+            let step = "personal keys are not set up; an admin runs `strongroom access init --shares`, \
+                        and can then grant access";
+            return Ok(Some(step.to_owned()));
+        };
+        let (user, own) =
+            (self.user_name()?, self.session.personal_key_file()?.map(|it| it.public()));
+        let signers = plain(&Vec::from_iter(log.state.signers.keys().cloned()).join(", "));
+        let ask = format!(
+            "run `strongroom access fingerprint`, and ask a signer ({signers}) to run `strongroom \
+             access grant {}` with the result",
+            plain(&user)
+        );
+        Ok(match log.state.grants.get(&user) {
+            Some(grant) if own == Some(grant.key) => None,
+            Some(_) => Some(format!(
+                "your grant is for a key that this machine does not have; copy personal.key from \
+                 your other machine. If it is lost, {ask}"
+            )),
+            None if own.is_some() && log.state.signers.get(&user) == own.as_ref() => Some(format!(
+                "you have no grant; run `strongroom access grant {} --all` once a cluster is enrolled",
+                plain(&user)
+            )),
+            None => Some(format!("you have no grant; {ask}")),
+        })
+    }
+
+    /// Returns whether this machine has a signer's key.
+    #[proto::boxed]
+    pub async fn is_signer(&self) -> Result<bool> {
+        let (log, own) = (self.access_log_if_any().await?, self.session.personal_key_file()?);
+        Ok(log
+            .zip(own)
+            .is_some_and(|(log, own)| log.state.signers.values().any(|it| *it == own.public())))
     }
 
     /// Returns whether a user has a grant or is a signer.

@@ -1,9 +1,11 @@
 //! Lists, limits, revokes and unblocks users.
 
+use std::collections::BTreeSet;
+
 use point::text::escape::plain;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
-use proto_types::Code;
+use proto_types::{Code, count};
 use serde::Serialize;
 
 use crate::access::tokens::clusters::outdated_coordinator_error;
@@ -11,12 +13,42 @@ use crate::datetime::format_millis;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
 
+/// Maximum number of a user's token creations that are read from the audit log.
+const AUDITED_TOKENS_MAX: u64 = 100_000;
+
 /// A user whose certificates were revoked.
 #[derive(Debug, Serialize)]
 pub struct UserRevokedView {
     pub operator: String,
     pub revoked: bool,
     pub was_known: bool,
+    /// The tokens that the user created, and that no longer work.
+    pub ended_tokens: Vec<EndedToken>,
+    /// The valid tokens whose creator is not known, by ID.
+    pub unknown_tokens: Vec<String>,
+    /// The users who enrolled with the user's tokens, and keep their access.
+    pub enrolled_users: Vec<String>,
+    /// The clusters that enrolled with the user's tokens, or await approval.
+    pub enrolled_clusters: Vec<String>,
+}
+
+/// A token that ended with its creator's access.
+#[derive(Debug, Serialize)]
+pub struct EndedToken {
+    pub id: String,
+    /// The user or the clusters that it would have enrolled.
+    pub purpose: String,
+}
+
+impl EndedToken {
+    fn of(token: &v1::OpenToken) -> Self {
+        let purpose = match (token.operator.as_str(), token.cluster.as_str()) {
+            ("", "") => count(u64::from(token.left), "new cluster"),
+            ("", cluster) => format!("cluster {cluster}"),
+            (user, _) => format!("{} {user}", token.role),
+        };
+        Self { id: hex::encode(&token.token_hash), purpose }
+    }
 }
 
 /// A user whose cluster limit was set or removed.
@@ -48,6 +80,9 @@ pub struct OperatorView {
     /// An SSO user's email address or name at the provider.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sso_identity: String,
+    /// The creator of an invited user's token, if known.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub invited_by: String,
 }
 
 impl OperatorView {
@@ -61,6 +96,7 @@ impl OperatorView {
             ends: some(party.ends_ms),
             cluster_limit: party.cluster_limit.clone(),
             sso_identity: party.sso_identity.clone(),
+            invited_by: String::new(),
         }
     }
 
@@ -73,6 +109,7 @@ impl OperatorView {
             ends: Some(format_millis(token.expires_ms)),
             cluster_limit: token.cluster_limit.clone(),
             sso_identity: String::new(),
+            invited_by: token.creator.clone(),
         }
     }
 }
@@ -123,17 +160,107 @@ impl Client {
         Ok(answer.was_known)
     }
 
-    /// Revokes all certificates of a user, and warns if the user still has a grant or is a signer.
-    /// An unknown name is an error unless `unlisted` is set.
+    /// Returns the name of the SSO user with this email address. Any other name is returned as it is.
     #[proto::boxed]
-    pub async fn revoke_user(&self, name: &str, unlisted: bool) -> Result<UserRevokedView> {
+    pub async fn resolve_user(&self, name: &str) -> Result<String> {
+        if !name.contains('@') {
+            return Ok(name.to_owned());
+        }
+        let parties = self.enrollments(false).await?.parties.into_iter();
+        let named = parties.filter(|party| party.sso_identity.eq_ignore_ascii_case(name.trim()));
+        let (code, problem) = match &named.map(|party| party.name).collect::<Vec<_>>()[..] {
+            [only] => return Ok(only.clone()),
+            [] => (Code::NothingMatches, "no SSO user has logged in as".to_owned()),
+            all => (Code::InvalidArgument, format!("{} all have the address", all.join(", "))),
+        };
+        Err(Error::new(code, plain(&format!("{problem} {name}; nothing was changed")))
+            .with_remedy("pass the name from `strongroom user list`"))
+    }
+
+    /// Returns the IDs of the tokens that an actor has created, according to the audit log.
+    async fn audited_tokens(&self, actor: String) -> Result<BTreeSet<String>> {
+        let request = v1::ListActsRequest {
+            actor,
+            act: "create-enrol-token".to_owned(),
+            ..Default::default()
+        };
+        let events = self.audit_pages(request, AUDITED_TOKENS_MAX).await?;
+        let accepted = events.iter().filter(|event| event.code.is_none());
+        Ok(accepted.filter_map(|it| Some(it.subject.text.split(' ').nth(1)?.to_owned())).collect())
+    }
+
+    /// Revokes all certificates of a user, and the tokens that the user created. An unknown name is an
+    /// error unless `unlisted` is set. The user's grant stays.
+    #[proto::boxed]
+    pub async fn revoke_login(&self, name: &str, unlisted: bool) -> Result<UserRevokedView> {
+        let before = self.enrollments(false).await?;
         if !unlisted
-            && let Err(unknown) = require_known(&self.enrollments(false).await?, name)
+            && let Err(unknown) = require_known(&before, name)
             && !is_in_audit_log(self, name).await?
         {
             return Err(unknown);
         }
         let was_known = self.revoke("", name).await?;
+        let view = self.end_tokens_of(name, before.tokens, was_known).await;
+        view.map_err(|error| {
+            error
+                .during("the login is revoked, but the user's tokens may still work")
+                .with_remedy("run the command again")
+        })
+    }
+
+    /// Revokes the tokens of a user that predate feature level 10, which records their creator.
+    async fn end_tokens_of(
+        &self,
+        name: &str,
+        mut tokens: Vec<v1::OpenToken>,
+        was_known: bool,
+    ) -> Result<UserRevokedView> {
+        let id = |hash: &[u8]| hex::encode(hash);
+        let mut created = self.audited_tokens(format!("operator {name}")).await?;
+        created.extend(tokens.iter().filter(|it| it.creator == name).map(|it| id(&it.token_hash)));
+        let is_theirs = |hash: &[u8]| created.contains(&id(hash));
+        let mut unknown = Vec::new();
+        for token in self.enrollments(false).await?.tokens {
+            match token.token_hash[..].try_into() {
+                Ok(hash) if is_theirs(&token.token_hash) => {
+                    self.revoke_token(hash).await?;
+                    tokens.retain(|it| it.token_hash != token.token_hash);
+                    tokens.push(token);
+                }
+                _ if token.creator.is_empty() => unknown.push(id(&token.token_hash)),
+                _ => {}
+            }
+        }
+        if !unknown.is_empty() {
+            let audited = self.audited_tokens(String::new()).await?;
+            unknown.retain(|id| !audited.contains(id));
+        }
+        let after = self.enrollments(false).await?;
+        let enrolled = |kind: &str| {
+            let all = after.parties.iter().filter(|it| it.kind == kind && !it.revoked);
+            Vec::from_iter(all.filter(|it| is_theirs(&it.token_hash)).map(|it| it.name.clone()))
+        };
+        let waiting = after.waiting.iter().filter(|it| !it.rejected && is_theirs(&it.token_hash));
+        let ended = tokens.iter().filter(|it| is_theirs(&it.token_hash) || it.operator == name);
+        Ok(UserRevokedView {
+            operator: name.to_owned(),
+            revoked: true,
+            was_known,
+            ended_tokens: ended.map(EndedToken::of).collect(),
+            unknown_tokens: unknown,
+            enrolled_users: enrolled("operator"),
+            enrolled_clusters: enrolled("agent")
+                .into_iter()
+                .chain(waiting.map(|it| it.name.clone()))
+                .collect(),
+        })
+    }
+
+    /// Like [`Self::revoke_login`], but warns if the user still has a grant or is a signer.
+    #[proto::boxed]
+    pub async fn revoke_user(&self, name: &str, unlisted: bool) -> Result<UserRevokedView> {
+        let view = self.revoke_login(name, unlisted).await?;
         // The certificates are already revoked, so a failure to read the grants is not an error.
         let problem = match self.has_access(name).await {
             Ok(false) => None,
@@ -149,7 +276,7 @@ impl Client {
                  `strongroom access revoke {name}`"
             ));
         }
-        Ok(UserRevokedView { operator: name.to_owned(), revoked: true, was_known })
+        Ok(view)
     }
 
     /// Lets a revoked SSO user log in again, and deletes the user's registered personal key, so that

@@ -69,10 +69,13 @@ pub fn is_age_file(bytes: &[u8]) -> bool {
     bytes.starts_with(BINARY_START) || armor(bytes).is_some()
 }
 
-/// Returns the text of an armored file, without a byte order mark and surrounding blank lines.
+/// Returns the text of an armored file, without a byte order mark, surrounding blank lines, and the
+/// spaces that mail programs add around lines.
 fn armor(bytes: &[u8]) -> Option<String> {
     let text = Zeroizing::new(file_text(bytes)?);
-    text.trim().starts_with(ARMOR_START).then(|| text.trim().to_owned())
+    text.trim()
+        .starts_with(ARMOR_START)
+        .then(|| Vec::from_iter(text.trim().lines().map(str::trim)).join("\n"))
 }
 
 /// The plaintext, or the reason why one identity could not decrypt a file.

@@ -60,8 +60,8 @@ pub fn decrypt_share(path: &Path, identities: &Identities) -> Result<RecoverySha
     if is_age_file(&bytes) {
         bytes = identities.decrypt(&bytes, &place).map_err(|error| match error.code() {
             Code::KeyMissing | Code::WrongKey => error.and_remedy(
-                "a holder on another machine can run `age -d` there, and type or pipe the \
-                 share into --shares, or into `strongroom key attest`",
+                "for a holder on another machine, pass --shares, which prints a request that they \
+                 can answer there",
             ),
             _ => error,
         })?;

@@ -7,4 +7,5 @@ pub mod identities;
 pub mod keys;
 pub mod private;
 pub mod recipients;
+pub mod share_request;
 pub mod staging;

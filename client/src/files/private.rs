@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use point::files::durable;
 use point::files::git_ignore;
 use point::text::escape;
 use proto_types::Code;
@@ -34,17 +35,13 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
             _ => Error::io("create", path, &error),
         },
     )?;
-    let written = file.write_all(content).and_then(|()| file.sync_all());
+    let written = file.write_all(content).and_then(|()| durable::sync(&file));
     written.map_err(|error| {
         // A partial key is useless and would block a retry.
         let _ = std::fs::remove_file(path);
         Error::io("write", path, &error)
     })?;
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    std::fs::File::open(parent)
-        .and_then(|directory| directory.sync_all())
-        .map_err(|error| Error::io("write", parent, &error))
+    durable::sync_parent(path).map_err(|error| Error::io("write", path, &error))
 }
 
 /// Creates several files with mode 0600. They are removed again if one cannot be written, or if the

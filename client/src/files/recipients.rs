@@ -125,10 +125,17 @@ fn parse_recipient(
     if text.contains('\n') {
         return Err(NOT_A_RECIPIENT.to_owned());
     }
-    let found = native::<age::x25519::Recipient>(text)
-        .or_else(|| native::<age::pq::Recipient>(text))
-        .or_else(|| native::<age::tag::Recipient>(text))
-        .or_else(|| native::<age::tagpq::Recipient>(text));
+    // The library writes a new stanza for these, which the released hardware plugins ignore.
+    if text.parse::<age::tag::Recipient>().is_ok() || text.parse::<age::tagpq::Recipient>().is_ok()
+    {
+        return Err(
+            "is a tagged recipient, whose plugin could not decrypt the file; use the plugin's \
+                    own recipient, such as age1tpm1..., age1se1... or age1yubikey1..."
+                .to_owned(),
+        );
+    }
+    let found =
+        native::<age::x25519::Recipient>(text).or_else(|| native::<age::pq::Recipient>(text));
     if let Some(found) = found {
         return Ok(found);
     }

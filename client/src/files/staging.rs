@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use point::files::durable;
 use point::files::git_ignore;
 use point::text::escape;
 use proto::authority::PrivateKey;
@@ -185,7 +186,7 @@ fn entries(directory: &Path) -> std::io::Result<Vec<std::ffi::OsString>> {
 }
 
 fn sync(directory: &Path) -> std::io::Result<()> {
-    std::fs::File::open(directory)?.sync_all()
+    durable::sync(&std::fs::File::open(directory)?)
 }
 
 #[cfg(test)]

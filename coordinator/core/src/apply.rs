@@ -105,7 +105,7 @@ fn execute(
         Command::ConfirmTime(_) => Ok(time::confirm(state, context, request.time)),
         Command::RecordEvent(command) => audit::record_event(state, context, sender, command),
         Command::Keys(command) => keys::run(state, context, command),
-        Command::CreateEnrolToken(command) => enrollment::create(state, context, command),
+        Command::CreateEnrolToken(command) => enrollment::create(state, context, sender, command),
         Command::RedeemEnrolToken(command) => enrollment::redeem(state, context, command),
         Command::RevokeEnrollToken(command) => enrollment::revoke_token(state, command),
         Command::RecordCertificate(command) => enrollment::renew(state, context, command),

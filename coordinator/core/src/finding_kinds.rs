@@ -284,6 +284,16 @@ proto_types::finding_kinds! {
         "check the users and grants in `strongroom access list`, and repeat any revocations that \
          were undone; then have an admin run `strongroom access list --confirm` to clear the \
          finding access-unreviewed";
+    /// A user can decrypt more than their login allows: the user was revoked, has replaced their key,
+    /// has not signed in through SSO for 90 days, or has a grant for clusters outside their cluster
+    /// limit. With read access to the bucket, the grant works without a login.
+    GRANT_MISMATCH = "grant-mismatch", Warning, ByItself,
+        "have a signer run `strongroom access list`, which prints the command that corrects it. Until \
+         then, no cluster is added to this grant";
+    /// Clusters match the selector of a grant, but no signer has added them to it. The user's personal
+    /// key does not decrypt their backups.
+    GRANT_UNSIGNED = "grant-unsigned", Warning, ByItself,
+        "have a signer run `strongroom access sync`";
     /// The recovery key was rotated, but the newest coordinator snapshot predates the end of the
     /// rotation. If you lose all coordinators now, you may need the previous key's shares.
     SNAPSHOT_NEEDS_PREVIOUS_KEY = "snapshot-needs-previous-key", Warning, ByItself,

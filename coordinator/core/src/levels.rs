@@ -80,3 +80,7 @@ pub const LOSS_LEVEL: Level = Level::new(10);
 
 /// From this level on, the leader extends Object Lock, and findings report the state of the catalog.
 pub const BUCKET_CHECKS_LEVEL: Level = Level::new(10);
+
+/// From this level on, a token records its creator and ends with that user's access, and findings
+/// report grants that do not match their user.
+pub const OFFBOARDING_LEVEL: Level = Level::new(10);

@@ -6,6 +6,7 @@ pub(crate) mod authority;
 pub(crate) mod ca_rotation;
 pub(crate) mod certificates;
 mod first_admin;
+pub(crate) mod grant_findings;
 pub(crate) mod request_limiter;
 pub(crate) mod revocation;
 pub(crate) mod sso;

@@ -4,7 +4,7 @@
 //! role is refused unless it is listed here, because the provider's administrators can make anyone
 //! an SSO admin.
 
-use coordinator_core::{EnrollGrant, State};
+use coordinator_core::State;
 use proto::identity::Role;
 use proto::{ApiError, v1};
 use proto_types::is_sso_user_name;
@@ -35,7 +35,7 @@ impl AdminAction<'_> {
                 request.cluster.is_empty() && is_sso_user_name(&request.operator)
             }
             Self::Revoke(request, state) => state.enroll_tokens().all(|(hash, token)| {
-                !hash.starts_with(&request.token_hash) || is_for_new_clusters(&token.grant)
+                !hash.starts_with(&request.token_hash) || token.grant.is_for_new_clusters()
             }),
             Self::DecideChange { approve } => !approve,
             Self::DecideEnrollment
@@ -44,10 +44,6 @@ impl AdminAction<'_> {
             | Self::LabelCluster => true,
         }
     }
-}
-
-const fn is_for_new_clusters(grant: &EnrollGrant) -> bool {
-    matches!(grant, EnrollGrant::Clusters { .. } | EnrollGrant::Cluster { again: false, .. })
 }
 
 impl Caller {

@@ -30,6 +30,7 @@ use crate::agents::offline::OfflineWatch;
 use crate::agents::outdated;
 use crate::agents::silent::SilenceWatch;
 use crate::auth::certificates;
+use crate::auth::grant_findings::GrantWatch;
 use crate::bundle_manager;
 use crate::bundle_manager::missing_bundles::{self, MissingBundleMonitor};
 use crate::initialization::{FIRST_NODE, is_initialized, waits_for_restore};
@@ -51,6 +52,7 @@ pub(crate) async fn lead(shared: &ServiceContext) {
     let mut missing = MissingBundleMonitor::default();
     let mut silence = SilenceWatch::default();
     let mut offline = OfflineWatch::default();
+    let mut grants = GrantWatch::default();
     loop {
         let status = raft.status();
         if status.leader != leader {
@@ -68,7 +70,8 @@ pub(crate) async fn lead(shared: &ServiceContext) {
             offline = OfflineWatch::default();
         }
         if status.is_leader
-            && let Err(error) = round(shared, &mut missing, &mut silence, &mut offline).await
+            && let Err(error) =
+                round(shared, &mut missing, &mut silence, &mut offline, &mut grants).await
         {
             // A permanent error needs a warning, but not ten times per second.
             if error.is_retryable() {
@@ -127,6 +130,7 @@ async fn round(
     missing: &mut MissingBundleMonitor,
     silence: &mut SilenceWatch,
     offline: &mut OfflineWatch,
+    grants: &mut GrantWatch,
 ) -> Result<(), ApiError> {
     let (config, authority, raft) = (&shared.config, shared.authority.as_deref(), &shared.raft);
     let state = raft.local().state;
@@ -196,6 +200,9 @@ async fn round(
     if let Some(command) =
         redundancy::finding_command(config.findings, &state, &raft.membership(), now)
     {
+        raft.propose_here(core_request(None, command)).await?;
+    }
+    for command in grants.due_commands(&raft.local().state, now, now_ms) {
         raft.propose_here(core_request(None, command)).await?;
     }
     let view = raft.local();

@@ -12,7 +12,7 @@ use proto::identity::Role;
 use proto::v1::access_server::Access;
 use proto::{ApiError, v1};
 use proto_types::access::{PersonalPublicKey, SignedEntry};
-use proto_types::{AccessHash, Code, Epoch, KeyFingerprint};
+use proto_types::{AccessHash, Code, Epoch, KeyFingerprint, LogTime};
 use tonic::Request;
 
 use super::request::adapter::grpc_service;
@@ -21,7 +21,7 @@ use super::request::convert::{self, bytes_of, invalid};
 use super::request::pagination::{PageSortKey, Paginator};
 use super::request::selection::{self, ClusterFilter};
 use super::{ServiceContext, unexpected, unknown_cluster_error};
-use crate::auth::access_review;
+use crate::auth::{access_review, grant_findings};
 use crate::errors::refusal_error;
 
 /// A response ends with the entry that takes the size of its entries over this limit.
@@ -70,7 +70,7 @@ fn package_message(package: &KeyPackage) -> v1::KeyPackage {
 
 /// Returns the registered keys. A limited user gets their own, and those of the users whom the
 /// access log names anyway.
-fn user_keys(state: &State) -> Vec<v1::UserKey> {
+fn user_keys(state: &State, now: LogTime) -> Vec<v1::UserKey> {
     let (log, caller) = (state.access_log(), cluster_limit::current_user());
     let is_unlimited = cluster_limit::current(state).is_none();
     let visible = state.personal_keys().filter(|(user, _)| {
@@ -80,7 +80,16 @@ fn user_keys(state: &State) -> Vec<v1::UserKey> {
             || log.signers.contains_key(*user)
     });
     visible
-        .map(|(user, key)| v1::UserKey { user: user.clone(), public_key: key.to_vec().into() })
+        .map(|(user, key)| v1::UserKey {
+            user: user.clone(),
+            public_key: key.to_vec().into(),
+            cluster_limit: if is_unlimited {
+                cluster_limit::text(state, user)
+            } else {
+                String::new()
+            },
+            inactive: grant_findings::is_inactive(state, user, now),
+        })
         .collect()
 }
 
@@ -256,9 +265,10 @@ impl AccessService {
         });
         // A cluster limit hides the finding, and its message may name another cluster.
         let is_due = access_review::reason(&self.0.raft.local().state).is_some();
+        let now = self.0.raft.log_time_now().await;
         let hidden = is_due.then_some("the coordinators may have lost revocations");
         Ok(v1::ListAccessResponse {
-            users: if message.page_token.is_empty() { user_keys(state) } else { Vec::new() },
+            users: if message.page_token.is_empty() { user_keys(state, now) } else { Vec::new() },
             clusters: page.rows,
             next_page_token: page.next_token,
             review_reason: access_review::reason(state).or(hidden).unwrap_or_default().to_owned(),

@@ -15,6 +15,7 @@ use super::{
     ExportDescription, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME, VERSION,
     bundle_name, reader,
 };
+use crate::files::durable;
 use crate::point_store::{ChannelReader, PointInfo, ReadAhead, SharedStore};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
@@ -171,16 +172,12 @@ impl ExportWriter {
         tar.into_inner()
             .and_then(|mut buffer| buffer.flush().map(|()| buffer))
             .and_then(|buffer| buffer.into_inner().map_err(Into::into))
-            .and_then(|file| file.sync_all())
+            .and_then(|file| durable::sync(&file))
             .map_err(self.io("write"))?;
         let contents = reader::ExportIndex::read(&self.partial)?;
         contents.verify()?;
         std::fs::rename(&self.partial, &self.out).map_err(self.io("rename"))?;
-        let parent = match self.out.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        File::open(parent).and_then(|parent| parent.sync_all()).map_err(self.io("sync"))?;
+        durable::sync_parent(&self.out).map_err(self.io("sync"))?;
         let (path, bundles) = (self.out.clone(), self.bundles);
         Ok(ExportReport { path, bytes: contents.file_bytes(), bundles })
     }

@@ -1,5 +1,6 @@
 //! Reads key files, and writes private files durably.
 
+pub mod durable;
 pub mod git_ignore;
 pub mod json_checksum;
 pub mod state_files;
@@ -152,7 +153,7 @@ pub fn make_directory(path: &Path) -> Result<(), HomeError> {
 /// Writes and syncs a new file with owner-only access. Fails if it exists.
 pub fn write_new(path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
     let mut file = create_private(path)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io("write", path))
+    file.write_all(bytes).and_then(|()| durable::sync(&file)).map_err(io("write", path))
 }
 
 /// Replaces a file atomically.
@@ -186,7 +187,7 @@ pub fn move_durably(from: &Path, to: &Path) -> Result<(), HomeError> {
 
 /// Flushes the entries of a directory to disk.
 pub fn sync_directory(path: &Path) -> Result<(), HomeError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(io("sync", path))
+    File::open(path).and_then(|directory| durable::sync(&directory)).map_err(io("sync", path))
 }
 
 /// Returns a function that adds the failed operation and the path to an I/O error.

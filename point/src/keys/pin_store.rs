@@ -13,6 +13,7 @@ use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, Sequence, Signing
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
+use crate::files::durable;
 use crate::files::{io_code, json_checksum};
 
 const VERSION: u32 = 1;
@@ -289,9 +290,9 @@ impl KnownHeads {
         let partial = beside(&format!(".{}.partial", std::process::id()));
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::create(&partial)
-            .and_then(|mut file| file.write_all(&text).and_then(|()| file.sync_all()))
+            .and_then(|mut file| file.write_all(&text).and_then(|()| durable::sync(&file)))
             .and_then(|()| std::fs::rename(&partial, &path))
-            .and_then(|()| File::open(directory.unwrap_or(Path::new(".")))?.sync_all())
+            .and_then(|()| durable::sync(&File::open(directory.unwrap_or(Path::new(".")))?))
             .map_err(io("write"))?;
         self.changed = false;
         Ok(())

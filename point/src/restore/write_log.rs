@@ -74,7 +74,9 @@ impl WriteLog {
 
     /// Syncs the IDs, and marks them as complete if every write has a known result.
     pub fn finish_created(&self) {
-        let is_synced = lock(&self.created).as_ref().is_some_and(|file| file.sync_all().is_ok());
+        let is_synced = lock(&self.created)
+            .as_ref()
+            .is_some_and(|file| crate::files::durable::sync(file).is_ok());
         if is_synced && self.snapshot().unknown.is_empty() {
             self.add_created(CreatedIds::END);
         }

@@ -119,13 +119,9 @@ pub(crate) fn sync_tree(root: &OwnedFd) -> Result<()> {
     if is_linux() {
         return rustix::fs::syncfs(root);
     }
-    // On macOS, this is `F_FULLFSYNC`, which commits the metadata and empties the drive's cache.
-    let synced = root.try_clone().and_then(|root| File::from(root).sync_all());
-    match synced.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO)) {
-        // Network file systems may support only `fsync`.
-        Err(Errno::NOTSUP | Errno::NOTTY | Errno::INVAL) => rustix::fs::fsync(root),
-        other => other,
-    }
+    // On macOS, this commits the metadata and empties the drive's cache.
+    let synced = root.try_clone().and_then(|root| point::files::durable::sync(&File::from(root)));
+    synced.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }
 
 #[cfg(target_os = "linux")]

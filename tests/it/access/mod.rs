@@ -9,6 +9,7 @@ mod cluster_limit;
 mod cluster_limit_methods;
 pub(crate) mod enroll;
 mod enroll_again;
+mod offboarding;
 mod pending_changes;
 mod renewal;
 mod revocation;

@@ -26,19 +26,23 @@ role = "admin"
 group = "shop"
 role = "operator"
 clusters = "team=shop"
+[[sso.groups]]
+group = "pay"
+role = "operator"
+clusters = "team=pay"
 "#;
 
 /// A fleet with a bucket and a provider, whose users are `ann` (platform), `bob` (shop) and `eve`.
-struct SsoFleet {
-    provider: OidcProvider,
+pub(super) struct SsoFleet {
+    pub(super) provider: OidcProvider,
     profile: String,
     /// Declared last, because it removes the directory.
-    fleet: BootstrappedFleet,
+    pub(super) fleet: BootstrappedFleet,
 }
 
 impl SsoFleet {
     /// Returns `None` if the test is skipped.
-    async fn start(test: &str, coordinators: u64, lifetime: &str) -> Option<Self> {
+    pub(super) async fn start(test: &str, coordinators: u64, lifetime: &str) -> Option<Self> {
         let package = peers::oidc_provider().map_err(|it| tests::skip::skip(test, &it)).ok()?;
         let mut fleet = BootstrappedFleet::prepare(loopback(coordinators)).await;
         let [log, settings, bucket] =
@@ -70,7 +74,7 @@ impl SsoFleet {
         Some(Self { provider, profile, fleet })
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.fleet.directory().join(name)
     }
 
@@ -80,21 +84,21 @@ impl SsoFleet {
     }
 
     /// Logs in on a machine that has a browser.
-    async fn log_in(&self, machine: &Cli, user: &str, more: &[&str]) -> SsoAttempt {
+    pub(super) async fn log_in(&self, machine: &Cli, user: &str, more: &[&str]) -> SsoAttempt {
         let mut command = machine.command(&[&["login", "--sso"][..], more].concat());
         command.env("BROWSER", "true");
         self.provider.log_in(command, user).await
     }
 
     /// Logs in for the first time on the machine with the user's name.
-    async fn first_login(&self, user: &str) -> (Cli, Value) {
+    pub(super) async fn first_login(&self, user: &str) -> (Cli, Value) {
         let machine = self.machine(user);
         let attempt = self.log_in(&machine, user, &[&self.profile]).await;
         (machine, attempt.output.success().json())
     }
 
     /// Enrolls the cluster `harbour`, which the group `shop` can see, and backs it up.
-    async fn protect_cluster(&self) -> EnrolledAgent {
+    pub(super) async fn protect_cluster(&self) -> EnrolledAgent {
         let mut agent = EnrolledAgent::in_directory(&self.fleet, "harbour");
         let token = cluster_token(&self.fleet, &["harbour", "--label", "team=shop"]).await;
         let _ = agent.enroll(&token, &[]).await.success();
@@ -291,4 +295,20 @@ async fn expired_sso_session_still_reads_the_bucket() {
     let failed = ann.run(&["login", "--sso", "--device"]).await;
     failed.assert_refused("a provider outage", Code::SsoUnavailable, &[&bucket]);
     assert!(follow(failed).await.contains("harbour@1"));
+}
+
+#[tests::second_tier]
+async fn sso_login_works_with_thin_tokens_and_a_failing_gateway() {
+    let test = "sso_login_works_with_thin_tokens_and_a_failing_gateway";
+    let Some(sso) = SsoFleet::start(test, 1, "12h").await else { return };
+    // As with Okta, only the UserInfo endpoint has the groups.
+    let thin = json!({"claims": {"groups": null}, "failures": 2});
+    sso.provider.control("tamper", thin).await;
+    let device = sso.log_in(&sso.machine("bob"), "bob", &[&sso.profile, "--device"]).await;
+    let login = device.output.success().json();
+    assert_eq!(login["role"], "operator");
+    assert!(login["missing"].to_string().contains("access init"), "{login}");
+
+    let refused = sso.log_in(&sso.machine("eve"), "eve", &[&sso.profile]).await.output;
+    refused.assert_refused("no group", Code::SsoLoginRefused, &["the provider sent \"sales\""]);
 }

@@ -31,6 +31,8 @@ echo age1test1pzry9x8g6ykldn > dave.pub; echo AGE-PLUGIN-TEST-1PZRY9X8GQUE0Y0 > 
 mkdir .ssh; ssh-keygen -q -t ed25519 -a 1 -N erins-passphrase -f .ssh/id_ed25519
 cp .ssh/id_ed25519.pub erin.pub";
 const RECIPIENTS: &str = "--recipient={alice,bob,carol,dave,erin}.pub";
+/// The public test recipient of age's `tagtest` plugin.
+const TAGGED: &str = "age1tag1qwe0kafsjrar4txm6heqnhpfuggzr0gvznz7fvygxrlq90u5mq2pysxtw6h";
 const ATTEST: &str = "strongroom key attest --offline --recovery-pub keys/recovery.pub";
 
 /// A home directory with the holders' keys, in which scripts run.
@@ -127,11 +129,12 @@ async fn age_shares_work_with_the_real_age() {
         "share() { age -d -i alice.key keys/share-1-of-5.age; }
          share | age -R bob.pub > binary.age
          share | age -a -R carol.pub | sed 's/$/\\r/' > crlf.age
+         share | age -a -R carol.pub | sed 's/$/  /' > spaces.age
          share | age -R dave.pub > plugin.age
          head -c -1 binary.age > truncated.age",
     )
     .await;
-    for file in ["binary.age", "crlf.age", "plugin.age"] {
+    for file in ["binary.age", "crlf.age", "spaces.age", "plugin.age"] {
         it.run(&format!("{ATTEST} {file} --identity={{dave,bob,carol}}.key")).await;
     }
     let truncated = format!("{ATTEST} truncated.age --identity bob.key");
@@ -140,7 +143,7 @@ async fn age_shares_work_with_the_real_age() {
     it.run("rm plugin.log").await;
     let other = format!("{ATTEST} plugin.age");
     let refused = it.assert_refused(&other, Code::WrongKey, "id_ed25519: not a recipient").await;
-    assert!(refused.stderr.contains("--identity") && refused.stderr.contains("age -d"));
+    assert!(refused.stderr.contains("--identity") && refused.stderr.contains("--shares"));
     assert!(!it.home.path().join("plugin.log").exists());
     it.assert_refused(&format!("HOME=/nonexistent {other}"), Code::KeyMissing, "no identity").await;
     it.assert_no_plaintext().await;
@@ -179,6 +182,7 @@ async fn age_recipients_are_checked_before_writing() {
         ("--recipient={bob,carol}.pub --seed-file seed", "--seed-file"),
         ("--recipient={bob,nobody}.pub", "no such file"),
         ("--recipient={bob.pub,age1absent1pzry9x8g6yscrs}", "age-plugin-absent"),
+        (&format!("--recipient={{bob.pub,{TAGGED}}}"), "tagged recipient"),
         ("--recipient={bob.pub,alice.key}", "is a private key"),
         ("--recipient bob.pub --recipient \"$(tail -1 alice.key)\"", "is a private key"),
     ] {
@@ -237,13 +241,20 @@ async fn age_protects_personal_keys_and_rotated_shares() {
     for (share, holder) in fleet.recovery_shares().iter().zip(["alice", "bob", "carol"]) {
         it.run(&format!("age -R {holder}.pub -o {holder}.age {}", text(share))).await;
     }
-    it.run(&format!(
-        "strongroom key rotate --out keys {RECIPIENTS} \
-             --share={{alice,bob,carol}}.age --identity={{alice,bob,carol}}.key
-         age -d -i bob.key keys/share-2-of-5.age |
-             strongroom key attest --recovery-pub keys/recovery.pub"
-    ))
-    .await;
+    let rotate = "strongroom key rotate --out keys --share={alice,bob,carol}.age \
+                  --identity={alice,bob,carol}.key";
+    let status = async || admin.json("key status").await["fingerprint"].take();
+    // Only two of the new shares can be decrypted, so the key stays.
+    let before = status().await;
+    it.run("age-keygen | age-keygen -y > lost.pub").await;
+    let unreadable = format!("{rotate} --recipient={{alice,bob,lost,lost,lost}}.pub");
+    let screen = it.run_in_terminal(&format!("! {unreadable}"), "y\n").await;
+    assert!(screen.contains("2 shares opened") && screen.contains("was not replaced"), "{screen}");
+    assert!(before.is_string() && status().await == before);
+    let screen = it.run_in_terminal(&format!("{rotate} {RECIPIENTS}"), "y").await;
+    assert!(screen.contains("3 shares opened") && status().await != before, "{screen}");
+    it.run("age -d -i bob.key keys/share-2-of-5.age | strongroom key attest --recovery-pub keys/recovery.pub")
+        .await;
     it.assert_no_plaintext().await;
 }
 

@@ -44,7 +44,7 @@ impl User {
         admin
     }
 
-    async fn in_directory(name: &'static str, directory: PathBuf) -> Self {
+    pub(crate) async fn in_directory(name: &'static str, directory: PathBuf) -> Self {
         let cli = Cli::with_operator_dir(&directory);
         let key = cli.json(&["access", "fingerprint"]).await;
         assert_eq!(key["user"], name);
@@ -82,7 +82,7 @@ impl User {
     }
 
     /// Runs a command in a pseudo-terminal, and returns its exit code and screen.
-    async fn answer(&self, command: &str, answers: &str) -> (Option<i32>, String) {
+    pub(crate) async fn answer(&self, command: &str, answers: &str) -> (Option<i32>, String) {
         let command = self.cli.table_command(&words(command));
         let line = std::iter::once(command.get_program()).chain(command.get_args());
         let line: Vec<String> = line.map(|word| format!("'{}'", word.display())).collect();

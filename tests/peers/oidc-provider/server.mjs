@@ -4,6 +4,7 @@
 //   /test/user     {name, groups}   adds or changes a user, or removes one if `groups` is null
 //   /test/rotate   {}               replaces the signing key
 //   /test/tamper   {claims, replay} changes claims of the next ID token, or replaces it with the previous one
+//                  {failures}       answers this many token requests with HTTP 502
 //   /test/browse   {url, user}      signs in at `url` as a browser would, and returns the last page
 //   /test/webhook  any              records a notification, and returns all recorded ones
 //
@@ -27,7 +28,7 @@ let previousToken;
 function withClaims(token, claims, key) {
   const [header, payload] = token.split('.');
   const changed = { ...JSON.parse(Buffer.from(payload, 'base64url').toString()), ...claims };
-  const signed = `${header}.${Buffer.from(JSON.stringify(changed)).toString('base64url')}`;
+  const signed = `${header}.${Buffer.from(JSON.stringify(changed, (_, value) => value ?? undefined)).toString('base64url')}`;
   return `${signed}.${sign('sha256', Buffer.from(signed), key).toString('base64url')}`;
 }
 
@@ -113,6 +114,7 @@ const controls = {
   try {
     const control = controls[request.url];
     if (control) response.end(JSON.stringify((await control(await json(request))) ?? {}));
+    else if (request.url === '/token' && tampering.failures-- > 0) response.writeHead(502).end('Bad Gateway');
     else if (request.url.startsWith('/interaction/')) await interact(request, response);
     else await provider.callback()(request, response);
   } catch (error) {

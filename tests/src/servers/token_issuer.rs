@@ -145,6 +145,7 @@ pub async fn redeem(
     let [ca, certificate, key_file] =
         ["ca", "pem", "key"].map(|ending| fleet.directory().join(format!("{nonce}.{ending}")));
     let message = v1::SsoLoginRequest {
+        access_token: String::new(),
         fleet_id: id.as_bytes().to_vec().into(),
         id_token: token(nonce),
         request: request.into(),

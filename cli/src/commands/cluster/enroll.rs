@@ -14,6 +14,7 @@ use proto_types::{Code, KeyFingerprint, LogTime};
 
 use super::keys::KubeconfigArgs;
 use super::{enroll_file, label};
+use crate::commands::users::access;
 use crate::context::Context;
 use crate::output::TextTable;
 use crate::process::systemd::ServerUnit;
@@ -190,6 +191,9 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
         ),
         _ => error,
     })?;
+    if !wanted.again {
+        access::note_sync(&wanted.labels.clone().into_iter().collect(), context).await;
+    }
     if arguments.quiet {
         return context.screen.line(&view.token);
     }
@@ -316,7 +320,11 @@ pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Conte
     context.screen.show(&view, |view| {
         let outcome = if approve { "approved" } else { "rejected" };
         format!("{outcome}     {} ({})\n", plain(&arguments.cluster), view.cluster_id)
-    })
+    })?;
+    if approve {
+        access::offer_sync(&client, &view.cluster_id.to_string(), context).await;
+    }
+    Ok(())
 }
 
 /// Returns the command for the default directory of the agent's systemd unit or of the user's

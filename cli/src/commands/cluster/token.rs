@@ -128,8 +128,15 @@ async fn list(context: &Context) -> Result<()> {
         if tokens.is_empty() {
             return "There are no valid tokens for clusters.\n".to_owned();
         }
-        let mut table =
-            TextTable::new(&["ID", "CLUSTER", "APPROVAL", "USES LEFT", "EXPIRES", "LABELS"]);
+        let mut table = TextTable::new(&[
+            "ID",
+            "CLUSTER",
+            "APPROVAL",
+            "USES LEFT",
+            "EXPIRES",
+            "LABELS",
+            "CREATOR",
+        ]);
         for token in tokens {
             table.push(row(token));
         }
@@ -137,7 +144,7 @@ async fn list(context: &Context) -> Result<()> {
     })
 }
 
-fn row(token: &ClusterTokenView) -> [String; 6] {
+fn row(token: &ClusterTokenView) -> [String; 7] {
     let approval = match (&token.cluster, token.auto_approve) {
         (Some(_), _) => "-",
         (None, true) => "automatic",
@@ -151,6 +158,7 @@ fn row(token: &ClusterTokenView) -> [String; 6] {
         token.uses_left.to_string(),
         token.expires.clone(),
         if labels.is_empty() { "-".to_owned() } else { labels.join(",") },
+        token.creator.clone().unwrap_or_else(|| "unknown".to_owned()),
     ]
 }
 

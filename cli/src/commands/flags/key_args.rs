@@ -56,6 +56,10 @@ pub struct RecoveryArgs {
 }
 
 impl RecoveryArgs {
+    pub(crate) fn is_given(&self) -> bool {
+        self.recovery_key.is_some() || self.shares.are_given()
+    }
+
     /// Reads the recovery key, if one was given.
     pub(crate) fn read(&self, context: &Context) -> Result<Option<LoadedRecoveryKey>> {
         self.shares.load_key(self.recovery_key.as_deref(), &context.session)

@@ -3,6 +3,7 @@
 //! private key is never sent to a coordinator: `rotate`, `attest` and `status` exchange only public
 //! information about it.
 
+mod answer;
 mod attest;
 mod init;
 mod recover;
@@ -16,6 +17,7 @@ use client::Result;
 
 use crate::context::Context;
 
+pub use answer::AnswerArgs;
 pub use attest::AttestArgs;
 pub use init::InitArgs;
 pub use recover::RecoverArgs;
@@ -61,6 +63,14 @@ pub enum KeyCommand {
   # Type the share at a prompt, without contacting the coordinators
   strongroom key attest --recovery-pub recovery.pub --offline")]
     Attest(AttestArgs),
+    /// Send your share to a command that is waiting for shares on another machine
+    ///
+    /// That command prints the request when it is run with --shares. You need no login. The answer is
+    /// encrypted to that command, so it can be sent in a chat.
+    #[command(after_help = "Examples:
+  # Answer a request, and type the code that the requester reads to you
+  strongroom key answer --request age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p share-2-of-5.age")]
+    Answer(AnswerArgs),
     /// Check that the recovery key or its shares can unlock a backup, without writing anything
     #[command(after_help = "Examples:
   # Test the shares against an exported backup
@@ -95,6 +105,7 @@ pub(crate) async fn run(verb: KeyCommand, context: &Context) -> Result<()> {
         KeyCommand::Init(arguments) => init::run(&arguments, context),
         KeyCommand::Status(arguments) => status::run(&arguments, context).await,
         KeyCommand::Attest(arguments) => attest::run(&arguments, context).await,
+        KeyCommand::Answer(arguments) => answer::run(&arguments, context),
         KeyCommand::Verify(arguments) => verify::run(&arguments, context).await,
         KeyCommand::Recover(arguments) => recover::run(&arguments, context).await,
         KeyCommand::Rotate(arguments) => rotate::run(&arguments, context).await,

@@ -11,15 +11,16 @@ use std::path::PathBuf;
 use clap::Args;
 use client::access::keys::split::ShareHolders;
 use client::access::keys::{KeyRotatedView, RewrapResultView, RotationOptions};
-use client::keyring::recovery::LoadedRecoveryKey;
+use client::keyring::recovery::{LoadedRecoveryKey, ProvidedShare};
 use client::{Client, Error, Result};
 use point::text::escape;
-use proto_types::Code;
+use proto_types::{Code, KeyFingerprint};
 
 use super::super::flags::key_args::RecoveryArgs;
 use super::init::{ATTEST_ADVICE, share_file_lines};
 use crate::context::Context;
 use crate::output::count;
+use crate::terminal::{prompt, share_entry};
 
 /// Arguments of `key rotate`.
 #[derive(Debug, Args)]
@@ -67,11 +68,47 @@ pub(super) async fn run(arguments: &RotateArgs, context: &Context) -> Result<()>
                 threshold,
                 seed_file: arguments.new_seed_file.clone(),
             };
-            let view = client.rotate_recovery_key_for(&recovery, &options, &holders).await?;
+            let check = |files: &[PathBuf], key| match holders.get(0) {
+                Some(_) if prompt::is_interactive() => prove_shares(files, threshold, key, context),
+                _ => Ok(()),
+            };
+            let view = client.rotate_recovery_key_if(&recovery, &options, &holders, check).await?;
             context.screen.show(&view, |view| describe(view, &holders))
         }
         None => finish(&arguments.finish_for, &recovery, &client, context).await,
     }
+}
+
+/// Offers to check that the holders can decrypt enough of the new shares, because a rotation to shares
+/// that nobody can decrypt loses the recovery key.
+fn prove_shares(
+    files: &[PathBuf],
+    threshold: u8,
+    key: KeyFingerprint,
+    context: &Context,
+) -> Result<()> {
+    let directory =
+        files.first().and_then(|file| file.parent()).map(escape::path).unwrap_or_default();
+    let answer = prompt::visible(&format!(
+        "The new shares are in {directory}, and the key is not replaced yet. If their holders cannot\n\
+         decrypt them, the recovery key is lost. Check first that {threshold} of them open? [Y/n] "
+    ))?;
+    if matches!(answer.trim().to_lowercase().as_str(), "n" | "no") {
+        return Ok(());
+    }
+    let local = files.iter().map(|file| ProvidedShare::decrypt(file, context.session.identities()));
+    let local: Vec<ProvidedShare> = local.flatten().take(threshold.into()).collect();
+    context.screen.note(&format!(
+        "{} opened on this machine; send the other holders their new files",
+        count(local.len() as u64, "share")
+    ));
+    let proved = share_entry::read_shares(local, None)
+        .and_then(|shares| LoadedRecoveryKey::from_shares(&shares)?.check(key, "this rotation"));
+    proved.map_err(|error| {
+        error.during("the recovery key was not replaced").with_remedy(
+            "check the recipients, and run the command again. The holders can delete these new shares",
+        )
+    })
 }
 
 async fn finish(

@@ -153,11 +153,14 @@ async fn find(
     context: &Context,
 ) -> Result<Vec<EntryView>> {
     let ListArgs { actor, act, cluster, refused, .. } = arguments.clone();
-    let filter = AuditFilter { since, until, actor, act, cluster, refused };
+    let mut filter = AuditFilter { since, until, actor, act, cluster, refused };
     match &arguments.file {
         Some(path) => file::list(path, &filter, limit, &context.env).await,
         None => {
             let client = context.connect()?;
+            if let Some(actor) = &mut filter.actor {
+                *actor = client.resolve_user(actor).await?;
+            }
             client.audit_events(&filter, limit, arguments.stale).await
         }
     }

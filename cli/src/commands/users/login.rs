@@ -81,6 +81,9 @@ struct LoginOutput {
     /// The signers, if the recovery key was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     signers: Option<Vec<UserKeyView>>,
+    /// The next step before the user can restore with a personal key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing: Option<String>,
 }
 
 /// Omits the token, which is a secret.
@@ -118,7 +121,7 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
         context: arguments.context,
     };
     let login = login::login(&context.session, &options).await?;
-    let mut output = LoginOutput { login, signers: None };
+    let mut output = LoginOutput { login, signers: None, missing: None };
     if let Some(holder) = &holder {
         let encrypted = context.session.encrypt_personal_key(holder, prompt::passphrase);
         encrypted.map_err(|error| error.during("logged in, but cannot encrypt your key"))?;
@@ -130,10 +133,15 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
         output.signers = Some(certified.signers);
     }
     // The CA check that follows a command uses this client, and saves the bucket's address.
-    if context.session.last_connection().is_none() {
-        let _ = context.connect();
+    if let Ok(client) = context.connect() {
+        // The login has succeeded, so this advice is optional.
+        output.missing = client.missing_for_restore().await.unwrap_or_default();
     }
-    context.screen.show(&output, |output| describe(output, context))
+    context.screen.show(&output, |output| {
+        let missing =
+            output.missing.iter().map(|step| format!("\nBefore your first restore: {step}.\n"));
+        describe(output, context) + &missing.collect::<String>()
+    })
 }
 
 fn describe(output: &LoginOutput, context: &Context) -> String {
@@ -179,13 +187,6 @@ fn describe(output: &LoginOutput, context: &Context) -> String {
     let _ = writeln!(text, "\n{next}\n\n  strongroom{flag} status");
     if view.role == "admin" && !view.already_logged_in {
         let _ = writeln!(text, "  strongroom{flag} cluster enroll NAME    # to add a cluster");
-    }
-    if output.signers.is_some() {
-        let user = shell::quoted(&plain(&view.name));
-        let _ = writeln!(
-            text,
-            "  strongroom{flag} access grant {user} --cluster NAME    # to restore with your personal key"
-        );
     }
     text
 }

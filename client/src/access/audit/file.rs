@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use coordinator_core::AuditHead;
 use coordinator_core::codec::encode_audit_entry;
 use coordinator_snapshot::SnapshotFileError;
+use point::files::durable;
 use proto::env::Env;
 use proto::{input_file, v1};
 use proto_types::{Code, FleetId, LogTime};
@@ -251,9 +252,8 @@ impl AuditExportWriter {
         self.line(line)?;
         let failed = |error: &std::io::Error| Error::io("write", &self.partial, error);
         self.file.flush().map_err(|error| failed(&error))?;
-        self.file.get_ref().sync_all().map_err(|error| failed(&error))?;
-        // Unlike a rename, a hard link does not overwrite a file that was created in the meantime.
-        std::fs::hard_link(&self.partial, &self.out)
+        durable::sync(self.file.get_ref()).map_err(|error| failed(&error))?;
+        durable::publish(&self.partial, &self.out)
             .map_err(|error| Error::io("create", &self.out, &error))?;
         self.is_finished = true;
         Ok(self.opening.head.clone())
@@ -262,7 +262,7 @@ impl AuditExportWriter {
 
 impl Drop for AuditExportWriter {
     fn drop(&mut self) {
-        // The export has either been linked under its final name or been abandoned.
+        // The export has either been renamed or been abandoned.
         let _ = std::fs::remove_file(&self.partial);
     }
 }

@@ -351,11 +351,22 @@ impl Client {
         options: &RotationOptions,
         holders: &ShareHolders,
     ) -> Result<KeyRotatedView> {
+        Box::pin(self.rotate_recovery_key_if(recovery, options, holders, |_, _| Ok(()))).await
+    }
+
+    /// Like [`Self::rotate_recovery_key_for`], but first calls `check` with the new share files and the
+    /// new key's fingerprint. If it fails, the files are removed and the key stays as it is.
+    pub async fn rotate_recovery_key_if(
+        &self,
+        recovery: &LoadedRecoveryKey,
+        options: &RotationOptions,
+        holders: &ShareHolders,
+        check: impl FnOnce(&[PathBuf], proto_types::KeyFingerprint) -> Result<()>,
+    ) -> Result<KeyRotatedView> {
         let out = &options.out;
         let known = self.key_status(false).await?;
         let former = recovery_of(&known)?;
         recovery.check(former.fingerprint(), "the fleet")?;
-        let access_log = self.access_log_if_any().await;
         let random = &*self.env().random;
         let secret = RecoverySecret::generate(random);
         let public = secret.public();
@@ -368,7 +379,9 @@ impl Client {
         };
         let NewShares { shares, share_files, recovery_pub, files: made } =
             split_key_for(&secret, &split, holders, random)?;
+        check(&share_files, public.fingerprint())?;
 
+        let access_log = self.access_log_if_any().await;
         let signature = recovery.secret().sign_successor(self.fleet(), &public);
         let request = v1::RotateRecoveryRequest {
             write_id: Some(self.next_write_id()),

@@ -25,6 +25,8 @@ pub struct ClusterTokenView {
     pub expires: String,
     /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
+    /// The user who created it, if that is recorded.
+    pub creator: Option<String>,
 }
 
 impl From<v1::OpenToken> for ClusterTokenView {
@@ -37,6 +39,7 @@ impl From<v1::OpenToken> for ClusterTokenView {
             labels: token.labels.into_iter().collect(),
             expires: format_millis(token.expires_ms),
             expires_ms: token.expires_ms,
+            creator: Some(token.creator).filter(|name| !name.is_empty()),
         }
     }
 }

@@ -435,14 +435,13 @@ impl LocatedPoint {
             return Ok(LoadedGrant { certified, ..loaded(cause, OTHER_KEYS) });
         }
         let client = self.client().cloned().map_or_else(|| session.connect(), Ok)?;
-        let (_, is_granted) =
+        let (log, is_granted) =
             apply(client.access_log(&info.cluster.to_string(), Tolerance::Rollback).await)?;
         if is_granted {
-            return Ok(loaded(
-                NO_READ_KEYS,
-                "check the agent with `strongroom access list`. If the cluster is gone, have another \
-                 reader run `strongroom access sync`, or have an admin run it with --shares",
-            ));
+            let certified = log.certified_signer(access.key(), &info.cluster_name);
+            let remedy = "check the agent with `strongroom access list`. If the cluster is gone, have \
+                          another reader run `strongroom access sync`, or have an admin run it with --shares";
+            return Ok(LoadedGrant { certified, ..loaded(NO_READ_KEYS, remedy) });
         }
         let (user, fingerprint) =
             (plain(&client.user_name()?), access.key().public().fingerprint());

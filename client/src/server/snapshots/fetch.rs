@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use coordinator::{NewestSnapshot, SnapshotRepository};
+use point::files::durable;
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, LogTime};
 
-use super::{SnapshotView, inspect, publish, require_absent, temp_path_for};
+use super::{SnapshotView, inspect, require_absent, temp_path_for};
 use crate::{Error, Result};
 
 /// Options of [`fetch_scheduled`].
@@ -46,7 +47,7 @@ pub async fn fetch_scheduled(
     let is_damaged = found.as_ref().is_err_and(|error| error.code() == Code::Damaged);
     let published = match &found {
         Err(_) if !(is_damaged && options.partial) => Ok(()),
-        _ => publish(&partial, out).map_err(|error| Error::io("create", out, &error)),
+        _ => durable::publish(&partial, out).map_err(|error| Error::io("create", out, &error)),
     };
     // Remove the partial file, and report the original error.
     let _ = std::fs::remove_file(&partial);
@@ -90,7 +91,7 @@ fn fetch(
         .open(to)
         .map_err(|error| Error::io("write", to, &error))?;
     io::copy(&mut from, &mut file)
-        .and_then(|_| file.sync_all())
+        .and_then(|_| durable::sync(&file))
         .map_err(|error| Error::io("copy the snapshot to", to, &error))?;
     Ok(chosen)
 }

@@ -12,7 +12,6 @@ mod reading;
 pub mod restore;
 pub mod schedule;
 
-use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +22,7 @@ use coordinator_snapshot::{
     SnapshotFileError, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
     VerifiedSnapshot, VerifyingSnapshotWriter, reopen_from_disk,
 };
+use point::files::durable;
 use proto::env::Env;
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::snapshot_part::Part;
@@ -187,20 +187,6 @@ fn temp_path_for(out: &Path, env: &Env) -> PathBuf {
     PathBuf::from(partial)
 }
 
-fn publish(partial: &Path, out: &Path) -> std::io::Result<()> {
-    // Do not overwrite a file that was created in the meantime.
-    let here = rustix::fs::CWD;
-    let moved =
-        rustix::fs::renameat_with(here, partial, here, out, rustix::fs::RenameFlags::NOREPLACE);
-    if moved.is_err() {
-        // Not every file system supports `RENAME_NOREPLACE`.
-        std::fs::hard_link(partial, out)?;
-        std::fs::remove_file(partial)?;
-    }
-    let directory = out.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
-}
-
 type SnapshotStreamMessage = std::result::Result<Option<v1::SnapshotPart>, ApiError>;
 
 /// A snapshot stream from a coordinator, with its first message if that was already read.
@@ -307,7 +293,7 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>, env: &Env) -> Result<Veri
             Part::LeaderAddress(_) => {}
             Part::Seal(seal) => {
                 let (file, written) = writer.finish(&seal.into()).map_err(bad)?;
-                file.sync_all().map_err(io("sync"))?;
+                durable::sync(&file).map_err(io("sync"))?;
                 let synced = reopen_from_disk(file, path).map_err(io("read back"))?;
                 written.read_back(synced).map_err(bad)?;
                 return written.wait_for_verification().map_err(bad);
@@ -354,7 +340,7 @@ impl Client {
                 return Err(error);
             }
         };
-        if let Err(error) = publish(&partial, out) {
+        if let Err(error) = durable::publish(&partial, out) {
             let _ = std::fs::remove_file(&partial);
             return Err(Error::io("create", out, &error));
         }

@@ -57,6 +57,7 @@ wire_messages! {
         message<WireGrant> grant = 2;
         uint32 left = 3;
         uint64 expires = 4;
+        string creator = 5;
     }
 
     message WirePendingEnrollment for ClusterId => PendingEnrollment {

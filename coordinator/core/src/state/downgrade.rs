@@ -48,6 +48,11 @@ impl State {
         state.location.locked_until = LogTime::ZERO;
         // A restore ignores the queue.
         state.notifications = NotificationQueue::default();
+        for hash in self.enrol_tokens.keys() {
+            if let Some(token) = state.enrol_tokens.get_mut(hash) {
+                Arc::make_mut(token).creator.clear();
+            }
+        }
         for (key, finding) in self.findings.iter().filter(|(key, _)| key.loss != 0) {
             state.findings.remove(key);
             if finding.is_routine_loss() {

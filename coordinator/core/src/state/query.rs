@@ -47,6 +47,11 @@ pub struct ClusterStatus<'a> {
 }
 
 impl State {
+    /// Returns the warnings that a user has accepted.
+    pub fn accepted_findings(&self) -> impl Iterator<Item = &crate::model::FindingKey> {
+        self.accepted_findings.iter()
+    }
+
     /// Returns whether a committed backup, an active upload or an active read needs the bundle
     /// (B2), or it has replaced wrapped keys that the newest snapshot may list.
     ///

@@ -15,6 +15,10 @@ use super::ring_crypto;
 const LEEWAY_MS: u64 = 60_000;
 /// Maximum number of keys that are tried for one token.
 const CANDIDATE_KEYS_MAX: usize = 8;
+/// Maximum number of groups that an error names.
+const GROUPS_NAMED_MAX: usize = 20;
+/// Entra ID sets `iat` this long before the time at which it issues a token.
+const ENTRA_BACKDATING_MS: u64 = 5 * 60_000;
 const SUBJECT_DOMAIN: &[u8] = b"strongroom sso subject v1\0";
 
 /// The reason why an ID token is rejected. No message repeats a value from the token.
@@ -58,13 +62,20 @@ pub(super) enum TokenError {
     #[error("the ID token has no nonce, and sso.device_flow is false; log in with a browser")]
     NonceMissing,
     #[error(
-        "the ID token has no `{0}` claim. Keycloak omits it for users in no group, and Entra ID \
-         for users in more than 200; ask to be added to a group in sso.groups. If nobody can log \
-         in, configure the provider to include the claim, or change sso.scopes or sso.groups_claim"
+        "the provider sent no `{0}` claim. Keycloak omits it for users in no group; ask to be added \
+         to a group in sso.groups. If nobody can log in, see the provider settings in docs/sso.md"
     )]
     GroupsMissing(String),
-    #[error("the user is in none of the groups in sso.groups; ask to be added to one")]
-    NoGroup,
+    #[error(
+        "the user is in too many groups for an ID token; ask an admin to have Entra ID send only \
+         the groups assigned to the application"
+    )]
+    TooManyGroups,
+    #[error(
+        "the user is in none of the groups in sso.groups; the provider sent {0}. Ask to be added \
+         to a group, or have an admin list one of these values in sso.groups"
+    )]
+    NoGroup(String),
 }
 
 /// The provider's public signing keys.
@@ -108,12 +119,14 @@ pub(crate) struct VerifiedToken {
     pub(crate) group: SsoGroup,
 }
 
-/// Verifies an ID token. `nonce` is that of the key to certify.
+/// Verifies an ID token. `nonce` is that of the key to certify. `user_info` is the provider's UserInfo
+/// response, which supplies the groups if the token has none.
 pub(super) fn verify(
     config: &SsoConfig,
     keys: &KeySet,
     token: &str,
     nonce: &str,
+    user_info: &Value,
     now: LogTime,
 ) -> Result<VerifiedToken, TokenError> {
     let mut claims = signed_claims(keys, token)?;
@@ -140,8 +153,14 @@ pub(super) fn verify(
         Some(_) | None => {}
     }
     let subject = text("sub").ok_or(TokenError::MissingClaim("sub"))?;
-    let groups = claims.get(&config.groups_claim).map(strings);
-    let groups = groups.ok_or_else(|| TokenError::GroupsMissing(config.groups_claim.clone()))?;
+    let claim = &config.groups_claim;
+    let groups = claims.get(claim).or(user_info.get(claim).filter(|_| user_info["sub"] == subject));
+    let groups = groups.map(strings).ok_or_else(|| {
+        match claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some()) {
+            true => TokenError::TooManyGroups,
+            false => TokenError::GroupsMissing(claim.clone()),
+        }
+    })?;
     let group = config.groups.iter().find(|entry| groups.contains(&entry.group.as_str()));
     let identity = text("email").or(text("preferred_username")).unwrap_or(subject);
     let mut identity = identity.replace(char::is_control, " ");
@@ -154,8 +173,22 @@ pub(super) fn verify(
         subject: Sha256::digest_parts(&parts),
         identity,
         issued,
-        group: group.ok_or(TokenError::NoGroup)?.clone(),
+        group: group.ok_or_else(|| TokenError::NoGroup(describe_groups(&groups)))?.clone(),
     })
+}
+
+/// Lists the first groups for an error message.
+fn describe_groups(groups: &[&str]) -> String {
+    let named: Vec<String> = groups
+        .iter()
+        .take(GROUPS_NAMED_MAX)
+        .map(|it| format!("{:?}", &it[..it.floor_char_boundary(80)]))
+        .collect();
+    match groups.len() - named.len() {
+        0 if named.is_empty() => "an empty list".to_owned(),
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
 }
 
 /// Returns the claims if one of the keys has signed them. Keys and URLs in the header are ignored.
@@ -199,6 +232,9 @@ fn check_times(claims: &Map<String, Value>, now: LogTime) -> Result<LogTime, Tok
     if starts.millis_since(now) > LEEWAY_MS {
         return Err(TokenError::NotYetValid);
     }
+    // Only Entra ID has the claim `uti`.
+    let issued =
+        issued.plus_millis(if claims.contains_key("uti") { ENTRA_BACKDATING_MS } else { 0 });
     if now.millis_since(expires) >= LEEWAY_MS || now.millis_since(issued) > SSO_TOKEN_AGE_MS_MAX {
         return Err(TokenError::Expired);
     }

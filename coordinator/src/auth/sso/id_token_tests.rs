@@ -98,11 +98,21 @@ fn token(changes: Value) -> String {
 }
 
 fn check_with(config: &SsoConfig, token: &str) -> Result<VerifiedToken, TokenError> {
-    verify(config, &keys(), token, "n", LogTime::from_millis(NOW * 1000))
+    verify(config, &keys(), token, "n", &Value::Null, LogTime::from_millis(NOW * 1000))
 }
 
 fn check(token: &str) -> Result<VerifiedToken, TokenError> {
     check_with(&config(), token)
+}
+
+#[test]
+fn user_info_supplies_the_groups_only_for_the_same_subject() {
+    let (config, thin) = (config(), token(json!({"sub": "ann", "groups": null})));
+    for (subject, is_accepted) in [("ann", true), ("bob", false)] {
+        let (info, now) = (json!({"sub": subject, "groups": ["staff"]}), NOW * 1000);
+        let result = verify(&config, &keys(), &thin, "n", &info, LogTime::from_millis(now));
+        assert_eq!(result.is_ok(), is_accepted, "{result:?}");
+    }
 }
 
 #[test]
@@ -112,7 +122,14 @@ fn id_token_claims_are_checked() {
     for (changes, expected) in [
         (json!({}), admin.clone()),
         (json!({"groups": "staff"}), viewer),
-        (json!({"groups": ["Admins", "admins2", 7]}), Err(NoGroup)),
+        (
+            json!({"groups": ["Admins", "admins2", 7]}),
+            Err(NoGroup(r#""Admins", "admins2""#.to_owned())),
+        ),
+        (
+            json!({"groups": null, "_claim_names": {"groups": "src1"}}),
+            Err(TokenError::TooManyGroups),
+        ),
         (json!({"groups": null}), Err(TokenError::GroupsMissing("groups".to_owned()))),
         (json!({"iss": "https://id.example.com/"}), Err(Issuer)),
         (json!({"iss": [ISSUER]}), Err(Issuer)),
@@ -129,6 +146,8 @@ fn id_token_claims_are_checked() {
         (json!({"exp": null}), Err(MissingClaim("exp"))),
         (json!({"iat": NOW - 660}), admin.clone()),
         (json!({"iat": NOW - 661}), Err(Expired)),
+        (json!({"iat": NOW - 960, "uti": "entra"}), admin.clone()),
+        (json!({"iat": NOW - 961, "uti": "entra"}), Err(Expired)),
         (json!({"iat": NOW + 61}), Err(NotYetValid)),
         (json!({"iat": "now"}), Err(MissingClaim("iat"))),
         (json!({"nbf": NOW + 60}), admin.clone()),
@@ -202,7 +221,7 @@ fn id_token_with_random_changes_is_rejected() {
         let pieces = ["", ".", "=", "A", "e30", "_", " ", "\u{e9}"];
         let mut changed = original.clone();
         changed.replace_range(start..end, pieces[random.usize(..pieces.len())]);
-        let result = verify(&config, &keys, &changed, "n", now);
+        let result = verify(&config, &keys, &changed, "n", &Value::Null, now);
         assert_eq!(result.is_ok(), changed == *original, "seed {seed}: {changed}");
     }
 }
@@ -223,7 +242,7 @@ fn malformed_published_keys_neither_verify_nor_hide_others() {
             changed[random.choice(names).unwrap()] = value.clone();
         }
         let keys = KeySet::parse(&json!({"keys": [changed, jwk(1)]}));
-        let error = |token: &str| verify(&config, &keys, token, "n", now).err();
+        let error = |token: &str| verify(&config, &keys, token, "n", &Value::Null, now).err();
         let errors = (error(&valid), error(&forged));
         assert_eq!(errors, (None, Some(TokenError::Signature)), "seed {seed}: {changed}");
     }

@@ -59,21 +59,37 @@ impl OidcProvider {
         self.permits.try_acquire().map_err(busy)
     }
 
-    /// Verifies an ID token. If no cached key has signed it, the keys are fetched again.
+    /// Verifies an ID token. If no cached key has signed it, the keys are fetched again. If it lacks the
+    /// groups, they are fetched with the access token.
     pub(crate) async fn verify(
         &self,
         config: &SsoConfig,
-        token: &str,
+        (token, access_token): (&str, &str),
         nonce: &str,
     ) -> Result<VerifiedToken, ApiError> {
-        let verify =
-            |keys: &KeySet| id_token::verify(config, keys, token, nonce, self.env.clock.now());
+        let verify = |keys: &KeySet, user_info: &Value| {
+            id_token::verify(config, keys, token, nonce, user_info, self.env.clock.now())
+        };
         let asked_ms = self.env.clock.elapsed_millis();
-        let cached = self.keys_since(asked_ms.saturating_sub(KEYS_AGE_MS_MAX)).unwrap_or_default();
-        let mut result = verify(&cached);
+        let mut keys =
+            self.keys_since(asked_ms.saturating_sub(KEYS_AGE_MS_MAX)).unwrap_or_default();
+        let mut result = verify(&keys, &Value::Null);
         if result == Err(TokenError::Signature) {
-            let keys = self.refresh(config, asked_ms).await?;
-            result = verify(&keys);
+            keys = self.refresh(config, asked_ms).await?;
+            result = verify(&keys, &Value::Null);
+        }
+        if matches!(result, Err(TokenError::GroupsMissing(_))) && !access_token.is_empty() {
+            let ca = self.read_ca(config).await?;
+            let fetch = self.fetch(config, ca.as_deref(), ("userinfo_endpoint", access_token));
+            match tokio::time::timeout(FETCH_TIMEOUT, fetch)
+                .await
+                .unwrap_or(Err("timed out".into()))
+            {
+                Ok(user_info) => result = verify(&keys, &user_info),
+                Err(cause) => {
+                    tracing::warn!(%cause, "cannot fetch a user's groups from the OIDC provider")
+                }
+            }
         }
         result.map_err(|error| ApiError::new(Code::SsoLoginRefused, error.to_string()))
     }
@@ -97,11 +113,15 @@ impl OidcProvider {
         let started_ms = now_ms();
         history.next_ms = started_ms + FETCH_INTERVAL_MS;
         let ca = self.read_ca(config).await?;
-        let fetched = tokio::time::timeout(FETCH_TIMEOUT, self.fetch(config, ca.as_deref())).await;
+        let fetched = tokio::time::timeout(
+            FETCH_TIMEOUT,
+            self.fetch(config, ca.as_deref(), ("jwks_uri", "")),
+        )
+        .await;
         let timed_out = |_| Err(format!("no response within {} seconds", FETCH_TIMEOUT.as_secs()));
         match fetched.unwrap_or_else(timed_out) {
             Ok(keys) => {
-                let keys = Arc::new(keys);
+                let keys = Arc::new(KeySet::parse(&keys));
                 *lock(&self.keys) = Some((started_ms, keys.clone()));
                 Ok(keys)
             }
@@ -137,18 +157,24 @@ impl OidcProvider {
         })
     }
 
-    async fn fetch(&self, config: &SsoConfig, ca: Option<&[u8]>) -> Result<KeySet, String> {
+    /// Fetches the document at an endpoint that the discovery document names.
+    async fn fetch(
+        &self,
+        config: &SsoConfig,
+        ca: Option<&[u8]>,
+        (endpoint, access_token): (&str, &str),
+    ) -> Result<Value, String> {
         let client = WebClient::new(ca).map_err(|error| error.to_string())?.with_env(&self.env);
         let base = config.issuer.trim_end_matches('/');
         let discovery =
-            get_json(&client, &format!("{base}/.well-known/openid-configuration")).await;
+            get_json(&client, &format!("{base}/.well-known/openid-configuration"), "").await;
         let discovery = discovery.map_err(|cause| format!("discovery failed: {cause}"))?;
-        Ok(KeySet::parse(&get_json(&client, keys_url(&config.issuer, &discovery)?).await?))
+        get_json(&client, endpoint_url(&config.issuer, &discovery, endpoint)?, access_token).await
     }
 }
 
-/// Returns the URL of the keys from a discovery document.
-fn keys_url<'a>(issuer: &str, discovery: &'a Value) -> Result<&'a str, String> {
+/// Returns the URL of an endpoint from a discovery document.
+fn endpoint_url<'a>(issuer: &str, discovery: &'a Value, name: &str) -> Result<&'a str, String> {
     if discovery["issuer"].as_str() != Some(issuer) {
         return Err("its discovery document names another issuer; copy `issuer` from that \
                     document to sso.issuer"
@@ -158,13 +184,16 @@ fn keys_url<'a>(issuer: &str, discovery: &'a Value) -> Result<&'a str, String> {
     let is_allowed = |url: &&str| {
         is_secure_url(url) && (url.starts_with("https://") || !issuer.starts_with("https://"))
     };
-    let url = discovery["jwks_uri"].as_str().filter(is_allowed);
-    url.ok_or_else(|| "its discovery document has no jwks_uri with https://".to_owned())
+    let url = discovery[name].as_str().filter(is_allowed);
+    url.ok_or_else(|| format!("its discovery document has no {name} with https://"))
 }
 
-async fn get_json(client: &WebClient, url: &str) -> Result<Value, String> {
-    let request = Request::get(url).header("accept", "application/json").body(Vec::new());
-    let request = request.map_err(|error| error.to_string())?;
+async fn get_json(client: &WebClient, url: &str, access_token: &str) -> Result<Value, String> {
+    let mut request = Request::get(url).header("accept", "application/json");
+    if !access_token.is_empty() {
+        request = request.header("authorization", format!("Bearer {access_token}"));
+    }
+    let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
     let response = client.send(request).await.map_err(|error| error.to_string())?;
     if !response.status().is_success() {
         return Err(format!("HTTP status {}", response.status()));
@@ -176,7 +205,7 @@ async fn get_json(client: &WebClient, url: &str) -> Result<Value, String> {
 mod tests {
     use serde_json::json;
 
-    use super::keys_url;
+    use super::endpoint_url;
 
     #[test]
     fn discovery_must_name_the_issuer_and_https_keys() {
@@ -189,7 +218,11 @@ mod tests {
             (ISSUER, "", false),
         ] {
             let discovery = json!({"issuer": issuer, "jwks_uri": keys});
-            assert_eq!(keys_url(ISSUER, &discovery).ok(), is_accepted.then_some(keys), "{keys}");
+            assert_eq!(
+                endpoint_url(ISSUER, &discovery, "jwks_uri").ok(),
+                is_accepted.then_some(keys),
+                "{keys}"
+            );
         }
     }
 }

@@ -86,6 +86,10 @@ impl ServiceContext {
                 name: name_of(party),
                 role: row.role.map(|role| role.as_str().to_owned()).unwrap_or_default(),
                 generation: row.issued,
+                token_hash: row
+                    .enrolled
+                    .map(|by| convert::bytes_of(&by.token[..8]))
+                    .unwrap_or_default(),
                 revoked: row.is_revoked(),
                 since_ms: row.since.as_millis(),
                 ends_ms: row.ends.as_millis(),
@@ -134,6 +138,7 @@ fn open_tokens(state: &State, now: LogTime) -> Vec<v1::OpenToken> {
         let mut message = v1::OpenToken {
             token_hash: convert::bytes_of(&hash[..8]),
             left: token.left,
+            creator: token.creator.clone(),
             expires_ms: token.expires.as_millis(),
             ..Default::default()
         };

@@ -55,6 +55,7 @@ impl JoinService {
             scopes: config.scopes.clone(),
             redirect_port: config.redirect_port.into(),
             device_flow: config.device_flow,
+            groups_claim: config.groups_claim.clone(),
             ca_pem: self.provider.read_ca(config).await?.unwrap_or_default().into(),
         })
     }
@@ -85,7 +86,10 @@ impl JoinService {
         let sender = |actor| AuditSender { actor, certificate: None, via: shared.config.node_id };
         // All rejected tokens share one identity, so that they cannot flood the audit log.
         AuditContext::set_sender(sender(Actor::Token([0; 8])));
-        let token = self.provider.verify(config, &message.id_token, &nonce).await?;
+        let token = self
+            .provider
+            .verify(config, (&message.id_token, &message.access_token), &nonce)
+            .await?;
 
         self.require_sso_level().await?;
         let state = shared.view(false).await?.state;

@@ -4,6 +4,7 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use point::files::durable;
 use point::restore::RestoreError;
 use point::text::escape;
 use proto_types::Code;
@@ -44,9 +45,9 @@ impl PendingKeyFile {
         let Self { mut file, path } = self;
         let write = || {
             file.write_all(bytes)?;
-            file.as_file().sync_all()?;
+            durable::sync(file.as_file())?;
             file.persist(&path)?;
-            std::fs::File::open(directory_of(&path))?.sync_all()
+            durable::sync_parent(&path)
         };
         write().map_err(write_error(&path))
     }

@@ -1,12 +1,15 @@
 //! `strongroom access`: manages personal keys, and the grants that let them decrypt backups.
 
+mod follow_up;
 mod render;
 
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
-use client::access::{AccessKeys, AccessPlan, AgentState, ClusterChoice, PlannedGrant, UserKey};
+use client::access::{
+    AccessChangeView, AccessKeys, AccessPlan, AgentState, ClusterChoice, PlannedGrant, UserKey,
+};
 use client::files::recipients::Holder;
 use client::name_list::first_names;
 use client::{Client, Error, Result, datetime};
@@ -14,6 +17,7 @@ use point::text::escape::{self, plain};
 use proto_types::Code;
 use serde_json::json;
 
+pub(crate) use self::follow_up::{AccessEnded, end_access, note_sync, offer_sync};
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::commands::flags::recipient_args::PersonalRecipientArgs;
 use crate::commands::flags::selector::{ClusterArgs, SelectorArgs};
@@ -135,7 +139,7 @@ pub struct PassphraseArgs {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("clusters").args(["cluster", "selector", "all"]).required(true)))]
 pub struct GrantArgs {
-    /// The user's name
+    /// The user's name, or an SSO user's email address
     user: String,
     #[command(flatten)]
     choice: ChoiceArgs,
@@ -155,7 +159,7 @@ pub struct GrantArgs {
 /// Arguments of `access revoke`.
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
-    /// The user's name
+    /// The user's name, or an SSO user's email address
     user: String,
     #[command(flatten)]
     choice: ChoiceArgs,
@@ -232,7 +236,7 @@ impl ChoiceArgs {
 // The flags of the commands that change grants.
 #[derive(Debug, Args)]
 #[group(skip)]
-struct ChangeArgs {
+pub(crate) struct ChangeArgs {
     /// How long to wait for the agents
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = datetime::parse_duration_ms)]
     timeout: u64,
@@ -244,6 +248,19 @@ struct ChangeArgs {
 }
 
 impl ChangeArgs {
+    async fn sign(
+        &self,
+        client: &Client,
+        plan: AccessPlan,
+        keys: &AccessKeys,
+        context: &Context,
+    ) -> Result<AccessChangeView> {
+        let wait = (!self.no_wait).then_some(Duration::from_millis(self.timeout));
+        let view = client.apply_access_plan(plan, keys, wait).await?;
+        render::warn_about_exposure(&view, keys.recovery.is_some(), context);
+        Ok(view)
+    }
+
     async fn apply(
         &self,
         client: &Client,
@@ -251,9 +268,7 @@ impl ChangeArgs {
         keys: &AccessKeys,
         context: &Context,
     ) -> Result<()> {
-        let wait = (!self.no_wait).then_some(Duration::from_millis(self.timeout));
-        let view = client.apply_access_plan(plan, keys, wait).await?;
-        render::warn_about_exposure(&view, keys.recovery.is_some(), context);
+        let view = self.sign(client, plan, keys, context).await?;
         context.screen.show(&view, render::change)?;
         let pending =
             view.pending.iter().flatten().map(|it| it.cluster.clone()).collect::<Vec<_>>();
@@ -315,6 +330,9 @@ fn can_ask(context: &Context) -> bool {
     context.screen.captured().is_none() && prompt::is_interactive()
 }
 
+const GRANT_SCOPE: &str = "a grant reveals everything in a cluster's backups, including every Secret \
+     in every namespace, whatever the user's role or Kubernetes permissions";
+
 /// The parts of a plan that the signer has already confirmed with arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Confirmed {
@@ -335,6 +353,7 @@ fn confirm_plan(plan: &AccessPlan, confirmed: Confirmed, context: &Context) -> R
     let lockout = plan.lockout_warning();
     if confirmed != Confirmed::Everything && (needs_answer || lockout.is_some()) && can_ask(context)
     {
+        lines.extend(needs_answer.then(|| GRANT_SCOPE.to_owned()));
         lines.extend(lockout.map(|warning| format!("warning: {warning}")));
         return prompt::confirm(&format!("{}\nSign this?", lines.join("\n")));
     }
@@ -369,6 +388,7 @@ pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()>
         AccessCommand::Passphrase(arguments) => set_passphrase(&arguments, context),
         AccessCommand::Grant(arguments) => grant(&arguments, &client, context).await,
         AccessCommand::Revoke(RevokeArgs { user, choice, change }) => {
+            let user = client.resolve_user(&user).await?;
             let (choice, keys) = (choice.parse()?, read_keys(&change.recovery, context)?);
             let plan = client.plan_revocation(&user, choice.as_ref()).await?;
             change.apply(&client, plan, &keys, context).await
@@ -386,6 +406,7 @@ pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()>
             fingerprint,
             recovery,
         })) => {
+            let user = client.resolve_user(&user).await?;
             let mut plan = client.plan_signer(&user, &read_keys(&recovery, context)?).await?;
             confirm_key(&mut plan.key, fingerprint.as_deref())?;
             context.screen.show(&client.add_signer(plan).await?, render::signers)
@@ -401,7 +422,8 @@ pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()>
 async fn grant(arguments: &GrantArgs, client: &Client, context: &Context) -> Result<()> {
     let choice = arguments.choice.parse()?.unwrap_or(ClusterChoice::Matching(Default::default()));
     let keys = read_keys(&arguments.change.recovery, context)?;
-    let mut plan = client.plan_grant(&arguments.user, &choice, &keys).await?;
+    let mut plan =
+        client.plan_grant(&client.resolve_user(&arguments.user).await?, &choice, &keys).await?;
     for grant in &mut plan.grants {
         confirm_key(&mut grant.key, arguments.fingerprint.as_deref())?;
     }
@@ -411,6 +433,9 @@ async fn grant(arguments: &GrantArgs, client: &Client, context: &Context) -> Res
         ClusterChoice::Matching(_) => Confirmed::Nothing,
     };
     confirm_plan(&plan, confirmed, context)?;
+    if confirmed != Confirmed::Nothing {
+        context.screen.note(GRANT_SCOPE);
+    }
     arguments.change.apply(client, plan, &keys, context).await
 }
 

@@ -28,7 +28,7 @@ pub(super) fn signers(view: &SignersView) -> String {
 }
 
 /// A label and a sentence.
-type Row = (&'static str, String);
+pub(crate) type Row = (&'static str, String);
 
 fn aligned(rows: &[Row]) -> String {
     labeled_rows(&rows.iter().map(|(label, text)| (*label, text.as_str())).collect::<Vec<_>>())
@@ -46,6 +46,10 @@ fn pending(clusters: &[PendingCluster]) -> impl Iterator<Item = Row> {
 }
 
 pub(super) fn change(view: &AccessChangeView) -> String {
+    aligned(&change_rows(view))
+}
+
+pub(super) fn change_rows(view: &AccessChangeView) -> Vec<Row> {
     let mut rows = Vec::new();
     for (label, key, changes) in
         [("granted", " (new key)", &view.granted), ("revoked", " (previous key)", &view.revoked)]
@@ -75,7 +79,7 @@ pub(super) fn change(view: &AccessChangeView) -> String {
         Some([]) if !view.revoked.is_empty() => rows.push(agents("all have rotated their keys")),
         Some(clusters) => rows.extend(pending(clusters)),
     }
-    aligned(&rows)
+    rows
 }
 
 /// Warns about the data that a revoked user may keep, and about unverified cluster names.
@@ -171,7 +175,9 @@ pub(super) fn list(view: &AccessListView, is_confirming: bool) -> String {
         };
         table.push([user.clone(), key, selectors(grant), clusters]);
         if !grant.unsigned.is_empty() {
-            let can_sync = grant.is_current_key && view.review.is_none();
+            let matches_user =
+                grant.is_current_key && !grant.is_inactive && grant.outside_limit.is_empty();
+            let can_sync = matches_user && view.review.is_none();
             let advice = if can_sync { "; run `strongroom access sync`" } else { "" };
             rows.push(("unsigned", format!("{user}: {}{advice}", names(&grant.unsigned))));
         }
@@ -180,8 +186,23 @@ pub(super) fn list(view: &AccessListView, is_confirming: bool) -> String {
         }
         if !grant.is_current_key {
             rows.push(("old key", old_key(grant)));
+        } else if grant.is_inactive {
+            let advice = format!("have them log in, or run `strongroom user revoke {user}`");
+            rows.push(("inactive", format!("{user} has not signed in for 90 days; {advice}")));
+        }
+        if !grant.outside_limit.is_empty() {
+            let flags = plain(&grant.outside_limit.join(" --cluster "));
+            let advice = format!("run `strongroom access revoke {user} --cluster {flags}`");
+            rows.push((
+                "over limit",
+                format!("{user} can decrypt clusters outside their limit; {advice}"),
+            ));
         }
     }
+    rows.extend(view.former_admins.iter().map(|user| plain(user)).map(|user| {
+        let advice = format!("run `strongroom access signer remove {user}`");
+        ("not admin", format!("{user} is still a signer; {advice}"))
+    }));
     match view.pending.as_slice() {
         [] => rows.push(("agents", "all have applied the latest change".to_owned())),
         clusters => rows.extend(pending(clusters)),

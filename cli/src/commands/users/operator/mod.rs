@@ -8,12 +8,15 @@ use clap::{Args, Subcommand, ValueEnum};
 use client::access::enrollment;
 use client::access::tokens::enroll::{EnrollToken, TokenKind};
 use client::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec};
+use client::access::users::UserRevokedView;
 use client::connection::port_forward::{self, is_pod_address};
 use client::selector::Selector;
 use client::{Config, Error, Result, datetime};
 use point::text::escape::{self, plain};
 use proto_types::{Code, is_sso_user_name};
+use serde::Serialize;
 
+use super::access::{self, AccessEnded, ChangeArgs};
 use crate::commands::agent::TokenText;
 use crate::context::Context;
 use crate::output::TextTable;
@@ -68,14 +71,17 @@ pub enum OperatorCommand {
   # Remove the limit
   strongroom user limit bob --none")]
     Limit(LimitArgs),
-    /// Revoke a user's login, even if they are connected (requires the admin role)
+    /// Remove a user: their login, their tokens, their grant and their signer role (requires the admin
+    /// role)
     ///
-    /// This does not revoke a grant. A user who can read the bucket can still decrypt backups there with
-    /// their personal key, and those reads are not audited. Only `strongroom access revoke` ends them.
+    /// The login ends at once, even if the user is connected. Only a signer can end a grant. Until then,
+    /// a user who can read the bucket can still decrypt backups there.
     #[command(after_help = "Examples:
-  # Revoke a user's login, and then their grant
+  # Remove a user who has left, or whose laptop is lost
   strongroom user revoke bob
-  strongroom access revoke bob")]
+
+  # Remove an SSO user
+  strongroom user revoke ann@example.com")]
     Revoke(RevokeArgs),
     /// List users, including those who have not enrolled yet
     #[command(after_help = "Examples:
@@ -160,12 +166,23 @@ pub struct LimitArgs {
 /// Arguments of `operator revoke`.
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
-    /// Name of the user
+    /// Name of the user, or an SSO user's email address
     pub name: String,
     /// Revoke the user even if `user list` does not show them. Early releases did not record
     /// the first admin
     #[arg(long)]
     pub unlisted: bool,
+    #[command(flatten, next_help_heading = "Revoke the grant")]
+    change: ChangeArgs,
+}
+
+/// The result of `operator revoke`.
+#[derive(Serialize)]
+struct RevokeOutput {
+    #[serde(flatten)]
+    login: UserRevokedView,
+    #[serde(flatten)]
+    access: AccessEnded,
 }
 
 /// Arguments of `operator list`.
@@ -191,7 +208,10 @@ pub(crate) async fn run(verb: OperatorCommand, context: &Context) -> Result<()> 
     }
 }
 
-async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
+async fn add(mut arguments: AddArgs, context: &Context) -> Result<()> {
+    if arguments.again && arguments.name.contains('@') {
+        arguments.name = context.connect()?.resolve_user(&arguments.name).await?;
+    }
     if arguments.again && is_sso_user_name(&arguments.name) {
         return reset_sso_user(&arguments, context).await;
     }
@@ -268,7 +288,8 @@ fn parse_limit(selector: &[String]) -> Result<Option<Selector>> {
 async fn limit(arguments: &LimitArgs, context: &Context) -> Result<()> {
     let limit = parse_limit(&arguments.selector)?;
     let client = context.connect()?;
-    let view = client.limit_user(&arguments.name, limit.as_ref(), arguments.unlisted).await?;
+    let name = client.resolve_user(&arguments.name).await?;
+    let view = client.limit_user(&name, limit.as_ref(), arguments.unlisted).await?;
     context.screen.show(&view, |view| {
         let user = plain(&view.operator);
         match &view.cluster_limit {
@@ -313,18 +334,42 @@ fn describe_enrolled(enrolled: &enrollment::EnrolledOperator) -> String {
 
 async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let view = client.revoke_user(&arguments.name, arguments.unlisted).await?;
-    context.screen.show(&view, |view| {
-        let user = plain(&view.operator);
-        let note = match view.was_known {
-            true if is_sso_user_name(&view.operator) => format!(
-                "note         SSO logins are blocked until `strongroom user add {user} --again`\n"
-            ),
-            true => String::new(),
-            false => "note         no certificate was recorded for this name\n".to_owned(),
-        };
-        format!("revoked      all certificates of user {user}\n{note}")
-    })
+    let name = client.resolve_user(&arguments.name).await?;
+    let login = client.revoke_login(&name, arguments.unlisted).await?;
+    let access = access::end_access(&client, &name, &arguments.change, context).await;
+    context.screen.show(&RevokeOutput { login, access }, describe_revoked)
+}
+
+fn describe_revoked(RevokeOutput { login, access }: &RevokeOutput) -> String {
+    let user = plain(&login.operator);
+    let mut rows = vec![("revoked", format!("all certificates of user {user}"))];
+    let tokens = login.ended_tokens.iter();
+    rows.extend(
+        tokens.map(|it| ("revoked", plain(&format!("token {} for {}", it.id, it.purpose)))),
+    );
+    rows.extend(access.rows());
+    for (names, what, command) in [
+        (&login.enrolled_users, "users who enrolled with their tokens", "user revoke NAME"),
+        (
+            &login.enrolled_clusters,
+            "clusters that enrolled with their tokens",
+            "cluster revoke NAME",
+        ),
+        (&login.unknown_tokens, "tokens of an unknown creator", "cluster token revoke ID"),
+    ] {
+        let row =
+            format!("{what}: {}. To end one, run `strongroom {command}`", plain(&names.join(", ")));
+        rows.extend((!names.is_empty()).then_some(("remains", row)));
+    }
+    if !login.was_known {
+        rows.push(("note", "no certificate was recorded for this name".to_owned()));
+    } else if is_sso_user_name(&login.operator) {
+        rows.push((
+            "note",
+            format!("SSO logins are blocked until `strongroom user add {user} --again`"),
+        ));
+    }
+    rows.iter().map(|(label, text)| format!("{label:<12} {text}\n")).collect()
 }
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
@@ -343,7 +388,10 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
             let cells = [
                 view.name.clone(),
                 if view.role.is_empty() { "-".to_owned() } else { view.role.clone() },
-                view.state.to_owned(),
+                match view.invited_by.as_str() {
+                    "" => view.state.to_owned(),
+                    creator => format!("{} by {creator}", view.state),
+                },
                 or_dash(&view.since),
                 or_dash(&view.ends),
                 if view.cluster_limit.is_empty() { "all" } else { &view.cluster_limit }.to_owned(),

@@ -109,11 +109,12 @@ impl Login<'_> {
         let key = PrivateKey::generate()?;
         let csr = key.request()?;
         let nonce = sso_nonce(&csr)?;
-        let id_token =
+        let (id_token, access_token) =
             provider.sign_in(options.flow, &nonce, &*options.prompt, self.session).await?;
         let request = v1::SsoLoginRequest {
             fleet_id: client.fleet().as_bytes().to_vec().into(),
             id_token,
+            access_token,
             request: csr.into(),
         };
         let response = rpc!(client, "logging in", JoinClient::sso_login, request);

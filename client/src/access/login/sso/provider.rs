@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse,
     BasicTokenType,
@@ -13,13 +15,15 @@ use oauth2::{
     AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken,
     DeviceAuthorizationUrl, EndpointNotSet, EndpointSet, ErrorResponse, ExtraTokenFields,
     HttpRequest, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope,
-    StandardDeviceAuthorizationResponse, StandardRevocableToken, StandardTokenResponse, TokenUrl,
+    StandardDeviceAuthorizationResponse, StandardRevocableToken, StandardTokenResponse,
+    TokenResponse, TokenUrl,
 };
 use proto::env::Env;
 use proto::v1;
 use proto::web_client::{WebClient, WebError, is_secure_url};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::redirect::RedirectListener;
 use crate::{Error, Result, Session};
@@ -121,7 +125,7 @@ impl OidcProvider {
         nonce: &str,
         prompt: &SignInPrompt,
         session: &Session,
-    ) -> Result<String> {
+    ) -> Result<(String, String)> {
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let device = match flow {
             SsoFlow::Browser => None,
@@ -141,7 +145,17 @@ impl OidcProvider {
             None => self.browser_flow(nonce, challenge, verifier, prompt, session.env()).await?,
         };
         let id_token = tokens.extra_fields().id_token.clone();
-        id_token.ok_or_else(|| unavailable(&self.settings.issuer, "its response has no ID token"))
+        let id_token = id_token
+            .ok_or_else(|| unavailable(&self.settings.issuer, "its response has no ID token"))?;
+        // The coordinator needs the access token only to ask the provider for the groups.
+        let claims =
+            id_token.split('.').nth(1).and_then(|it| BASE64_URL_SAFE_NO_PAD.decode(it).ok());
+        let claims: Value = serde_json::from_slice(&claims.unwrap_or_default()).unwrap_or_default();
+        let groups = &self.settings.groups_claim;
+        let needs_groups =
+            !groups.is_empty() && claims[groups].is_null() && claims["_claim_names"].is_null();
+        let access_token = needs_groups.then(|| tokens.access_token().secret().clone());
+        Ok((id_token, access_token.unwrap_or_default()))
     }
 
     async fn browser_flow(
@@ -226,7 +240,15 @@ impl OidcProvider {
         };
         prompt(&SignInPage::Device { url, code: device.user_code().secret().clone() });
         let client = self.client();
-        let send = |request: HttpRequest| self.web.send(request);
+        // The library keeps polling after a network error, but not after an error of a gateway.
+        let send = |request: HttpRequest| async {
+            let mut response = self.web.send(request).await?;
+            if response.status().is_server_error() {
+                *response.status_mut() = hyper::StatusCode::BAD_REQUEST;
+                *response.body_mut() = br#"{"error":"authorization_pending"}"#.to_vec();
+            }
+            Ok(response)
+        };
         let sleep = |interval: Duration| {
             tokio::time::sleep(interval.clamp(POLL_INTERVAL_MIN, SIGN_IN_TIMEOUT))
         };

@@ -58,6 +58,7 @@ pub(crate) fn set(
         state.principals.insert(principal, Arc::new(row));
     }
     state.cluster_limits.insert(user.clone(), Arc::new(limit.clone()));
+    state.end_privileged_tokens_of(user);
     Ok(Outcome::ClusterLimitSet)
 }
 

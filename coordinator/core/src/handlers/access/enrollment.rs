@@ -13,7 +13,7 @@ use crate::command::{
 };
 use crate::handlers::clusters::registration;
 use crate::handlers::context::ApplyContext;
-use crate::levels::RETENTION_LEVEL;
+use crate::levels::{OFFBOARDING_LEVEL, RETENTION_LEVEL};
 use crate::limits::{
     ENROLL_APPROVED_MS, ENROLL_COUNT_MAX, ENROLL_TOKEN_TTL_MS_MAX, ENROLL_TOKENS_MAX,
     PENDING_ENROLLMENTS_MAX,
@@ -35,6 +35,7 @@ const GENERATION_STEP: u32 = 1_000_000;
 pub(crate) fn create(
     state: &mut State,
     context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     command: &CreateEnrolToken,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
@@ -55,6 +56,13 @@ pub(crate) fn create(
         return if same { Ok(created(existing)) } else { Err(Refusal::EnrolTokenRefused) };
     }
     let grant = validate_grant(state, &command.grant)?;
+    let creator = match sender.map(|sender| &sender.actor) {
+        // The user may have been revoked while the request was on its way.
+        Some(Actor::Operator { .. }) if state.level >= OFFBOARDING_LEVEL => {
+            cluster_limits::require_user(state, sender)?.0.clone()
+        }
+        _ => String::new(),
+    };
     let replaced =
         |token: &EnrollToken| token.left > 0 && is_for_same_principal(&token.grant, &grant);
     let gone: Vec<_> = state
@@ -69,7 +77,7 @@ pub(crate) fn create(
         state.enrol_tokens.remove(&hash);
     }
     let expires = context.now.plus_millis(command.ttl_ms);
-    let token = EnrollToken { grant, left: command.count, expires };
+    let token = EnrollToken { grant, left: command.count, expires, creator };
     let outcome = created(&token);
     state.enrol_tokens.insert(command.token, Arc::new(token));
     Ok(outcome)
@@ -269,6 +277,10 @@ fn start_generation(
     ends: LogTime,
 ) -> u32 {
     record_role_change(state, now, &party, role);
+    if let PrincipalId::Operator(name) = &party {
+        // The earlier certificate may have been stolen, or may have had a higher role.
+        state.end_privileged_tokens_of(name);
+    }
     let before = state.principal(&party).cloned().unwrap_or_default();
     let floor = cluster_limits::generation_floor(state, &party, now);
     let generation = before.issued.saturating_add(1).max(before.least).max(floor);
@@ -491,6 +503,7 @@ pub(crate) fn revoke(
                 }
             }
             state.personal_keys.remove(name);
+            state.end_tokens(|token| token.creator == *name);
         }
     }
     let before = state.principal(party).cloned();

@@ -102,6 +102,15 @@ pub struct EnrollToken {
     pub left: u32,
     /// Log time at which the token expires.
     pub expires: LogTime,
+    /// The user who created it. Empty if that was not a user, or is not recorded.
+    pub creator: String,
+}
+
+impl EnrollGrant {
+    /// Returns whether it enrolls neither a user nor an agent of an existing cluster.
+    pub const fn is_for_new_clusters(&self) -> bool {
+        matches!(self, Self::Clusters { .. } | Self::Cluster { again: false, .. })
+    }
 }
 
 impl EnrollToken {

@@ -63,6 +63,20 @@ impl State {
         self.enrol_tokens.get(hash).map(AsRef::as_ref)
     }
 
+    /// Revokes the matching tokens. Their rows stay, so that the audit log attributes later attempts.
+    pub(crate) fn end_tokens(&mut self, matches: impl Fn(&EnrollToken) -> bool) {
+        for (hash, token) in self.enrol_tokens.clone().iter().filter(|(_, token)| matches(token)) {
+            self.enrol_tokens
+                .insert(*hash, EnrollToken { left: 0, ..token.as_ref().clone() }.into());
+        }
+    }
+
+    /// Revokes the tokens that a user created for users and existing clusters, with which that user
+    /// could regain lost permissions.
+    pub(crate) fn end_privileged_tokens_of(&mut self, user: &str) {
+        self.end_tokens(|token| token.creator == user && !token.grant.is_for_new_clusters());
+    }
+
     /// Returns all principals whose certificates were recorded or revoked.
     pub fn principals(&self) -> impl Iterator<Item = (&PrincipalId, &PrincipalRow)> {
         self.principals.iter().map(|(party, row)| (party, row.as_ref()))
