@@ -80,7 +80,7 @@ impl Drop for NoEchoGuard {
     }
 }
 
-/// Prompts for shares on the terminal. An empty line ends the input.
+/// Prompts for shares on the terminal. Two empty lines in a row end the input.
 fn prompt_for_shares(
     mut given: Vec<ProvidedShare>,
     wanted: Option<usize>,
@@ -99,7 +99,9 @@ fn prompt_for_shares(
             request.code()
         ),
     };
-    let mut is_in_comment = false;
+    let (mut is_in_comment, mut may_end) = (false, wanted.is_some());
+    // The shares of another set, in case the first ones were the wrong ones.
+    let mut others: Vec<ProvidedShare> = Vec::new();
     loop {
         let needed = given.first().map(|first| usize::from(first.share.set().threshold()));
         let needed = wanted.or(needed);
@@ -125,12 +127,36 @@ fn prompt_for_shares(
         if is_in_comment {
             continue;
         } else if typed.trim().is_empty() {
-            return Ok(given);
+            if std::mem::replace(&mut may_end, true) {
+                return Ok(given);
+            }
+            "to give up, and discard the request and its answers, press Enter again\n"
+                .clone_into(&mut slip);
+            continue;
         }
+        may_end = wanted.is_some();
         let text = requester.open(&typed).unwrap_or(Ok(typed));
-        match text
-            .and_then(|text| parse_next_share(&text, format!("share {number} as typed"), &given))
+        let parse = |before: &[ProvidedShare]| {
+            let text = text.as_ref().map_err(Error::clone)?;
+            parse_next_share(text, format!("share {number} as typed"), before)
+        };
+        if let (Some(first), Ok(share)) = (given.first(), parse(&others))
+            && first.share.set() != share.share.set()
         {
+            let sets = [share.share.set(), first.share.set()].map(ToString::to_string);
+            others.push(share);
+            let is_majority = others.len() > given.len();
+            if is_majority {
+                std::mem::swap(&mut given, &mut others);
+            }
+            let kept = &sets[usize::from(!is_majority)];
+            slip = format!(
+                "this share belongs to set {}, and the earlier ones to set {}. Continuing with the set that has more shares: {kept}\n",
+                sets[0], sets[1]
+            );
+            continue;
+        }
+        match parse(&given) {
             Ok(share) => {
                 slips = 0;
                 given.push(share);

@@ -105,7 +105,8 @@ fn answer(holders: &ShareFixture, share: u8, request: &str, code: &str) -> Strin
     let mut terminal = start(holders, &format!("key answer --request {request} share-{share}"));
     let question = terminal.read_until("reads to you: ");
     assert!(question.contains("full share") && !question.contains(code), "{question}");
-    terminal.type_line(code);
+    // A wrong code is asked for once more.
+    terminal.type_line(&format!("{code}\n{code}"));
     std::io::read_to_string(terminal.child.stdout.take().unwrap()).unwrap()
 }
 
@@ -133,8 +134,12 @@ fn shares_of_remote_holders_open_only_for_their_request() {
     other.child.wait().unwrap();
     terminal.type_line(&first[..first.len() - 8]);
     terminal.read_until("incomplete");
-    terminal.type_line(&format!(" {first} "));
-    terminal.read_until("share 2 of 3 (not shown): ");
+    // Neither a share of another set nor a stray Enter loses the request.
+    terminal.type_line(&ShareFixture::of(&agent_fixture("recovery.key")).text(2));
+    terminal.type_line("");
+    terminal.read_until("press Enter again");
+    terminal.type_line(&format!("Bob 03:12 `{first}`"));
+    terminal.read_until("the set that has more shares");
     terminal.type_line(&line_of(answer(&holders, 4, &request, &code.replace(' ', "-"))).unwrap());
     terminal.read_until("share 3 of 3 (not shown): ");
     // The output of `age -d` is a whole share file.

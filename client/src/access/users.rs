@@ -1,6 +1,6 @@
 //! Lists, limits, revokes and unblocks users.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use point::text::escape::plain;
 use proto::v1;
@@ -13,6 +13,8 @@ use crate::datetime::format_millis;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
 
+/// The audit log's action for a new enrollment token.
+const CREATE_TOKEN: &str = "create-enrol-token";
 /// Maximum number of a user's token creations that are read from the audit log.
 const AUDITED_TOKENS_MAX: u64 = 100_000;
 
@@ -27,9 +29,20 @@ pub struct UserRevokedView {
     /// The valid tokens whose creator is not known, by ID.
     pub unknown_tokens: Vec<String>,
     /// The users who enrolled with the user's tokens, and keep their access.
-    pub enrolled_users: Vec<String>,
+    pub enrolled_users: Vec<EnrolledUser>,
+    /// The coordinators for which the user created a join token. They have the CA key.
+    pub joined_coordinators: Vec<String>,
     /// The clusters that enrolled with the user's tokens, or await approval.
     pub enrolled_clusters: Vec<String>,
+}
+
+/// A user who enrolled with a revoked user's token.
+#[derive(Debug, Serialize)]
+pub struct EnrolledUser {
+    pub name: String,
+    pub role: String,
+    pub has_grant: bool,
+    pub is_signer: bool,
 }
 
 /// A token that ended with its creator's access.
@@ -145,9 +158,8 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
 }
 
 impl Client {
-    /// Revokes the certificates of a cluster's agents or of a user. Returns whether any were
-    /// recorded.
-    pub(crate) async fn revoke(&self, cluster: &str, named: &str) -> Result<bool> {
+    /// Revokes the certificates of a cluster's agents or of a user.
+    pub(crate) async fn revoke(&self, cluster: &str, named: &str) -> Result<v1::RevokeResponse> {
         let request = v1::RevokeRequest {
             write_id: Some(self.next_write_id()),
             cluster: cluster.to_owned(),
@@ -157,7 +169,7 @@ impl Client {
         let answer =
             rpc!(self, "revoking the certificates", EnrolmentClient::revoke, request).await?;
         self.warn_if_unrecorded().await;
-        Ok(answer.was_known)
+        Ok(answer)
     }
 
     /// Returns the name of the SSO user with this email address. Any other name is returned as it is.
@@ -177,16 +189,14 @@ impl Client {
             .with_remedy("pass the name from `strongroom user list`"))
     }
 
-    /// Returns the IDs of the tokens that an actor has created, according to the audit log.
-    async fn audited_tokens(&self, actor: String) -> Result<BTreeSet<String>> {
-        let request = v1::ListActsRequest {
-            actor,
-            act: "create-enrol-token".to_owned(),
-            ..Default::default()
-        };
+    /// Returns the ID and the purpose of each token that an actor has created, from the audit log.
+    async fn audited_tokens(&self, act: &str, actor: String) -> Result<BTreeMap<String, String>> {
+        let request = v1::ListActsRequest { actor, act: act.to_owned(), ..Default::default() };
         let events = self.audit_pages(request, AUDITED_TOKENS_MAX).await?;
         let accepted = events.iter().filter(|event| event.code.is_none());
-        Ok(accepted.filter_map(|it| Some(it.subject.text.split(' ').nth(1)?.to_owned())).collect())
+        let tokens =
+            accepted.filter_map(|it| it.subject.text.strip_prefix("token ")?.split_once(" for "));
+        Ok(tokens.map(|(id, purpose)| (id.to_owned(), purpose.to_owned())).collect())
     }
 
     /// Revokes all certificates of a user, and the tokens that the user created. An unknown name is an
@@ -200,8 +210,8 @@ impl Client {
         {
             return Err(unknown);
         }
-        let was_known = self.revoke("", name).await?;
-        let view = self.end_tokens_of(name, before.tokens, was_known).await;
+        let revoked = self.revoke("", name).await?;
+        let view = self.end_tokens_of(name, before.tokens, revoked).await;
         view.map_err(|error| {
             error
                 .during("the login is revoked, but the user's tokens may still work")
@@ -214,10 +224,11 @@ impl Client {
         &self,
         name: &str,
         mut tokens: Vec<v1::OpenToken>,
-        was_known: bool,
+        v1::RevokeResponse { was_known, join_tokens, .. }: v1::RevokeResponse,
     ) -> Result<UserRevokedView> {
         let id = |hash: &[u8]| hex::encode(hash);
-        let mut created = self.audited_tokens(format!("operator {name}")).await?;
+        let created = self.audited_tokens(CREATE_TOKEN, format!("operator {name}")).await?;
+        let mut created: BTreeSet<String> = created.into_keys().collect();
         created.extend(tokens.iter().filter(|it| it.creator == name).map(|it| id(&it.token_hash)));
         let is_theirs = |hash: &[u8]| created.contains(&id(hash));
         let mut unknown = Vec::new();
@@ -233,25 +244,40 @@ impl Client {
             }
         }
         if !unknown.is_empty() {
-            let audited = self.audited_tokens(String::new()).await?;
-            unknown.retain(|id| !audited.contains(id));
+            let audited = self.audited_tokens(CREATE_TOKEN, String::new()).await?;
+            unknown.retain(|id| !audited.contains_key(id));
         }
         let after = self.enrollments(false).await?;
-        let enrolled = |kind: &str| {
-            let all = after.parties.iter().filter(|it| it.kind == kind && !it.revoked);
-            Vec::from_iter(all.filter(|it| is_theirs(&it.token_hash)).map(|it| it.name.clone()))
+        let parties = |kind| after.parties.iter().filter(move |it| it.kind == kind && !it.revoked);
+        let enrolled = |kind| parties(kind).filter(|it| is_theirs(&it.token_hash));
+        // A log that cannot be verified must not keep the rest from being reported.
+        let log =
+            self.access_log_if_any().await.ok().flatten().map(|log| log.state).unwrap_or_default();
+        let user = |it: &v1::PartyCertificate| EnrolledUser {
+            name: it.name.clone(),
+            role: it.role.clone(),
+            has_grant: log.grants.contains_key(&it.name),
+            is_signer: log.signers.contains_key(&it.name),
         };
+        let invited = self.audited_tokens("create-join-token", format!("operator {name}")).await?;
+        let joined =
+            parties("coordinator").filter(|it| invited.values().any(|name| *name == it.name));
+        let join_tokens = join_tokens.iter().map(|token| EndedToken {
+            id: id(&token.token_hash),
+            purpose: format!("coordinator {}", token.cluster),
+        });
         let waiting = after.waiting.iter().filter(|it| !it.rejected && is_theirs(&it.token_hash));
         let ended = tokens.iter().filter(|it| is_theirs(&it.token_hash) || it.operator == name);
         Ok(UserRevokedView {
             operator: name.to_owned(),
             revoked: true,
             was_known,
-            ended_tokens: ended.map(EndedToken::of).collect(),
+            ended_tokens: ended.map(EndedToken::of).chain(join_tokens).collect(),
             unknown_tokens: unknown,
-            enrolled_users: enrolled("operator"),
+            enrolled_users: enrolled("operator").map(user).collect(),
+            joined_coordinators: joined.map(|it| it.name.clone()).collect(),
             enrolled_clusters: enrolled("agent")
-                .into_iter()
+                .map(|it| it.name.clone())
                 .chain(waiting.map(|it| it.name.clone()))
                 .collect(),
         })

@@ -60,8 +60,8 @@ pub fn decrypt_share(path: &Path, identities: &Identities) -> Result<RecoverySha
     if is_age_file(&bytes) {
         bytes = identities.decrypt(&bytes, &place).map_err(|error| match error.code() {
             Code::KeyMissing | Code::WrongKey => error.and_remedy(
-                "for a holder on another machine, pass --shares, which prints a request that they \
-                 can answer there",
+                "commands that combine shares can also ask a holder on another machine, with --shares. If \
+                 the private key is lost, tell an admin to rotate the recovery key",
             ),
             _ => error,
         })?;

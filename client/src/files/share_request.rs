@@ -75,9 +75,10 @@ impl ShareRequester {
         ShareRequest(self.0.to_public())
     }
 
-    /// Returns the text of the share in an answer, or `None` if `line` is not an answer.
+    /// Returns the text of the share in an answer, or `None` if `line` has no answer. Chat programs
+    /// may add a name before it.
     pub fn open(&self, line: &str) -> Option<Result<Zeroizing<String>>> {
-        let encoded = line.trim().trim_matches('`').strip_prefix(ANSWER_PREFIX)?.replace(' ', "");
+        let encoded = line.split_once(ANSWER_PREFIX)?.1.replace([' ', '`', '"', '\r', '\n'], "");
         let encrypted = BASE64_STANDARD_NO_PAD.decode(encoded).unwrap_or_default();
         Some(match age::decrypt(&self.0, &encrypted).map(Zeroizing::new) {
             Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned().into()),

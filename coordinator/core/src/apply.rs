@@ -98,7 +98,7 @@ fn execute(
             snapshots::record_manual(state, context, *command)
         }
         Command::SetAuthority(command) => authority::set(state, context, command),
-        Command::CreateJoinToken(command) => join_tokens::create(state, context, command),
+        Command::CreateJoinToken(command) => join_tokens::create(state, context, sender, command),
         Command::RedeemJoinToken(command) => join_tokens::redeem(state, context, command),
         Command::RaiseLevel(command) => Ok(levels::raise(state, context, *command)),
         Command::FreezeTime(command) => time::freeze(state, context, command),

@@ -144,3 +144,27 @@ impl GrantWatch {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use coordinator_core::{RaiseLevel, SsoLogin, SsoLoginRecord};
+
+    use super::*;
+    use crate::auth::authority::tests::run_at;
+
+    #[test]
+    fn sso_user_is_inactive_after_ninety_days_without_a_login() {
+        let fleet = include_bytes!("../../snapshot/tests/fixtures/v4.snapshot");
+        let mut state = coordinator_snapshot::inspect(&fleet[..]).unwrap().state;
+        let now = state.log_time();
+        run_at(&mut state, now, Command::RaiseLevel(RaiseLevel { to: OFFBOARDING_LEVEL }));
+        let (subject, identity) = ([1; 32], "ann@example.com".to_owned());
+        let name = state.sso_name(&subject, &identity);
+        let login = SsoLoginRecord { token: [2; 32], key: [3; 32], issued: now, ends: now };
+        let login = SsoLogin { subject, identity, role: OperatorRole::Viewer, limit: None, login };
+        run_at(&mut state, now, Command::SsoLogin(Box::new(login)));
+        let after = |days: u64| now.plus_millis(days * 24 * 3_600_000);
+        assert!(!is_inactive(&state, &name, after(89)) && is_inactive(&state, &name, after(91)));
+        assert!(!is_inactive(&state, "admin", after(91)));
+    }
+}

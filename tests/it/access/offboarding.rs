@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use proto_types::{Code, Level};
 use serde_json::{Value, json};
+use tests::host::ports::Port;
 use tests::host::released;
 use tests::wait::until;
 use tests::{BootstrappedFleet, Cli, text};
@@ -120,20 +121,26 @@ async fn incident_an_admin_and_signer_leaves() {
         token(&leaver, "user add spare --role admin --expires 90d").await,
         token(&leaver, "cluster enroll harbour --again").await,
     ];
+    let port = Port::reserve();
+    let join = token(&leaver, &format!("node token extra --address {}", port.address())).await;
     let kept = token(admin, "user add newcomer --role viewer").await;
     assert_eq!(admin.json("cluster token list").await[0]["creator"], "leaver");
 
     let report = admin.json("user revoke leaver --timeout 20s").await;
-    assert_eq!(report["ended_tokens"].as_array().map(Vec::len), Some(3), "{report}");
+    assert_eq!(report["ended_tokens"].as_array().map(Vec::len), Some(4), "{report}");
     assert_eq!(
-        [&report["enrolled_users"], &report["enrolled_clusters"]],
-        [&json!(["contractor"]), &json!(["quay"])]
+        [&report["enrolled_users"][0]["name"], &report["enrolled_clusters"]],
+        [&json!("contractor"), &json!(["quay"])]
     );
     assert_eq!(
         (&report["access"]["removed_signer"], &report["has_access"]),
         (&json!("leaver"), &json!(false))
     );
     company.assert_locked_out(&leaver, &tokens).await;
+    let (extra, address) = (company.sso.path("extra"), port.address());
+    let words = ["coordinator", "join", &join, "--dir", text(&extra), "--listen", &address];
+    let done = Cli::without_operator().run(&words).await;
+    assert!(done.exit == 4 && done.error().1.contains("token"), "{done:?}");
     Cli::with_operator_dir(&company.sso.path("newcomer")).json(&["login", &kept]).await;
     company.grant_findings(&[]).await;
 

@@ -248,7 +248,7 @@ async fn age_protects_personal_keys_and_rotated_shares() {
     let before = status().await;
     it.run("age-keygen | age-keygen -y > lost.pub").await;
     let unreadable = format!("{rotate} --recipient={{alice,bob,lost,lost,lost}}.pub");
-    let screen = it.run_in_terminal(&format!("! {unreadable}"), "y\n").await;
+    let screen = it.run_in_terminal(&format!("! {unreadable}"), "y\n\n").await;
     assert!(screen.contains("2 shares opened") && screen.contains("was not replaced"), "{screen}");
     assert!(before.is_string() && status().await == before);
     let screen = it.run_in_terminal(&format!("{rotate} {RECIPIENTS}"), "y").await;

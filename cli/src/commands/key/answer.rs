@@ -7,6 +7,7 @@ use clap::Args;
 use client::files::share_request::ShareRequest;
 use client::keyring::recovery::ProvidedShare;
 use client::{Error, Result};
+use proto_types::Code;
 use serde_json::json;
 
 use crate::context::Context;
@@ -43,7 +44,13 @@ pub(super) fn run(arguments: &AnswerArgs, context: &Context) -> Result<()> {
         Some(path) => ProvidedShare::decrypt(path, context.session.identities())?,
         None => share_entry::read_one_share()?,
     };
-    let answer = arguments.request.answer(&given.share, &prompt::visible(QUESTION)?)?;
+    let ask = |question: &str| arguments.request.answer(&given.share, &prompt::visible(question)?);
+    let answer = match ask(QUESTION) {
+        Err(error) if error.code() == Code::WrongKey => {
+            ask("That is not this request's code. Check for a typo, and enter it once more: ")?
+        }
+        answer => answer?,
+    };
     context.screen.note(
         "send this line to the requester over any channel; only their running command can read it",
     );

@@ -8,6 +8,7 @@ use client::access::keys;
 use client::files::keys as key_files;
 use client::keyring::recovery::{ProvidedShare, reject_inline_share};
 use client::{Error, Result};
+use proto_types::Code;
 
 use crate::context::Context;
 use crate::terminal::identity::IdentityArgs;
@@ -53,7 +54,14 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
         .ok()
         .filter(|dir| dir.join(client::connection::config::FILE).exists());
     if !arguments.offline && operator.is_some() {
-        context.connect()?.record_attestation(&given.share, &file).await?;
+        let recorded = context.connect()?.record_attestation(&given.share, &file).await;
+        recorded.map_err(|error| match error.code() {
+            Code::PermissionDenied => error.with_remedy(
+                "your share is intact, but you may not record that. Tell an admin, keep the share to \
+                 yourself, and pass --offline next time",
+            ),
+            _ => error,
+        })?;
         attested.told = true;
     }
     context.screen.show(&attested, |attested| {

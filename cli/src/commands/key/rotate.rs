@@ -99,11 +99,17 @@ fn prove_shares(
     let local = files.iter().map(|file| ProvidedShare::decrypt(file, context.session.identities()));
     let local: Vec<ProvidedShare> = local.flatten().take(threshold.into()).collect();
     context.screen.note(&format!(
-        "{} opened on this machine; send the other holders their new files",
+        "{} opened on this machine; send the other holders their new files, and have them answer with those",
         count(local.len() as u64, "share")
     ));
-    let proved = share_entry::read_shares(local, None)
-        .and_then(|shares| LoadedRecoveryKey::from_shares(&shares)?.check(key, "this rotation"));
+    let proved = share_entry::read_shares(local, None).and_then(|shares| {
+        LoadedRecoveryKey::from_shares(&shares)?.check(key, "this rotation")?;
+        let opened: Vec<String> = shares.iter().map(|it| it.share.index().to_string()).collect();
+        context
+            .screen
+            .note(&format!("shares {} open; the others were not checked", opened.join(", ")));
+        Ok(())
+    });
     proved.map_err(|error| {
         error.during("the recovery key was not replaced").with_remedy(
             "check the recipients, and run the command again. The holders can delete these new shares",

@@ -99,6 +99,7 @@ wire_structs! {
         // The node that redeemed the token, or 0 if it is unused.
         uint64 node = 5;
         bytes key = 6;
+        string creator = 7;
     }
 }
 
@@ -128,6 +129,7 @@ impl WireEntry<[u8; 32], WireJoinToken> for JoinToken {
             expires: self.expires.to_wire(),
             node: self.redeemed.map(|redeemed| redeemed.node).to_wire(),
             key: self.redeemed.map(|redeemed| redeemed.key).to_wire(),
+            creator: self.creator.clone(),
         }
     }
 
@@ -139,7 +141,13 @@ impl WireEntry<[u8; 32], WireJoinToken> for JoinToken {
             _ => return Err(at.field("node").invalid()),
         };
         let expires = at.decode(wire.expires)?;
-        let token = Self { name: wire.name, address: wire.address, expires, redeemed };
+        let token = Self {
+            name: wire.name,
+            address: wire.address,
+            expires,
+            redeemed,
+            creator: wire.creator,
+        };
         Ok((at.field("hash").decode(wire.hash)?, token))
     }
 }

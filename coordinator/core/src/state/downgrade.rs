@@ -11,8 +11,8 @@ use proto_types::{Level, LogTime, Sequence};
 use super::State;
 use crate::limits::HELD_PER_FINDING_MAX;
 use crate::model::{
-    Cluster, Drill, DrillHistory, Finding, FindingKey, NotificationQueue, ObjectRow, PointRow,
-    ReadLease, ReadPurpose, Session, SsoState, TaskTable,
+    Cluster, Drill, DrillHistory, EnrollToken, Finding, FindingKey, JoinToken, NotificationQueue,
+    ObjectRow, PointRow, ReadLease, ReadPurpose, Session, SsoState, TaskTable,
 };
 
 /// The feature level that every released CLI can read.
@@ -48,10 +48,13 @@ impl State {
         state.location.locked_until = LogTime::ZERO;
         // A restore ignores the queue.
         state.notifications = NotificationQueue::default();
-        for hash in self.enrol_tokens.keys() {
-            if let Some(token) = state.enrol_tokens.get_mut(hash) {
-                Arc::make_mut(token).creator.clear();
-            }
+        for (hash, token) in &self.enrol_tokens {
+            let token = EnrollToken { creator: String::new(), ..EnrollToken::clone(token) };
+            state.enrol_tokens.insert(*hash, Arc::new(token));
+        }
+        for (hash, token) in &self.join_tokens {
+            let token = JoinToken { creator: String::new(), ..JoinToken::clone(token) };
+            state.join_tokens.insert(*hash, Arc::new(token));
         }
         for (key, finding) in self.findings.iter().filter(|(key, _)| key.loss != 0) {
             state.findings.remove(key);

@@ -133,7 +133,20 @@ impl ServiceContext {
         let command = Command::RevokeParty(RevokeParty { party });
         match self.write(message.write_id.as_ref(), command).await? {
             Outcome::PartyRevoked { was_known } => {
-                Ok(v1::RevokeResponse { was_known, ..Default::default() })
+                let (after, now) = (self.view(false).await?.state, self.raft.log_time_now().await);
+                let ended = state.join_tokens().filter(|(hash, token)| {
+                    token.expires > now && after.join_tokens().all(|(kept, _)| kept != *hash)
+                });
+                let join_tokens = ended.map(|(hash, token)| v1::OpenToken {
+                    token_hash: convert::bytes_of(&hash[..8]),
+                    cluster: token.name.clone(),
+                    ..Default::default()
+                });
+                Ok(v1::RevokeResponse {
+                    was_known,
+                    join_tokens: join_tokens.collect(),
+                    ..Default::default()
+                })
             }
             outcome => Err(super::unexpected(&outcome)),
         }
@@ -163,7 +176,7 @@ impl ServiceContext {
             outcome => return Err(super::unexpected(&outcome)),
         }
         let enrolled_clusters = clusters_enrolled_with(&self.view(false).await?.state, &token);
-        Ok(v1::RevokeResponse { was_known: true, enrolled_clusters })
+        Ok(v1::RevokeResponse { was_known: true, enrolled_clusters, ..Default::default() })
     }
 
     async fn renew(

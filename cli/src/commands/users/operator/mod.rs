@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use client::access::enrollment;
 use client::access::tokens::enroll::{EnrollToken, TokenKind};
 use client::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec};
-use client::access::users::UserRevokedView;
+use client::access::users::{EnrolledUser, UserRevokedView};
 use client::connection::port_forward::{self, is_pod_address};
 use client::selector::Selector;
 use client::{Config, Error, Result, datetime};
@@ -348,8 +348,19 @@ fn describe_revoked(RevokeOutput { login, access }: &RevokeOutput) -> String {
         tokens.map(|it| ("revoked", plain(&format!("token {} for {}", it.id, it.purpose)))),
     );
     rows.extend(access.rows());
+    let user_of = |it: &EnrolledUser| {
+        let more = [(it.is_signer, ", signer"), (it.has_grant, ", has a grant")];
+        let more: String = more.iter().filter(|(holds, _)| *holds).map(|(_, text)| *text).collect();
+        format!("{} ({}{more})", it.name, it.role)
+    };
+    let users: Vec<String> = login.enrolled_users.iter().map(user_of).collect();
     for (names, what, command) in [
-        (&login.enrolled_users, "users who enrolled with their tokens", "user revoke NAME"),
+        (&users, "users who enrolled with their tokens", "user revoke NAME"),
+        (
+            &login.joined_coordinators,
+            "coordinators that they added, which have the CA key (rotate the CA if you remove one)",
+            "node remove NAME",
+        ),
         (
             &login.enrolled_clusters,
             "clusters that enrolled with their tokens",

@@ -13,7 +13,7 @@ use crate::command::{
 };
 use crate::handlers::clusters::registration;
 use crate::handlers::context::ApplyContext;
-use crate::levels::{OFFBOARDING_LEVEL, RETENTION_LEVEL};
+use crate::levels::RETENTION_LEVEL;
 use crate::limits::{
     ENROLL_APPROVED_MS, ENROLL_COUNT_MAX, ENROLL_TOKEN_TTL_MS_MAX, ENROLL_TOKENS_MAX,
     PENDING_ENROLLMENTS_MAX,
@@ -56,13 +56,7 @@ pub(crate) fn create(
         return if same { Ok(created(existing)) } else { Err(Refusal::EnrolTokenRefused) };
     }
     let grant = validate_grant(state, &command.grant)?;
-    let creator = match sender.map(|sender| &sender.actor) {
-        // The user may have been revoked while the request was on its way.
-        Some(Actor::Operator { .. }) if state.level >= OFFBOARDING_LEVEL => {
-            cluster_limits::require_user(state, sender)?.0.clone()
-        }
-        _ => String::new(),
-    };
+    let creator = state.token_creator(sender, "")?;
     let replaced =
         |token: &EnrollToken| token.left > 0 && is_for_same_principal(&token.grant, &grant);
     let gone: Vec<_> = state
@@ -504,6 +498,7 @@ pub(crate) fn revoke(
             }
             state.personal_keys.remove(name);
             state.end_tokens(|token| token.creator == *name);
+            state.end_join_tokens(|token| token.ends_with(name));
         }
     }
     let before = state.principal(party).cloned();

@@ -12,7 +12,8 @@ use crate::handlers::context::ApplyContext;
 use crate::handlers::members;
 use crate::limits::{JOIN_TOKEN_TTL_MS_MAX, JOIN_TOKENS_MAX};
 use crate::model::{
-    Field, JoinToken, JoinTokenRedemption, Limit, NodeState, Outcome, Refusal, check_limit,
+    AuditSender, Field, JoinToken, JoinTokenRedemption, Limit, NodeState, Outcome, Refusal,
+    check_limit,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -21,9 +22,11 @@ use crate::state::preconditions::require_fleet;
 pub(crate) fn create(
     state: &mut State,
     context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     command: &CreateJoinToken,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
+    let creator = state.token_creator(sender, JoinToken::NO_USER)?;
     if state.authority().is_none() {
         return Err(Refusal::AuthorityMissing);
     }
@@ -56,6 +59,7 @@ pub(crate) fn create(
         address: command.address.clone(),
         expires,
         redeemed: None,
+        creator,
     };
     state.join_tokens.insert(command.token, Arc::new(token));
     Ok(Outcome::JoinTokenCreated { expires })

@@ -83,6 +83,18 @@ pub struct JoinToken {
     pub expires: LogTime,
     /// Set once the token is redeemed.
     pub redeemed: Option<JoinTokenRedemption>,
+    /// The user who created it, or [`Self::NO_USER`]. Empty if that is not recorded.
+    pub creator: String,
+}
+
+impl JoinToken {
+    /// The creator of a token that a coordinator's host requested. No user can have this name.
+    pub const NO_USER: &str = "-";
+
+    /// Returns whether it is unused, and may have been created by `user`.
+    pub fn ends_with(&self, user: &str) -> bool {
+        self.redeemed.is_none() && [user, ""].contains(&self.creator.as_str())
+    }
 }
 
 /// The node and key that redeemed a [`JoinToken`].

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto_types::{ClusterId, LogTime};
 
-use crate::model::{EnrollToken, EnrollmentRecord, PendingEnrollment, PrincipalId, PrincipalRow};
+use crate::levels::OFFBOARDING_LEVEL;
+use crate::model::{
+    Actor, AuditSender, EnrollToken, EnrollmentRecord, JoinToken, PendingEnrollment, PrincipalId,
+    PrincipalRow, Refusal,
+};
 use crate::state::State;
 
 /// The status of an earlier enrollment request.
@@ -63,6 +67,35 @@ impl State {
         self.enrol_tokens.get(hash).map(AsRef::as_ref)
     }
 
+    /// Returns the creator to record for a token, or `other` if the sender is not a user.
+    pub(crate) fn token_creator(
+        &self,
+        sender: Option<&AuditSender>,
+        other: &str,
+    ) -> Result<String, Refusal> {
+        match sender.map(|sender| &sender.actor) {
+            _ if self.level < OFFBOARDING_LEVEL => Ok(String::new()),
+            Some(Actor::Operator { name, .. }) => {
+                // The user may have been revoked while the request was on its way.
+                let row = self.principal(&PrincipalId::Operator(name.clone()));
+                if row.is_some_and(PrincipalRow::is_revoked) {
+                    Err(Refusal::CertificateVoid)
+                } else {
+                    Ok(name.clone())
+                }
+            }
+            _ => Ok(other.to_owned()),
+        }
+    }
+
+    /// Deletes the matching join tokens.
+    pub(crate) fn end_join_tokens(&mut self, matches: impl Fn(&JoinToken) -> bool) {
+        if self.level >= OFFBOARDING_LEVEL {
+            self.join_tokens =
+                self.join_tokens.clone().into_iter().filter(|(_, it)| !matches(it)).collect();
+        }
+    }
+
     /// Revokes the matching tokens. Their rows stay, so that the audit log attributes later attempts.
     pub(crate) fn end_tokens(&mut self, matches: impl Fn(&EnrollToken) -> bool) {
         for (hash, token) in self.enrol_tokens.clone().iter().filter(|(_, token)| matches(token)) {
@@ -71,10 +104,11 @@ impl State {
         }
     }
 
-    /// Revokes the tokens that a user created for users and existing clusters, with which that user
+    /// Revokes the tokens that a user created for users, coordinators and existing clusters, with which that user
     /// could regain lost permissions.
     pub(crate) fn end_privileged_tokens_of(&mut self, user: &str) {
         self.end_tokens(|token| token.creator == user && !token.grant.is_for_new_clusters());
+        self.end_join_tokens(|token| token.ends_with(user) && token.creator == user);
     }
 
     /// Returns all principals whose certificates were recorded or revoked.
