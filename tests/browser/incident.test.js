@@ -64,12 +64,11 @@ await scenario(async () => {
   await tab.press("Open backup");
   await tab.see(last, "h1");
   await tab.lacks(/origin: unverified/i);
-  await page.getByText("Signing key not pinned").click();
-  await tab.see("strongroom cluster pin harbour", "#origin[open]");
-  await tab.audit("origin");
+  // The grant names the signing key, so nothing has to be pinned.
+  await tab.lacks(/not pinned/i);
 
   await tab.go("/clusters/harbour/history?item=kubernetes/core/ConfigMap/payments/ledger-0");
-  assert.equal(await page.locator("#origin").count(), 1);
+  assert.equal(await page.locator("#origin").count(), 0);
   await page.setViewportSize({ width: 390, height: 900 });
   const { x, width } = await tab.control("Restore this version").first().boundingBox();
   assert.ok(x + width <= 390, `the button ends at ${x + width} pixels`);
@@ -140,7 +139,7 @@ await scenario(async () => {
   await tab.see("The preview failed", "h1");
   await tab.lacks(/run: strongroom/);
   await previews(`Preview ${last}`, "ledger-11");
-  await tab.see("strongroom cluster pin harbour", ".notice");
+  await tab.lacks(/cluster pin/);
 
   // The restore takes at most four clicks from the first page, including the one into the field.
   await tab.go("/");

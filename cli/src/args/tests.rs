@@ -9,8 +9,9 @@ use clap::{Arg, ArgAction, Command};
 use super::*;
 
 /// Sample values. Every option accepts at least one of them.
-const VALUES: [&str; 13] = [
+const VALUES: [&str; 14] = [
     "1",
+    "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
     "a@1",
     "1d",
     "a=b",

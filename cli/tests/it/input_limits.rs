@@ -62,6 +62,7 @@ fleet renew --config c/coordinator.toml {--recovery-key,--share} @
 fleet authority rotate {--recovery-key,--share} @
 key attest --offline share.txt --recovery-pub @
 key attest --offline share.txt --recovery-pub k/recovery.pub --identity @
+key answer --request age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p @
 key init --out new --recipient @
 key attest --offline --recovery-pub k/recovery.pub @
 key recover --out new --recovery-key recovery.key --from @streamed
@@ -107,7 +108,9 @@ vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys 
 
 /// Flags that are read only once a backup has such a source, a bucket has a fleet, or a journal has a cluster. They share their readers with the `ca`
 /// key of a source, which `tests/it/agent/sources/source_errors.rs` covers, and with `fleet renew`.
-const READ_LATER: [&str; 11] = [
+const READ_LATER: [&str; 13] = [
+    "operator revoke: recovery_key",
+    "operator revoke: share",
     "undo: kubeconfig",
     "undo: vault_token_file",
     "undo: vault_keys",

@@ -1,4 +1,4 @@
-//! Lets holders in other places send their shares over any channel. The requester has a one-time age
+//! Requests shares from remote holders over any channel. The requester has a one-time age
 //! key that exists only in memory, and each holder encrypts a share to it.
 
 // The library deprecates X25519, but a post-quantum answer is too long for one line of a terminal.

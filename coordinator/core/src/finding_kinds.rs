@@ -284,7 +284,7 @@ proto_types::finding_kinds! {
         "check the users and grants in `strongroom access list`, and repeat any revocations that \
          were undone; then have an admin run `strongroom access list --confirm` to clear the \
          finding access-unreviewed";
-    /// A user can decrypt more than their login allows: the user was revoked, has replaced their key,
+    /// A user can decrypt more than their login allows. The user was revoked, has replaced their key,
     /// has not signed in through SSO for 90 days, or has a grant for clusters outside their cluster
     /// limit. With read access to the bucket, the grant works without a login.
     GRANT_MISMATCH = "grant-mismatch", Warning, ByItself,

@@ -195,10 +195,8 @@ async fn admin_manages_limits(limited: &LimitedFleet) {
     assert!(status.get("cluster_limit").is_none(), "{status}");
 
     assert!(fleet.json(0, &["user", "revoke", "bob"]).await.get("warnings").is_none());
-    let warning = fleet.json(0, &["user", "revoke", "alice"]).await["warnings"][0].to_string();
-    for part in ["still has a grant", "not audited", "`strongroom access revoke alice`"] {
-        assert!(warning.contains(part), "{warning}");
-    }
+    let revoked = fleet.json(0, &["user", "revoke", "alice"]).await;
+    assert!(revoked["access"]["revoked"]["alice"].is_array(), "{revoked}");
 }
 
 async fn changes_apply_to_open_watch(limited: &LimitedFleet) {

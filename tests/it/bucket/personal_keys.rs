@@ -76,7 +76,8 @@ async fn personal_key_reads_the_bucket_until_access_is_revoked() {
     let _lab = enroll(&it.fleet, "lab", "env=test").await;
     it.admin.json(&bob.grant("--cluster harbour")).await;
     it.until_restorable(&it.alice, "harbour@1").await;
-    let revoked = it.admin.json("user revoke alice").await;
+    // An admin who is not a signer can end only the login.
+    let revoked = User::new(&it.fleet, "carol", Role::Admin).await.json("user revoke alice").await;
     assert!(revoked["warnings"].to_string().contains("access revoke alice"), "{revoked}");
     back_up(&it.harbour, "second").await;
     it.fleet.node_mut(1).kill();

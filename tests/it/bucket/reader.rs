@@ -232,6 +232,8 @@ async fn damage_never_selects_an_older_backup_silently() {
 
     // A machine that has seen a later backup notices that the catalog lags.
     later.iter().for_each(|record| std::fs::remove_file(record).expect("removed"));
+    // The leader may already have written a fleet record that names backup 3.
+    let _ = std::fs::remove_dir_all(catalog.join("fleet"));
     let refused = agent.restore(&["--from", &machine.url], &fleet.scratch("lags")).await;
     refused.assert_refused("a lagging catalog", Code::Rollback, &["backup list --from"]);
 }

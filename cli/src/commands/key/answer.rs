@@ -33,6 +33,10 @@ pub struct AnswerArgs {
 }
 
 pub(super) fn run(arguments: &AnswerArgs, context: &Context) -> Result<()> {
+    let given = match &arguments.share {
+        Some(path) => ProvidedShare::decrypt(path, context.session.identities())?,
+        None => share_entry::read_one_share()?,
+    };
     // A code in a flag or a pipe could be part of the command that an impostor sends.
     if !prompt::is_interactive() {
         return Err(Error::usage("cannot ask for the code: standard input is not a terminal")
@@ -40,10 +44,6 @@ pub(super) fn run(arguments: &AnswerArgs, context: &Context) -> Result<()> {
                 "run the command in a terminal, and type the code that the requester reads to you",
             ));
     }
-    let given = match &arguments.share {
-        Some(path) => ProvidedShare::decrypt(path, context.session.identities())?,
-        None => share_entry::read_one_share()?,
-    };
     let ask = |question: &str| arguments.request.answer(&given.share, &prompt::visible(question)?);
     let answer = match ask(QUESTION) {
         Err(error) if error.code() == Code::WrongKey => {

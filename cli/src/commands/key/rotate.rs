@@ -80,7 +80,7 @@ pub(super) async fn run(arguments: &RotateArgs, context: &Context) -> Result<()>
 }
 
 /// Offers to check that the holders can decrypt enough of the new shares, because a rotation to shares
-/// that nobody can decrypt loses the recovery key.
+/// that cannot be decrypted loses the recovery key.
 fn prove_shares(
     files: &[PathBuf],
     threshold: u8,
