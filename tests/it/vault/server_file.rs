@@ -69,6 +69,10 @@ async fn vault_snapshot_file_is_restored_with_the_usual_checks_and_undo() {
     assert!(missing.error().1.contains("missing.snap"), "{missing:?}");
 
     let bytes = std::fs::read(&file).expect("a snapshot");
+    // A decompressed snapshot is still recognized.
+    let mut tar = std::fs::File::create(&file).expect("it is writable");
+    std::io::copy(&mut flate2::read::GzDecoder::new(&bytes[..]), &mut tar).expect("gzip");
+    run(&[&restore, &target, &with_keys, &one]).await.success();
     std::fs::write(&file, &bytes[..bytes.len() - 200]).expect("it is writable");
     let done = run(&[&restore, &target, &with_keys, &OVERWRITE]).await;
     done.assert_refused("a truncated file", Code::Damaged, &["a.snap"]);

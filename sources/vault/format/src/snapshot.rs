@@ -58,10 +58,13 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns whether a file starts like a snapshot.
+    /// Returns whether a file starts like a snapshot, or like one that was decompressed.
     pub fn is_detected_in(file: impl Read) -> bool {
-        let mut name = [0; 10];
-        flate2::read::GzDecoder::new(file).read_exact(&mut name).is_ok() && name == *b"meta.json\0"
+        const NAME: &[u8] = b"meta.json\0";
+        let (mut head, mut name) = (Vec::new(), [0; NAME.len()]);
+        let _ = file.take(128 << 10).read_to_end(&mut head);
+        let _ = flate2::read::GzDecoder::new(&head[..]).read_exact(&mut name);
+        head.starts_with(NAME) || name == NAME
     }
 
     /// Validates the archive and its checksums in one pass, without parsing the state. Stops at the
