@@ -147,22 +147,20 @@ async fn upgrade_from(release: &ReleasedVersion) {
 /// From release 0.3.0, it also restores from a bucket whose fleet is gone.
 #[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_released_data_stays_intact_and_usable() {
-    let all = released::all("compatibility_released_data_stays_intact_and_usable");
-    if all.is_empty() {
-        return;
-    }
-    if let Err(reason) = tests::skip::programs(&["python3"]) {
+    if let Err(reason) = tests::skip::programs(&["python3", "zstd"]) {
         return tests::skip::skip("compatibility_released_data_stays_intact_and_usable", &reason);
     }
     // The released configs use a fixed path and ports, which another test on this machine may be
     // using.
     let lock = File::create("/tmp/strongroom-released.lock").expect("a file can be made");
     until("nobody else uses that path", async || lock.try_lock().ok()).await;
-    for released in all {
+    let (fixtures, commits) = (released::fixtures(), released::commits());
+    assert!(commits.len() >= 4, "{commits:?}");
+    for commit in commits {
         let mut check = Command::new("bash");
-        check.arg(released::check()).arg(strongroom()).arg(&released.directory);
+        check.arg(fixtures.join("check")).arg(strongroom()).arg(fixtures.join(commit));
         clear_inherited_env(&mut check);
         let done = Cli::finish(check).await.success();
-        assert!(done.stdout.contains("opens whole"), "{}", done.stdout);
+        assert!(done.stdout.contains("is intact"), "{}", done.stdout);
     }
 }

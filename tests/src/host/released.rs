@@ -1,7 +1,7 @@
-//! Binaries of released versions and the data that they stored, kept next to the repository.
+//! Binaries of released versions and the data that they stored.
 //!
-//! Each function takes the name of the calling test. If no release is available, it reports that
-//! test as skipped and returns nothing.
+//! Functions that return binaries take the name of the calling test. If one is missing, they report that
+//! test as skipped and return nothing.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -28,8 +28,6 @@ static RELEASES: LazyLock<Result<Vec<ReleasedVersion>, String>> = LazyLock::new(
 pub struct ReleasedVersion {
     /// The commit that the release was built from.
     pub commit: String,
-    /// Directory that holds the release's stored data.
-    pub directory: PathBuf,
     /// The release's binary, which all tests share.
     pub program: PathBuf,
     /// The highest feature level that the release supports.
@@ -65,52 +63,49 @@ pub fn for_mixed_fleets(test: &str) -> &'static [ReleasedVersion] {
     }
 }
 
-/// Returns the path of the script that uses a newer binary to read all data stored by a release.
-pub fn check() -> PathBuf {
-    releases_directory().join("check")
+/// Returns the directory with the stored data of each release, and the script that checks it.
+pub fn fixtures() -> PathBuf {
+    workspace().join("tests/fixtures/releases")
 }
 
-fn releases_directory() -> PathBuf {
-    workspace().with_file_name("shared").join("released")
+/// Returns the commit of each release whose data is in [`fixtures`].
+pub fn commits() -> Vec<String> {
+    let entries = std::fs::read_dir(fixtures()).expect("the fixtures exist");
+    let entries = entries.map(|entry| entry.expect("an entry")).filter(|it| it.path().is_dir());
+    entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
 fn discover() -> Result<Vec<ReleasedVersion>, String> {
-    let name = format!("strongroom-{}-linux.zst", std::env::consts::ARCH);
-    let Ok(entries) = std::fs::read_dir(releases_directory()) else {
-        return Err("../shared/released is missing".to_owned());
-    };
-    let mut found: Vec<ReleasedVersion> = entries
-        .map(|entry| entry.expect("an entry"))
-        .filter(|entry| entry.path().join(&name).is_file())
-        .map(|entry| {
-            let commit = entry.file_name().to_string_lossy().into_owned();
-            let program = unpack(&entry.path().join(&name), &commit);
-            let (level, version) = read_version(&program);
-            ReleasedVersion { commit, directory: entry.path(), program, level, version }
-        })
-        .collect();
+    let mut found = Vec::new();
+    for commit in commits() {
+        let program = find_program(&commit).ok_or_else(|| {
+            format!("../shared/released lacks {commit}, and `tests/peers/build-releases` has not built it")
+        })?;
+        let (level, version) = read_version(&program);
+        found.push(ReleasedVersion { commit, program, level, version });
+    }
     let order = |release: &ReleasedVersion| (release.level, release.version.clone());
     found.sort_by_key(order);
     assert!(
         found.is_sorted_by(|older, newer| order(older) < order(newer)),
         "two releases have the same feature level and version: {found:?}"
     );
-    if found.is_empty() { Err(format!("../shared/released has no {name}")) } else { Ok(found) }
+    Ok(found)
 }
 
-/// Unpacks a binary into `target/tmp/released`, unless an earlier run has done so.
-fn unpack(packed: &Path, commit: &str) -> PathBuf {
+/// Returns a release's binary in `target/tmp/released`. If it is not there, unpacks the published one.
+fn find_program(commit: &str) -> Option<PathBuf> {
     let current = strongroom();
     let target = current.ancestors().nth(2).expect("the binary is in target/PROFILE");
     let cache = target.join("tmp/released");
     let program = cache.join(format!("strongroom-{commit}"));
-    if program.is_file() {
-        return program;
+    if !program.is_file() {
+        let name = format!("released/{commit}/strongroom-{}-linux.zst", std::env::consts::ARCH);
+        let packed = File::open(workspace().with_file_name("shared").join(name)).ok()?;
+        std::fs::create_dir_all(&cache).expect("the target directory is writable");
+        write_program(&program, zstd::Decoder::new(packed).expect("a decoder"));
     }
-    std::fs::create_dir_all(&cache).expect("the target directory is writable");
-    let packed = File::open(packed).expect("the release is readable");
-    write_program(&program, zstd::Decoder::new(packed).expect("a decoder"));
-    program
+    Some(program)
 }
 
 /// Returns a binary's feature level and version number.
